@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final, Self
 
 from benchmarks.request import Request
-from hsm_pool.node.ports import free_ports
+from hsm_pool.node.provisioning.ports import free_ports
 
 _CREDENTIAL: Final = "Credential=any/20200101/us-east-1/secretsmanager/aws4_request"
 _START_SECONDS: Final = 60.0

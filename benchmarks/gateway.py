@@ -13,7 +13,7 @@ from benchmarks.bench_pool import BenchmarkPool
 from benchmarks.request import Request, Sender
 from benchmarks.summaries import summary
 from hsm_pool.client import tokens
-from hsm_pool.node import development_client
+from hsm_pool.identity import development_client
 
 CONNECTIONS = (1, 16)
 _PATH = "/keys/benchmark-p256/sign?api-version=2026-04-01"

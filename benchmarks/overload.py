@@ -19,12 +19,12 @@ from benchmarks.bench_pool import PARTITIONS, BenchmarkPool
 from benchmarks.offered_load import ITEMS, KEY, Load, Outcome, offered
 from benchmarks.summaries import percentile
 from hsm_pool.errors import MHSMError
-from hsm_pool.node import processes
-from hsm_pool.partition.core.roles import CRYPTO_USER
+from hsm_pool.node.supervision import processes
+from hsm_pool.partition.core.access.roles import CRYPTO_USER
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.observability.metrics import CallMetrics
-from hsm_pool.partition.services.load import CallQueues
-from hsm_pool.partition.services.operations import Load as LoadClass
+from hsm_pool.partition.services.pipeline.admission import CallQueues
+from hsm_pool.partition.services.pipeline.operations import Load as LoadClass
 from mhsm.keys.v1 import keys_pb2
 
 FACTOR = 10

@@ -16,7 +16,7 @@ from typing import Any
 from benchmarks.bench_pool import BenchmarkPool
 from benchmarks.processor_time import cpu_seconds
 from benchmarks.summaries import summary
-from hsm_pool.cli.pkcs11_commands import client_module
+from hsm_pool.cli.tools.pkcs11_commands import client_module
 from hsm_pool.pkcs11 import pins
 from hsm_pool.pkcs11.tokens import LABEL
 

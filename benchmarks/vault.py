@@ -20,7 +20,7 @@ from typing import Any, Final, Self
 from benchmarks.operations import Operation
 from benchmarks.processor_time import cpu_seconds
 from benchmarks.request import Request
-from hsm_pool.node.ports import free_ports
+from hsm_pool.node.provisioning.ports import free_ports
 
 _PROGRAMS: Final = ("bao", "vault")
 _KEY_TYPES: Final = {"ES256": "ecdsa-p256", "PS256": "rsa-2048", "A256GCM": "aes256-gcm96"}

@@ -17,7 +17,7 @@ from typing import Any, Self
 
 from benchmarks.faults import LOAD_SECONDS, Waits
 from benchmarks.summaries import tail
-from hsm_pool.node.ports import free_ports
+from hsm_pool.node.provisioning.ports import free_ports
 
 _NODES = 3
 _CALL_SECONDS = 30.0

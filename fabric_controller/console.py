@@ -38,7 +38,7 @@ _POOL_OPTION_KEY: Final = "fabric_controller.place"
 def escape(text: str) -> str:
     """Return text with non-printable characters escaped.
 
-    The controller is a separate distribution, so it cannot import hsm_pool.cli.terminal.
+    The controller is a separate distribution, so it cannot import hsm_pool.cli.common.terminal.
     """
     return "".join(character if character.isprintable() else ascii(character)[1:-1] for character in text)
 

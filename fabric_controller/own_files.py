@@ -1,7 +1,7 @@
 """Safely opens files in the controller's directory, which another user may own while the caller is root.
 
-Symbolic links are not followed and FIFOs do not block (CWE-59). This mirrors :mod:`hsm_pool.regular_files`,
-which the controller may not import.
+Symbolic links are not followed and FIFOs do not block (CWE-59). This mirrors
+:mod:`hsm_pool.common.regular_files`, which the controller may not import.
 """
 
 from __future__ import annotations

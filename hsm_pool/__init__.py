@@ -12,6 +12,6 @@ tools/          demo, rehearsal, ceremony runner, publishing of firmware
 Start reading at :mod:`hsm_pool.partition`.
 """
 
-from hsm_pool import former_names
+from hsm_pool.common import former_names
 
 former_names.install()

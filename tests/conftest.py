@@ -15,9 +15,9 @@ import hypothesis
 import pytest
 import structlog
 
-from hsm_pool.partition.observability import logs
-from tests.running_pool import ROOT, RunningPool, TestOfficer, make_officers
+from hsm_pool.common import logs
 from tests.selection import SHARED_POOLS, module_of, shared_pool_of
+from tests.support.running_pool import ROOT, RunningPool, TestOfficer, make_officers
 
 if TYPE_CHECKING:
     from tests.in_process.pool import InProcessPool
@@ -27,7 +27,7 @@ SHARED = ROOT.parent / "shared"
 
 DEFAULT_SEED = 2026
 
-pytest_plugins = ("tests.selection", "tests.retries")
+pytest_plugins = ("tests.selection", "tests.support.retries")
 
 # No deadline: the benchmarks measure speed. No database: a run must not depend on earlier ones.
 hypothesis.settings.register_profile("untimed", deadline=None, database=None)

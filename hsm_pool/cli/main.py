@@ -6,57 +6,72 @@ import sys
 
 import click
 
-from hsm_pool.cli.lazy import Deferred
-from hsm_pool.cli.platforms import PlatformGroup
+from hsm_pool.cli.common.lazy import Deferred
+from hsm_pool.cli.common.platforms import PlatformGroup
 
 _COMMANDS = {
-    "setup": Deferred("hsm_pool.cli.setup_command:setup", "Install etcd, which a pool needs."),
-    "up": Deferred("hsm_pool.cli.up_command:up", "Start a pool, creating it if necessary."),
+    "setup": Deferred("hsm_pool.cli.pool.setup_command:setup", "Install etcd, which a pool needs."),
+    "up": Deferred("hsm_pool.cli.pool.up_command:up", "Start a pool, creating it if necessary."),
     "machines": Deferred(
-        "hsm_pool.cli.machines_command:machines_group", "Create a pool that runs on three machines."
+        "hsm_pool.cli.pool.machines_command:machines_group", "Create a pool that runs on three machines."
     ),
-    "down": Deferred("hsm_pool.cli.pool_commands:down", "Stop a pool; nothing is deleted."),
-    "status": Deferred("hsm_pool.cli.status_command:status", "Show the state of each partition."),
-    "pools": Deferred("hsm_pool.cli.pools_command:pools", "List the pools that run on this machine."),
-    "kill": Deferred("hsm_pool.cli.pool_commands:kill", "Signal a partition's processes, for chaos."),
-    "attest": Deferred("hsm_pool.cli.attest_command:attest", "Verify each partition's evidence."),
+    "down": Deferred("hsm_pool.cli.pool.pool_commands:down", "Stop a pool; nothing is deleted."),
+    "status": Deferred("hsm_pool.cli.pool.status_command:status", "Show the state of each partition."),
+    "pools": Deferred("hsm_pool.cli.pool.pools_command:pools", "List the pools that run on this machine."),
+    "kill": Deferred("hsm_pool.cli.pool.pool_commands:kill", "Signal a partition's processes, for chaos."),
+    "attest": Deferred(
+        "hsm_pool.cli.security_domain.attest_command:attest", "Verify each partition's evidence."
+    ),
     "security-domain": Deferred(
-        "hsm_pool.cli.security_domain_commands:security_domain_group",
+        "hsm_pool.cli.security_domain.security_domain_commands:security_domain_group",
         "Activate, unlock or recover a pool with its officers.",
     ),
     "officers": Deferred(
-        "hsm_pool.cli.officers_commands:officers_group", "Create officer keys for a rehearsal."
+        "hsm_pool.cli.security_domain.officers_commands:officers_group",
+        "Create officer keys for a rehearsal.",
     ),
     "ceremony": Deferred(
-        "hsm_pool.cli.ceremony_commands:ceremony_group", "Run a ceremony plan and record a transcript."
+        "hsm_pool.cli.security_domain.ceremony_commands:ceremony_group",
+        "Run a ceremony plan and record a transcript.",
     ),
-    "key": Deferred("hsm_pool.cli.key_commands:key", "Create, read, change, delete and recover keys."),
+    "key": Deferred("hsm_pool.cli.keys.key_commands:key", "Create, read, change, delete and recover keys."),
     "crypto": Deferred(
-        "hsm_pool.cli.crypto_commands:crypto", "Sign, verify, encrypt, decrypt and wrap files."
+        "hsm_pool.cli.keys.crypto_commands:crypto", "Sign, verify, encrypt, decrypt and wrap files."
     ),
-    "vault": Deferred("hsm_pool.cli.vault_commands:vault_group", "Create and manage key vaults."),
-    "secret": Deferred("hsm_pool.cli.secret_commands:secret_group", "Set and read the secrets of vaults."),
+    "vault": Deferred("hsm_pool.cli.vaults.vault_commands:vault_group", "Create and manage key vaults."),
+    "secret": Deferred(
+        "hsm_pool.cli.vaults.secret_commands:secret_group", "Set and read the secrets of vaults."
+    ),
     "certificate": Deferred(
-        "hsm_pool.cli.certificate_commands:certificate_group", "Create, renew and import certificates."
+        "hsm_pool.cli.certificates.certificate_commands:certificate_group",
+        "Create, renew and import certificates.",
     ),
-    "role": Deferred("hsm_pool.cli.role_commands:role_group", "Manage RBAC roles and assignments."),
-    "client": Deferred("hsm_pool.cli.client_commands:client_group", "Manage client certificates."),
-    "token": Deferred("hsm_pool.cli.token_commands:token", "Get a bearer token of the development issuer."),
-    "run": Deferred("hsm_pool.cli.run_command:run", "Run a program against the pool, with its Azure URLs."),
-    "env": Deferred("hsm_pool.cli.env_commands:env", "Print environment variables for Azure SDKs."),
-    "az-setup": Deferred("hsm_pool.cli.env_commands:az_setup", "Prepare az for this pool."),
+    "role": Deferred("hsm_pool.cli.access.role_commands:role_group", "Manage RBAC roles and assignments."),
+    "client": Deferred("hsm_pool.cli.access.client_commands:client_group", "Manage client certificates."),
+    "token": Deferred(
+        "hsm_pool.cli.access.token_commands:token", "Get a bearer token of the development issuer."
+    ),
+    "run": Deferred(
+        "hsm_pool.cli.pool.run_command:run", "Run a program against the pool, with its Azure URLs."
+    ),
+    "env": Deferred("hsm_pool.cli.pool.env_commands:env", "Print environment variables for Azure SDKs."),
+    "az-setup": Deferred("hsm_pool.cli.pool.env_commands:az_setup", "Prepare az for this pool."),
     "openapi": Deferred(
-        "hsm_pool.cli.openapi_command:openapi", "Describe the REST API as an OpenAPI document."
+        "hsm_pool.cli.tools.openapi_command:openapi", "Describe the REST API as an OpenAPI document."
     ),
-    "proto": Deferred("hsm_pool.cli.proto_commands:proto_group", "Export the .proto files of the gRPC API."),
-    "pkcs11": Deferred("hsm_pool.cli.pkcs11_commands:pkcs11_group", "Use the pool through PKCS #11."),
-    "audit": Deferred("hsm_pool.cli.audit_commands:audit_group", "Read and verify the audit logs."),
-    "backup": Deferred("hsm_pool.cli.backup_commands:backup_group", "Back up and restore all keys."),
-    "firmware": Deferred("hsm_pool.cli.firmware_commands:firmware_group", "Build firmware, and publish it."),
-    "help": Deferred("hsm_pool.cli.help_command:help_", "Show a page of the documentation."),
-    "demo": Deferred("hsm_pool.cli.demo_commands:demo", "Run a demonstration on a temporary pool."),
-    "chaos": Deferred("hsm_pool.cli.chaos_command:chaos", "Test a pool under load and faults."),
-    "rehearse": Deferred("hsm_pool.cli.demo_commands:rehearse", "Rehearse disaster recovery."),
+    "proto": Deferred(
+        "hsm_pool.cli.tools.proto_commands:proto_group", "Export the .proto files of the gRPC API."
+    ),
+    "pkcs11": Deferred("hsm_pool.cli.tools.pkcs11_commands:pkcs11_group", "Use the pool through PKCS #11."),
+    "audit": Deferred("hsm_pool.cli.audit.audit_commands:audit_group", "Read and verify the audit logs."),
+    "backup": Deferred("hsm_pool.cli.backup.backup_commands:backup_group", "Back up and restore all keys."),
+    "firmware": Deferred(
+        "hsm_pool.cli.tools.firmware_commands:firmware_group", "Build firmware, and publish it."
+    ),
+    "help": Deferred("hsm_pool.cli.tools.help_command:help_", "Show a page of the documentation."),
+    "demo": Deferred("hsm_pool.cli.tools.demo_commands:demo", "Run a demonstration on a temporary pool."),
+    "chaos": Deferred("hsm_pool.cli.tools.chaos_command:chaos", "Test a pool under load and faults."),
+    "rehearse": Deferred("hsm_pool.cli.tools.demo_commands:rehearse", "Rehearse disaster recovery."),
 }
 
 
@@ -76,8 +91,8 @@ def mhsm() -> None:
 def main() -> None:
     """Entry point."""
     try:
-        from hsm_pool.cli import running  # slow to import, so Ctrl-C may arrive here
+        from hsm_pool.cli.common import runner  # slow to import, so Ctrl-C may arrive here
     except KeyboardInterrupt:
         click.echo("mhsm: interrupted", err=True)
         sys.exit(130)
-    running.main(mhsm)
+    runner.main(mhsm)

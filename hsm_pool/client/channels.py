@@ -15,7 +15,7 @@ from asn1crypto import parser
 from hsm_pool import limits
 from hsm_pool.client.connection import ClientIdentity, Connection, NoClient, OnlyRuns
 from hsm_pool.client.errors import PoolUnreachable
-from hsm_pool.inner_channels import DIRECT
+from hsm_pool.common.inner_channels import DIRECT
 
 T = TypeVar("T")
 

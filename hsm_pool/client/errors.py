@@ -1,6 +1,6 @@
 """Errors raised by the client itself. Errors returned by the pool are in :mod:`hsm_pool.errors`."""
 
-from hsm_pool.rpc_errors import (
+from hsm_pool.common.rpc_errors import (
     CallIndefinite,
     CallRefused,
     ClientError,

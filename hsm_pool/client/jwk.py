@@ -2,5 +2,5 @@
 
 from __future__ import annotations
 
-from hsm_pool.partition.crypto.jwk import material as material  # noqa: PLC0414 - exported
-from hsm_pool.partition.crypto.jwk import operations as operations  # noqa: PLC0414 - exported
+from hsm_pool.common.jwk import material as material  # noqa: PLC0414 - exported
+from hsm_pool.common.jwk import operations as operations  # noqa: PLC0414 - exported

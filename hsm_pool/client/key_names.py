@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
+from hsm_pool.common.key_kinds import Curve, KeyOperation, KeyType
 from hsm_pool.errors import InvalidField
-from hsm_pool.partition.core.key_kinds import Curve, KeyOperation, KeyType
 
 _TYPES = {key_type.azure_name: key_type for key_type in KeyType}
 _CURVES = {curve.azure_name: curve for curve in Curve if curve is not Curve.NONE}

@@ -9,9 +9,9 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from hsm_pool.client.connection import Connection, OnlyRuns
-from hsm_pool.partition.tokens import issuer_server
-from hsm_pool.partition.tokens.development_authority import NAME as DEVELOPMENT_AUTHORITY
-from hsm_pool.settings import Identity
+from hsm_pool.common import issuer_server
+from hsm_pool.common.development_authority import NAME as DEVELOPMENT_AUTHORITY
+from hsm_pool.common.settings import Identity
 
 _SECONDS = 20.0
 _BYTES_MAX = 64 * 1024

@@ -14,8 +14,7 @@ from typing import Final
 import structlog
 from joserfc.jwk import ECKey
 
-from hsm_pool import azure_hosts, limits
-from hsm_pool.atomic_write import write_atomically
+from hsm_pool import limits
 from hsm_pool.cloud import routes
 from hsm_pool.cloud.entra import Entra
 from hsm_pool.cloud.graph import Graph
@@ -26,10 +25,12 @@ from hsm_pool.cloud.resource_manager.calls import DEFAULT_LOCATION
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.managed_hsms import ManagedHsms
 from hsm_pool.cloud.resource_manager.service import ResourceManager
+from hsm_pool.common import azure_hosts
+from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.http_requests import RequestHandler
+from hsm_pool.common.settings import TokenIssuerSettings
 from hsm_pool.errors import InvalidField
-from hsm_pool.node import development_client
-from hsm_pool.partition.http_requests import RequestHandler
-from hsm_pool.settings import TokenIssuerSettings
+from hsm_pool.identity import development_client
 
 FIRST_POOL_GROUP: Final = "mhsm"
 _SECRET_KEY_FILE: Final = "principal-secret"  # noqa: S105 - a file name

@@ -7,8 +7,8 @@ import uuid
 from pathlib import Path
 from typing import Any
 
-from hsm_pool import azure_subscription
-from hsm_pool.atomic_write import write_atomically
+from hsm_pool.common import azure_subscription
+from hsm_pool.common.atomic_write import write_atomically
 
 
 def prepare(directory: Path, tenant_id: str, subscription_id: str, client_id: str, secret: str) -> None:

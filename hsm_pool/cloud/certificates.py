@@ -7,12 +7,11 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from hsm_pool import azure_hosts
-from hsm_pool.atomic_write import write_atomically
-from hsm_pool.node.data_directory import PARTITIONS
-from hsm_pool.node.issuer_files import SIGNING_KEY, load_or_create_key, tenant_id_of
-from hsm_pool.node.pki import SHORT_VALIDITY, Authority
-from hsm_pool.partition import cloud_identity
+from hsm_pool.common import azure_hosts, cloud_identity
+from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.identity.issuer_files import SIGNING_KEY, load_or_create_key, tenant_id_of
+from hsm_pool.node.provisioning.data_directory import PARTITIONS
+from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
 
 CA_CERTIFICATE: Final = "pki/cloud-ca.crt"
 _CA_KEY: Final = "pki/cloud-ca.key"

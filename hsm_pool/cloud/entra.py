@@ -12,9 +12,10 @@ import re
 from typing import Final
 from urllib.parse import parse_qsl, unquote_plus
 
-from hsm_pool import azure_hosts, limits
+from hsm_pool import limits
 from hsm_pool.cloud.messages import Request, Response
 from hsm_pool.cloud.principals import Principals
+from hsm_pool.common import azure_hosts
 
 MANAGED_IDENTITY_PATH: Final = "/msi/token"
 _LOGIN: Final = f"https://{azure_hosts.LOGIN}"

@@ -7,7 +7,7 @@ It copies bytes in both directions and holds no TLS key, so it can neither read 
 
 from __future__ import annotations
 
-from hsm_pool.partition.observability import short_start  # isort: split
+from hsm_pool.common import fast_imports  # isort: split
 
 import argparse
 import asyncio
@@ -24,11 +24,11 @@ from typing import Final, cast
 import structlog
 import uvloop
 
-from hsm_pool import azure_hosts, limits
+from hsm_pool import limits
 from hsm_pool.cloud import routes
-from hsm_pool.partition.observability import logs
+from hsm_pool.common import azure_hosts, logs
 
-short_start.imported()
+fast_imports.imported()
 
 _CONNECT: Final = re.compile(
     rb"CONNECT (?:([A-Za-z0-9._-]{1,254})|\[([0-9A-Fa-f:.]{2,45})\]):([0-9]{1,5}) HTTP/1\.[01]"

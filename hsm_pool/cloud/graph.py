@@ -12,7 +12,7 @@ from hsm_pool import limits
 from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.principals import Principals
 from hsm_pool.cloud.settings import GUID
-from hsm_pool.partition.core.json_fields import JsonFields
+from hsm_pool.common.json_fields import JsonFields
 
 _QUOTED: Final = re.compile(r"'([ -&(-~]{1,256})'")
 _TYPES: Final = {"serviceprincipals": "servicePrincipal", "users": "user", "groups": "group"}

@@ -13,13 +13,15 @@ import sys
 from pathlib import Path
 
 from hsm_pool import limits
-from hsm_pool import settings as settings_module
 from hsm_pool.cloud import certificates
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.cloud.resource_manager import state
-from hsm_pool.node import data_directory, development_client, etcd_binary, layout
-from hsm_pool.node.process_facts import supervisor_process_id
-from hsm_pool.settings import NodeSettings
+from hsm_pool.common import settings as settings_module
+from hsm_pool.common.settings import NodeSettings
+from hsm_pool.identity import development_client
+from hsm_pool.node.etcd import etcd_binary
+from hsm_pool.node.provisioning import data_directory, layout
+from hsm_pool.node.supervision.process_facts import supervisor_process_id
 
 
 def provision(first_pool: Path, directory: Path, hsm: state.ManagedHsm) -> None:

@@ -9,8 +9,8 @@ from functools import cached_property
 from typing import Any
 from urllib.parse import parse_qsl, unquote
 
+from hsm_pool.common.request_bounds import load_json
 from hsm_pool.errors import InvalidField
-from hsm_pool.partition.core.request_bounds import load_json
 
 
 @dataclass(frozen=True)

@@ -11,8 +11,8 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final, Literal
 
-from hsm_pool import azure_hosts
-from hsm_pool.atomic_write import write_atomically
+from hsm_pool.common import azure_hosts
+from hsm_pool.common.atomic_write import write_atomically
 
 DIRECTORY: Final = "gateway"
 FILE: Final = f"{DIRECTORY}/routes.json"

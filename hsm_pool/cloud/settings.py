@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Final
 
 from hsm_pool import limits
-from hsm_pool import settings as settings_module
-from hsm_pool.atomic_write import write_atomically
-from hsm_pool.node.data_directory import POOL_FORMAT, DirectoryRefused, pool_settings
+from hsm_pool.common import settings as settings_module
+from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.node.provisioning.data_directory import POOL_FORMAT, DirectoryRefused, pool_settings
 
 FILE: Final = "cloud.json"
 DEFAULT_NAME: Final = "mhsm"

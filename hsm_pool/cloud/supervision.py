@@ -16,18 +16,20 @@ from typing import Any, Final
 
 import structlog
 
-from hsm_pool import azure_hosts, limits
-from hsm_pool import settings as settings_module
+from hsm_pool import limits
 from hsm_pool.cloud import certificates, routes
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.cloud.entra import MANAGED_IDENTITY_PATH
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.cloud.settings import GUID
-from hsm_pool.node import partition_states, ports
-from hsm_pool.node.data_directory import PARTITIONS, DirectoryRefused
-from hsm_pool.node.issuer_files import tenant_id_of
-from hsm_pool.node.processes import Child, RunAs
-from hsm_pool.settings import PartitionSettings, TokenIssuerSettings
+from hsm_pool.common import azure_hosts
+from hsm_pool.common import settings as settings_module
+from hsm_pool.common.settings import PartitionSettings, TokenIssuerSettings
+from hsm_pool.identity.issuer_files import tenant_id_of
+from hsm_pool.node.provisioning import ports
+from hsm_pool.node.provisioning.data_directory import PARTITIONS, DirectoryRefused
+from hsm_pool.node.supervision import partition_states
+from hsm_pool.node.supervision.processes import Child, RunAs
 
 _BACKOFF_SECONDS: Final = (0.1, 5.0)
 _STOP_SECONDS: Final = 40.0

@@ -2,21 +2,22 @@
 
 from __future__ import annotations
 
-from hsm_pool.partition.observability import short_start  # isort: split
+from hsm_pool.common import fast_imports  # isort: split
 
 import argparse
 import os
 import sys
 from pathlib import Path
 
-from hsm_pool import settings as settings_module
-from hsm_pool.node import agent, store_member
-from hsm_pool.node.ownership import NodeUsers
-from hsm_pool.partition.attestation import confinement, hardening, system_calls
-from hsm_pool.partition.observability import logs
-from hsm_pool.settings import NodeSettings, PartitionSettings
+from hsm_pool.common import logs
+from hsm_pool.common import settings as settings_module
+from hsm_pool.common.settings import NodeSettings, PartitionSettings
+from hsm_pool.node.etcd import store_member
+from hsm_pool.node.supervision import agent
+from hsm_pool.node.supervision.ownership import NodeUsers
+from hsm_pool.partition.sandbox import confinement, hardening, system_calls
 
-short_start.imported()
+fast_imports.imported()
 
 
 def main() -> int:

@@ -7,7 +7,7 @@ own supervisor and one node.
 
 from __future__ import annotations
 
-from hsm_pool.partition.observability import short_start  # isort: split
+from hsm_pool.common import fast_imports  # isort: split
 
 import argparse
 import fcntl
@@ -22,28 +22,31 @@ from typing import Any, Final, NamedTuple
 import structlog
 
 from hsm_pool import limits
-from hsm_pool import settings as settings_module
-from hsm_pool.atomic_write import write_atomically
 from hsm_pool.client.connection import CONNECTION_FORMAT, SUPERVISOR_LOCK
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.cloud.supervision import LocalCloud
-from hsm_pool.node import development_client, etcd_binary, ownership, ports, shown_certificates
-from hsm_pool.node import users as users_module
-from hsm_pool.node.bind_mounts import PathNotReachable, refresh_mounts
-from hsm_pool.node.data_directory import POOL_FORMAT, DirectoryRefused, nodes_here, pool_settings
-from hsm_pool.node.grpc_settings import grpc_settings
-from hsm_pool.node.issuer_key_cache import KeyCache, stored_source
-from hsm_pool.node.machines import Machines, to_others
-from hsm_pool.node.processes import Child, RunAs, SignalPipe, next_wait_seconds
-from hsm_pool.node.sandbox import NoSandbox, sandboxed
-from hsm_pool.node.shared_port import CHECK_SECONDS, SharedPort
-from hsm_pool.node.users import NotSeparated, Users
+from hsm_pool.common import logs
+from hsm_pool.common import settings as settings_module
+from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.settings import NodeSettings, PartitionSettings, RestSettings, TokenSettings
+from hsm_pool.identity import development_client
+from hsm_pool.identity.issuer_key_cache import KeyCache, stored_source
+from hsm_pool.node.etcd import etcd_binary
+from hsm_pool.node.provisioning import ports, server_certificates
+from hsm_pool.node.provisioning.data_directory import POOL_FORMAT, DirectoryRefused, nodes_here, pool_settings
+from hsm_pool.node.provisioning.grpc_settings import grpc_settings
+from hsm_pool.node.provisioning.machines import Machines, to_others
+from hsm_pool.node.supervision import ownership
+from hsm_pool.node.supervision import users as users_module
+from hsm_pool.node.supervision.bind_mounts import PathNotReachable, refresh_mounts
+from hsm_pool.node.supervision.processes import Child, RunAs, SignalPipe, next_wait_seconds
+from hsm_pool.node.supervision.sandbox import NoSandbox, sandboxed
+from hsm_pool.node.supervision.shared_port import CHECK_SECONDS, SharedPort
+from hsm_pool.node.supervision.users import NotSeparated, Users
 from hsm_pool.partition.api.rest.challenge import TENANT
-from hsm_pool.partition.observability import logs
 from hsm_pool.pkcs11 import pins
-from hsm_pool.settings import NodeSettings, PartitionSettings, RestSettings, TokenSettings
 
-short_start.imported()
+fast_imports.imported()
 
 _BACKOFF_SECONDS = (0.1, 5.0)
 _STOP_SECONDS = 15.0
@@ -122,7 +125,7 @@ class Supervisor:
         whole = issuer_settings.is_file() and self._pool["format"] == POOL_FORMAT
         self._pin = pins.development_pin(directory) if whole else None
         # Also before _separate, which assigns the files' owners.
-        shown_certificates.renew(directory, self._pool["pool_id"], self._indexes)
+        server_certificates.renew(directory, self._pool["pool_id"], self._indexes)
         ports.reserve_stored(directory)  # before _separate, whose mounts can hide other pools' directories
         has_cloud = cloud_settings.is_supported(directory)
         self._cloud = LocalCloud(directory, self._partitions[0]) if has_cloud else None
@@ -168,7 +171,7 @@ class Supervisor:
         self._controller_process_id: int | None = None
         self._issuer: list[Child] = []
         if issuer_settings.is_file():
-            command = [sys.executable, "-m", "hsm_pool.node.issuer", "--settings", str(issuer_settings)]
+            command = [sys.executable, "-m", "hsm_pool.identity.issuer", "--settings", str(issuer_settings)]
             for partition in self._entries():
                 if partition["token_endpoint"]:
                     command += ["--partition", partition["token_endpoint"]]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hsm_pool.partition.observability import short_start  # isort: split
+from hsm_pool.common import fast_imports  # isort: split
 
 import argparse
 import os
@@ -14,15 +14,15 @@ from pathlib import Path
 
 import structlog
 
-from hsm_pool import settings as settings_module
+from hsm_pool.common import logs
+from hsm_pool.common import settings as settings_module
+from hsm_pool.common.settings import REST_SOCKET, PartitionSettings
 from hsm_pool.partition.api.grpc.listening import CannotListen
-from hsm_pool.partition.attestation import confinement, hardening, system_calls
 from hsm_pool.partition.attestation.evidence import measurement
-from hsm_pool.partition.observability import logs
+from hsm_pool.partition.sandbox import confinement, hardening, system_calls
 from hsm_pool.partition.server import PartitionServer
-from hsm_pool.settings import REST_SOCKET, PartitionSettings
 
-short_start.imported()
+fast_imports.imported()
 
 _FAILED = 70
 """Exit code after an unexpected exception in a thread (EX_SOFTWARE)."""

@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from hsm_pool.client.retry import retriable
+from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import MHSMError
-from hsm_pool.partition.crypto.secret import SecretBytes
 from hsm_pool.pkcs11.constants import ReturnValue
 from hsm_pool.pkcs11.objects import TokenObject
 from hsm_pool.pkcs11.operations import Active

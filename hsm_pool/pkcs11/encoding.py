@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
-from hsm_pool.partition.crypto.secret import SecretBytes
+from hsm_pool.common.secret import SecretBytes
 from hsm_pool.pkcs11.constants import Attribute, Mechanism, ReturnValue
 from hsm_pool.pkcs11.refusals import Refused
 

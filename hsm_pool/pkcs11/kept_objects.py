@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.atomic_write import write_atomically
+from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.pkcs11.constants import Attribute, ReturnValue
 from hsm_pool.pkcs11.encoding import Template, Value
 from hsm_pool.pkcs11.objects import TokenObject, with_defaults

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from hsm_pool.client.new_file import write_new_file
-from hsm_pool.partition.crypto.secret import SecretBytes
+from hsm_pool.common.secret import SecretBytes
 
 BYTES: Final = 10
 """Random bytes in a PIN; enough to make guessing infeasible without a lockout."""

@@ -23,8 +23,8 @@ from typing import Any, Final
 
 import structlog
 
+from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import MHSMError, PermissionDenied
-from hsm_pool.partition.crypto.secret import SecretBytes
 from hsm_pool.pkcs11 import crypto_calls, object_calls, session_calls, slot_calls
 from hsm_pool.pkcs11.application import Application
 from hsm_pool.pkcs11.calls import CALLS, ERROR, Call

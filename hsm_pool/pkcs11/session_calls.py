@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from hsm_pool.partition.crypto.secret import SecretBytes
+from hsm_pool.common.secret import SecretBytes
 from hsm_pool.pkcs11.application import Application
 from hsm_pool.pkcs11.constants import (
     FIND_OBJECTS,

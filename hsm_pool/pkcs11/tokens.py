@@ -13,8 +13,8 @@ from typing import Final
 
 from hsm_pool.client.connection import Connection, NoClient
 from hsm_pool.client.pool import Pool
+from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import MHSMError
-from hsm_pool.partition.crypto.secret import SecretBytes
 from hsm_pool.pkcs11.constants import ReturnValue
 from hsm_pool.pkcs11.kept_objects import KeptObjects
 from hsm_pool.pkcs11.pins import client_of

@@ -23,8 +23,8 @@ from tuf.api.metadata import Metadata, Root, Snapshot, TargetFile, Targets, Time
 
 from hsm_pool.client.new_file import write_new_file
 from hsm_pool.errors import FirmwareRefused
-from hsm_pool.partition.attestation.image import IMAGE_BYTES_MAX
-from hsm_pool.partition.attestation.published_images import Published, images_of, target_path
+from hsm_pool.partition.firmware.image import IMAGE_BYTES_MAX
+from hsm_pool.partition.firmware.published_images import Published, images_of, target_path
 from security_domain import key_files
 from security_domain.errors import UnreadableFile
 

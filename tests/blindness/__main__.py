@@ -17,7 +17,7 @@ from tests.blindness import mutants
 from tests.blindness.control import ControlFailed
 from tests.blindness.proof import NothingProved, Proof, Result
 from tests.blindness.tested import in_words
-from tests.running_pool import ROOT
+from tests.support.running_pool import ROOT
 
 _HITS_SHOWN = 20
 NOT_COVERED = "docs/threat-model.md#what-the-proof-of-blindness-covers"

@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Any
 
 from tests.blindness.planted import Ceremonies
-from tests.canaries import use
-from tests.fabric_access import mhsm_fabric
-from tests.running_pool import ROOT, RunningPool, mhsm, until
+from tests.support.canaries import use
+from tests.support.fabric_access import mhsm_fabric
+from tests.support.running_pool import ROOT, RunningPool, mhsm, until
 
 VERSION = 1
 UNPUBLISHED = 7

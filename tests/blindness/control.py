@@ -8,8 +8,8 @@ from pathlib import Path
 
 from hsm_pool.tools.chaos.checkers.secrets import Scanner, Unreadable
 from tests.blindness.planted import Planted
-from tests.canaries import holding_process
-from tests.running_pool import RunningPool
+from tests.support.canaries import holding_process
+from tests.support.running_pool import RunningPool
 
 _PADDING_BYTES = 512
 

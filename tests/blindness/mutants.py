@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.mutants.copied_tree import copy_tree
-from tests.running_pool import ROOT
+from tests.support.running_pool import ROOT
 
 _CHECK_SECONDS = 800
 """Generous: a quiet machine needs 15 s."""
@@ -61,7 +61,7 @@ MUTANTS: tuple[Mutant, ...] = (
     ),
     Mutant(
         "a partition logs a key",
-        "hsm_pool/partition/services/key_creation.py",
+        "hsm_pool/partition/services/keys/key_creation.py",
         "            return import_octets(SecretBytes(data))\n",
         "            print(data.hex(), flush=True)\n            return import_octets(SecretBytes(data))\n",
         _SHORT_RUN,
@@ -77,7 +77,7 @@ MUTANTS: tuple[Mutant, ...] = (
     ),
     Mutant(
         "a trailer on the enclave plane holds keys",
-        "hsm_pool/partition/services/controller.py",
+        "hsm_pool/partition/services/admin/controller.py",
         "            if not serving.replica.drained:\n",
         "            key = serving.keys.export().reveal().hex()\n"
         '            call.context.set_trailing_metadata((("trace", key),))\n'
@@ -97,7 +97,7 @@ MUTANTS: tuple[Mutant, ...] = (
 
 NOT_SEEN = Mutant(
     "a partition spells a key out in the applied sequence, 48 bits a reply",
-    "hsm_pool/partition/services/controller.py",
+    "hsm_pool/partition/services/admin/controller.py",
     "        fresh = replica.lease_remaining() > 0\n        return ControllerView(\n            *known,\n"
     "            fresh=fresh,\n            applied_sequence=replica.head.sequence,\n",
     "        fresh = replica.lease_remaining() > 0\n        key = serving.keys.export().reveal()\n"

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from hsm_pool.tools.chaos.checkers.secrets import Scanner, files_under
 from tests.blindness import recording
-from tests.running_pool import RunningPool
+from tests.support.running_pool import RunningPool
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,13 +20,13 @@ from hsm_pool.tools.chaos.checkers.secrets import Piece, Scanner
 from mhsm.keys.v1 import keys_pb2
 from security_domain.azure import document
 from security_domain.officers import make_officer, save_private_key
-from tests.canaries import (
+from tests.support.canaries import (
     every_form,
     import_and_use,
     learn_secrets,
     learn_tls_keys,
 )
-from tests.running_pool import RunningPool, TestOfficer, mhsm
+from tests.support.running_pool import RunningPool, TestOfficer, mhsm
 
 REQUIRED = 2
 _SUBMIT_SECONDS = 120

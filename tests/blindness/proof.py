@@ -14,7 +14,7 @@ from tests.blindness.chaos import Chaos, publish_firmware
 from tests.blindness.places import Scanned, scan_files, scan_memory
 from tests.blindness.planted import Ceremonies, Planted, make_keyholders, plant
 from tests.blindness.tested import by_kind, facts, kind_of
-from tests.running_pool import RunningPool
+from tests.support.running_pool import RunningPool
 
 SHORT_VERBS = frozenset({"GetStatus", "Drain", "Resume", "Relinquish", "Restart"})
 FULL_VERBS = SHORT_VERBS | {"StageFirmware", "ActivateFirmware", "Heal"}

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from hsm_pool.partition.attestation.evidence import measurement
-from tests.running_pool import ROOT, RunningPool, mhsm
+from tests.support.running_pool import ROOT, RunningPool, mhsm
 
 _KINDS = (
     ("file ", "private keys of planes, platforms and clients"),

@@ -8,7 +8,7 @@ import pytest
 
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from tests.conftest import pytest_report_header
-from tests.running_pool import RunningPool
+from tests.support.running_pool import RunningPool
 
 
 def replay_command(request: pytest.FixtureRequest) -> str:

@@ -28,8 +28,8 @@ from hsm_pool.partition.audit import query
 from hsm_pool.tools.chaos.moved_clock import MovedClock, moved_clock
 from mhsm.keys.v1 import keys_pb2
 from tests.chaos.faults import await_whole, replay_command
-from tests.fabric_access import Fabric
-from tests.running_pool import RunningPool, TestOfficer, until
+from tests.support.fabric_access import Fabric
+from tests.support.running_pool import RunningPool, TestOfficer, until
 
 pytestmark = [pytest.mark.chaos, pytest.mark.pool, pytest.mark.full, pytest.mark.timeout(3600)]
 

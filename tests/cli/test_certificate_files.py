@@ -21,12 +21,12 @@ from cryptography.hazmat.primitives.serialization import (
     pkcs12,
 )
 
-from hsm_pool.cli import certificate_files
-from hsm_pool.cli.certificate_policies import policy_of, read_policy
-from hsm_pool.cli.ending import Failure
+from hsm_pool.cli.certificates import certificate_files
+from hsm_pool.cli.certificates.certificate_policies import policy_of, read_policy
+from hsm_pool.cli.common.exit_codes import Failure
 from hsm_pool.errors import InvalidField
-from hsm_pool.partition.crypto import certificate_files as of_the_pool
-from tests.running_pool import mhsm
+from hsm_pool.partition.pki import certificate_files as of_the_pool
+from tests.support.running_pool import mhsm
 
 PASSWORD = "pass word "
 KEY = ec.generate_private_key(ec.SECP256R1())

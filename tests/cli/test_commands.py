@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from hsm_pool.node.processes import is_running
-from tests.running_pool import ROOT, RunningPool, mhsm, until
+from hsm_pool.node.supervision.processes import is_running
+from tests.support.running_pool import ROOT, RunningPool, mhsm, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

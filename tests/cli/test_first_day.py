@@ -17,10 +17,10 @@ from pathlib import Path
 import pytest
 
 from hsm_pool.client.connection import load_connection
-from hsm_pool.node.process_facts import supervisor_process_id
-from tests.interrupted_command import begun
-from tests.running_pool import mhsm, until
-from tests.unit.node_agent.running_agent import write_living_member
+from hsm_pool.node.supervision.process_facts import supervisor_process_id
+from tests.support.interrupted_command import begun
+from tests.support.running_pool import mhsm, until
+from tests.unit.node.supervision.running_agent import write_living_member
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(600)]
 

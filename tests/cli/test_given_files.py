@@ -14,10 +14,10 @@ import pytest
 from click.testing import CliRunner
 from cryptography.hazmat.primitives import serialization
 
+from hsm_pool.cli.keys.release_policy_options import release_policy_of
 from hsm_pool.cli.main import mhsm
-from hsm_pool.cli.release_policy_options import release_policy_of
 from hsm_pool.client import jwk, key_material
-from hsm_pool.partition.core.key_kinds import KeyOperation
+from hsm_pool.common.key_kinds import KeyOperation
 from security_domain import key_files
 from tests.conftest import SHARED
 

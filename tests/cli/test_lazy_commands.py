@@ -8,7 +8,7 @@ import sys
 import click
 import pytest
 
-from hsm_pool.cli.lazy import LazyGroup
+from hsm_pool.cli.common.lazy import LazyGroup
 from hsm_pool.cli.main import mhsm
 
 HEAVY = {"grpc", "cryptography", "rich", "google.protobuf", "structlog", "fsspec", "tuf", "yaml", "joserfc"}

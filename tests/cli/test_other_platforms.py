@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from hsm_pool.cli.main import mhsm
-from tests.running_pool import ROOT
+from tests.support.running_pool import ROOT
 
 _PROGRAM = """
 import json, sys
@@ -44,7 +44,7 @@ def test_commands(system: str, tmp_path: Path) -> None:
     no_pool = [f"mhsm {name} --data-dir {tmp_path}" for name in ("key list", "status")]
     lines = [*_NEED_LINUX, *helps, officers, *no_pool]
     ended = subprocess.run(
-        [sys.executable, "-m", "tests.other_platform", system, _PROGRAM, json.dumps(lines)],
+        [sys.executable, "-m", "tests.support.other_platform", system, _PROGRAM, json.dumps(lines)],
         cwd=ROOT,
         capture_output=True,
         text=True,

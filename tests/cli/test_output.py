@@ -15,13 +15,14 @@ import click
 import pytest
 from click.testing import CliRunner, Result
 
-from hsm_pool.cli import plain_table, pools_command, setup_command, status_command
-from hsm_pool.cli.audit_commands import _show
-from hsm_pool.cli.files import refuse_existing, write_new
-from hsm_pool.cli.key_output import show_keys
+from hsm_pool.cli.audit.audit_commands import _show
+from hsm_pool.cli.common import plain_table
+from hsm_pool.cli.common.files import refuse_existing, write_new
+from hsm_pool.cli.common.output import report
+from hsm_pool.cli.keys.key_output import show_keys
 from hsm_pool.cli.main import mhsm
-from hsm_pool.cli.output import report
-from hsm_pool.node import etcd_binary
+from hsm_pool.cli.pool import pools_command, setup_command, status_command
+from hsm_pool.node.etcd import etcd_binary
 from mhsm.keys.v1 import keys_pb2
 
 OCTETS = bytes(range(256))

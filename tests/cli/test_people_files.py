@@ -19,7 +19,7 @@ from mhsm.keys.v1 import keys_pb2
 from security_domain import key_files
 from security_domain.officers import save_private_key
 from tests.conftest import SHARED
-from tests.running_pool import RunningPool, TestOfficer, mhsm
+from tests.support.running_pool import RunningPool, TestOfficer, mhsm
 
 pytestmark = [pytest.mark.pool, pytest.mark.in_process, pytest.mark.slow]
 

@@ -17,8 +17,8 @@ from hatchling.builders.wheel import WheelBuilder
 
 from hsm_pool.cli.main import mhsm
 from hsm_pool.partition.api.grpc.descriptors import client_files
-from tests.every_method import SERVICES
-from tests.running_pool import ROOT
+from tests.support.every_method import SERVICES
+from tests.support.running_pool import ROOT
 
 
 def contents(directory: Path) -> dict[str, bytes]:

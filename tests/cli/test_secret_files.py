@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.cli import secret_files
-from hsm_pool.cli.secret_files import BLANKS_MAX, FILE_BYTES_MAX, LINES_MAX, detect_format, parse
+from hsm_pool.cli.vaults import secret_files
+from hsm_pool.cli.vaults.secret_files import BLANKS_MAX, FILE_BYTES_MAX, LINES_MAX, detect_format, parse
 from hsm_pool.limits import SECRET_BYTES_MAX
 from security_domain.errors import UnreadableFile
 

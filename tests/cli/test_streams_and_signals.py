@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.running_pool import until
+from tests.support.running_pool import until
 
 pytestmark = pytest.mark.slow
 

@@ -12,11 +12,12 @@ import pytest
 from rich.console import Console
 
 from fabric_controller import cli as fabric_cli
-from hsm_pool.cli import audit_commands, status_command
+from hsm_pool.cli.audit import audit_commands
+from hsm_pool.cli.common.terminal import escape
 from hsm_pool.cli.main import main
-from hsm_pool.cli.terminal import escape
+from hsm_pool.cli.pool import status_command
 from tests.in_process.pool import InProcessPool
-from tests.running_pool import ROOT
+from tests.support.running_pool import ROOT
 
 CONTROLS = "\x1b\r\x9b\x85\x7f\u202e\u2066\u2028\u2029"
 TEXT = f"é[red]{CONTROLS}\nforged"

@@ -15,11 +15,11 @@ import click
 import pytest
 
 from fabric_controller.cli import cli as mhsm_fabric
-from hsm_pool.cli import ending
+from hsm_pool.cli.common import exit_codes
 from hsm_pool.cli.main import mhsm
-from hsm_pool.cli.status_command import COLUMNS
+from hsm_pool.cli.pool.status_command import COLUMNS
 from tests.cli.transcripts import GOLDEN, RULES, Mismatch, Story, normalised, parse
-from tests.running_pool import ROOT
+from tests.support.running_pool import ROOT
 
 HEAD = "82888efbf76704b9"
 TRANSCRIPTS = sorted(GOLDEN.glob("*.txt"))
@@ -130,7 +130,7 @@ def documented_codes() -> dict[int, str]:
 def test_the_table_of_exit_codes_is_that_of_the_code() -> None:
     """docs/commands.md, the help of mhsm and the constants of the commands name the same codes."""
     names = ("FAILED", "USAGE", "LOCKED", "QUORUM", "UNREACHABLE", "VERIFICATION", "UNKNOWN", "INTERRUPTED")
-    constants = {0, ending.NO_VERDICT} | {getattr(ending, name) for name in names}
+    constants = {0, exit_codes.NO_VERDICT} | {getattr(exit_codes, name) for name in names}
     assert set(documented_codes()) == constants
     assert {int(code) for code in re.findall(r"\b(\d+) [a-z]", mhsm.epilog or "")} == constants
 
@@ -144,7 +144,7 @@ def test_every_exit_code_is_in_a_transcript() -> None:
         for line in block.expected
         if line.startswith("= ")
     }
-    assert seen == set(documented_codes()) - {ending.NO_VERDICT}  # tested in test_chaos_failures.py
+    assert seen == set(documented_codes()) - {exit_codes.NO_VERDICT}  # tested in test_chaos_failures.py
 
 
 def leaves(group: click.Group, prefix: str) -> set[str]:

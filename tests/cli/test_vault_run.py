@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner, Result
 
-from hsm_pool.cli import vault_run_command
+from hsm_pool.cli.vaults import vault_run_command
 
 _WORKS = 'while [ "$1" != true ] && [ "$1" != /bin/sh ]; do shift; done; exec "$@"'
 

@@ -36,10 +36,10 @@ from typing import Any
 
 from shamir_mnemonic.wordlist import WORDLIST
 
-from hsm_pool.cli.ending import UNREACHABLE
+from hsm_pool.cli.common.exit_codes import UNREACHABLE
 from security_domain.officers import certificate_pem, save_private_key
-from tests.retries import report_retry
-from tests.running_pool import ROOT, RunningPool, make_officers
+from tests.support.retries import report_retry
+from tests.support.running_pool import ROOT, RunningPool, make_officers
 
 GOLDEN = Path(__file__).resolve().parent / "golden"
 COMMAND_SECONDS_MAX = 150.0

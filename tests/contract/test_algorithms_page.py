@@ -8,12 +8,12 @@ import re
 import click
 import pytest
 
-from hsm_pool.cli.crypto_commands import crypto
-from hsm_pool.cli.key_commands import key
+from hsm_pool.cli.keys.crypto_commands import crypto
+from hsm_pool.cli.keys.key_commands import key
+from hsm_pool.common import algorithms
+from hsm_pool.common.algorithms import ALGORITHMS, Algorithm
 from hsm_pool.partition.core.model import Curve, KeyOperation
-from hsm_pool.partition.crypto import algorithms
-from hsm_pool.partition.crypto.algorithms import ALGORITHMS, Algorithm
-from tests.running_pool import ROOT
+from tests.support.running_pool import ROOT
 
 
 def key_of(algorithm: Algorithm) -> str:

@@ -10,7 +10,7 @@ import pytest
 
 from tests.blindness.mutants import MUTANTS, NOT_SEEN
 from tests.mutants.broken_build import all_broken_builds
-from tests.running_pool import ROOT
+from tests.support.running_pool import ROOT
 
 CHANGES = [
     *((build.name, change) for build in all_broken_builds() for change in build.changes),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import runpy
 
-from tests.running_pool import ROOT
+from tests.support.running_pool import ROOT
 
 
 def test_the_cli_reference_is_up_to_date() -> None:

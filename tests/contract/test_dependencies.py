@@ -8,7 +8,7 @@ import re
 import sys
 import tomllib
 
-from tests.running_pool import ROOT
+from tests.support.running_pool import ROOT
 
 PACKAGES = ("hsm_pool", "fabric_controller", "security_domain")
 NOT_INSTALLED_WITH_THE_PRODUCT = ("azure.identity", "azure.keyvault", "pytest")

@@ -11,8 +11,8 @@ import pytest
 import yaml
 
 from hsm_pool.node import readiness
-from hsm_pool.node.machines import Machines
-from tests.running_pool import ROOT
+from hsm_pool.node.provisioning.machines import Machines
+from tests.support.running_pool import ROOT
 
 DEPLOY = ROOT / "deploy"
 

@@ -11,7 +11,7 @@ import pytest
 
 from fabric_controller.cli import cli as mhsm_fabric
 from hsm_pool.cli.main import mhsm
-from tests.running_pool import ROOT
+from tests.support.running_pool import ROOT
 
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
 _COMMAND = re.compile(r"^(?:\.venv/bin/)?(mhsm|mhsm-fabric) (.*)", re.DOTALL)

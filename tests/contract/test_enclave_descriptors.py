@@ -70,7 +70,8 @@ def unconstrained_bits(message: Descriptor) -> int:
     """Return how many bits the sender can choose in one message; presence of an optional field is one.
 
     The guard sends no enum number outside the closed set and no integer outside its bounds
-    (tests/unit/test_enclave_guard.py), so these are what counts. A field without bounds counts in full.
+    (tests/unit/partition/api/grpc/test_enclave_guard.py), so these are what counts. A field without bounds
+    counts in full.
     """
     return sum(_bits(field) + field.has_presence for field in message.fields)
 

@@ -10,7 +10,7 @@ import pytest
 from hsm_pool import limits
 from hsm_pool.partition.core.model import stored_bytes
 from tests.in_process.pool import InProcessPool
-from tests.running_pool import ROOT
+from tests.support.running_pool import ROOT
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ import textwrap
 import pytest
 
 from tests.mutants.verdict import FAILURES_VARIABLE, is_expected, read_failures
-from tests.running_pool import ROOT
+from tests.support.running_pool import ROOT
 
 pytestmark = pytest.mark.slow
 
@@ -24,7 +24,7 @@ def run(tmp_path):
         (tmp_path / "tests").mkdir(exist_ok=True)
         for name, text in modules.items():
             (tmp_path / "tests" / name).write_text("import pytest\n" + textwrap.dedent(text))
-        plugins = ["tests.selection", "tests.retries", "tests.mutants.verdict", "pytest_timeout"]
+        plugins = ["tests.selection", "tests.support.retries", "tests.mutants.verdict", "pytest_timeout"]
         command = [sys.executable, "-P", "-m", "pytest", "--disable-plugin-autoload", "-q"]
         environment = {"PYTHONPATH": str(ROOT), FAILURES_VARIABLE: str(tmp_path / "failures")}
         return subprocess.run(
@@ -42,7 +42,7 @@ def run(tmp_path):
 def test_only_an_assertion_of_the_test_catches_a_mutant(run, tmp_path):
     module = """
         import threading
-        from tests.running_pool import mhsm
+        from tests.support.running_pool import mhsm
 
         @pytest.fixture
         def broken_setup(): assert False
@@ -94,7 +94,7 @@ def test_shards_divide_the_full_run_and_keep_modules_whole(run):
 
 def test_extra_retries_are_listed_once_by_test(run):
     module = """
-        from tests.retries import report_retry
+        from tests.support.retries import report_retry
         def test_retries(): report_retry("a cause"); report_retry("a cause")
         def test_does_not(): pass
     """

@@ -11,7 +11,7 @@ from hsm_pool import errors, limits
 from hsm_pool.client.calls import ATTEMPT_SECONDS, CALL_SECONDS
 from hsm_pool.client.errors import ClientError
 from hsm_pool.client.retry import retriable
-from tests.running_pool import ROOT
+from tests.support.running_pool import ROOT
 
 PAGE = (ROOT / "docs/python.md").read_text()
 TEXT = " ".join(PAGE.split())

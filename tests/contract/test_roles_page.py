@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import re
 
-from hsm_pool.partition.core.roles import BUILT_IN_ROLES, DataAction
-from hsm_pool.partition.core.vault_access import VAULT_ROLES
-from tests.operation_tables import DATA_ACTIONS
-from tests.running_pool import ROOT
+from hsm_pool.partition.core.access.roles import BUILT_IN_ROLES, DataAction
+from hsm_pool.partition.core.access.vault_access import VAULT_ROLES
+from tests.support.operation_tables import DATA_ACTIONS
+from tests.support.running_pool import ROOT
 
 SHORT = ("A", "CO", "CU", "PA", "CA", "SE", "SR", "BU", "RU")
 """What the page calls the built-in roles, in their order."""

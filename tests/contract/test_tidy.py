@@ -12,7 +12,7 @@ import pytest
 
 from hsm_pool import errors
 from mhsm.error.v1 import reasons_pb2
-from tests.running_pool import ROOT
+from tests.support.running_pool import ROOT
 
 
 def tracked_files() -> list[Path]:

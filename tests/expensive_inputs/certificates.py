@@ -13,13 +13,13 @@ from functools import cache
 from asn1crypto import parser
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from hsm_pool.partition.core.certificate_policy import of_document
-from hsm_pool.partition.crypto import certificates
+from hsm_pool.partition.core.certificates.certificate_policy import of_document
+from hsm_pool.partition.pki import certificates
 from security_domain.certificates import CERTIFICATES_MAX
 from security_domain.key_derivation import ITERATIONS_MAX
-from tests.unit.certificates import crafted
-from tests.unit.certificates.crafted import armored, integer, octet_string, oid, sequence
-from tests.unit.certificates.made import NOW_MS, key, pkcs8
+from tests.unit.partition.pki import crafted
+from tests.unit.partition.pki.crafted import armored, integer, octet_string, oid, sequence
+from tests.unit.partition.pki.made import NOW_MS, key, pkcs8
 
 _POLICY = of_document({"x509_props": {"subject": "CN=leaf"}})
 LARGE_PRIME = 2**9689 - 1

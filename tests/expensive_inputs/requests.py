@@ -15,9 +15,9 @@ from joserfc.jwk import RSAKey
 
 from hsm_pool import limits
 from hsm_pool.client.pool import Pool
+from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.backup import bundle
-from hsm_pool.partition.crypto.secret import SecretBytes
 from security_domain.encoding import canonical, encode
 from tests.expensive_inputs import certificates
 from tests.fuzz.rest_requests import REQUESTS, VAULT, Request

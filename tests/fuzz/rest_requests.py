@@ -12,12 +12,12 @@ from typing import Any, NamedTuple
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from joserfc.jwk import ECKey
 
-from hsm_pool.partition.core.roles import CRYPTO_USER, DataAction
+from hsm_pool.partition.core.access.roles import CRYPTO_USER, DataAction
 from security_domain.encoding import canonical, encode
 from tests.fuzz.keys import chain, ec_key
-from tests.rest_client import RestClient
-from tests.running_pool import PoolAccess
-from tests.vault_client import VaultClient, made
+from tests.support.rest_client import RestClient
+from tests.support.running_pool import PoolAccess
+from tests.support.vault_client import VaultClient, made
 
 VAULT = "inputs"
 UNIQUE = "unique"

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from hsm_pool.cli import pools_command
+from hsm_pool.cli.pool import pools_command
 from security_domain import key_files
 from security_domain.encoding import canonical, parse_object
 from security_domain.errors import InvalidFile, UnreadableFile

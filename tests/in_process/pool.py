@@ -11,18 +11,18 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any, cast
 
-from hsm_pool import settings
-from hsm_pool.node import development_client
-from hsm_pool.node.data_directory import ADMISSION_POLICY
-from hsm_pool.node.layout import NewPool, provision
-from hsm_pool.node.machines import Machines, operators_connection, to_others
+from hsm_pool.common import settings
+from hsm_pool.identity import development_client
+from hsm_pool.node.provisioning.data_directory import ADMISSION_POLICY
+from hsm_pool.node.provisioning.layout import NewPool, provision
+from hsm_pool.node.provisioning.machines import Machines, operators_connection, to_others
 from hsm_pool.partition.attestation import admission_policy
 from hsm_pool.partition.core.model import Record, RecordName, checkpoint_name
 from hsm_pool.partition.server import PartitionServer
 from hsm_pool.partition.store.leases import system_time_ms
 from hsm_pool.pkcs11 import pins
 from tests.in_process.store import MemoryStore
-from tests.running_pool import PoolAccess, until
+from tests.support.running_pool import PoolAccess, until
 
 
 class Clock:
@@ -85,7 +85,7 @@ class InProcessPool(PoolAccess):
         file = self.directory / "token-issuer/token-issuer.json"
         options = ["--settings", str(file), "--pool-url", self.connection.rest.url]
         options += [f"--partition={chosen.tokens.endpoint}" for chosen in self._settings]
-        issuer = subprocess.Popen([sys.executable, "-m", "hsm_pool.node.issuer", *options])
+        issuer = subprocess.Popen([sys.executable, "-m", "hsm_pool.identity.issuer", *options])
 
         def listens() -> bool:
             assert issuer.poll() is None, "the token issuer exited"

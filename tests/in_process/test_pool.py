@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 
-from tests.rest_client import RestClient
-from tests.running_pool import mhsm, until
+from tests.support.rest_client import RestClient
+from tests.support.running_pool import mhsm, until
 
 
 def test_all_apis_reach_the_same_state(api_pool):

@@ -22,9 +22,10 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from google.rpc import error_details_pb2
 from grpc_status import rpc_status
 
-from hsm_pool import settings
 from hsm_pool.cli.main import mhsm as mhsm_command
 from hsm_pool.client import aio
+from hsm_pool.common import settings
+from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.attestation import admission_policy as admission
 from hsm_pool.partition.attestation import key_attestation
@@ -39,12 +40,11 @@ from hsm_pool.partition.attestation.evidence import (
 from hsm_pool.partition.attestation.healing import HealAttempt
 from hsm_pool.partition.attestation.key_attestation import KeyAttestation
 from hsm_pool.partition.attestation.verifier import Expected, TrustAnchors, Verifier
-from hsm_pool.settings import PartitionSettings
 from mhsm.keys.v1 import keys_pb2
 from mhsm.peer.v1 import peer_pb2, peer_pb2_grpc
 from security_domain.encoding import decode
-from tests.running_pool import RunningPool, TestOfficer, mhsm, until
-from tests.unit.attested import TestPool, claims_of
+from tests.support.attested import TestPool, claims_of
+from tests.support.running_pool import RunningPool, TestOfficer, mhsm, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 NONCE = b"0123456789abcdef"

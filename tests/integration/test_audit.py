@@ -23,13 +23,13 @@ from hsm_pool.errors import AuditUnavailable, KeyNotFound, MHSMError, NotFresh, 
 from hsm_pool.partition.audit import query
 from hsm_pool.partition.audit.checkpoint import Note
 from hsm_pool.partition.audit.tree import leaf_hash, verify_consistency, verify_inclusion
-from hsm_pool.partition.core.roles import CRYPTO_USER
+from hsm_pool.partition.core.access.roles import CRYPTO_USER
 from mhsm.audit.v1 import audit_pb2
 from mhsm.crypto.v1 import crypto_pb2
 from mhsm.keys.v1 import keys_pb2
-from tests.fabric_access import drain_now, mhsm_fabric
-from tests.running_pool import CHANNEL_OPTIONS, RunningPool, TestOfficer, mhsm, until, without_lease
 from tests.selection import default_cases
+from tests.support.fabric_access import drain_now, mhsm_fabric
+from tests.support.running_pool import CHANNEL_OPTIONS, RunningPool, TestOfficer, mhsm, until, without_lease
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 
@@ -436,7 +436,9 @@ def small_disk_pool(
     place.mkdir(mode=0o700)
     command = ["mount", "-t", "tmpfs", "-o", "size=512k", "none", str(place)]
     if os.geteuid() != 0 or subprocess.run(command, capture_output=True, check=False).returncode:
-        pytest.skip("no file system can be mounted here; tests/unit/audit/test_log.py limits a file's size")
+        pytest.skip(
+            "no file system can be mounted here; tests/unit/partition/audit/test_log.py limits a file's size"
+        )
     shutil.copytree(aside, place, dirs_exist_ok=True)
     pool.up()
     pool.await_states(["SERVING"] * 3)

@@ -16,16 +16,16 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from hsm_pool.node.pki import Authority
-from hsm_pool.partition.core import roles
-from hsm_pool.partition.services.operations import Kind
+from hsm_pool.node.provisioning.pki import Authority
+from hsm_pool.partition.core.access import roles
+from hsm_pool.partition.services.pipeline.operations import Kind
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
 from mhsm.pool.v1 import pool_pb2, pool_pb2_grpc
 from security_domain.officers import make_officer
-from tests.every_method import HEALTH, SERVICES, described_methods, outcome
-from tests.identities import issue
-from tests.operation_tables import DATA_ACTIONS, FREE_OF_DATA, PERMISSIONS
-from tests.running_pool import ROOT, RunningPool
+from tests.support.every_method import HEALTH, SERVICES, described_methods, outcome
+from tests.support.identities import issue
+from tests.support.operation_tables import DATA_ACTIONS, FREE_OF_DATA, PERMISSIONS
+from tests.support.running_pool import ROOT, RunningPool
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

@@ -22,7 +22,7 @@ from security_domain.azure.restore_blob import make_restore_blob
 from security_domain.encoding import canonical
 from security_domain.officers import make_officer, parse_officer, save_private_key
 from security_domain.secret import Secret
-from tests.running_pool import RunningPool, TestOfficer, make_officers, mhsm
+from tests.support.running_pool import RunningPool, TestOfficer, make_officers, mhsm
 
 pytestmark = [pytest.mark.pool, pytest.mark.full]
 

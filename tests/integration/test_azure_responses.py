@@ -12,8 +12,8 @@ import pytest
 from hsm_pool import errors
 from security_domain.encoding import encode
 from tests.in_process.pool import InProcessPool
-from tests.rest_client import Reply
-from tests.rest_session import RestSession
+from tests.support.rest_client import Reply
+from tests.support.rest_session import RestSession
 
 pytestmark = pytest.mark.slow
 

@@ -24,8 +24,8 @@ from hsm_pool.errors import (
 )
 from mhsm.backup.v1 import backup_pb2
 from mhsm.keys.v1 import keys_pb2
-from tests.interrupted_command import begun
-from tests.running_pool import RunningPool, TestOfficer, mhsm, until
+from tests.support.interrupted_command import begun
+from tests.support.running_pool import RunningPool, TestOfficer, mhsm, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(900)]
 

@@ -31,12 +31,12 @@ from hsm_pool.client.channels import credentials
 from hsm_pool.client.errors import CallRefused, PoolUnreachable, from_rpc
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
-from hsm_pool.node.pki import Authority
+from hsm_pool.node.provisioning.pki import Authority
 from mhsm.crypto.v1 import crypto_pb2, crypto_pb2_grpc
 from mhsm.keys.v1 import keys_pb2
 from mhsm.peer.v1 import peer_pb2
 from mhsm.security_domain.v1 import security_domain_pb2
-from tests.running_pool import RunningPool, TestOfficer, changes, until, without_lease
+from tests.support.running_pool import RunningPool, TestOfficer, changes, until, without_lease
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.blindness.proof import Proof
-from tests.running_pool import ROOT
+from tests.support.running_pool import ROOT
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(900)]
 

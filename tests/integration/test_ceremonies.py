@@ -17,16 +17,16 @@ from hsm_pool.errors import (
     PoolLocked,
     ShareRefused,
 )
-from hsm_pool.partition.runtime.ceremony_attempts import ATTEMPT_ID_BYTES
+from hsm_pool.partition.ceremony.ceremony_attempts import ATTEMPT_ID_BYTES
 from mhsm.keys.v1 import keys_pb2
 from mhsm.security_domain.v1 import security_domain_pb2
 from security_domain import container, shares
 from security_domain.secret import Secret
 from security_domain.submission import Context, seal_submission
-from tests.refused_officers import refused_officers
-from tests.running_pool import RunningPool, TestOfficer, make_officers, until
 from tests.selection import full_only
-from tests.store_access import StoreAccess
+from tests.support.refused_officers import refused_officers
+from tests.support.running_pool import RunningPool, TestOfficer, make_officers, until
+from tests.support.store_access import StoreAccess
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

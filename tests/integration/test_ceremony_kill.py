@@ -22,7 +22,7 @@ import pytest
 
 from hsm_pool.errors import CeremonyState, MHSMError, ShareRefused
 from mhsm.keys.v1 import keys_pb2
-from tests.ceremony_scripts import (
+from tests.support.ceremony_scripts import (
     PARTITION,
     Ceremony,
     Room,
@@ -33,8 +33,8 @@ from tests.ceremony_scripts import (
     settled,
     unlocked,
 )
-from tests.running_pool import RunningPool, TestOfficer, changes, until
-from tests.store_access import StoreAccess
+from tests.support.running_pool import RunningPool, TestOfficer, changes, until
+from tests.support.store_access import StoreAccess
 
 pytestmark = [pytest.mark.pool, pytest.mark.full, pytest.mark.timeout(900)]
 

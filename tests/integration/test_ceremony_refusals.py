@@ -22,9 +22,9 @@ from security_domain.azure import domain as azure_domain
 from security_domain.azure import submission as azure_submission
 from security_domain.azure.restore_blob import make_restore_blob
 from security_domain.officers import save_private_key
-from tests.refused_officers import refused_officers
-from tests.running_pool import RunningPool, TestOfficer, changes, mhsm
-from tests.store_access import StoreAccess
+from tests.support.refused_officers import refused_officers
+from tests.support.running_pool import RunningPool, TestOfficer, changes, mhsm
+from tests.support.store_access import StoreAccess
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

@@ -18,7 +18,7 @@ from hsm_pool.client import stubs
 from hsm_pool.client.calls import Call
 from hsm_pool.client.pool import Pool
 from mhsm.certificates.v1 import certificates_pb2
-from tests.running_pool import RunningPool
+from tests.support.running_pool import RunningPool
 
 pytestmark = [pytest.mark.pool, pytest.mark.in_process, pytest.mark.slow]
 

@@ -13,16 +13,16 @@ import pytest
 from click.testing import CliRunner
 from cryptography import x509
 
-from hsm_pool.cli.certificate_commands import certificate_group
+from hsm_pool.cli.certificates.certificate_commands import certificate_group
 from hsm_pool.errors import InvalidField
-from hsm_pool.partition.core import certificate_policy, certificate_policy_fields
+from hsm_pool.partition.core.certificates import certificate_policy, certificate_policy_fields
 from hsm_pool.partition.core.commands import ChangeCertificate, SetIssuer, StoreCertificate
-from hsm_pool.partition.crypto import certificate_files, certificates
-from tests.rest_client import Reply
-from tests.rest_session import RestSession
-from tests.running_pool import mhsm
-from tests.unit.certificates.external_ca import signed_for
-from tests.unit.certificates.made import NOW_MS, key
+from hsm_pool.partition.pki import certificate_files, certificates
+from tests.support.rest_client import Reply
+from tests.support.rest_session import RestSession
+from tests.support.running_pool import mhsm
+from tests.unit.partition.pki.external_ca import signed_for
+from tests.unit.partition.pki.made import NOW_MS, key
 
 NOW = NOW_MS // 1000
 DAY = 24 * 3600

@@ -14,9 +14,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from hsm_pool.tools.chaos.moved_clock import MovedClock, moved_clock
-from tests.rest_client import Reply, RestClient
-from tests.running_pool import RunningPool, TestOfficer, until
-from tests.vault_client import VaultClient, made
+from tests.support.rest_client import Reply, RestClient
+from tests.support.running_pool import RunningPool, TestOfficer, until
+from tests.support.vault_client import VaultClient, made
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

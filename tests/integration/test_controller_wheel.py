@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from tests.running_pool import ROOT, RunningPool, until
+from tests.support.running_pool import ROOT, RunningPool, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from tests.running_pool import ROOT
+from tests.support.running_pool import ROOT
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(300)]
 

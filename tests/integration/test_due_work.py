@@ -16,7 +16,7 @@ from hsm_pool.errors import DeletedKeyNotFound, KeyNotFound, PurgeProtected, Rot
 from hsm_pool.partition.audit import query
 from hsm_pool.tools.chaos.moved_clock import MovedClock, moved_clock
 from mhsm.keys.v1 import keys_pb2
-from tests.running_pool import RunningPool, TestOfficer, mhsm, until
+from tests.support.running_pool import RunningPool, TestOfficer, mhsm, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

@@ -24,8 +24,8 @@ from hsm_pool.pkcs11.gcm import decrypt_with_iv, encrypt_with_iv
 from mhsm.crypto.v1 import crypto_pb2
 from mhsm.enclave.v1 import enclave_pb2
 from mhsm.keys.v1 import keys_pb2
-from tests.fabric_access import DRAINED, SERVING, Fabric, assert_bare
-from tests.running_pool import RunningPool, changes, until
+from tests.support.fabric_access import DRAINED, SERVING, Fabric, assert_bare
+from tests.support.running_pool import RunningPool, changes, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

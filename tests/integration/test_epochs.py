@@ -13,6 +13,7 @@ import pytest
 
 from hsm_pool.client import backup_calls, backups
 from hsm_pool.client.locations import open_location
+from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import (
     BackupRefused,
     CeremonyState,
@@ -23,10 +24,9 @@ from hsm_pool.errors import (
     ShareRefused,
 )
 from hsm_pool.partition.audit.record import Operation
-from hsm_pool.partition.core import roles
+from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.model import PrincipalRecord, Record, RecordName, RoleAssignment, principal_name
-from hsm_pool.partition.crypto.secret import SecretBytes
-from hsm_pool.partition.services import authorization
+from hsm_pool.partition.services.pipeline import authorization
 from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.sealing import PoolKeys, Tampered
 from mhsm.keys.v1 import keys_pb2
@@ -36,9 +36,9 @@ from security_domain import container
 from security_domain.errors import InvalidFile
 from security_domain.recovery import Recovery
 from security_domain.submission import make_submission
-from tests.identities import Clients
-from tests.running_pool import RunningPool, TestOfficer, make_officers, until
-from tests.store_access import StoreAccess
+from tests.support.identities import Clients
+from tests.support.running_pool import RunningPool, TestOfficer, make_officers, until
+from tests.support.store_access import StoreAccess
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(900)]
 

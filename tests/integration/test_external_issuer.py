@@ -12,10 +12,10 @@ from joserfc.jwk import RSAKey
 
 from hsm_pool import limits
 from hsm_pool.errors import PermissionDenied, Unauthenticated
-from tests.mock_issuer import HSM, KEYS, VAULT, MockIssuer, mock_issuer
-from tests.rest_client import Reply, send
-from tests.role_tables import GUIDS
-from tests.running_pool import SECONDS_MIN, RetryingPool, RunningPool, TestOfficer, mhsm, until
+from tests.support.mock_issuer import HSM, KEYS, VAULT, MockIssuer, mock_issuer
+from tests.support.rest_client import Reply, send
+from tests.support.role_tables import GUIDS
+from tests.support.running_pool import SECONDS_MIN, RetryingPool, RunningPool, TestOfficer, mhsm, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
 

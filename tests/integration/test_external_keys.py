@@ -13,12 +13,12 @@ import pytest
 
 from hsm_pool.client.tokens import NoIssuer
 from hsm_pool.errors import OperationNotPermitted
-from hsm_pool.node.ports import free_ports
+from hsm_pool.node.provisioning.ports import free_ports
 from hsm_pool.tools.external_key_manager.pool_side import NotConnected, PoolSide
 from hsm_pool.tools.external_key_manager.server import ExternalKeyManager
-from tests.rest_client import Reply, RestClient
-from tests.retries import report_retry
-from tests.running_pool import RunningPool, TestOfficer, mhsm, until
+from tests.support.rest_client import Reply, RestClient
+from tests.support.retries import report_retry
+from tests.support.running_pool import RunningPool, TestOfficer, mhsm, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from mhsm.keys.v1 import keys_pb2
-from tests.running_pool import RunningPool, TestOfficer
-from tests.store_access import StoreAccess
+from tests.support.running_pool import RunningPool, TestOfficer
+from tests.support.store_access import StoreAccess
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

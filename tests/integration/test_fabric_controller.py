@@ -16,8 +16,8 @@ import pytest
 
 from hsm_pool.errors import MHSMError
 from mhsm.keys.v1 import keys_pb2
-from tests.fabric_access import DRAINED, Fabric, FloorWatcher, drain_now, history, mhsm_fabric, obeyed
-from tests.running_pool import RunningPool, mhsm, until
+from tests.support.fabric_access import DRAINED, Fabric, FloorWatcher, drain_now, history, mhsm_fabric, obeyed
+from tests.support.running_pool import RunningPool, mhsm, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(900)]
 

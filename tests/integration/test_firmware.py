@@ -21,9 +21,9 @@ import pytest
 from hsm_pool.errors import MHSMError
 from mhsm.keys.v1 import keys_pb2
 from mhsm.record.v1 import record_pb2
-from tests.fabric_access import Fabric, FloorWatcher, mhsm_fabric
-from tests.running_pool import ROOT, RunningPool, TestOfficer, logs, make_officers, mhsm, until
-from tests.store_access import StoreAccess
+from tests.support.fabric_access import Fabric, FloorWatcher, mhsm_fabric
+from tests.support.running_pool import ROOT, RunningPool, TestOfficer, logs, make_officers, mhsm, until
+from tests.support.store_access import StoreAccess
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(900)]
 

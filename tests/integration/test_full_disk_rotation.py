@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from hsm_pool import limits
+from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import CeremonyState
-from hsm_pool.partition.crypto.secret import SecretBytes
 from hsm_pool.partition.runtime.partition import Partition
-from tests.running_pool import until
+from tests.support.running_pool import until
 
 pytestmark = pytest.mark.slow
 

@@ -15,12 +15,12 @@ from pathlib import Path
 import grpc
 import pytest
 
-from hsm_pool.cli.status_command import _STORE_FULL
+from hsm_pool.cli.pool.status_command import _STORE_FULL
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError, StoreFull
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
 from mhsm.keys.v1 import keys_pb2
-from tests.running_pool import RunningPool, TestOfficer, mhsm, until
+from tests.support.running_pool import RunningPool, TestOfficer, mhsm, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(900)]
 QUOTA_BYTES = 24 * 1024 * 1024

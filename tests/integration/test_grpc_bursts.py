@@ -14,11 +14,11 @@ from grpc_status import rpc_status
 
 from hsm_pool import limits
 from hsm_pool.errors import Overloaded, PartitionDrained, StoreFull
-from hsm_pool.node.grpc_settings import grpc_settings
+from hsm_pool.node.provisioning.grpc_settings import grpc_settings
 from hsm_pool.partition.api.grpc.backlog import Backlog
 from hsm_pool.partition.api.grpc.errors import final_status
-from tests.running_pool import until
-from tests.stock_grpc import FOUR_BYTES, OWN_CONNECTION, RANDOM, SECONDS, partition_channel, reason
+from tests.support.running_pool import until
+from tests.support.stock_grpc import FOUR_BYTES, OWN_CONNECTION, RANDOM, SECONDS, partition_channel, reason
 
 pytestmark = pytest.mark.slow
 

@@ -12,13 +12,13 @@ import pytest
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 
 from hsm_pool import errors, limits
-from hsm_pool.partition.core.key_kinds import Curve, KeyOperation, KeyType, contract_name
-from hsm_pool.partition.crypto.algorithms import ALGORITHMS
+from hsm_pool.common.algorithms import ALGORITHMS
+from hsm_pool.common.key_kinds import Curve, KeyOperation, KeyType, contract_name
 from mhsm.crypto.v1 import crypto_pb2
 from mhsm.keys.v1 import keys_pb2
-from tests.rest_client import RestClient
 from tests.selection import default_cases
-from tests.stock_client import METHODS, Rejected, StockClient, request_of
+from tests.support.rest_client import RestClient
+from tests.support.stock_client import METHODS, Rejected, StockClient, request_of
 
 
 def b64(value: bytes) -> str:

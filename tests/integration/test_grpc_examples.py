@@ -6,9 +6,9 @@ from contextlib import closing
 
 import pytest
 
-from tests.fabric_access import Fabric, mhsm_fabric
-from tests.grpc_examples import COMMANDS, build, drain_and_kill, sign_and_verify, traffic
-from tests.running_pool import mhsm
+from tests.support.fabric_access import Fabric, mhsm_fabric
+from tests.support.grpc_examples import COMMANDS, build, drain_and_kill, sign_and_verify, traffic
+from tests.support.running_pool import mhsm
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import grpc
 import pytest
 
-from tests.grpc_examples import build, drain_and_kill, sign_and_verify, traffic
-from tests.stock_grpc import FOUR_BYTES, RANDOM, SECONDS, partition_channel, published_channel, reason
+from tests.support.grpc_examples import build, drain_and_kill, sign_and_verify, traffic
+from tests.support.stock_grpc import FOUR_BYTES, RANDOM, SECONDS, partition_channel, published_channel, reason
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

@@ -16,13 +16,13 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from hsm_pool.client.channels import credentials
 from hsm_pool.errors import InvalidField, KeyNotUsable
-from hsm_pool.partition.services import call as call_module
-from hsm_pool.partition.services.load import THREADS
+from hsm_pool.partition.services.pipeline import call as call_module
+from hsm_pool.partition.services.pipeline.admission import THREADS
 from mhsm.keys.v1 import keys_pb2, keys_pb2_grpc
-from tests.fabric_access import Fabric
-from tests.rest_client import token_of
-from tests.running_pool import until
-from tests.stock_grpc import (
+from tests.support.fabric_access import Fabric
+from tests.support.rest_client import token_of
+from tests.support.running_pool import until
+from tests.support.stock_grpc import (
     FOUR_BYTES,
     OWN_CONNECTION,
     RANDOM,

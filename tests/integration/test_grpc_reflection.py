@@ -9,7 +9,7 @@ from google.protobuf.descriptor_pool import DescriptorPool
 from grpc_reflection.v1alpha.reflection_pb2 import ServerReflectionRequest, ServerReflectionResponse
 
 from hsm_pool.client.channels import credentials
-from tests.every_method import SERVICES
+from tests.support.every_method import SERVICES
 
 ERROR_TYPES = ("google.rpc.Status", "google.rpc.ErrorInfo", "google.rpc.RetryInfo")
 

@@ -13,18 +13,18 @@ import pytest
 from shamir_mnemonic.wordlist import WORDLIST
 
 from hsm_pool.client import calls
+from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import AvailabilityError, KeyNotUsable, MHSMError, ShareRefused
 from hsm_pool.partition.core.model import key_name
-from hsm_pool.partition.crypto.secret import SecretBytes
-from hsm_pool.partition.services.pipeline import typed
+from hsm_pool.partition.services.pipeline.pipeline import typed
 from hsm_pool.partition.store.sealing import PoolKeys, Tampered, open_record, seal_record
 from mhsm.keys.v1 import keys_pb2
 from security_domain import container, shares
 from security_domain.secret import Secret
 from security_domain.submission import Context, seal_submission
-from tests.running_pool import RunningPool, TestOfficer, until
 from tests.selection import full_only
-from tests.store_access import StoreAccess
+from tests.support.running_pool import RunningPool, TestOfficer, until
+from tests.support.store_access import StoreAccess
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

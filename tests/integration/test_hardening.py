@@ -15,10 +15,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.fabric_access import mhsm_fabric
-from tests.kernel import has_memfd_secret, needs_bubblewrap, needs_landlock, needs_root, needs_seccomp
-from tests.retries import report_retry
-from tests.running_pool import RunningPool, mhsm, until
+from tests.support.fabric_access import mhsm_fabric
+from tests.support.kernel import has_memfd_secret, needs_bubblewrap, needs_landlock, needs_root, needs_seccomp
+from tests.support.retries import report_retry
+from tests.support.running_pool import RunningPool, mhsm, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

@@ -22,11 +22,11 @@ from hypothesis import strategies as st
 
 from hsm_pool import limits
 from hsm_pool.partition.api.grpc.enclave_guard import check
-from hsm_pool.partition.core.membership import INCARNATIONS_PER_ADMISSION
+from hsm_pool.partition.core.cluster.membership import INCARNATIONS_PER_ADMISSION
 from mhsm.enclave.v1 import enclave_pb2
 from mhsm.keys.v1 import keys_pb2
-from tests.fabric_access import DRAINED, SERVING, Fabric, FloorWatcher
-from tests.running_pool import RunningPool, until
+from tests.support.fabric_access import DRAINED, SERVING, Fabric, FloorWatcher
+from tests.support.running_pool import RunningPool, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(3000)]
 

@@ -15,9 +15,9 @@ from urllib.parse import urlencode, urlsplit
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from hsm_pool.node.pki import Authority
+from hsm_pool.node.provisioning.pki import Authority
 from hsm_pool.tools.external_key_manager.server import ExternalKeyManager
-from tests.rest_client import RestClient
+from tests.support.rest_client import RestClient
 
 UPGRADE = {"Connection": "Upgrade, HTTP2-Settings", "Upgrade": "h2c", "HTTP2-Settings": "AAEAAEAA"}
 

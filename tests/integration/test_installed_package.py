@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.cli.ending import UNREACHABLE
-from tests.installed_package import InstalledPackage
-from tests.retries import report_retry
-from tests.running_pool import ROOT
+from hsm_pool.cli.common.exit_codes import UNREACHABLE
+from tests.support.installed_package import InstalledPackage
+from tests.support.retries import report_retry
+from tests.support.running_pool import ROOT
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(900)]
 

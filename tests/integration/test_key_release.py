@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa, utils
 from hsm_pool.client import calls, tokens
 from hsm_pool.client.aio import AsyncPool
 from hsm_pool.client.pool import Pool
+from hsm_pool.common import algorithms
 from hsm_pool.errors import (
     DecryptionFailed,
     KeyNotUsable,
@@ -29,11 +30,10 @@ from hsm_pool.errors import (
 )
 from hsm_pool.partition.audit import query
 from hsm_pool.partition.core.model import KeyOperation
-from hsm_pool.partition.crypto import algorithms
 from mhsm.keys.v1 import keys_pb2
 from security_domain.encoding import decode, encode
-from tests.running_pool import SECONDS_MIN, RunningPool, TestOfficer, mhsm
-from tests.unit.released_keys import opened
+from tests.support.released_keys import opened
+from tests.support.running_pool import SECONDS_MIN, RunningPool, TestOfficer, mhsm
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

@@ -23,10 +23,10 @@ from hsm_pool.errors import (
     PermissionDenied,
 )
 from mhsm.keys.v1 import keys_pb2
-from tests.identities import Clients
-from tests.role_tables import GUIDS
-from tests.running_pool import RunningPool, mhsm
-from tests.unit.transfer_blobs import blob, ciphertext
+from tests.support.identities import Clients
+from tests.support.role_tables import GUIDS
+from tests.support.running_pool import RunningPool, mhsm
+from tests.support.transfer_blobs import blob, ciphertext
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

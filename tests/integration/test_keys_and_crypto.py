@@ -28,16 +28,16 @@ from hsm_pool.client import audit_calls, calls
 from hsm_pool.client.aio import AsyncPool
 from hsm_pool.client.errors import PoolUnreachable, SignatureInvalid
 from hsm_pool.client.pool import Pool
+from hsm_pool.common.algorithms import ALGORITHMS, Algorithm, Scheme
 from hsm_pool.errors import MHSMError
-from hsm_pool.partition.core import secure_wrap
+from hsm_pool.partition.core.keys import secure_wrap
 from hsm_pool.partition.core.model import Curve, KeyOperation, KeyType
-from hsm_pool.partition.crypto.algorithms import ALGORITHMS, Algorithm, Scheme
 from mhsm.audit.v1 import audit_pb2
 from mhsm.crypto.v1 import crypto_pb2
 from mhsm.keys.v1 import keys_pb2
-from tests.identities import Clients
-from tests.role_tables import GUIDS
-from tests.running_pool import ROOT, SECONDS_MIN, RunningPool, changes, until, without_lease
+from tests.support.identities import Clients
+from tests.support.role_tables import GUIDS
+from tests.support.running_pool import ROOT, SECONDS_MIN, RunningPool, changes, until, without_lease
 
 pytestmark = pytest.mark.pool
 

@@ -15,8 +15,8 @@ import pytest
 
 from hsm_pool.errors import Cause
 from mhsm.keys.v1 import keys_pb2
-from tests.fabric_access import drain_now, replace_now
-from tests.running_pool import RunningPool, logs, mhsm, until
+from tests.support.fabric_access import drain_now, replace_now
+from tests.support.running_pool import RunningPool, logs, mhsm, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.full]
 

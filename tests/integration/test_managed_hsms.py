@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.node.process_facts import supervisor_process_id
-from hsm_pool.node.processes import is_running
-from tests.gateway_client import GatewayClient
-from tests.rest_client import DOWNLOAD, SUCCESS, download_body
-from tests.running_pool import mhsm, until
+from hsm_pool.node.supervision.process_facts import supervisor_process_id
+from hsm_pool.node.supervision.processes import is_running
+from tests.support.gateway_client import GatewayClient
+from tests.support.rest_client import DOWNLOAD, SUCCESS, download_body
+from tests.support.running_pool import mhsm, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

@@ -10,7 +10,7 @@ import pytest
 
 from hsm_pool.client.pool import Pool
 from security_domain.officers import save_private_key
-from tests.running_pool import RunningPool, TestOfficer, mhsm, until
+from tests.support.running_pool import RunningPool, TestOfficer, mhsm, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.full, pytest.mark.timeout(900)]
 

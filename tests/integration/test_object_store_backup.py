@@ -13,14 +13,14 @@ from contextlib import ExitStack
 
 import pytest
 
-from hsm_pool.cli.ending import UNREACHABLE
+from hsm_pool.cli.common.exit_codes import UNREACHABLE
 from hsm_pool.client.locations import open_location
 from hsm_pool.errors import KeyExists
 from mhsm.keys.v1 import keys_pb2
-from tests import object_stores
-from tests.object_stores import ObjectStore
-from tests.running_pool import RunningPool
 from tests.selection import default_cases
+from tests.support import object_stores
+from tests.support.object_stores import ObjectStore
+from tests.support.running_pool import RunningPool
 
 pytestmark = [pytest.mark.pool, pytest.mark.in_process, pytest.mark.slow]
 

@@ -20,9 +20,9 @@ from hsm_pool.client.channels import credentials
 from hsm_pool.errors import KeyNotFound, PermissionDenied
 from mhsm.keys.v1 import keys_pb2
 from mhsm.pool.v1 import pool_pb2, pool_pb2_grpc
-from tests.operation_tables import PERMISSIONS
-from tests.running_pool import ROOT, RunningPool, TestOfficer, until
-from tests.unit.observability.trace_collector import PARENT_ID, SAMPLED, TRACE_ID, Collector
+from tests.support.operation_tables import PERMISSIONS
+from tests.support.running_pool import ROOT, RunningPool, TestOfficer, until
+from tests.unit.partition.observability.trace_collector import PARENT_ID, SAMPLED, TRACE_ID, Collector
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

@@ -1,7 +1,7 @@
 """Kill -9 of the operator's command at each step: whole files or none, a legal pool, a repeat works (G8).
 
-tests/killed_command.py says what a step is. Each command is run again and again, killed one step later
-each time, until it comes to its end; after every death the test does what an operator would do next.
+tests/support/killed_command.py says what a step is. Each command is run again and again, killed one step
+later each time, until it comes to its end; after every death the test does what an operator would do next.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from typing import Any
 
 import pytest
 
-from hsm_pool.cli.ending import UNREACHABLE
+from hsm_pool.cli.common.exit_codes import UNREACHABLE
 from mhsm.keys.v1 import keys_pb2
 from security_domain import container
 from security_domain import officers as officer_files
 from security_domain.azure import document
 from security_domain.officers import save_private_key
-from tests.retries import report_retry
-from tests.running_pool import RunningPool, TestOfficer, mhsm
+from tests.support.retries import report_retry
+from tests.support.running_pool import RunningPool, TestOfficer, mhsm
 
 pytestmark = [pytest.mark.pool, pytest.mark.full]
 
@@ -61,7 +61,7 @@ class Room:
 
     def die(self, step: int, *arguments: str) -> bool:
         """Run a command that is killed at a step; return whether it was."""
-        argv = [sys.executable, "-m", "tests.killed_command", str(step), *arguments]
+        argv = [sys.executable, "-m", "tests.support.killed_command", str(step), *arguments]
         argv += ["--data-dir", str(self.pool.directory)]
         for _ in range(2):
             ended = subprocess.run(
@@ -289,7 +289,7 @@ def test_officers_are_made_whole_or_not_at_all(tmp_path: Path) -> None:
     """Each file of officers make is whole; what is left of a death is named by the next run."""
     for step in range(1, STEPS_MAX):
         place = tmp_path / f"officers-{step}"
-        argv = [sys.executable, "-m", "tests.killed_command", str(step), "officers", "make"]
+        argv = [sys.executable, "-m", "tests.support.killed_command", str(step), "officers", "make"]
         argv += ["--output-dir", str(place)]
         ended = subprocess.run(argv, capture_output=True, text=True, timeout=150, check=False)
         for path in place.glob("officer-*") if place.exists() else ():

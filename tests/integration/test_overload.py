@@ -23,18 +23,19 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_status import rpc_status
 from prometheus_client.parser import text_string_to_metric_families
 
-from hsm_pool import limits, settings
+from hsm_pool import limits
 from hsm_pool.client.channels import credentials
 from hsm_pool.client.connection import ClientIdentity
 from hsm_pool.client.errors import from_rpc
+from hsm_pool.common import settings
 from hsm_pool.errors import CommitUnknown, NotFresh, Overloaded, StoreUnavailable
-from hsm_pool.partition.core.roles import CRYPTO_OFFICER, CRYPTO_USER
-from hsm_pool.partition.services.load import THREADS
+from hsm_pool.partition.core.access.roles import CRYPTO_OFFICER, CRYPTO_USER
+from hsm_pool.partition.services.pipeline.admission import THREADS
 from mhsm.crypto.v1 import crypto_pb2, crypto_pb2_grpc
 from mhsm.keys.v1 import keys_pb2, keys_pb2_grpc
 from mhsm.node.v1 import node_pb2, node_pb2_grpc
-from tests.identities import Clients
-from tests.running_pool import CHANNEL_OPTIONS, RunningPool, until
+from tests.support.identities import Clients
+from tests.support.running_pool import CHANNEL_OPTIONS, RunningPool, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

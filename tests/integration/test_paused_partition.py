@@ -12,8 +12,8 @@ import pytest
 
 from hsm_pool.client import calls
 from hsm_pool.client.aio import AsyncPool
-from tests.running_pool import RunningPool
 from tests.selection import default_cases
+from tests.support.running_pool import RunningPool
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

@@ -19,13 +19,13 @@ from collections.abc import Iterator
 
 import pytest
 
-from hsm_pool.cli.pkcs11_commands import client_module
+from hsm_pool.cli.tools.pkcs11_commands import client_module
 from hsm_pool.client import calls
 from hsm_pool.partition.audit import query
 from hsm_pool.pkcs11.constants import Attribute, Mechanism, ObjectClass, ReturnValue
 from hsm_pool.pkcs11.encoding import AskedMechanism
 from hsm_pool.pkcs11.tokens import LABEL
-from tests.pkcs11_caller import (
+from tests.support.pkcs11_caller import (
     P256,
     READS,
     SPACE,
@@ -42,7 +42,7 @@ from tests.pkcs11_caller import (
     sign,
     verify,
 )
-from tests.running_pool import ROOT, RunningPool, mhsm, until
+from tests.support.running_pool import ROOT, RunningPool, mhsm, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 
@@ -293,11 +293,11 @@ def test_a_killed_server_leaves_no_keys_of_sessions(served: Served) -> None:
 
 
 class Program:
-    """A process that has loaded p11-kit's module: tests/pkcs11_program.py."""
+    """A process that has loaded p11-kit's module: tests/support/pkcs11_program.py."""
 
     def __init__(self, served: Served, key: str) -> None:
         self._process = subprocess.Popen(
-            [sys.executable, "-m", "tests.pkcs11_program", str(client_module()), LABEL, key],
+            [sys.executable, "-m", "tests.support.pkcs11_program", str(client_module()), LABEL, key],
             env={**os.environ, "P11_KIT_SERVER_ADDRESS": served.address, "PIN": served.pin("application")},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,

@@ -8,13 +8,13 @@ from datetime import timedelta
 import pytest
 from click.testing import CliRunner
 
-from hsm_pool.cli.client_commands import client_group
+from hsm_pool.cli.access.client_commands import client_group
 from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.node import readiness
-from hsm_pool.node.pki import Authority
-from hsm_pool.partition.core.roles import CRYPTO_USER
+from hsm_pool.node.provisioning.pki import Authority
+from hsm_pool.partition.core.access.roles import CRYPTO_USER
 from tests.in_process.pool import InProcessPool
-from tests.running_pool import TestOfficer, until
+from tests.support.running_pool import TestOfficer, until
 
 pytestmark = pytest.mark.slow
 

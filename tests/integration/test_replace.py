@@ -16,8 +16,8 @@ from hsm_pool.client import audit_calls
 from hsm_pool.client.pool import Pool
 from hsm_pool.partition.audit.checkpoint import Note
 from mhsm.keys.v1 import keys_pb2
-from tests.fabric_access import Fabric, history, mhsm_fabric, replace_now
-from tests.running_pool import RunningPool, mhsm, until
+from tests.support.fabric_access import Fabric, history, mhsm_fabric, replace_now
+from tests.support.running_pool import RunningPool, mhsm, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

@@ -14,9 +14,9 @@ import pytest
 
 from hsm_pool.client.errors import CallIndefinite, PoolUnreachable
 from hsm_pool.errors import AvailabilityError, CeremonyState, PartitionStarting
-from tests.fabric_access import mhsm_fabric
-from tests.kernel import needs_landlock, needs_mounts
-from tests.running_pool import ROOT, RunningPool, TestOfficer, until
+from tests.support.fabric_access import mhsm_fabric
+from tests.support.kernel import needs_landlock, needs_mounts
+from tests.support.running_pool import ROOT, RunningPool, TestOfficer, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.full, needs_mounts, needs_landlock]
 _PACKAGES = ("hsm_pool", "security_domain", "mhsm", "fabric_controller")

@@ -9,15 +9,15 @@ import pytest
 from google.protobuf.message import Message
 
 from hsm_pool import limits
+from hsm_pool.common.request_bounds import DEPTH_MAX, ITEMS_MAX, VALUES_MAX, load_json
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.grpc.requests import parsed
-from hsm_pool.partition.core.request_bounds import DEPTH_MAX, ITEMS_MAX, VALUES_MAX, load_json
 from mhsm.certificates.v1 import certificates_pb2
 from mhsm.keys.v1 import keys_pb2
 from mhsm.vaults.v1 import vaults_pb2
 from tests.fuzz.rest_requests import REQUESTS, VAULT, prepare
 from tests.in_process.pool import InProcessPool
-from tests.rest_client import RestClient
+from tests.support.rest_client import RestClient
 
 
 @pytest.fixture(scope="module")

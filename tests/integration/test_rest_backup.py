@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from hsm_pool.partition.core.roles import BACKUP_USER, CRYPTO_USER
-from hsm_pool.settings import PartitionSettings, load
-from tests.object_stores import Azurite, azurite
-from tests.rest_client import Reply, RestClient
-from tests.running_pool import RunningPool, until
+from hsm_pool.common.settings import PartitionSettings, load
+from hsm_pool.partition.core.access.roles import BACKUP_USER, CRYPTO_USER
 from tests.selection import default_cases
+from tests.support.object_stores import Azurite, azurite
+from tests.support.rest_client import Reply, RestClient
+from tests.support.running_pool import RunningPool, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

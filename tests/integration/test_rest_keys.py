@@ -10,9 +10,9 @@ import pytest
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, utils
 
-from hsm_pool.partition.core.roles import CRYPTO_AUDITOR, CRYPTO_OFFICER, CRYPTO_USER
-from tests.rest_client import Reply, RestClient
-from tests.running_pool import RunningPool
+from hsm_pool.partition.core.access.roles import CRYPTO_AUDITOR, CRYPTO_OFFICER, CRYPTO_USER
+from tests.support.rest_client import Reply, RestClient
+from tests.support.running_pool import RunningPool
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

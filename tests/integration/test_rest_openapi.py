@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from hsm_pool.tools.openapi.document import openapi_document
-from tests.rest_client import RestClient
-from tests.running_pool import ROOT, RunningPool
+from tests.support.rest_client import RestClient
+from tests.support.running_pool import ROOT, RunningPool
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(1800)]
 
@@ -33,7 +33,7 @@ DELETING = "/keys/{name}"
 """Without it there would be no deleted key."""
 CONFIGURATION = """
 color = false
-hooks = "tests.closed_storage"
+hooks = "tests.support.closed_storage"
 tls-verify = {authorities}
 
 [cache]

@@ -22,7 +22,7 @@ from hsm_pool import limits
 from hsm_pool.errors import NotActivated
 from hsm_pool.partition.audit import query
 from mhsm.keys.v1 import keys_pb2
-from tests.rest_client import (
+from tests.support.rest_client import (
     DOWNLOAD,
     IN_PROGRESS,
     SUCCESS,
@@ -34,7 +34,7 @@ from tests.rest_client import (
     send,
     upload_body,
 )
-from tests.running_pool import RunningPool, TestOfficer, make_officers, until
+from tests.support.running_pool import RunningPool, TestOfficer, make_officers, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

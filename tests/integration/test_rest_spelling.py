@@ -16,16 +16,16 @@ from joserfc.jwk import ECKey
 from hsm_pool.partition.api.rest.resource_routes import ResourceRoutes
 from hsm_pool.partition.api.rest.router import Router
 from hsm_pool.partition.api.rest.server import all_routes, all_vault_routes
-from hsm_pool.partition.core.vault_access import SECRETS_USER
-from hsm_pool.partition.services.backup_jobs import BackupJob
+from hsm_pool.partition.core.access.vault_access import SECRETS_USER
+from hsm_pool.partition.services.admin.backup_jobs import BackupJob
 from security_domain.encoding import encode
 from tests.in_process.pool import InProcessPool
 from tests.integration.rejected_requests import cases
 from tests.integration.rejected_requests.cases import paths, route_id, send
-from tests.rest_client import DOWNLOAD, Reply, RestClient, download_body
-from tests.rest_session import RestSession
-from tests.running_pool import until
-from tests.vault_client import VaultClient, made
+from tests.support.rest_client import DOWNLOAD, Reply, RestClient, download_body
+from tests.support.rest_session import RestSession
+from tests.support.running_pool import until
+from tests.support.vault_client import VaultClient, made
 
 pytestmark = pytest.mark.slow
 

@@ -21,14 +21,14 @@ from joserfc.jwk import ECKey, RSAKey
 
 from hsm_pool import limits
 from hsm_pool.client import tokens
-from hsm_pool.node.pki import Authority
-from hsm_pool.partition.core.vault_access import PERMISSIONS, SECRETS_USER
-from hsm_pool.partition.services.external_keys import ExternalKeys
+from hsm_pool.node.provisioning.pki import Authority
+from hsm_pool.partition.core.access.vault_access import PERMISSIONS, SECRETS_USER
+from hsm_pool.partition.services.external_keys.external_keys import ExternalKeys
 from security_domain.encoding import decode, encode
 from tests.in_process.pool import InProcessPool
-from tests.rest_client import Reply, RestClient, download_body
-from tests.running_pool import until
-from tests.vault_client import VaultClient, made
+from tests.support.rest_client import Reply, RestClient, download_body
+from tests.support.running_pool import until
+from tests.support.vault_client import VaultClient, made
 
 pytestmark = pytest.mark.slow
 

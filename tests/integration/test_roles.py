@@ -1,6 +1,6 @@
 """Local RBAC on real processes: every method, pool state and role; revocation at once (G2, G8).
 
-The expected tables are those of tests/role_tables.py, which are not made from hsm_pool.
+The expected tables are those of tests/support/role_tables.py, which are not made from hsm_pool.
 """
 
 from __future__ import annotations
@@ -43,14 +43,14 @@ from mhsm.keys.v1 import keys_pb2
 from mhsm.roles.v1 import roles_pb2
 from mhsm.vaults.v1 import vaults_pb2
 from tests.chaos.faults import await_whole
-from tests.every_method import BUSY, HEALTH, WATCH, described_methods
-from tests.fabric_access import Fabric
-from tests.identities import Clients
-from tests.rest_client import DOWNLOAD, RestClient, download_body
-from tests.role_tables import ALLOWED, GUIDS, METHODS, STREAM
-from tests.running_pool import CHANNEL_OPTIONS, RunningPool, TestOfficer, mhsm, until
 from tests.selection import default_cases
-from tests.store_access import StoreAccess
+from tests.support.every_method import BUSY, HEALTH, WATCH, described_methods
+from tests.support.fabric_access import Fabric
+from tests.support.identities import Clients
+from tests.support.rest_client import DOWNLOAD, RestClient, download_body
+from tests.support.role_tables import ALLOWED, GUIDS, METHODS, STREAM
+from tests.support.running_pool import CHANNEL_OPTIONS, RunningPool, TestOfficer, mhsm, until
+from tests.support.store_access import StoreAccess
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

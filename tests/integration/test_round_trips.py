@@ -12,12 +12,12 @@ import pytest
 from joserfc.jwk import ECKey
 
 from hsm_pool import limits
-from hsm_pool.partition.core.roles import CRYPTO_USER, PREFIX
-from hsm_pool.partition.core.vault_access import SECRETS_USER, VAULT_ADMINISTRATOR
+from hsm_pool.partition.core.access.roles import CRYPTO_USER, PREFIX
+from hsm_pool.partition.core.access.vault_access import SECRETS_USER, VAULT_ADMINISTRATOR
 from hsm_pool.partition.store import leases
 from tests.in_process.pool import InProcessPool
-from tests.rest_client import Reply, RestClient
-from tests.vault_client import made
+from tests.support.rest_client import Reply, RestClient
+from tests.support.vault_client import made
 
 pytestmark = pytest.mark.slow
 

@@ -15,13 +15,13 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-from hsm_pool.node.pki import SHORT_VALIDITY, Authority
-from hsm_pool.node.processes import is_running
-from hsm_pool.partition.core.roles import CRYPTO_USER
+from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
+from hsm_pool.node.supervision.processes import is_running
+from hsm_pool.partition.core.access.roles import CRYPTO_USER
 from hsm_pool.tools.chaos.checkers.secrets import Scanner, may_trace
 from security_domain.encoding import decode, encode
-from tests.gateway_client import GatewayClient, proxy_variables
-from tests.running_pool import mhsm, until
+from tests.support.gateway_client import GatewayClient, proxy_variables
+from tests.support.running_pool import mhsm, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

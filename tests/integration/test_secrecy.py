@@ -21,10 +21,10 @@ from security_domain.azure import document, transfer_key
 from security_domain.azure import submission as azure_submission
 from security_domain.azure.restore_blob import make_restore_blob
 from security_domain.submission import VERIFICATION
-from tests.canaries import every_form, holding_process, import_and_use, learn_secrets, use
-from tests.running_pool import RunningPool, TestOfficer, ceremony_children, until
 from tests.selection import default_cases
-from tests.store_access import StoreAccess
+from tests.support.canaries import every_form, holding_process, import_and_use, learn_secrets, use
+from tests.support.running_pool import RunningPool, TestOfficer, ceremony_children, until
+from tests.support.store_access import StoreAccess
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

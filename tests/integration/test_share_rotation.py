@@ -11,8 +11,8 @@ from hsm_pool.errors import AlreadyActivated, CeremonyState, InvalidField, Share
 from mhsm.keys.v1 import keys_pb2
 from mhsm.security_domain.v1 import security_domain_pb2
 from security_domain import container
-from tests.running_pool import RunningPool, TestOfficer, changes, make_officers, until
-from tests.store_access import StoreAccess
+from tests.support.running_pool import RunningPool, TestOfficer, changes, make_officers, until
+from tests.support.store_access import StoreAccess
 
 pytestmark = [pytest.mark.pool, pytest.mark.full]
 

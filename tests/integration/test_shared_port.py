@@ -11,9 +11,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.fabric_access import drain_now, mhsm_fabric
-from tests.rest_client import Reply, RestClient, send
-from tests.running_pool import RunningPool, until
+from tests.support.fabric_access import drain_now, mhsm_fabric
+from tests.support.rest_client import Reply, RestClient, send
+from tests.support.running_pool import RunningPool, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

@@ -25,9 +25,9 @@ from hsm_pool.client import calls
 from hsm_pool.errors import AvailabilityError, KeyNotUsable, MHSMError, PartitionQuarantined, PoolLocked
 from mhsm.keys.v1 import keys_pb2
 from mhsm.record.v1 import record_pb2
-from tests.running_pool import RunningPool, TestOfficer, until
 from tests.selection import full_only
-from tests.store_access import ChainWentOn, StoreAccess
+from tests.support.running_pool import RunningPool, TestOfficer, until
+from tests.support.store_access import ChainWentOn, StoreAccess
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

@@ -12,11 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.cli.ending import UNREACHABLE
+from hsm_pool.cli.common.exit_codes import UNREACHABLE
 from hsm_pool.tools.chaos.hosts import BRIDGE, Hosts, NoHosts
-from tests.fabric_access import done_when_others_serve
-from tests.retries import report_retry
-from tests.running_pool import until
+from tests.support.fabric_access import done_when_others_serve
+from tests.support.retries import report_retry
+from tests.support.running_pool import until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 
@@ -41,7 +41,7 @@ with Pool.connect(sys.argv[1]) as pool:
 ON_EACH = """
 import hashlib, json, pathlib, sys
 from hsm_pool.client.connection import load_running
-from tests.running_pool import RetryingPool
+from tests.support.running_pool import RetryingPool
 
 # Signs with a key at each partition, and verifies at the next one.
 digest = hashlib.sha256(b"text").digest()

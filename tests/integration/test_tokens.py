@@ -23,10 +23,10 @@ from hsm_pool.client.aio import AsyncPool
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError, PermissionDenied, Unauthenticated
 from mhsm.keys.v1 import keys_pb2
-from tests.every_method import HEALTH, SERVICES, WATCH, described_methods, outcome
-from tests.identities import Clients
-from tests.role_tables import GUIDS
-from tests.running_pool import SECONDS_MIN, RetryingPool, RunningPool, mhsm, until
+from tests.support.every_method import HEALTH, SERVICES, WATCH, described_methods, outcome
+from tests.support.identities import Clients
+from tests.support.role_tables import GUIDS
+from tests.support.running_pool import SECONDS_MIN, RetryingPool, RunningPool, mhsm, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

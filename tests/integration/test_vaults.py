@@ -20,18 +20,18 @@ from google.protobuf.message_factory import GetMessageClass
 
 from hsm_pool import errors
 from hsm_pool.partition.api.rest.server import all_vault_routes
-from hsm_pool.partition.core.vault_access import SECRETS_USER, VAULT_ADMINISTRATOR, VAULT_ROLES
+from hsm_pool.partition.core.access.vault_access import SECRETS_USER, VAULT_ADMINISTRATOR, VAULT_ROLES
 from hsm_pool.tools.openapi.document import Nobody
 from mhsm.certificates.v1 import certificates_pb2
 from mhsm.crypto.v1 import crypto_pb2
 from mhsm.keys.v1 import keys_pb2
 from mhsm.secrets.v1 import secrets_pb2
-from tests.identities import Clients
-from tests.rest_client import Reply, RestClient, send
-from tests.retries import report_retry
-from tests.running_pool import CHANNEL_OPTIONS, RunningPool, mhsm, until
-from tests.unit.transfer_blobs import blob, ciphertext
-from tests.vault_client import VaultClient, made
+from tests.support.identities import Clients
+from tests.support.rest_client import Reply, RestClient, send
+from tests.support.retries import report_retry
+from tests.support.running_pool import CHANNEL_OPTIONS, RunningPool, mhsm, until
+from tests.support.transfer_blobs import blob, ciphertext
+from tests.support.vault_client import VaultClient, made
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

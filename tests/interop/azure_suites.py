@@ -34,12 +34,12 @@ from joserfc.jwk import RSAKey
 from benchmarks.bench_pool import BenchmarkPool
 from hsm_pool.client import azure_environment, tokens
 from hsm_pool.client.connection import RestConnection
-from hsm_pool.node.ports import free_ports
-from hsm_pool.settings import PartitionSettings, load
+from hsm_pool.common.settings import PartitionSettings, load
+from hsm_pool.node.provisioning.ports import free_ports
 from hsm_pool.tools.external_key_manager.pool_side import PoolSide
 from hsm_pool.tools.external_key_manager.server import ExternalKeyManager
 from security_domain.officers import make_officer, save_private_key
-from tests.object_stores import azurite
+from tests.support.object_stores import azurite
 
 _ROOT = Path(__file__).resolve().parent.parent.parent
 _STAND_INS = Path(__file__).resolve().parent / "stand_ins"

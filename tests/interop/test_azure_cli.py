@@ -35,7 +35,7 @@ from security_domain.azure.transfer_key import ExchangeKey
 from security_domain.errors import InvalidFile
 from security_domain.officers import save_private_key
 from security_domain.secret import Secret
-from tests.running_pool import RunningPool, TestOfficer, make_officers
+from tests.support.running_pool import RunningPool, TestOfficer, make_officers
 
 pytestmark = pytest.mark.slow
 

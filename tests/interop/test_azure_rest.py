@@ -25,8 +25,8 @@ from azure.keyvault.securitydomain import SecurityDomainClient
 
 from mhsm.keys.v1 import keys_pb2
 from security_domain.officers import save_private_key
-from tests.rest_client import download_body, token_of
-from tests.running_pool import RunningPool, TestOfficer
+from tests.support.rest_client import download_body, token_of
+from tests.support.running_pool import RunningPool, TestOfficer
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

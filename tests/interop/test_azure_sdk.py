@@ -35,8 +35,8 @@ from azure.keyvault.keys.crypto import (
     SignatureAlgorithm,
 )
 
-from hsm_pool.partition.core.roles import CRYPTO_USER
-from tests.running_pool import RunningPool, mhsm
+from hsm_pool.partition.core.access.roles import CRYPTO_USER
+from tests.support.running_pool import RunningPool, mhsm
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

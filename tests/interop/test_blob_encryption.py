@@ -12,9 +12,9 @@ pytest.importorskip("azure.identity", reason="Azure's SDK is not installed, see 
 
 from azure.storage.blob import ContainerClient
 
-from tests.azure_programs import documented_program, environment, run_python
-from tests.object_stores import azurite
-from tests.running_pool import RunningPool
+from tests.support.azure_programs import documented_program, environment, run_python
+from tests.support.object_stores import azurite
+from tests.support.running_pool import RunningPool
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

@@ -7,9 +7,9 @@ import pytest
 pytest.importorskip("azure.keyvault.keys", reason="Azure's SDK is not installed (scripts/setup azure)")
 pytest.importorskip("azure.identity", reason="Azure's SDK is not installed, see above")
 
-from tests.azure_programs import documented_program, environment, run_python
-from tests.gateway_client import proxy_variables
-from tests.running_pool import RunningPool
+from tests.support.azure_programs import documented_program, environment, run_python
+from tests.support.gateway_client import proxy_variables
+from tests.support.running_pool import RunningPool
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.azure_programs import documented_program, environment, run
-from tests.running_pool import ROOT, RunningPool
+from tests.support.azure_programs import documented_program, environment, run
+from tests.support.running_pool import ROOT, RunningPool
 
 SDK = ROOT / ".javascript"
 

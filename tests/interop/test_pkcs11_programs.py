@@ -17,8 +17,8 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.node.ports import free_ports
-from tests.running_pool import RunningPool, mhsm, until
+from hsm_pool.node.provisioning.ports import free_ports
+from tests.support.running_pool import RunningPool, mhsm, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.running_pool import ROOT
 from tests.selection import full_only
+from tests.support.running_pool import ROOT
 
 SCRIPT = ROOT / "scripts" / "run-examples"
 TIMEOUT_SECONDS = 1500

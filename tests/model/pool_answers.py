@@ -18,8 +18,8 @@ from mhsm.crypto.v1 import crypto_pb2
 from mhsm.keys.v1 import keys_pb2
 from security_domain.encoding import decode, encode
 from tests.model.reference import ReleaseRule, Version
-from tests.role_tables import METHODS
-from tests.unit.released_keys import opened
+from tests.support.released_keys import opened
+from tests.support.role_tables import METHODS
 
 DIGEST = hashlib.sha256(b"to be signed").digest()
 ACTIONS = {method.rpartition("/")[2]: action for method, (action, _) in METHODS.items()}

@@ -27,7 +27,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from tests.role_tables import ALLOWED, GUIDS
+from tests.support.role_tables import ALLOWED, GUIDS
 
 STILL_ALLOWED = {"DECRYPT", "UNWRAP_KEY", "VERIFY"}
 

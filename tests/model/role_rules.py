@@ -9,7 +9,7 @@ from hypothesis.stateful import rule
 
 from tests.model.pool_story import UNKNOWN_GUID, Story, partitions, positions
 from tests.model.reference import Assignment
-from tests.role_tables import ACTIONS, GUIDS
+from tests.support.role_tables import ACTIONS, GUIDS
 
 managers = st.sampled_from(["administrator", "administrator", "ann", "bob"])
 principals = st.sampled_from(["ann", "bob"])

@@ -16,7 +16,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from hsm_pool import limits
 from hsm_pool.errors import KeyChanged, MHSMError
-from hsm_pool.partition.core import key_use, lifecycle, requests, rotation
+from hsm_pool.partition.core import idempotency
 from hsm_pool.partition.core.commands import (
     Command,
     CreateKeyVersion,
@@ -30,6 +30,7 @@ from hsm_pool.partition.core.commands import (
     UpdateKeyVersion,
     UpdateRotationPolicy,
 )
+from hsm_pool.partition.core.keys import key_use
 from hsm_pool.partition.core.model import (
     POOL,
     Curve,
@@ -46,6 +47,7 @@ from hsm_pool.partition.core.model import (
     request_name,
     version_name,
 )
+from hsm_pool.partition.core.objects import lifecycle, rotation
 from hsm_pool.partition.core.state import Overlay, State
 from tests.model.reference import Policy, ReferencePool, Refused, Version
 
@@ -132,7 +134,7 @@ class CoreMachine(RuleBasedStateMachine):
         request_key = len(self.answers).to_bytes(4, "big")
         digest = repr(command).encode()
         record = RequestRecord(request_key, digest, b"reply" + request_key, self.now_ms)
-        self.overlay.put(requests.remember(self.overlay, record, room=16))
+        self.overlay.put(idempotency.remember(self.overlay, record, room=16))
         self.answers[request_key] = (digest, command, self.now_ms)
 
     def version_id(self, key: str, position: int) -> str:
@@ -358,11 +360,11 @@ class CoreMachine(RuleBasedStateMachine):
         digest, _, answered_ms = self.answers[request_key]
         if self.now_ms - answered_ms > limits.REQUEST_RETENTION_MS:
             return
-        record = requests.answered_before(self.overlay, request_key, digest)
+        record = idempotency.answered_before(self.overlay, request_key, digest)
         assert record is not None
         assert record.reply == b"reply" + request_key
         with pytest.raises(MHSMError) as refused:
-            requests.answered_before(self.overlay, request_key, digest + b"x")
+            idempotency.answered_before(self.overlay, request_key, digest + b"x")
         assert refused.value.reason == "REQUEST_ID_REUSED"
 
     @invariant()

@@ -15,7 +15,8 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule, run_state_machine_as_test
 
 from hsm_pool.errors import MHSMError
-from hsm_pool.partition.core import lifecycle, roles
+from hsm_pool.partition.core.access import roles
+from hsm_pool.partition.core.access.roles import Access, DataAction
 from hsm_pool.partition.core.commands import (
     Command,
     CreateRoleAssignment,
@@ -24,10 +25,10 @@ from hsm_pool.partition.core.commands import (
     DeleteRoleDefinition,
 )
 from hsm_pool.partition.core.model import POOL, PoolRecord, RoleAssignment, RoleDefinitionRecord
-from hsm_pool.partition.core.roles import Access, DataAction
+from hsm_pool.partition.core.objects import lifecycle
 from hsm_pool.partition.core.state import Overlay, State
 from tests.model.reference import Assignment, ReferencePool, Refused
-from tests.role_tables import ACTIONS, GUIDS
+from tests.support.role_tables import ACTIONS, GUIDS
 
 pytestmark = pytest.mark.slow
 

@@ -19,14 +19,14 @@ from hsm_pool.client import calls
 from hsm_pool.errors import KeyNotUsable, MHSMError
 from hsm_pool.tools.chaos.moved_clock import MovedClock, moved_clock
 from mhsm.keys.v1 import keys_pb2
-from tests.identities import Clients
 from tests.model.key_rules import LEVELS, KeyRules, keys, release_rules
 from tests.model.pool_answers import Environments, moment
 from tests.model.pool_story import HOUR_MS, callers, partitions
 from tests.model.reference import Assignment, ReferencePool, ReleaseRule
 from tests.model.role_rules import RoleRules, built_in, principals, scopes
-from tests.role_tables import ALLOWED, GUIDS
-from tests.running_pool import RunningPool, TestOfficer, until
+from tests.support.identities import Clients
+from tests.support.role_tables import ALLOWED, GUIDS
+from tests.support.running_pool import RunningPool, TestOfficer, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

@@ -5,40 +5,40 @@ from __future__ import annotations
 from tests.mutants.broken_build import BrokenBuild
 
 _BACKUP = "tests/integration/test_backup.py"
-_RUNNER = "tests/unit/ceremony_runner/test_run.py"
+_RUNNER = "tests/unit/tools/ceremony_runner/test_run.py"
 _CEREMONIES = "tests/integration/test_ceremonies.py"
 _AZURE_SUBMISSION = "tests/unit/security_domain/test_azure_submission.py"
 _CEREMONY_KILL = "tests/integration/test_ceremony_kill.py"
 _CEREMONY_REFUSALS = "tests/integration/test_ceremony_refusals.py"
-_HARDENING = "tests/unit/enclave/test_hardening.py"
+_HARDENING = "tests/unit/partition/sandbox/test_hardening.py"
 _CONTROLLER_HARDENING = "tests/unit/fabric_controller/test_fabric_hardening.py"
-_RESTORE_AND_EPOCHS = "tests/unit/test_restore_and_epochs.py"
+_RESTORE_AND_EPOCHS = "tests/unit/partition/core/cluster/test_restore_and_epochs.py"
 _KEY_PROPOSED = "new-generation-the new key-encryption key is proposed and not in force-partition"
-_DUE = "tests/unit/test_rotation.py"
-_ADMISSION = "tests/unit/test_admission.py"
-_REQUESTS = "tests/unit/test_requests.py"
-_ANSWERS = "tests/unit/test_answers.py"
-_PROCESSES = "tests/unit/node_agent/test_processes.py"
-_SERVICES = "tests/unit/test_plane_services.py"
-_FABRIC_PLANE = "tests/unit/test_fabric_plane.py"
-_LEFT_BEHIND = "tests/unit/node_agent/test_admission.py"
-_FLOOR = "tests/unit/store/test_floor.py"
-_RELEASE = "tests/unit/test_key_release.py"
-_KEY_ATTESTATION = "tests/unit/test_key_attestation.py"
-_STORE_ROOM = "tests/unit/test_store_room.py"
-_SECURE_WRAP = "tests/unit/test_secure_wrap.py"
-_KEY_TRANSFER = "tests/unit/test_key_transfer.py"
-_EVERY_METHOD = "tests/unit/audit/test_every_method.py"
-_EACH_SIGNATURE = "tests/unit/audit/test_each_signature.py"
-_PARTITION_FIRMWARE = "tests/unit/firmware/test_partition_firmware.py"
-_REPOSITORY = "tests/unit/firmware/test_repository.py"
-_SLOTS = "tests/unit/firmware/test_slots.py"
-_HOSTILE_LOGS = "tests/unit/audit/test_hostile_files.py"
-_VERIFY = "tests/unit/audit/test_verify.py"
-_SIGNATURES = "tests/unit/audit/test_signatures.py"
-_REMOVAL = "tests/unit/audit/test_removal.py"
-_PROOF = "tests/unit/audit/test_proof.py"
-_REVOKED = "tests/unit/store/test_revoked_epochs.py"
+_DUE = "tests/unit/partition/core/objects/test_rotation.py"
+_ADMISSION = "tests/unit/partition/services/test_admission.py"
+_REQUESTS = "tests/unit/partition/api/grpc/test_requests.py"
+_ANSWERS = "tests/unit/partition/api/grpc/test_responses.py"
+_PROCESSES = "tests/unit/node/supervision/test_processes.py"
+_SERVICES = "tests/unit/partition/api/grpc/test_plane_services.py"
+_FABRIC_PLANE = "tests/unit/partition/api/grpc/test_fabric_plane.py"
+_LEFT_BEHIND = "tests/unit/node/supervision/test_admission.py"
+_FLOOR = "tests/unit/partition/store/test_floor.py"
+_RELEASE = "tests/unit/partition/core/keys/test_key_release.py"
+_KEY_ATTESTATION = "tests/unit/partition/attestation/test_key_attestation.py"
+_STORE_ROOM = "tests/unit/partition/core/cluster/test_store_space.py"
+_SECURE_WRAP = "tests/unit/partition/core/keys/test_secure_wrap.py"
+_KEY_TRANSFER = "tests/unit/partition/core/keys/test_key_transfer.py"
+_EVERY_METHOD = "tests/unit/partition/audit/test_every_method.py"
+_EACH_SIGNATURE = "tests/unit/partition/audit/test_each_signature.py"
+_PARTITION_FIRMWARE = "tests/unit/partition/firmware/test_partition_firmware.py"
+_REPOSITORY = "tests/unit/partition/firmware/test_repository.py"
+_SLOTS = "tests/unit/partition/firmware/test_slots.py"
+_HOSTILE_LOGS = "tests/unit/partition/audit/test_hostile_files.py"
+_VERIFY = "tests/unit/partition/audit/test_verify.py"
+_SIGNATURES = "tests/unit/partition/audit/test_signatures.py"
+_REMOVAL = "tests/unit/partition/audit/test_removal.py"
+_PROOF = "tests/unit/partition/audit/test_proof.py"
+_REVOKED = "tests/unit/partition/store/test_revoked_epochs.py"
 _ROTATION = "tests/integration/test_share_rotation.py"
 _REST = "tests/integration/test_rest_security_domain.py"
 _REST_KEYS = "tests/integration/test_rest_keys.py"
@@ -69,7 +69,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "kept answers are counted and not weighed",
         "G8",
-        "hsm_pool/partition/core/requests.py",
+        "hsm_pool/partition/core/idempotency.py",
         '    surplus_bytes = view.bytes_held("request") + stored_bytes(record) - limits.REQUESTS_BYTES_MAX\n',
         "    surplus_bytes = 0\n",
         (f"{_STORE_ROOM}::test_kept_answers_never_weigh_more_than_their_bound",),
@@ -77,7 +77,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "the newest answers are forgotten when there are too many",
         "G1",
-        "hsm_pool/partition/core/requests.py",
+        "hsm_pool/partition/core/idempotency.py",
         "        changes[request_name(old.request_key)] = None\n",
         "        changes[request_name(record.request_key)] = None\n",
         (f"{_STORE_ROOM}::test_kept_answers_never_weigh_more_than_their_bound",),
@@ -85,7 +85,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "keys are counted and not weighed",
         "G8",
-        "hsm_pool/partition/core/pool_limits.py",
+        "hsm_pool/partition/core/objects/pool_limits.py",
         '    if _exceeds_limit(view, changes, limits.KEYS_BYTES_MAX, "key", "version"):\n',
         "    if False:\n",
         (f"{_STORE_ROOM}::test_all_keys_together_have_a_bound_and_what_makes_them_smaller_is_taken",),
@@ -94,14 +94,14 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "a store that is nearly full takes whatever comes",
         "G8",
         "hsm_pool/partition/store/committer.py",
-        "                store_room.check(self.room, mutation.command)\n",
+        "                store_space.check(self.room, mutation.command)\n",
         "",
         (f"{_STORE_ROOM}::test_a_full_store_refuses_what_grows_answers_repeats_and_takes_deletions",),
     ),
     BrokenBuild(
         "a store that met its quota stays full",
         "G1",
-        "hsm_pool/partition/runtime/store_upkeep.py",
+        "hsm_pool/partition/runtime/jobs/store_maintenance.py",
         "            self._store.disarm()\n",
         "",
         ("tests/integration/test_full_store.py::test_a_restart_heals_a_pool_whose_store_met_its_quota",),
@@ -120,36 +120,38 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "whatever lies in a firmware repository vouches for evidence",
         "G5",
-        "hsm_pool/cli/evidence_files.py",
+        "hsm_pool/cli/security_domain/evidence_files.py",
         "            source.refresh()\n            return {image.measurement: version for version, image in source.known().items()}\n",
         "            images = Repository(repository).images()\n"
         "            return {image.measurement: version for version, image in images.items()}\n",
-        ("tests/unit/client/test_firmware_evidence.py",),
+        ("tests/unit/cli/test_firmware_evidence.py",),
     ),
     BrokenBuild(
         "a process that stays up is called unstable for ever",
         "G8",
-        "hsm_pool/node/processes.py",
+        "hsm_pool/node/supervision/processes.py",
         "        if not self.failures or not stable:\n            return False\n",
         "        if stable:\n            return False\n",
-        ("tests/unit/node_agent/test_processes.py::test_failures_are_forgotten_once_when_a_child_stays_up",),
+        (
+            "tests/unit/node/supervision/test_processes.py::test_failures_are_forgotten_once_when_a_child_stays_up",
+        ),
     ),
     BrokenBuild(
         "the old partition of a replacement may be resumed later, it says",
         "G5",
-        "hsm_pool/partition/services/controller.py",
+        "hsm_pool/partition/services/admin/controller.py",
         "            if self._index in serving.replica.half_replaced():\n",
         "            if False:\n",
-        ("tests/unit/test_half_replaced.py",),
+        ("tests/unit/partition/store/test_half_replaced.py",),
         fails_with="^NotFresh",
     ),
     BrokenBuild(
         "a half-done replacement does not show",
         "G5",
-        "hsm_pool/partition/core/membership.py",
+        "hsm_pool/partition/core/cluster/membership.py",
         "if seen.get(index, 0) < admission.incarnation",
         "if not admission.ready",
-        ("tests/unit/test_half_replaced.py",),
+        ("tests/unit/partition/store/test_half_replaced.py",),
     ),
     BrokenBuild(
         "a partition whose evidence is refused calls for a quorum",
@@ -157,15 +159,15 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/runtime/partition.py",
         "            cause = Cause.EVIDENCE_REFUSED if self.state_directory.has_head() else Cause.DISK_IS_EMPTY\n",
         "            pass\n",
-        ("tests/unit/test_partition_state.py",),
+        ("tests/unit/partition/runtime/test_partition_state.py",),
     ),
     BrokenBuild(
         "mhsm kill signals whatever process has a recorded id",
         "G8",
-        "hsm_pool/node/process_facts.py",
+        "hsm_pool/node/supervision/process_facts.py",
         "            if supervisor is None or supervisor not in _ancestors(process_id):\n",
         "            if supervisor is None:\n",
-        ("tests/unit/client/test_own_processes.py",),
+        ("tests/unit/cli/test_own_processes.py",),
     ),
     BrokenBuild(
         "an answer leaves although its key changed while it was computed",
@@ -173,12 +175,14 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/store/replica.py",
         "            if self.unchanged(consulted):\n",
         "            if True:\n",
-        ("tests/unit/store/test_chain.py::test_an_answer_leaves_only_if_what_it_rests_on_still_holds",),
+        (
+            "tests/unit/partition/store/test_chain.py::test_an_answer_leaves_only_if_what_it_rests_on_still_holds",
+        ),
     ),
     BrokenBuild(
         "acknowledged before it is applied everywhere",
         "G2",
-        "hsm_pool/partition/core/freshness.py",
+        "hsm_pool/partition/core/cluster/freshness.py",
         "            if not shown and self._holds_on(hold) and now < hold.until:\n",
         "            if False:\n",
         (
@@ -205,7 +209,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         ("tests/integration/test_secrecy.py::test_no_security_domain_secret_stays_in_a_partition",),
         (
             (
-                "hsm_pool/partition/runtime/ceremonies.py",
+                "hsm_pool/partition/ceremony/ceremonies.py",
                 "            attempt.complete = True\n",
                 "            attempt.complete, self._kept = True, result\n",
             ),
@@ -222,15 +226,15 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "no floor of two serving partitions",
         "G5",
-        "hsm_pool/partition/core/membership.py",
+        "hsm_pool/partition/core/cluster/membership.py",
         "    if len(remaining) < SERVING_MIN:\n",
         "    if len(remaining) < 0:\n",
-        ("tests/unit/test_core.py::test_two_drains_cannot_both_win",),
+        ("tests/unit/partition/core/test_core.py::test_two_drains_cannot_both_win",),
     ),
     BrokenBuild(
         "the floor of two counts a partition that renews and holds no lease",
         "G5",
-        "hsm_pool/partition/core/freshness.py",
+        "hsm_pool/partition/core/cluster/freshness.py",
         "index for index in self.lease_holders(now) if now < self._peers[index].lease_until",
         "index for index in self.lease_holders(now)",
         (f"{_FLOOR}::test_a_partition_whose_clock_is_off_does_not_count_for_the_floor",),
@@ -262,15 +266,17 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a partition is replaced as often as the controller likes",
         "G5",
-        "hsm_pool/partition/core/membership.py",
+        "hsm_pool/partition/core/cluster/membership.py",
         "    if made_up_ms > command.time_ms + ADMISSIONS_AT_ONCE * ADMISSION_MS:\n",
         "    if False:\n",
-        ("tests/unit/test_core.py::test_a_partition_is_replaced_four_times_at_once_and_then_once_an_hour",),
+        (
+            "tests/unit/partition/core/test_core.py::test_a_partition_is_replaced_four_times_at_once_and_then_once_an_hour",
+        ),
     ),
     BrokenBuild(
         "what replaced partitions left behind is kept for ever",
         "G5",
-        "hsm_pool/node/partition_admission.py",
+        "hsm_pool/node/supervision/partition_admission.py",
         "        _remove_older(directory, users)\n",
         "",
         (f"{_LEFT_BEHIND}::test_of_what_replaced_partitions_left_behind_the_newest_two_are_kept",),
@@ -303,7 +309,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a partition obeys while it restarts",
         "G5",
-        "hsm_pool/partition/services/controller.py",
+        "hsm_pool/partition/services/admin/controller.py",
         "            self._ending = True\n",
         "",
         (f"{_SERVICES}::test_nothing_is_obeyed_after_a_restart",),
@@ -356,7 +362,9 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/store/loading.py",
         "            chain.check_link(position, entry)\n",
         "            pass\n",
-        ("tests/unit/store/test_loading.py::test_slots_of_the_log_are_not_swapped_copied_or_emptied",),
+        (
+            "tests/unit/partition/store/test_loading.py::test_slots_of_the_log_are_not_swapped_copied_or_emptied",
+        ),
     ),
     BrokenBuild(
         "a transaction under the keys of a revoked epoch is taken",
@@ -402,7 +410,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "the text of an unhandled exception reaches the client",
         "G8",
-        "hsm_pool/partition/services/pipeline.py",
+        "hsm_pool/partition/services/pipeline/pipeline.py",
         '    return InternalError(f"internal error, correlation id {correlation_id}")\n',
         '    return InternalError(f"internal error {error}, correlation id {correlation_id}")\n',
         ("tests/integration/test_guarantees.py::test_an_unhandled_exception_shows_a_correlation_id_only",),
@@ -437,7 +445,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "keys are served while the pool is being restored",
         "G2",
-        "hsm_pool/partition/core/restore.py",
+        "hsm_pool/partition/core/cluster/restore.py",
         "    if restore and not restore.phase.over:\n",
         "    if False:\n",
         ("tests/integration/test_backup.py::test_a_restore_is_all_or_nothing",),
@@ -448,12 +456,12 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/backup/bundle.py",
         "    if not authentic or stated != (form, domain.pool_id, domain.generation):\n",
         "    if stated != (form, domain.pool_id, domain.generation):\n",
-        ("tests/unit/test_backup_format.py::test_a_changed_manifest_is_refused",),
+        ("tests/unit/partition/backup/test_backup_format.py::test_a_changed_manifest_is_refused",),
     ),
     BrokenBuild(
         "a key-encryption key is used before every serving partition holds it",
         "G1",
-        "hsm_pool/partition/core/epochs.py",
+        "hsm_pool/partition/core/cluster/epochs.py",
         "            if not held_by_enough(command.serving, pool.holders):\n",
         "            if False:\n",
         (f"{_RESTORE_AND_EPOCHS}::test_an_epoch_needs_every_serving_partition_and_two",),
@@ -461,7 +469,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a partition that was restarted still counts as holding a proposed key",
         "G1",
-        "hsm_pool/partition/core/membership.py",
+        "hsm_pool/partition/core/cluster/membership.py",
         "            holders = pool.holders - {command.index}\n",
         "            holders = pool.holders\n",
         (f"{_RESTORE_AND_EPOCHS}::test_a_partition_that_was_drained_says_anew_that_it_holds_the_key",),
@@ -469,7 +477,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "an epoch is activated although a partition was resumed since it was asked who serves",
         "G5",
-        "hsm_pool/partition/core/epochs.py",
+        "hsm_pool/partition/core/cluster/epochs.py",
         "            if command.drained != pool.drained:\n",
         "            if False:\n",
         (f"{_RESTORE_AND_EPOCHS}::test_an_epoch_is_not_activated_over_a_drain_or_a_resumption",),
@@ -477,7 +485,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a new proposal of an epoch inherits the holders of the one before it",
         "G1",
-        "hsm_pool/partition/core/epochs.py",
+        "hsm_pool/partition/core/cluster/epochs.py",
         "            holders = frozenset({command.holder})\n",
         "            holders = pool.holders | {command.holder}\n",
         (f"{_RESTORE_AND_EPOCHS}::test_a_new_proposal_begins_with_its_proposer_alone",),
@@ -493,10 +501,10 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a restart does not keep the floor of two",
         "G5",
-        "hsm_pool/partition/core/membership.py",
+        "hsm_pool/partition/core/cluster/membership.py",
         "            _check_floor(command, pool)\n            return {}\n",
         "            return {}\n",
-        ("tests/unit/test_core.py::test_a_restart_needs_a_drained_partition_and_two_others",),
+        ("tests/unit/partition/core/test_core.py::test_a_restart_needs_a_drained_partition_and_two_others",),
     ),
     BrokenBuild(
         "the counter of the controller's commands is not written down",
@@ -504,7 +512,9 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/runtime/command_counter.py",
         "            write_atomically(self._path, str(counter).encode())\n",
         "",
-        ("tests/unit/test_command_counter.py::test_repeats_and_older_ones_are_refused_also_after_a_restart",),
+        (
+            "tests/unit/partition/runtime/test_command_counter.py::test_repeats_and_older_ones_are_refused_also_after_a_restart",
+        ),
     ),
     BrokenBuild(
         "unknown fields pass the guard of the fabric plane",
@@ -512,7 +522,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/api/grpc/enclave_guard.py",
         "    if len(UnknownFieldSet(message)):\n",
         "    if False:\n",
-        ("tests/unit/test_enclave_guard.py::test_unknown_fields_are_refused",),
+        ("tests/unit/partition/api/grpc/test_enclave_guard.py::test_unknown_fields_are_refused",),
     ),
     BrokenBuild(
         "the planner takes a second partition out",
@@ -528,7 +538,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/attestation/verifier.py",
         '        owner, owner_uri, _ = open_token(evidence.owner_token, self._anchors.owner_root, "owner", now)\n',
         '        owner, owner_uri = platform, platform_uri.replace("platform", "partition")\n',
-        ("tests/unit/test_evidence.py::test_both_roots_must_have_certified",),
+        ("tests/unit/partition/attestation/test_evidence.py::test_both_roots_must_have_certified",),
     ),
     BrokenBuild(
         "a peer is admitted whatever its evidence says of it",
@@ -541,7 +551,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "an officer opens his share for an exchange key without evidence",
         "G4",
-        "hsm_pool/cli/submit_share_command.py",
+        "hsm_pool/cli/security_domain/submit_share_command.py",
         "        require_evidence(attempt_file, attempt, anchors, attempt.exchange_public_key)\n",
         "",
         ("tests/integration/test_attestation.py::test_a_share_is_opened_for_an_attested_exchange_key_only",),
@@ -558,10 +568,12 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a partition that serves is replaced",
         "G5",
-        "hsm_pool/partition/core/membership.py",
+        "hsm_pool/partition/core/cluster/membership.py",
         "    if command.index in command.serving:\n",
         "    if False:\n",
-        ("tests/unit/test_core.py::test_only_a_dead_partition_is_replaced_and_a_repeat_goes_on_with_it",),
+        (
+            "tests/unit/partition/core/test_core.py::test_only_a_dead_partition_is_replaced_and_a_repeat_goes_on_with_it",
+        ),
     ),
     BrokenBuild(
         "a controller that was killed replaces the healthy new partition again",
@@ -588,7 +600,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "                lambda: self._stopped or self.serving() == self.lease_holders(), _RENEWAL_WAIT_SECONDS\n",
         "                lambda: True, _RENEWAL_WAIT_SECONDS\n",
         (
-            "tests/unit/store/test_floor.py::test_a_partition_that_has_just_started_waits_for_the_word_of_the_others",
+            "tests/unit/partition/store/test_floor.py::test_a_partition_that_has_just_started_waits_for_the_word_of_the_others",
         ),
     ),
     BrokenBuild(
@@ -597,7 +609,9 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/store/replica.py",
         "                    self._wait_stable(self.head.sequence, deadline)\n                    self._await_lease(deadline)\n                    raise error\n",
         "                    raise error\n",
-        ("tests/unit/store/test_chain.py::test_a_limit_is_refused_when_all_that_was_counted_is_stable",),
+        (
+            "tests/unit/partition/store/test_chain.py::test_a_limit_is_refused_when_all_that_was_counted_is_stable",
+        ),
         fails_with="^LimitExceeded",
     ),
     BrokenBuild(
@@ -606,23 +620,29 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/api/grpc/enclave_guard.py",
         "        self._audit_rejections(at_once=True)\n",
         "        self._audit_rejections()\n",
-        ("tests/unit/test_fabric_plane.py::test_what_was_refused_last_is_on_record_when_the_partition_ends",),
+        (
+            "tests/unit/partition/api/grpc/test_fabric_plane.py::test_what_was_refused_last_is_on_record_when_the_partition_ends",
+        ),
     ),
     BrokenBuild(
         "a drain counts who may hold a lease",
         "G5",
-        "hsm_pool/partition/services/controller.py",
+        "hsm_pool/partition/services/admin/controller.py",
         "DrainPartition(self._index, serving.replica.await_serving())",
         "DrainPartition(self._index, serving.replica.lease_holders())",
-        ("tests/unit/test_plane_services.py::test_the_floor_counts_who_serves_by_his_own_word[Drain]",),
+        (
+            "tests/unit/partition/api/grpc/test_plane_services.py::test_the_floor_counts_who_serves_by_his_own_word[Drain]",
+        ),
     ),
     BrokenBuild(
         "a restart counts everybody",
         "G5",
-        "hsm_pool/partition/services/controller.py",
+        "hsm_pool/partition/services/admin/controller.py",
         "RestartPartition(self._index, serving.replica.await_serving())",
         "RestartPartition(self._index, frozenset({0, 1, 2}))",
-        ("tests/unit/test_plane_services.py::test_the_floor_counts_who_serves_by_his_own_word[Restart]",),
+        (
+            "tests/unit/partition/api/grpc/test_plane_services.py::test_the_floor_counts_who_serves_by_his_own_word[Restart]",
+        ),
     ),
     BrokenBuild(
         "a replacement counts everybody",
@@ -630,23 +650,25 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/runtime/admissions.py",
         "member_id, replica.await_serving())",
         "member_id, frozenset({0, 1, 2} - {index}))",
-        ("tests/unit/test_plane_services.py::test_the_floor_counts_who_serves_by_his_own_word[Heal]",),
+        (
+            "tests/unit/partition/api/grpc/test_plane_services.py::test_the_floor_counts_who_serves_by_his_own_word[Heal]",
+        ),
     ),
     BrokenBuild(
         "a link at the place of a directory is followed when the directory is given",
         "G3",
-        "hsm_pool/regular_files.py",
+        "hsm_pool/common/regular_files.py",
         "os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC",
         "os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC",
-        ("tests/unit/node_agent/test_ownership.py",),
+        ("tests/unit/node/supervision/test_ownership.py",),
     ),
     BrokenBuild(
         "links in a node's directory are followed at the start",
         "G3",
-        "hsm_pool/node/users.py",
+        "hsm_pool/node/supervision/users.py",
         "        if path.is_symlink():  # the agent's own: nothing behind it is given away\n",
         "        if False:\n",
-        ("tests/unit/node_agent/test_ownership.py",),
+        ("tests/unit/node/supervision/test_ownership.py",),
     ),
     BrokenBuild(
         "keys that the owner has not certified sign logs",
@@ -654,7 +676,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/audit/signers.py",
         "            key.check(self._root, self._pool_id)\n",
         "",
-        ("tests/unit/audit/test_verify.py::test_a_root_of_another_owner_is_one_finding",),
+        ("tests/unit/partition/audit/test_verify.py::test_a_root_of_another_owner_is_one_finding",),
     ),
     BrokenBuild(
         "a transaction forgets more answers than the store takes operations",
@@ -662,32 +684,34 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/store/committer.py",
         "            room = limits.OPERATIONS_PER_TRANSACTION_MAX - 3 - len(scratch.changes)\n",
         "            room = 1000\n",
-        ("tests/unit/test_store_room.py::test_a_large_answer_forgets_no_more_than_a_transaction_holds",),
+        (
+            "tests/unit/partition/core/cluster/test_store_space.py::test_a_large_answer_forgets_no_more_than_a_transaction_holds",
+        ),
     ),
     BrokenBuild(
         "a store member that lost its disk starts without its data",
         "G1",
-        "hsm_pool/node/store_disk.py",
+        "hsm_pool/node/etcd/store_disk.py",
         "        return not lost\n",
         "        return True\n",
-        ("tests/unit/node_agent/test_store_disk.py",),
+        ("tests/unit/node/etcd/test_store_disk.py",),
     ),
     BrokenBuild(
         "that a store member had data is forgotten by the next agent",
         "G1",
-        "hsm_pool/node/store_disk.py",
+        "hsm_pool/node/etcd/store_disk.py",
         "        self._had_log = noted == admission\n",
         "        self._had_log = False\n",
-        ("tests/unit/node_agent/test_store_disk.py",),
+        ("tests/unit/node/etcd/test_store_disk.py",),
     ),
     BrokenBuild(
         "who a dead partition was is forgotten with the keys of then",
         "G5",
-        "hsm_pool/partition/core/freshness.py",
+        "hsm_pool/partition/core/cluster/freshness.py",
         "        self._reported[index] = max(incarnation, self._reported.get(index, 0))\n",
         "",
         (
-            "tests/unit/store/test_revoked_epochs.py::test_who_a_dead_partition_was_is_known_after_a_new_epoch",
+            "tests/unit/partition/store/test_revoked_epochs.py::test_who_a_dead_partition_was_is_known_after_a_new_epoch",
         ),
     ),
     BrokenBuild(
@@ -697,7 +721,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "                    if not membership.may_be_of(state.pool(), index, incarnation):\n                        incarnation = 0\n",
         "",
         (
-            "tests/unit/store/test_revoked_epochs.py::test_who_a_dead_partition_was_is_known_after_a_new_epoch",
+            "tests/unit/partition/store/test_revoked_epochs.py::test_who_a_dead_partition_was_is_known_after_a_new_epoch",
         ),
     ),
     BrokenBuild(
@@ -766,12 +790,12 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/store/committer.py",
         "                if mutation.access:\n",
         "                if False:\n",
-        ("tests/unit/test_roles.py::test_a_mutation_is_decided_again_in_its_batch",),
+        ("tests/unit/partition/core/access/test_roles.py::test_a_mutation_is_decided_again_in_its_batch",),
     ),
     BrokenBuild(
         "roles are not decided with the key",
         "G2",
-        "hsm_pool/partition/services/crypto.py",
+        "hsm_pool/partition/services/keys/crypto.py",
         "            roles.check(view, call.access_to_key(use.key, operation))\n",
         "",
         ("tests/integration/test_roles.py::test_a_role_at_a_key_holds_for_that_key_only",),
@@ -779,7 +803,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a custom role has what it excludes",
         "G8",
-        "hsm_pool/partition/core/roles.py",
+        "hsm_pool/partition/core/access/roles.py",
         "    allowed = set(record.data_actions) - set(record.not_data_actions)\n",
         "    allowed = set(record.data_actions)\n",
         ("tests/model/test_pool_machine.py::test_a_pool_answers_as_the_reference",),
@@ -787,7 +811,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a signature that does not verify is called valid on the wire",
         "G8",
-        "hsm_pool/partition/services/crypto.py",
+        "hsm_pool/partition/services/keys/crypto.py",
         "            except operations.InvalidSignature:\n                return False\n",
         "            except operations.InvalidSignature:\n                return True\n",
         ("tests/vectors/test_over_grpc.py::test_vectors[ECDSA]",),
@@ -798,12 +822,12 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/tokens/verification.py",
         "        if not any(entry in presented for entry in accepted):\n",
         "        if audience is Ellipsis:\n",
-        ("tests/unit/tokens/test_tokens.py::test_a_token_with_bad_claims_is_refused",),
+        ("tests/unit/partition/tokens/test_tokens.py::test_a_token_with_bad_claims_is_refused",),
     ),
     BrokenBuild(
         "a method is without its data action",
         "G8",
-        "hsm_pool/partition/services/operations.py",
+        "hsm_pool/partition/services/pipeline/operations.py",
         '        replace(_crypto("GetRandomBytes", _A.RANDOM), scoped=False),\n',
         "",
         ("tests/integration/test_authorization.py::test_the_table_names_every_method_and_no_other",),
@@ -811,15 +835,17 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a role at one key holds for all",
         "G8",
-        "hsm_pool/partition/core/roles.py",
+        "hsm_pool/partition/core/access/roles.py",
         "    return assigned in _WHOLE_POOL_SCOPES or same_scope(view, assigned, wanted)\n",
         "    return bool(assigned and wanted)\n",
-        ("tests/unit/test_roles.py::test_no_access_without_its_data_action_at_its_scope",),
+        (
+            "tests/unit/partition/core/access/test_roles.py::test_no_access_without_its_data_action_at_its_scope",
+        ),
     ),
     BrokenBuild(
         "whoever reads the roles of one key lists those of all",
         "G8",
-        "hsm_pool/partition/services/roles.py",
+        "hsm_pool/partition/services/admin/roles.py",
         "consult_all(roles.permitted(access, decide), call.deadline)",
         "consult_all(decide, call.deadline)",
         ("tests/integration/test_roles.py::test_the_command_manages_roles",),
@@ -827,23 +853,25 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "firmware below the pool's security version is activated",
         "G5",
-        "hsm_pool/partition/core/membership.py",
+        "hsm_pool/partition/core/cluster/membership.py",
         "    if command.security_version < pool.security_version_floor:\n",
         "    if False:\n",
-        ("tests/unit/test_core.py::test_the_security_version_of_a_pool_only_rises",),
+        ("tests/unit/partition/core/test_core.py::test_the_security_version_of_a_pool_only_rises",),
     ),
     BrokenBuild(
         "an unpacked image is not compared with its metadata",
         "G5",
-        "hsm_pool/partition/attestation/slots.py",
+        "hsm_pool/partition/firmware/slots.py",
         "        if found != (manifest, measurement):\n",
         "        if False:\n",
-        ("tests/unit/firmware/test_slots.py::test_staging_is_repeatable_and_checks_what_was_unpacked",),
+        (
+            "tests/unit/partition/firmware/test_slots.py::test_staging_is_repeatable_and_checks_what_was_unpacked",
+        ),
     ),
     BrokenBuild(
         "a firmware repository may hold a pipe",
         "G5",
-        "hsm_pool/regular_files.py",
+        "hsm_pool/common/regular_files.py",
         "    if stat.S_ISREG(os.fstat(descriptor).st_mode):\n",
         "    os.set_blocking(descriptor, True)\n    if True:\n",
         (f"{_REPOSITORY}::test_a_pipe_in_the_place_of_a_file_is_refused",),
@@ -851,11 +879,11 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a firmware repository that hangs is waited for",
         "G5",
-        "hsm_pool/partition/attestation/bounded_reads.py",
+        "hsm_pool/partition/firmware/bounded_reads.py",
         "            return result.result(timeout_seconds)\n",
         "            return result.result()\n",
         (
-            "tests/unit/firmware/test_bounded_reads.py",
+            "tests/unit/partition/firmware/test_bounded_reads.py",
             f"{_PARTITION_FIRMWARE}::test_a_repository_that_does_not_answer_holds_up_nobody",
         ),
     ),
@@ -870,18 +898,18 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "officers do not know the pool's floor of the security version",
         "G4",
-        "hsm_pool/cli/evidence_files.py",
+        "hsm_pool/cli/security_domain/evidence_files.py",
         "            floor = security_version_floor(directory)\n",
         "",
-        ("tests/unit/client/test_evidence_files.py::test_firmware_below_the_floor_of_any_node_is_refused",),
+        ("tests/unit/cli/test_evidence_files.py::test_firmware_below_the_floor_of_any_node_is_refused",),
     ),
     BrokenBuild(
         "a damaged image is an accident",
         "G8",
-        "hsm_pool/partition/attestation/image.py",
+        "hsm_pool/partition/firmware/image.py",
         "    zlib.error,\n",
         "",
-        ("tests/unit/firmware/test_image.py::test_what_is_damaged_is_named",),
+        ("tests/unit/partition/firmware/test_image.py::test_what_is_damaged_is_named",),
         fails_with="^error: .* while decompressing",
     ),
     BrokenBuild(
@@ -908,7 +936,9 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/store/applied.py",
         "        self.on_loaded(state.pool())\n",
         "",
-        ("tests/unit/test_partition_state.py::test_firmware_below_the_floor_never_holds_a_lease",),
+        (
+            "tests/unit/partition/runtime/test_partition_state.py::test_firmware_below_the_floor_never_holds_a_lease",
+        ),
     ),
     BrokenBuild(
         "a partition on a new disk stays with what is installed",
@@ -921,7 +951,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a firmware repository leads out of its directory",
         "G5",
-        "hsm_pool/partition/attestation/update.py",
+        "hsm_pool/partition/firmware/update.py",
         " or not path.is_relative_to(self._directory):\n",
         ":\n",
         (f"{_REPOSITORY}::test_a_repository_that_was_attacked_is_refused",),
@@ -932,7 +962,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/attestation/evidence.py",
         "DebugStatus.ENABLED if dumpable or traced else",
         "DebugStatus.ENABLED if dumpable else",
-        ("tests/unit/test_evidence.py::test_a_debugger_that_is_attached_shows",),
+        ("tests/unit/partition/attestation/test_evidence.py::test_a_debugger_that_is_attached_shows",),
     ),
     BrokenBuild(
         "an image is kept as soon as it holds a lease",
@@ -953,15 +983,15 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "an image that hangs is waited for",
         "G5",
-        "hsm_pool/node/agent.py",
+        "hsm_pool/node/supervision/agent.py",
         "        partition.kill()\n",
         "        pass\n",
-        ("tests/unit/node_agent/test_firmware.py::test_an_image_that_does_not_serve_is_given_up",),
+        ("tests/unit/node/supervision/test_firmware.py::test_an_image_that_does_not_serve_is_given_up",),
     ),
     BrokenBuild(
         "an image is kept because the one before it served",
         "G5",
-        "hsm_pool/partition/attestation/slots.py",
+        "hsm_pool/partition/firmware/slots.py",
         "        if not state.confirmed and state.version == version:\n",
         "        if not state.confirmed:\n",
         (f"{_SLOTS}::test_only_what_served_is_confirmed",),
@@ -969,7 +999,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a node goes back to an image that never served",
         "G5",
-        "hsm_pool/partition/attestation/slots.py",
+        "hsm_pool/partition/firmware/slots.py",
         "        if state.confirmed:\n            new",
         "        if True:\n            new",
         (f"{_SLOTS}::test_an_image_that_never_served_is_nothing_to_go_back_to",),
@@ -977,7 +1007,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a node goes back below the security version of the pool",
         "G5",
-        "hsm_pool/partition/attestation/slots.py",
+        "hsm_pool/partition/firmware/slots.py",
         "            self._write(replace(state, previous=state.version))\n",
         "            pass\n",
         (f"{_SLOTS}::test_the_one_before_is_not_started_below_the_security_version",),
@@ -985,18 +1015,20 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a new partition keeps the image that its node ran",
         "G5",
-        "hsm_pool/node/partition_admission.py",
+        "hsm_pool/node/supervision/partition_admission.py",
         "            Slots(Path(settings.firmware.directory)).doubt()\n",
         "            pass\n",
-        ("tests/unit/node_agent/test_admission.py::test_a_new_partition_proves_its_image_again",),
+        ("tests/unit/node/supervision/test_admission.py::test_a_new_partition_proves_its_image_again",),
     ),
     BrokenBuild(
         "a partition is resumed although a new one was admitted in its place",
         "G5",
-        "hsm_pool/partition/core/membership.py",
+        "hsm_pool/partition/core/cluster/membership.py",
         "            if admission and command.incarnation < admission.incarnation:\n",
         "            if False:\n",
-        ("tests/unit/test_core.py::test_only_a_dead_partition_is_replaced_and_a_repeat_goes_on_with_it",),
+        (
+            "tests/unit/partition/core/test_core.py::test_only_a_dead_partition_is_replaced_and_a_repeat_goes_on_with_it",
+        ),
     ),
     BrokenBuild(
         "a record is written after the answer has left",
@@ -1011,7 +1043,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "the backup of a key is polled, so it is never on record",
         "G7",
-        "hsm_pool/partition/services/operations.py",
+        "hsm_pool/partition/services/pipeline/operations.py",
         '        _read("BackupKey", _A.KEYS_BACKUP, "KeyBackup", scoped=True),\n',
         '        replace(_read("BackupKey", _A.KEYS_BACKUP, "KeyBackup", scoped=True), polled=True),\n',
         (f"{_EVERY_METHOD}::test_a_call_leaves_one_record_of_its_name",),
@@ -1030,7 +1062,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/audit/comparison.py",
         "        if anchor.checkpoint.root != root:\n",
         "        if False:\n",
-        ("tests/unit/audit/test_verify.py::test_a_rewritten_record_is_detected",),
+        ("tests/unit/partition/audit/test_verify.py::test_a_rewritten_record_is_detected",),
     ),
     BrokenBuild(
         "verify does not look for a checkpoint that was dropped",
@@ -1038,7 +1070,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/audit/verify.py",
         "            if number not in shown and number >= first:\n",
         "            if False:\n",
-        ("tests/unit/audit/test_verify.py::test_a_dropped_checkpoint_is_detected",),
+        ("tests/unit/partition/audit/test_verify.py::test_a_dropped_checkpoint_is_detected",),
     ),
     BrokenBuild(
         "a log that was begun anew is taken for the one before",
@@ -1046,7 +1078,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/audit/lost_logs.py",
         "        if partition in present and present[partition] in {None, origin}:\n",
         "        if partition in present:\n",
-        ("tests/unit/audit/test_verify.py::test_a_log_that_was_begun_anew_is_detected",),
+        ("tests/unit/partition/audit/test_verify.py::test_a_log_that_was_begun_anew_is_detected",),
     ),
     BrokenBuild(
         "one known loss excuses all",
@@ -1054,7 +1086,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/audit/lost_logs.py",
         "log_id_of(newest) in known, partition",
         "bool(known), partition",
-        ("tests/unit/audit/test_verify.py::test_a_log_that_was_begun_anew_is_detected",),
+        ("tests/unit/partition/audit/test_verify.py::test_a_log_that_was_begun_anew_is_detected",),
     ),
     BrokenBuild(
         "verify believes a removal that no checkpoint covers",
@@ -1123,7 +1155,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "an export says itself which logs there must be",
         "G7",
-        "hsm_pool/cli/audit_commands.py",
+        "hsm_pool/cli/audit/audit_commands.py",
         "partition_directory(directory, index) for index in _PARTITIONS}",
         'partition_directory(directory, index) for index in document.get("partitions", _PARTITIONS)}',
         (f"{_HOSTILE_LOGS}::test_an_export_does_not_say_which_partitions_there_are",),
@@ -1173,7 +1205,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/audit/query.py",
         "    return whole\n",
         "    return text\n",
-        ("tests/unit/audit/test_log.py::test_a_time_filters_the_same_in_all_its_forms",),
+        ("tests/unit/partition/audit/test_log.py::test_a_time_filters_the_same_in_all_its_forms",),
     ),
     BrokenBuild(
         "a checkpoint may be signed by any partition",
@@ -1269,7 +1301,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a proof of consistency may begin with another checkpoint than the one that was kept",
         "G7",
-        "hsm_pool/cli/audit_proof_commands.py",
+        "hsm_pool/cli/audit/audit_proof_commands.py",
         "    if roots != {shown.old_root}:\n",
         "    if False:\n",
         (f"{_PROOF}::test_a_proof_of_consistency_begins_with_the_checkpoint_that_was_kept",),
@@ -1288,7 +1320,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/audit/witness.py",
         "        verify_consistency(size, root, checkpoint.size, checkpoint.root, proof)\n",
         "        del size, root, proof\n",
-        ("tests/unit/audit/test_verify.py::test_a_witness_does_not_cosign_another_history",),
+        ("tests/unit/partition/audit/test_verify.py::test_a_witness_does_not_cosign_another_history",),
     ),
     BrokenBuild(
         "operations go on when their records cannot be written",
@@ -1296,7 +1328,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/audit/log.py",
         '        if self._on_failure == "stop":\n            raise',
         "        if False:\n            raise",
-        ("tests/unit/audit/test_log.py::test_a_file_that_cannot_grow_stops_operations",),
+        ("tests/unit/partition/audit/test_log.py::test_a_file_that_cannot_grow_stops_operations",),
         fails_with="^TimeoutExpired",
     ),
     BrokenBuild(
@@ -1311,7 +1343,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "first come, first served: no fairness between principals",
         "G8",
-        "hsm_pool/partition/core/fair_queue.py",
+        "hsm_pool/partition/core/cluster/fair_queue.py",
         "            ticket = min(allowed, key=lambda entry: self._used[entry.principal])\n",
         "            ticket = allowed[0]\n",
         (f"{_ADMISSION}::test_who_used_least_is_next_and_a_batch_counts_as_the_work_it_is",),
@@ -1319,7 +1351,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a full queue refuses whoever comes last",
         "G8",
-        "hsm_pool/partition/core/fair_queue.py",
+        "hsm_pool/partition/core/cluster/fair_queue.py",
         "        return next(entry for entry in reversed(waiting) if counts[entry.principal] == most)\n",
         "        return waiting[-1]\n",
         (f"{_ADMISSION}::test_a_full_queue_refuses_the_newest_of_the_greediest_only",),
@@ -1327,7 +1359,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "one principal may hold every place",
         "G8",
-        "hsm_pool/partition/core/fair_queue.py",
+        "hsm_pool/partition/core/cluster/fair_queue.py",
         "            and self._running_of.get(principal, 0) < self.bounds.running_of_principal\n",
         "",
         (f"{_ADMISSION}::test_the_modest_one_runs_at_once_whatever_the_greedy_one_holds",),
@@ -1351,15 +1383,15 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a disabled key still decrypts",
         "G2",
-        "hsm_pool/partition/core/key_use.py",
+        "hsm_pool/partition/core/keys/key_use.py",
         "    check_enabled(version, operation.azure_name)\n",
         "    if operation not in _EXEMPT_FROM_TIME:\n        check_enabled(version, operation.azure_name)\n",
-        ("tests/unit/test_core.py::test_use_of_disabled_and_expired_versions",),
+        ("tests/unit/partition/core/test_core.py::test_use_of_disabled_and_expired_versions",),
     ),
     BrokenBuild(
         "answers that nobody reads are not counted",
         "G8",
-        "hsm_pool/partition/api/grpc/answers.py",
+        "hsm_pool/partition/api/grpc/responses.py",
         "        self._quotas.add(principal, size)\n",
         "        self._quotas.add(principal, 0)\n",
         (f"{_ANSWERS}::test_who_leaves_his_answers_unread_is_refused_and_nobody_else",),
@@ -1368,7 +1400,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a call that finds no place is read first",
         "G8",
-        "hsm_pool/partition/core/fair_queue.py",
+        "hsm_pool/partition/core/cluster/fair_queue.py",
         "        return self._newest_of_greediest([*waiting, newest]) is newest\n",
         "        return False\n",
         (f"{_ADMISSION}::test_a_call_that_finds_no_place_is_refused_before_its_request_is_read",),
@@ -1414,10 +1446,10 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "log lines are not redacted",
         "G3",
-        "hsm_pool/partition/observability/logs.py",
+        "hsm_pool/common/logs.py",
         "            redact,\n",
         "",
-        ("tests/unit/observability/test_logs.py::test_a_field_of_a_forbidden_name_is_redacted",),
+        ("tests/unit/common/test_logs.py::test_a_field_of_a_forbidden_name_is_redacted",),
     ),
     BrokenBuild(
         "an object store overwrites",
@@ -1433,7 +1465,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/client/backups.py",
         "    except (ValueError, KeyError, TypeError, RecursionError):\n        raise _unreadable(file)",
         "    except KeyError:\n        raise _unreadable(file)",
-        ("tests/unit/client/test_exit_codes.py::test_a_broken_file_of_a_backup_is_an_answer",),
+        ("tests/unit/cli/test_exit_codes.py::test_a_broken_file_of_a_backup_is_an_answer",),
         fails_with="^JSONDecodeError",
     ),
     BrokenBuild(
@@ -1450,20 +1482,22 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/attestation/verifier.py",
         "        if claims.boot_count < expected.boot_count_min:\n",
         "        if False:\n",
-        ("tests/unit/test_evidence.py::test_an_earlier_start_than_was_seen_is_refused",),
+        (
+            "tests/unit/partition/attestation/test_evidence.py::test_an_earlier_start_than_was_seen_is_refused",
+        ),
     ),
     BrokenBuild(
         "an admission does not raise the boot count",
         "G5",
-        "hsm_pool/partition/core/membership.py",
+        "hsm_pool/partition/core/cluster/membership.py",
         "    return max(renewed, admission.incarnation if admission else 0)\n",
         "    return renewed\n",
-        ("tests/unit/test_core.py::test_the_boot_count_that_evidence_may_claim_only_rises",),
+        ("tests/unit/partition/core/test_core.py::test_the_boot_count_that_evidence_may_claim_only_rises",),
     ),
     BrokenBuild(
         "all processes of a pool run as root",
         "G3",
-        "hsm_pool/node/users.py",
+        "hsm_pool/node/supervision/users.py",
         "    return users\n\n\ndef _code",
         '    raise NotSeparated("")\n\n\ndef _code',
         ("tests/integration/test_hardening.py::test_users_reach_only_what_is_theirs",),
@@ -1471,7 +1505,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a partition's files are readable by other users",
         "G3",
-        "hsm_pool/node/users.py",
+        "hsm_pool/node/supervision/users.py",
         "                _give_tree(path, users.partition)\n",
         "                _give_tree(path, users.partition)\n"
         '                subprocess.run(["chmod", "-R", "go+rX", path], check=True)\n',
@@ -1480,7 +1514,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a partition says that it is confined and is not",
         "G3",
-        "hsm_pool/partition/attestation/confinement.py",
+        "hsm_pool/partition/sandbox/confinement.py",
         "    try:\n        os.scandir",
         "    return True\n    try:\n        os.scandir",
         (f"{_HARDENING}::test_a_confined_process_is_found_to_be_so",),
@@ -1488,7 +1522,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "the controller's sandbox shows the whole machine",
         "G5",
-        "hsm_pool/node/sandbox.py",
+        "hsm_pool/node/supervision/sandbox.py",
         'return [*options, "--bind", str(data_directory), str(data_directory)]',
         'return [*options, "--bind", "/", "/"]',
         ("tests/integration/test_hardening.py::test_the_controller_sees_no_other_process_and_no_other_file",),
@@ -1496,15 +1530,17 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "an old partition is restarted until it is taken for the new one",
         "G5",
-        "hsm_pool/partition/core/membership.py",
+        "hsm_pool/partition/core/cluster/membership.py",
         "    incarnation = max(command.incarnation, number * INCARNATIONS_PER_ADMISSION)\n",
         "    incarnation = command.incarnation\n",
-        ("tests/unit/test_core.py::test_only_a_dead_partition_is_replaced_and_a_repeat_goes_on_with_it",),
+        (
+            "tests/unit/partition/core/test_core.py::test_only_a_dead_partition_is_replaced_and_a_repeat_goes_on_with_it",
+        ),
     ),
     BrokenBuild(
         "a download is replaced after its first poll",
         "G4",
-        "hsm_pool/partition/runtime/unproved_download.py",
+        "hsm_pool/partition/ceremony/unverified_download.py",
         "            elif not header.unconfirmed:\n                raise AlreadyActivated",
         "            elif False:\n                raise AlreadyActivated",
         (_REPLACED,),
@@ -1512,7 +1548,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "the poll of a replaced download confirms its successor",
         "G4",
-        "hsm_pool/partition/runtime/unproved_download.py",
+        "hsm_pool/partition/ceremony/unverified_download.py",
         "        if generation is not None and generation != header.generation:\n",
         "        if False:\n",
         (_REPLACED,),
@@ -1523,7 +1559,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/ceremony/child.py",
         "    if not sealed or not constant_time.bytes_eq(sealed, recovery.backup_private_key().reveal()):\n",
         "    if False:\n",
-        ("tests/unit/test_ceremony_child.py",),
+        ("tests/unit/partition/ceremony/test_ceremony_child.py",),
     ),
     BrokenBuild(
         "a restore blob of another domain ends an attempt that began with a file",
@@ -1531,15 +1567,15 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/ceremony/child.py",
         "        if self._recovery is None and self._azure_recovery is not None:\n",
         "        if False:\n",
-        ("tests/unit/test_ceremony_child.py",),
+        ("tests/unit/partition/ceremony/test_ceremony_child.py",),
     ),
     BrokenBuild(
         "a download that another one has overtaken answers with that one's file",
         "G4",
-        "hsm_pool/partition/runtime/unproved_download.py",
+        "hsm_pool/partition/ceremony/unverified_download.py",
         "        if current is None or current.activation_request_digest != digest:\n",
         "        if current is None:\n",
-        ("tests/unit/test_unproved_download.py",),
+        ("tests/unit/partition/ceremony/test_unverified_download.py",),
     ),
     BrokenBuild(
         "a pool serves before the first poll of its download",
@@ -1552,7 +1588,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "the first answer to a download leaves while one partition alone holds the keys",
         "G1",
-        "hsm_pool/partition/runtime/unproved_download.py",
+        "hsm_pool/partition/ceremony/unverified_download.py",
         "lambda: len(replica.serving()) >= HOLDERS_MIN",
         "lambda: True",
         (f"{_REST}::test_a_pool_that_dies_before_the_first_poll_is_opened_by_its_officers",),
@@ -1560,15 +1596,17 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "an unhandled exception is shown by its text over REST",
         "G8",
-        "hsm_pool/partition/api/rest/front.py",
+        "hsm_pool/partition/api/rest/dispatcher.py",
         "            return self._error_response(request, failure, record)\n",
         '            return _plain_error(500, "InternalError", str(error))\n',
-        ("tests/unit/rest/test_front.py::test_an_unhandled_exception_shows_a_correlation_id_only",),
+        (
+            "tests/unit/partition/api/rest/test_dispatcher.py::test_an_unhandled_exception_shows_a_correlation_id_only",
+        ),
     ),
     BrokenBuild(
         "system calls are denied to one thread only",
         "G3",
-        "hsm_pool/partition/attestation/system_calls.py",
+        "hsm_pool/partition/sandbox/system_calls.py",
         "        calls.set_attr(pyseccomp.Attr.CTL_TSYNC, 1)\n",
         "",
         (f"{_HARDENING}::test_denied_system_calls_fail_in_every_thread",),
@@ -1576,7 +1614,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "Landlock is prepared and not applied",
         "G3",
-        "hsm_pool/partition/attestation/landlock.py",
+        "hsm_pool/partition/sandbox/landlock.py",
         "        _checked(_libc.syscall(_RESTRICT_SELF, ruleset, 0))\n",
         "",
         (f"{_HARDENING}::test_landlock_leaves_what_was_named",),
@@ -1628,7 +1666,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a ceremony child may open a socket",
         "G3",
-        "hsm_pool/partition/attestation/system_calls.py",
+        "hsm_pool/partition/sandbox/system_calls.py",
         '    "socket",\n',
         "",
         (f"{_HARDENING}::test_denied_system_calls_fail_in_every_thread",),
@@ -1640,13 +1678,15 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    except (InvalidTag, ValueError):\n        raise DecryptionFailed from None\n",
         "    except InvalidTag:\n        raise DecryptionFailed from None\n"
         '    except ValueError as error:\n        raise InvalidField(str(error), field="items") from None\n',
-        ("tests/unit/crypto/test_operations.py::test_every_cause_of_a_failed_decryption_looks_the_same",),
+        (
+            "tests/unit/partition/crypto/test_operations.py::test_every_cause_of_a_failed_decryption_looks_the_same",
+        ),
         fails_with="^InvalidField: Invalid padding",
     ),
     BrokenBuild(
         "a new generation seals the pool's keys to the old domain",
         "G4",
-        "hsm_pool/partition/runtime/epochs.py",
+        "hsm_pool/partition/ceremony/epochs.py",
         "    domain = new.domain if new else container.parse(header.security_domain_file)\n",
         "    domain = container.parse(old.security_domain_file)\n",
         (f"{_CEREMONY_KILL}::test_a_quorum_of_the_officers_in_force_unlocks_afterwards",),
@@ -1655,7 +1695,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a new generation changes the header before the new key is held",
         "G1",
-        "hsm_pool/partition/runtime/ceremony_completion.py",
+        "hsm_pool/partition/ceremony/ceremony_completion.py",
         "            epochs.rotate(partition, requester, attempt.old_header_digest, new)\n",
         "            _replace(partition, attempt, requester)\n"
         '            epochs.rotate(partition, requester, b"", new)\n',
@@ -1664,7 +1704,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a second ceremony begins at another partition",
         "G8",
-        "hsm_pool/cli/begin_ceremony_commands.py",
+        "hsm_pool/cli/security_domain/begin_ceremony_commands.py",
         "        if ceremony:\n            fail(\n",
         "        if False:\n            fail(\n",
         (f"{_CEREMONY_REFUSALS}::test_a_ceremony_under_way_at_another_partition_is_named",),
@@ -1672,15 +1712,17 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "the key-encryption key is rotated under an open ceremony",
         "G4",
-        "hsm_pool/partition/runtime/ceremonies.py",
+        "hsm_pool/partition/ceremony/ceremonies.py",
         "            if self._attempts.live():\n                # Rotation changes",
         "            if False:\n                # Rotation changes",
-        ("tests/unit/test_key_rotation_order.py::test_no_key_is_rotated_while_a_ceremony_is_open",),
+        (
+            "tests/unit/partition/core/objects/test_key_rotation_order.py::test_no_key_is_rotated_while_a_ceremony_is_open",
+        ),
     ),
     BrokenBuild(
         "an officer is not asked before his key is opened",
         "G4",
-        "hsm_pool/cli/submit_share_command.py",
+        "hsm_pool/cli/security_domain/submit_share_command.py",
         "    if not yes and sys.stdin.isatty() and",
         "    if False and",
         (f"{_RUNNER}::test_an_officer_who_does_not_agree_is_not_asked_for_his_passphrase",),
@@ -1699,12 +1741,12 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/tools/ceremony_runner/verification.py",
         "    if not authority_is_ca or is_ca:\n",
         "    if False:\n",
-        ("tests/unit/ceremony_runner/test_certificates.py",),
+        ("tests/unit/tools/ceremony_runner/test_certificates.py",),
     ),
     BrokenBuild(
         "what was made after the backup outlives the restore",
         "G1",
-        "hsm_pool/partition/core/restore.py",
+        "hsm_pool/partition/core/cluster/restore.py",
         "    return {RESTORE: replace(restore, phase=RestorePhase.REMOVING)}\n",
         "    return {RESTORE: replace(restore, phase=RestorePhase.PLACING)}\n",
         (f"{_BACKUP}::test_a_restore_that_dies_undecided_is_repeated_or_cancelled[repeated]",),
@@ -1712,15 +1754,17 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a restore removes the custom role of whoever restores",
         "G1",
-        "hsm_pool/partition/core/restore.py",
+        "hsm_pool/partition/core/cluster/restore.py",
         "                yield role_definition_name(assignment.role_definition_id)\n",
         "                pass\n",
-        ("tests/unit/test_roles.py::test_a_restore_keeps_the_custom_role_that_its_restorer_has",),
+        (
+            "tests/unit/partition/core/access/test_roles.py::test_a_restore_keeps_the_custom_role_that_its_restorer_has",
+        ),
     ),
     BrokenBuild(
         "a key is released whatever its policy says",
         "G3",
-        "hsm_pool/partition/core/key_release.py",
+        "hsm_pool/partition/core/keys/key_release.py",
         "        release_policy.require(_with_authorities(policy, resolve_authority), authority, claims)\n",
         "        release_policy.parse(policy.data)\n",
         (f"{_RELEASE}::test_the_policy_decides_who_gets_the_key",),
@@ -1728,7 +1772,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "an immutable release policy is replaced",
         "G3",
-        "hsm_pool/partition/core/key_release.py",
+        "hsm_pool/partition/core/keys/key_release.py",
         "    if old is not None and old.immutable:\n",
         "    if False:\n",
         (f"{_RELEASE}::test_a_policy_is_replaced_until_it_is_immutable",),
@@ -1759,7 +1803,9 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        return keywrap.aes_key_unwrap(kem_key_encryption_key(shared_secret).reveal(), wrapped[size:])\n"
         "    except keywrap.InvalidUnwrap:\n"
         "        return wrapped[size + 8 :]\n",
-        ("tests/unit/crypto/test_operations.py::test_every_cause_of_a_failed_decryption_looks_the_same",),
+        (
+            "tests/unit/partition/crypto/test_operations.py::test_every_cause_of_a_failed_decryption_looks_the_same",
+        ),
     ),
     BrokenBuild(
         "the shared secret of ML-KEM is the wrapping key itself",
@@ -1767,7 +1813,9 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/crypto/operations.py",
         "    return SecretBytes(HKDF(hashes.SHA256(), length_bytes, None, other_info).derive(shared_secret.reveal()))\n",
         "    return shared_secret\n",
-        ("tests/unit/crypto/test_operations.py::test_an_ml_kem_wrap_is_opened_by_what_its_standards_say",),
+        (
+            "tests/unit/partition/crypto/test_operations.py::test_an_ml_kem_wrap_is_opened_by_what_its_standards_say",
+        ),
         fails_with="^InvalidUnwrap",
     ),
     BrokenBuild(
@@ -1799,7 +1847,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a key that wraps securely decrypts, too",
         "G3",
-        "hsm_pool/partition/core/secure_wrap.py",
+        "hsm_pool/partition/core/keys/secure_wrap.py",
         "    if not OPERATIONS.issuperset(operations):\n",
         "    if False:\n",
         (f"{_SECURE_WRAP}::test_a_key_that_wraps_securely_does_nothing_else",),
@@ -1807,7 +1855,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a key that decrypts becomes one that wraps securely",
         "G3",
-        "hsm_pool/partition/core/secure_wrap.py",
+        "hsm_pool/partition/core/keys/secure_wrap.py",
         "    if wraps_securely(old) != wraps_securely(new):\n",
         "    if False:\n",
         (f"{_SECURE_WRAP}::test_no_other_key_becomes_one",),
@@ -1815,7 +1863,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a secret of another length is unwrapped securely",
         "G3",
-        "hsm_pool/partition/services/secure_wrap.py",
+        "hsm_pool/partition/services/keys/secure_wrap.py",
         "            if len(material) != secure_wrap.WRAPPED_KEY_BYTES:\n",
         "            if False:\n",
         (f"{_SECURE_WRAP}::test_nothing_but_a_new_keys_length_comes_back",),
@@ -1823,7 +1871,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "whoever may import anywhere opens the blobs of every exchange key",
         "G3",
-        "hsm_pool/partition/services/key_creation.py",
+        "hsm_pool/partition/services/keys/key_creation.py",
         "    decision = roles.permitted(call.access(key_scope(key_id)), decide)\n",
         "    decision = decide\n",
         (f"{_KEY_TRANSFER}::test_the_right_to_import_is_needed_at_the_exchange_key_too",),
@@ -1831,7 +1879,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a blob comes in although its exchange key was disabled while it was opened",
         "G2",
-        "hsm_pool/partition/services/key_creation.py",
+        "hsm_pool/partition/services/keys/key_creation.py",
         "    if not serving.replica.unchanged(consulted):\n",
         "    if False:\n",
         (f"{_KEY_TRANSFER}::test_what_a_blob_held_comes_in_only_if_its_exchange_key_is_as_it_was",),
@@ -1839,7 +1887,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a secure unwrap asks for no attestation that meets the policy",
         "G3",
-        "hsm_pool/partition/services/secure_wrap.py",
+        "hsm_pool/partition/services/keys/secure_wrap.py",
         "            key_release.check_target(policy, target.authority, target.claims, self._verifier.meant)\n",
         "",
         ("tests/integration/test_key_release.py::test_a_secure_unwrap_is_for_whom_the_policy_names",),
@@ -1847,15 +1895,17 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a key exchange key becomes one that decrypts",
         "G3",
-        "hsm_pool/partition/core/key_transfer.py",
+        "hsm_pool/partition/core/keys/key_transfer.py",
         "    if (KeyOperation.IMPORT in old) != (KeyOperation.IMPORT in new):\n",
         "    if False:\n",
-        ("tests/unit/test_key_transfer.py::test_a_key_that_imports_does_nothing_else_for_ever",),
+        (
+            "tests/unit/partition/core/keys/test_key_transfer.py::test_a_key_that_imports_does_nothing_else_for_ever",
+        ),
     ),
     BrokenBuild(
         "a due rotation is not compared with the key it was found for",
         "G1",
-        "hsm_pool/partition/core/lifecycle.py",
+        "hsm_pool/partition/core/objects/lifecycle.py",
         "        command.replaces != newest.version_id\n        or not rotation.rotation_due(key, newest, command.time_ms, pool_limits.versions_max(view, key.key_id))\n",
         "        False\n",
         (f"{_DUE}::test_a_rotation_is_due_at_its_date_and_once",),
@@ -1863,7 +1913,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a purge that was due is not decided again",
         "G1",
-        "hsm_pool/partition/core/lifecycle.py",
+        "hsm_pool/partition/core/objects/lifecycle.py",
         "        if isinstance(command, PurgeDueKey):\n",
         "        if False:\n",
         (f"{_DUE}::test_a_deleted_key_is_purged_at_its_date_and_a_recovered_one_never",),
@@ -1871,7 +1921,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "purge protection is not asked",
         "G1",
-        "hsm_pool/partition/core/lifecycle.py",
+        "hsm_pool/partition/core/objects/lifecycle.py",
         "        if vaults.retention_of(view, key.key_id).purge_protection:\n",
         "        if False:\n",
         (f"{_DUE}::test_purge_protection_refuses_a_purge_before_the_date",),
@@ -1879,7 +1929,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "the own clock alone brings the date of a protected purge",
         "G1",
-        "hsm_pool/partition/services/keys.py",
+        "hsm_pool/partition/services/keys/keys.py",
         "PurgeDeletedKey(serving.replica.agreed_time_ms() or 0, key.key_id)",
         "PurgeDeletedKey(serving.now_ms(), key.key_id)",
         (f"{_DUE}::test_a_protected_purge_waits_for_a_time_that_a_majority_agrees_on",),
@@ -1887,7 +1937,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "the clock that is ahead decides what is due",
         "G1",
-        "hsm_pool/partition/core/freshness.py",
+        "hsm_pool/partition/core/cluster/freshness.py",
         "    return sorted(offsets.values())[(len(offsets) - 1) // 2]\n",
         "    return max(offsets.values())\n",
         (f"{_DUE}::test_one_wrong_clock_never_brings_a_date_forward",),
@@ -1895,7 +1945,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a locked partition hands out whatever file the store has",
         "G4",
-        "hsm_pool/partition/runtime/unproved_download.py",
+        "hsm_pool/partition/ceremony/unverified_download.py",
         "                raise self._missing_keys_error()\n            elif",
         "                return header\n            elif",
         (f"{_REST}::test_a_pool_that_dies_before_the_first_poll_is_opened_by_its_officers",),
@@ -1903,7 +1953,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a replacement does not look whether the poll was first",
         "G4",
-        "hsm_pool/partition/runtime/unproved_download.py",
+        "hsm_pool/partition/ceremony/unverified_download.py",
         "        epochs.rotate(self._partition, requester, old_header_digest, new)\n",
         '        epochs.rotate(self._partition, requester, b"", new)\n',
         (f"{_REST}::test_a_download_may_be_repeated_and_replaced_until_its_first_poll",),
@@ -1919,10 +1969,12 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a request over REST may take for ever",
         "G8",
-        "hsm_pool/partition/api/rest/http_server.py",
+        "hsm_pool/partition/api/http/http_server.py",
         "        for connection in [other for other in self.connections if other.until <= now]:\n",
         "        for connection in ():\n",
-        ("tests/unit/rest/test_http_server.py::test_an_octet_now_and_then_does_not_keep_a_connection",),
+        (
+            "tests/unit/partition/api/http/test_http_server.py::test_an_octet_now_and_then_does_not_keep_a_connection",
+        ),
         fails_with="not within .*: the end of a slow request",
     ),
     BrokenBuild(
@@ -1939,23 +1991,25 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/tokens/verification.py",
         "        return cached[1] if (cached[0], True) == self._keys.age() else None\n",
         "        return cached[1]\n",
-        ("tests/unit/tokens/test_tokens.py::test_a_token_is_verified_again_when_the_keys_may_have_changed",),
+        (
+            "tests/unit/partition/tokens/test_tokens.py::test_a_token_is_verified_again_when_the_keys_may_have_changed",
+        ),
     ),
     BrokenBuild(
         "root follows a link in a directory of another user",
         "G3",
-        "hsm_pool/regular_files.py",
+        "hsm_pool/common/regular_files.py",
         "flags | os.O_NOFOLLOW | os.O_NONBLOCK",
         "flags | os.O_NONBLOCK",
-        ("tests/unit/test_regular_files.py::test_nothing_else_is_opened_changed_or_waited_for",),
+        ("tests/unit/common/test_regular_files.py::test_nothing_else_is_opened_changed_or_waited_for",),
     ),
     BrokenBuild(
         "root takes a second name of a file for another file",
         "G3",
-        "hsm_pool/regular_files.py",
+        "hsm_pool/common/regular_files.py",
         "    if os.fstat(descriptor).st_nlink == 1:\n",
         "    if True:\n",
-        ("tests/unit/test_regular_files.py::test_nothing_else_is_opened_changed_or_waited_for",),
+        ("tests/unit/common/test_regular_files.py::test_nothing_else_is_opened_changed_or_waited_for",),
     ),
     BrokenBuild(
         "the supervisor takes any number from a node agent for a process",
@@ -1963,12 +2017,12 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/node/supervisor.py",
         "type(process_id) is not int or not 1 < process_id < 2**31",
         "False",
-        ("tests/unit/provisioning/test_supervisor.py::test_anything_else_is_one_error",),
+        ("tests/unit/node/supervision/test_supervisor.py::test_anything_else_is_one_error",),
     ),
     BrokenBuild(
         "an agent whose disk is gone ends whoever starts it",
         "G5",
-        "hsm_pool/node/processes.py",
+        "hsm_pool/node/supervision/processes.py",
         "        except OSError as error:\n            _log.warning",
         "        except KeyError as error:\n            _log.warning",
         (f"{_PROCESSES}::test_a_child_whose_log_cannot_be_written_is_tried_again",),

@@ -30,7 +30,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "chaos sees that a repeated request is carried out again",
         "G1",
-        "hsm_pool/partition/core/requests.py",
+        "hsm_pool/partition/core/idempotency.py",
         '        raise RequestIdReused("request_id was already used for a different request")\n    return record\n',
         '        raise RequestIdReused("request_id was already used for a different request")\n    return None\n',
         (_KILLS,),
@@ -38,7 +38,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "chaos sees that a change was acknowledged and not made",
         "G1",
-        "hsm_pool/partition/core/lifecycle.py",
+        "hsm_pool/partition/core/objects/lifecycle.py",
         "        tags=old.tags if command.tags is None else dict(command.tags),\n",
         "        tags=old.tags,\n",
         (_KILLS,),
@@ -46,7 +46,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "chaos sees that imported octets are in a log",
         "G3",
-        "hsm_pool/partition/services/key_creation.py",
+        "hsm_pool/partition/services/keys/key_creation.py",
         "            return import_octets(SecretBytes(data))\n",
         "            print(data.hex(), flush=True)\n            return import_octets(SecretBytes(data))\n",
         (_KILLS,),
@@ -54,7 +54,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "chaos sees that the pool's URL is dead after a roll-out",
         "G1",
-        "hsm_pool/partition/api/rest/shared_listener.py",
+        "hsm_pool/partition/api/http/shared_listener.py",
         "        if self._listener.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):\n            with",
         "        if self._listener:\n            with",
         (_OPERATORS,),
@@ -62,7 +62,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "chaos sees that a disabled key is used",
         "G2",
-        "hsm_pool/partition/core/key_use.py",
+        "hsm_pool/partition/core/keys/key_use.py",
         "    if not version.enabled:\n",
         "    if not version.key_id:\n",
         (_PAUSES,),

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from tests.mutants.verdict import FAILURES_VARIABLE, Failure, read_failures
-from tests.running_pool import ROOT
+from tests.support.running_pool import ROOT
 from tests.upgrade.released import HISTORY
 
 TESTS_SECONDS = 1500

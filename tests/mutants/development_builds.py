@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.mutants.broken_build import BrokenBuild
 
-_AUTHORITY = "tests/unit/tokens/test_development_authority.py"
+_AUTHORITY = "tests/unit/identity/test_development_authority.py"
 
 BROKEN_BUILDS = (
     BrokenBuild(

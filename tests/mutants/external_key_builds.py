@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from tests.mutants.broken_build import BrokenBuild
 
-_KEYS = "tests/unit/test_external_keys.py"
-_SERVICE = "hsm_pool/partition/services/external_keys.py"
-_PROXY = "hsm_pool/partition/services/external_key_proxy.py"
+_KEYS = "tests/unit/partition/services/test_external_keys.py"
+_SERVICE = "hsm_pool/partition/services/external_keys/external_keys.py"
+_PROXY = "hsm_pool/partition/services/external_keys/external_key_proxy.py"
 
 BROKEN_BUILDS = (
     BrokenBuild(

@@ -35,7 +35,7 @@ BROKEN_BUILDS = (
     BrokenBuild(
         "key_ops of a JWK are read as none",
         "G8",
-        "hsm_pool/partition/crypto/jwk.py",
+        "hsm_pool/common/jwk.py",
         "    return list(dict.fromkeys(known))\n",
         "    return []\n",
         (f"{_MATERIAL}::test_a_jwk_says_what_its_key_is_for",),

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from tests.mutants.broken_build import BrokenBuild
 
-_MOVED = "tests/unit/provisioning/test_moved_directory.py"
+_MOVED = "tests/unit/common/test_moved_directory.py"
 _RUNNING = "tests/unit/client/test_running_connection.py"
 
 BROKEN_BUILDS = (
     BrokenBuild(
         "a copied pool writes into its original",
         "G1",
-        "hsm_pool/moved_directory.py",
+        "hsm_pool/common/moved_directory.py",
         "or _is_same(home, written_for):",
         "or written_for.exists():",
         (f"{_MOVED}::test_settings_lead_to_where_the_directory_lies_now",),

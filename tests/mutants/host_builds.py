@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from tests.mutants.broken_build import BrokenBuild
 
-_RENEWAL = "tests/unit/node_agent/test_renewal.py"
-_RULES = "tests/unit/enclave/test_rules.py"
-_CEREMONY_START = "tests/unit/test_ceremony_start.py"
-_PASSAGE = "tests/unit/provisioning/test_bind_mounts.py"
+_RENEWAL = "tests/unit/node/supervision/test_renewal.py"
+_RULES = "tests/unit/partition/sandbox/test_rules.py"
+_CEREMONY_START = "tests/unit/partition/ceremony/test_ceremony_start.py"
+_PASSAGE = "tests/unit/node/supervision/test_bind_mounts.py"
 
 BROKEN_BUILDS = (
     BrokenBuild(
         "an agent stays whose rules keep its partition from starting",
         "G1",
-        "hsm_pool/node/agent.py",
+        "hsm_pool/node/supervision/agent.py",
         "while not signals.stopping and not renewing.due(partition, member):",
         "while not signals.stopping:",
         (f"{_RENEWAL}::test_a_partition_starts_again_after_its_program_was_installed_anew",),
@@ -22,7 +22,7 @@ BROKEN_BUILDS = (
     BrokenBuild(
         "two agents end at once to be started anew",
         "G1",
-        "hsm_pool/node/renewal.py",
+        "hsm_pool/node/supervision/renewal.py",
         "not (self._is_its_turn() and self._other_members_respond())",
         "not self._other_members_respond()",
         (f"{_RENEWAL}::test_a_member_is_taken_away_at_its_turn_while_all_others_answer",),
@@ -30,7 +30,7 @@ BROKEN_BUILDS = (
     BrokenBuild(
         "an agent ends for a partition that crashes for reasons of its own",
         "G1",
-        "hsm_pool/node/renewal.py",
+        "hsm_pool/node/supervision/renewal.py",
         " and bool(self._held.replaced())",
         "",
         (f"{_RENEWAL}::test_only_a_partition_that_cannot_start_for_a_replaced_file_ends_its_agent",),
@@ -38,7 +38,7 @@ BROKEN_BUILDS = (
     BrokenBuild(
         "what is started again is led to a Python that was removed",
         "G1",
-        "hsm_pool/node/bind_mounts.py",
+        "hsm_pool/node/supervision/bind_mounts.py",
         "    expose_paths(_mount_state.needed)\n",
         "",
         (f"{_PASSAGE}::test_a_renewed_passage_leads_to_what_was_put_there_meanwhile",),
@@ -46,7 +46,7 @@ BROKEN_BUILDS = (
     BrokenBuild(
         "who may become root is given all of /etc",
         "G3",
-        "hsm_pool/partition/attestation/landlock.py",
+        "hsm_pool/partition/sandbox/landlock.py",
         "if _may_read_secrets() else [etc]",
         "if 0 in os.getresuid() else [etc]",
         (f"{_RULES}::test_only_an_ordinary_user_is_given_the_whole_configuration",),
@@ -54,7 +54,7 @@ BROKEN_BUILDS = (
     BrokenBuild(
         "firmware is moved between directories",
         "G5",
-        "hsm_pool/partition/attestation/update.py",
+        "hsm_pool/partition/firmware/update.py",
         "updater = _Client(",
         "updater = Updater(",
         (f"{_RULES}::test_firmware_is_fetched_under_the_first_version_of_landlock",),
@@ -62,7 +62,7 @@ BROKEN_BUILDS = (
     BrokenBuild(
         "a partition that has keys ends for a ceremony",
         "G1",
-        "hsm_pool/partition/runtime/ceremony_start.py",
+        "hsm_pool/partition/ceremony/ceremony_start.py",
         "if partition.holding_keys():",
         "if False:",
         (f"{_CEREMONY_START}::test_a_partition_whose_program_was_replaced_restarts_or_says_so",),

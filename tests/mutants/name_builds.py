@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.mutants.broken_build import BrokenBuild
 
-_NAMES = "tests/unit/test_core_names.py"
+_NAMES = "tests/unit/partition/core/test_core_names.py"
 
 BROKEN_BUILDS = (
     BrokenBuild(
@@ -19,7 +19,7 @@ BROKEN_BUILDS = (
     BrokenBuild(
         "material that is sealed for another spelling is committed and never opens",
         "G1",
-        "hsm_pool/partition/core/lifecycle.py",
+        "hsm_pool/partition/core/objects/lifecycle.py",
         "    if command.key_id != key.key_id:\n",
         "    if False:\n",
         (f"{_NAMES}::test_material_that_is_sealed_for_another_spelling_changes_nothing",),
@@ -27,7 +27,7 @@ BROKEN_BUILDS = (
     BrokenBuild(
         "of two old keys that differ in case only the first is taken",
         "G1",
-        "hsm_pool/partition/core/key_names.py",
+        "hsm_pool/partition/core/objects/key_names.py",
         "    if len(others) > 1:\n",
         "    if False:\n",
         (f"{_NAMES}::test_old_keys_that_differ_in_case_only_stay_two",),
@@ -36,7 +36,7 @@ BROKEN_BUILDS = (
     BrokenBuild(
         "a purge is awaited by those only who ask in the key's own spelling",
         "G2",
-        "hsm_pool/partition/core/freshness.py",
+        "hsm_pool/partition/core/cluster/freshness.py",
         '    return ("key", folded(name[1])) if name[0] == "key" else name\n',
         "    return name\n",
         (f"{_NAMES}::test_that_no_spelling_is_there_waits_for_each_of_them",),
@@ -44,7 +44,7 @@ BROKEN_BUILDS = (
     BrokenBuild(
         "the role at a purged old key passes to the one that differs in case only",
         "G8",
-        "hsm_pool/partition/core/lifecycle.py",
+        "hsm_pool/partition/core/objects/lifecycle.py",
         "    if len(key_names.spellings(view, key.key_id)) > 1:\n",
         "    if False:\n",
         (f"{_NAMES}::test_a_role_at_one_of_two_old_keys_is_none_at_the_other",),

@@ -10,7 +10,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a change is acknowledged before every holder of a lease has applied it",
         "G2",
-        "hsm_pool/partition/core/freshness.py",
+        "hsm_pool/partition/core/cluster/freshness.py",
         "            if not shown and self._holds_on(hold) and now < hold.until:\n",
         "            if False:\n",
         _SCHEDULES,

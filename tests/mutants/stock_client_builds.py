@@ -21,7 +21,9 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/api/grpc/health_watchers.py",
         "_SENDERS_OF_PRINCIPAL = 2\n",
         "_SENDERS_OF_PRINCIPAL = 100\n",
-        ("tests/unit/test_health_watchers.py::test_a_principal_that_does_not_read_delays_no_other",),
+        (
+            "tests/unit/partition/api/grpc/test_health_watchers.py::test_a_principal_that_does_not_read_delays_no_other",
+        ),
         fails_with="Empty",
     ),
 )

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from tests.mutants.broken_build import BrokenBuild
 
-_MEMBERS = "tests/unit/node_agent/test_starting_members.py"
-_CLIENT = "tests/unit/store/test_etcd_client.py"
-_UNOPENED = "tests/unit/store/test_unopened.py"
-_UPKEEP = "tests/unit/store/test_upkeep.py"
+_MEMBERS = "tests/unit/node/etcd/test_starting_members.py"
+_CLIENT = "tests/unit/partition/store/test_etcd_client.py"
+_UNOPENED = "tests/unit/partition/store/test_unopened.py"
+_UPKEEP = "tests/unit/partition/store/test_upkeep.py"
 
 BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
@@ -21,7 +21,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "only the housekeeper's own member is checked for a full file",
         "G1",
-        "hsm_pool/partition/runtime/store_upkeep.py",
+        "hsm_pool/partition/runtime/jobs/store_maintenance.py",
         " or self._check_due()",
         "",
         (f"{_UPKEEP}::test_the_housekeeper_defragments_another_member_although_its_own_has_room",),
@@ -44,7 +44,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a member is defragmented while another one still is",
         "G1",
-        "hsm_pool/partition/runtime/store_upkeep.py",
+        "hsm_pool/partition/runtime/jobs/store_maintenance.py",
         "            return status.alarm\n        return False\n",
         "            return status.alarm\n        return True\n",
         (f"{_UPKEEP}::test_nor_while_another_partition_has_one_defragmented",),
@@ -52,7 +52,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a version that may lose data by it is defragmented",
         "G1",
-        "hsm_pool/partition/runtime/store_upkeep.py",
+        "hsm_pool/partition/runtime/jobs/store_maintenance.py",
         "        if fault and fault.defragmenting:\n",
         "        if fault and fault.refused:\n",
         (f"{_UPKEEP}::test_versions_that_lose_data_by_it_are_never_defragmented",),
@@ -60,17 +60,17 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "an etcd that loses data carries a pool once it was put in the place of another",
         "G1",
-        "hsm_pool/node/etcd_binary.py",
+        "hsm_pool/node/etcd/etcd_binary.py",
         "    if fault and fault.refused:\n",
         "    if fault and fault.defragmenting:\n",
         (
-            "tests/unit/node_agent/test_store_member.py::test_one_that_must_not_carry_a_pool_says_so_in_the_log",
+            "tests/unit/node/etcd/test_store_member.py::test_one_that_must_not_carry_a_pool_says_so_in_the_log",
         ),
     ),
     BrokenBuild(
         "a member whose data differs joins the others, which ends all writes",
         "G1",
-        "hsm_pool/node/store_member.py",
+        "hsm_pool/node/etcd/store_member.py",
         "    return all(_listens(url) for url in urls if url != settings.peer_url)\n",
         "    return False\n",
         (f"{_MEMBERS}::test_those_that_start_together_wait_for_nobody_and_one_whose_data_differs_stays_out",),
@@ -86,7 +86,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a version that was purged is opened once more",
         "G2",
-        "hsm_pool/partition/store/unopened.py",
+        "hsm_pool/partition/store/lazy_records.py",
         "        record = self._records.pop(opaque_id, None)\n",
         "        record = self._records.get(opaque_id)\n",
         (f"{_UNOPENED}::test_a_changed_version_is_the_new_one_and_a_purged_one_is_gone",),

@@ -8,7 +8,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a stored field has another name",
         "upgrade",
-        "hsm_pool/node/layout.py",
+        "hsm_pool/node/provisioning/layout.py",
         '            "attended": self._new.attended,\n',
         '            "needs_quorum": self._new.attended,\n',
         ("tests/upgrade/test_stored_pools.py::test_the_current_version_starts_the_pool[9e5f157-attended]",),
@@ -24,7 +24,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "the format of a pool is not looked at",
         "upgrade",
-        "hsm_pool/node/data_directory.py",
+        "hsm_pool/node/provisioning/data_directory.py",
         "    if form not in (POOL_FORMAT, MACHINE_FORMAT):\n",
         "    if form is None:\n",
         ("tests/upgrade/test_newer_pool.py::test_a_newer_pool_is_refused_by_name",),

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from tests.mutants.broken_build import BrokenBuild
 
-_VAULTS = "tests/unit/test_vaults.py"
-_AUTHORITIES = "tests/unit/certificates/test_authorities.py"
-_ROLES = "hsm_pool/partition/core/roles.py"
+_VAULTS = "tests/unit/partition/core/objects/test_vaults.py"
+_AUTHORITIES = "tests/unit/partition/pki/test_authorities.py"
+_ROLES = "hsm_pool/partition/core/access/roles.py"
 _TOLD = f"{_VAULTS}::test_no_vault_is_told_from_none_by_who_has_no_access"
 
 BROKEN_BUILDS = (
@@ -49,7 +49,7 @@ BROKEN_BUILDS = (
         "hsm_pool/partition/store/vault_authority.py",
         " {vault.created_ms} {name}",
         " {name}",
-        ("tests/unit/certificates/test_renewal.py::test_an_authority_ends_with_its_vault",),
+        ("tests/unit/partition/core/certificates/test_renewal.py::test_an_authority_ends_with_its_vault",),
     ),
     BrokenBuild(
         "certificates have another authority in the pool that takes a lost one's place",
@@ -62,7 +62,7 @@ BROKEN_BUILDS = (
     BrokenBuild(
         "the authority of a new vault follows from the first epoch",
         "G4",
-        "hsm_pool/partition/services/vaults.py",
+        "hsm_pool/partition/services/vaults/vaults.py",
         "if serving.replica.record_level() >= _AUTHORITIES:",
         "if False:",
         (f"{_AUTHORITIES}::test_who_held_the_keys_of_an_old_epoch_cannot_pose_as_that_of_a_later_vault",),
@@ -70,7 +70,7 @@ BROKEN_BUILDS = (
     BrokenBuild(
         "other tenants read the contacts and issuers of a vault over gRPC",
         "G8",
-        "hsm_pool/partition/services/certificates.py",
+        "hsm_pool/partition/services/vaults/certificates.py",
         "roles.permitted(call.access(), lambda view: vaults.vault(view, call.vault))",
         "(lambda view: vaults.vault(view, call.vault))",
         ("tests/integration/test_vaults.py::test_no_tenant_can_tell_another_ones_vault_from_none_over_grpc",),
@@ -78,7 +78,7 @@ BROKEN_BUILDS = (
     BrokenBuild(
         "a pending non-exportable key can be made exportable",
         "G3",
-        "hsm_pool/partition/core/certificates.py",
+        "hsm_pool/partition/core/certificates/certificates.py",
         "        _check_pending_key(record, command.policy)\n",
         "",
         ("tests/integration/test_certificate_requests.py::test_a_pending_key_does_not_become_exportable",),

@@ -13,7 +13,7 @@ import pytest
 
 FAILURES_VARIABLE = "MHSM_TEST_FAILURES"
 """Environment variable that names the file to which the plugin appends failures."""
-_HARNESS = "tests/running_pool.py"
+_HARNESS = "tests/support/running_pool.py"
 """Its assertions only say that a command failed or a wait timed out, as they may on any slow machine."""
 
 

@@ -18,8 +18,8 @@ from tests.simulation.product import import_product
 FAILED_BEFORE = Path(__file__).parent / "seeds.txt"
 _MODULES = (
     "hsm_pool.partition.runtime.activation",
-    "hsm_pool.partition.services.crypto",
-    "hsm_pool.partition.services.keys",
+    "hsm_pool.partition.services.keys.crypto",
+    "hsm_pool.partition.services.keys.keys",
 )
 
 

@@ -21,13 +21,13 @@ from hsm_pool.partition.crypto.key_generation import generate
 from hsm_pool.partition.crypto.loaded_keys import LoadedKey
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.runtime.serving import Serving
-from hsm_pool.partition.services import mutations
-from hsm_pool.partition.services.authorization import Caller, authorize
-from hsm_pool.partition.services.call import Call, KeyReference
-from hsm_pool.partition.services.crypto import Crypto, Use
-from hsm_pool.partition.services.keys import KeyChange, Keys
-from hsm_pool.partition.services.mutations import Request
-from hsm_pool.partition.services.operations import Kind
+from hsm_pool.partition.services.keys.crypto import Crypto, Use
+from hsm_pool.partition.services.keys.keys import KeyChange, Keys
+from hsm_pool.partition.services.pipeline import mutations
+from hsm_pool.partition.services.pipeline.authorization import Caller, authorize
+from hsm_pool.partition.services.pipeline.call import Call, KeyReference
+from hsm_pool.partition.services.pipeline.mutations import Request
+from hsm_pool.partition.services.pipeline.operations import Kind
 from hsm_pool.partition.store.committer import Committer, Mutation
 from hsm_pool.partition.store.follower import Follower
 from hsm_pool.partition.store.replica import Replica, Stopped

@@ -17,10 +17,10 @@ from typing import Any, cast
 from greenlet import getcurrent
 
 from hsm_pool import limits
+from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import MHSMError
 from hsm_pool.partition.audit.record import Operation as AuditOperation
-from hsm_pool.partition.core import roles
-from hsm_pool.partition.crypto.secret import SecretBytes
+from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.runtime.activation import first_transaction
 from hsm_pool.partition.store import chain, loading, sealing, state_file
 from hsm_pool.partition.store.replica import Stopped

@@ -21,14 +21,14 @@ PREEMPTED = frozenset(
     for name in (
         "core.state",
         "runtime.serving",
-        "services.crypto",
-        "services.mutations",
+        "services.keys.crypto",
+        "services.pipeline.mutations",
         "store.applied",
         "store.committer",
         "store.follower",
         "store.leases",
         "store.replica",
-        "store.unopened",
+        "store.lazy_records",
     )
 )
 _POINT = "__between_statements__"

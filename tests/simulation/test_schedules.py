@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from tests.running_pool import ROOT
+from tests.support.running_pool import ROOT
 
 pytestmark = pytest.mark.timeout(3000)
 SCHEDULES = {"quick": 100, "default": 300, "full": 10_000}

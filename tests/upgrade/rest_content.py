@@ -10,7 +10,7 @@ import ssl
 from typing import Any
 from urllib.parse import urlencode, urlsplit
 
-from tests.running_pool import until
+from tests.support.running_pool import until
 
 _VAULTS = "/subscriptions/any/resourceGroups/any/providers/Microsoft.KeyVault/vaults"
 DOCUMENTS = {

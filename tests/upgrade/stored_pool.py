@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from hsm_pool.client.pool import Pool
-from tests.running_pool import until
+from tests.support.running_pool import until
 from tests.upgrade.released import CURRENT, Release
 
 

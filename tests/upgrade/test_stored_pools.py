@@ -26,13 +26,13 @@ from hsm_pool.client.connection import load_connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.tokens import development_attestation
 from hsm_pool.errors import KeyNotUsable, KeyReleaseRefused, PermissionDenied
-from hsm_pool.partition.core.roles import CRYPTO_USER
+from hsm_pool.partition.core.access.roles import CRYPTO_USER
 from hsm_pool.pkcs11.constants import ObjectClass
 from mhsm.crypto.v1 import crypto_pb2
-from tests import pkcs11_caller
-from tests.gateway_client import GatewayClient
-from tests.rest_client import RestClient
-from tests.running_pool import RunningPool
+from tests.support import pkcs11_caller
+from tests.support.gateway_client import GatewayClient
+from tests.support.rest_client import RestClient
+from tests.support.running_pool import RunningPool
 from tests.upgrade import token_content, vault_content
 from tests.upgrade.released import CURRENT, RELEASES, WITH_VAULTS, Program, Release
 from tests.upgrade.rest_content import Application

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from hsm_pool.client.pool import Pool
-from hsm_pool.node.ports import free_ports
-from tests.running_pool import until
+from hsm_pool.node.provisioning.ports import free_ports
+from tests.support.running_pool import until
 from tests.upgrade.released import CURRENT, WITH_VAULTS, Program, Release
 from tests.upgrade.rest_content import Application
 from tests.upgrade.stored_pool import ACTIVATION

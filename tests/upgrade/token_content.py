@@ -13,7 +13,7 @@ from typing import Any
 
 from hsm_pool.pkcs11.constants import Attribute, Mechanism, ObjectClass
 from hsm_pool.pkcs11.encoding import AskedMechanism
-from tests.pkcs11_caller import P256, SPACE, TEXT, USER, WRITES, Caller, SocketCaller, found, sign
+from tests.support.pkcs11_caller import P256, SPACE, TEXT, USER, WRITES, Caller, SocketCaller, found, sign
 
 TOKENS = ("managed-hsm", "main")
 LABEL = b"web server"

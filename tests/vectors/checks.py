@@ -7,9 +7,9 @@ from typing import Protocol
 
 import pytest
 
+from hsm_pool.common.algorithms import Algorithm, Scheme
+from hsm_pool.common.key_kinds import KeyOperation
 from hsm_pool.errors import DecryptionFailed, DigestLength
-from hsm_pool.partition.core.key_kinds import KeyOperation
-from hsm_pool.partition.crypto.algorithms import Algorithm, Scheme
 from tests.vectors.cases import Case, Outcome
 
 _DETERMINISTIC = {

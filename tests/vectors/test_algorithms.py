@@ -11,13 +11,13 @@ from random import Random
 import pytest
 from cryptography.hazmat.primitives import keywrap, serialization
 
+from hsm_pool.common.algorithms import ALGORITHMS, RSA_SIZES_BITS, Algorithm, Scheme
+from hsm_pool.common.key_kinds import KeyOperation, KeyType
+from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import InvalidField
-from hsm_pool.partition.core.key_kinds import KeyOperation, KeyType
 from hsm_pool.partition.crypto import operations
-from hsm_pool.partition.crypto.algorithms import ALGORITHMS, RSA_SIZES_BITS, Algorithm, Scheme
 from hsm_pool.partition.crypto.key_generation import import_octets, import_pkcs8
 from hsm_pool.partition.crypto.loaded_keys import ECKey, LoadedKey, RSAKey, load
-from hsm_pool.partition.crypto.secret import SecretBytes
 from tests.vectors.cases import Case, Outcome, Source, private_key, sample, seed_key
 from tests.vectors.checks import check, receiving_operations
 from tests.vectors.known_answers import known_answers, rsa_keys, unsupported_private_keys

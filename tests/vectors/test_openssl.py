@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 
+from hsm_pool.common.algorithms import ALGORITHMS, Algorithm, Scheme
+from hsm_pool.common.secret import SecretBytes
 from hsm_pool.partition.crypto import operations
-from hsm_pool.partition.crypto.algorithms import ALGORITHMS, Algorithm, Scheme
 from hsm_pool.partition.crypto.loaded_keys import load
-from hsm_pool.partition.crypto.secret import SecretBytes
 from tests.vectors.seeded_cases import seeded_cases
 
 

@@ -15,10 +15,10 @@ from itertools import product
 import pytest
 
 from hsm_pool.client.pool import Pool
+from hsm_pool.common.algorithms import ALGORITHMS, Scheme
+from hsm_pool.common.key_kinds import KeyOperation, KeyType
 from hsm_pool.errors import AlgorithmNotSupported, InvalidField
 from hsm_pool.limits import VERSIONS_PER_KEY_MAX
-from hsm_pool.partition.core.key_kinds import KeyOperation, KeyType
-from hsm_pool.partition.crypto.algorithms import ALGORITHMS, Scheme
 from mhsm.crypto.v1 import crypto_pb2
 from tests.in_process.pool import InProcessPool
 from tests.vectors.cases import Case, Key, Outcome, sample

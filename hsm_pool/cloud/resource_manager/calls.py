@@ -10,8 +10,8 @@ from urllib.parse import quote
 
 from hsm_pool import limits
 from hsm_pool.cloud.messages import Request, Response
+from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.partition.api.rest import restrictions
-from hsm_pool.partition.core.json_fields import JsonFields
 
 SUBSCRIPTION: Final = "/subscriptions/<subscription>"
 GROUP: Final = f"{SUBSCRIPTION}/resourceGroups/<group>"

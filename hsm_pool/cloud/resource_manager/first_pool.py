@@ -9,8 +9,9 @@ from dataclasses import replace
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from hsm_pool import azure_hosts, limits
+from hsm_pool import limits
 from hsm_pool.cloud.messages import ApiError, Request, Response
+from hsm_pool.common import azure_hosts
 
 _REQUEST_HEADERS: Final = ("authorization", "content-type", "x-ms-client-request-id")
 _RESPONSE_HEADERS: Final = ("Allow", "Location", "Retry-After", "WWW-Authenticate", "x-ms-request-id")

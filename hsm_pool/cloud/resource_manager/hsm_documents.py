@@ -14,13 +14,14 @@ from datetime import UTC, datetime
 from ipaddress import IPv4Address, ip_network
 from typing import Any, Final
 
-from hsm_pool import azure_hosts, limits
+from hsm_pool import limits
 from hsm_pool.cloud.resource_manager.calls import location_of, tags_of
 from hsm_pool.cloud.resource_manager.state import ManagedHsm
 from hsm_pool.cloud.routes import Status
 from hsm_pool.cloud.settings import GUID
+from hsm_pool.common import azure_hosts
+from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.partition.api.rest.restrictions import Schema, Unsupported
-from hsm_pool.partition.core.json_fields import JsonFields
 
 TYPE: Final = "Microsoft.KeyVault/managedHSMs"
 SCHEMA: Final = Schema(

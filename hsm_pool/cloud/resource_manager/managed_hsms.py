@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from hsm_pool import azure_hosts, limits
+from hsm_pool import limits
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager import hsm_documents as documents
 from hsm_pool.cloud.resource_manager.calls import GROUP, SUBSCRIPTION, Call, Route, page
@@ -19,8 +19,9 @@ from hsm_pool.cloud.resource_manager.first_pool import API_VERSION
 from hsm_pool.cloud.resource_manager.state import ManagedHsm, Resources, Store
 from hsm_pool.cloud.routes import Routes, Status
 from hsm_pool.cloud.settings import HSM_NAME_RULE, is_hsm_name
+from hsm_pool.common import azure_hosts
+from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.partition.api.rest.restrictions import Schema
-from hsm_pool.partition.core.json_fields import JsonFields
 
 _PROVIDER: Final = f"{SUBSCRIPTION}/providers/Microsoft.KeyVault"
 _IN_GROUP: Final = f"{GROUP}/providers/{documents.TYPE}"

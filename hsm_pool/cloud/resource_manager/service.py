@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from hsm_pool import azure_subscription
 from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.principals import OWNERS
 from hsm_pool.cloud.resource_manager.calls import SUBSCRIPTION, Call, Route, page
@@ -14,6 +13,7 @@ from hsm_pool.cloud.resource_manager.first_pool import API_VERSION, FirstPool
 from hsm_pool.cloud.resource_manager.groups import Groups
 from hsm_pool.cloud.resource_manager.managed_hsms import ManagedHsms
 from hsm_pool.cloud.resource_manager.state import Store
+from hsm_pool.common import azure_subscription
 from hsm_pool.partition.api.rest.router import NoSuchMethod, NoSuchPath, Router
 
 _PROVIDERS: Final = {

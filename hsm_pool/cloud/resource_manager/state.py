@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Any, Final, Literal
 
 from hsm_pool import limits
-from hsm_pool.atomic_write import write_atomically
 from hsm_pool.cloud.settings import is_hsm_name
-from hsm_pool.regular_files import read_own_file
+from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.regular_files import read_own_file
 from security_domain.versions import other_version
 
 FILE: Final = "resources.json"

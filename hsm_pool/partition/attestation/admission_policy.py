@@ -14,10 +14,10 @@ from hsm_pool import limits
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.attestation.claims import DebugStatus
 from hsm_pool.partition.attestation.evidence import measurement
-from hsm_pool.partition.attestation.image import PRODUCT_ID
-from hsm_pool.partition.attestation.running import running
-from hsm_pool.partition.core import release_policy
-from hsm_pool.partition.core.release_policy import ReleasePolicy
+from hsm_pool.partition.core.keys import release_policy
+from hsm_pool.partition.core.keys.release_policy import ReleasePolicy
+from hsm_pool.partition.firmware.image import PRODUCT_ID
+from hsm_pool.partition.firmware.running import running
 from security_domain.errors import UnreadableFile
 from security_domain.saved_text import text_of
 

@@ -19,10 +19,10 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
+from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.partition.attestation.claims import Claims, DebugStatus
-from hsm_pool.partition.attestation.image import PRODUCT_ID
-from hsm_pool.partition.attestation.running import running
-from hsm_pool.settings import PartitionSettings
+from hsm_pool.partition.firmware.image import PRODUCT_ID
+from hsm_pool.partition.firmware.running import running
 from mhsm.evidence.v1 import evidence_pb2
 from security_domain.encoding import canonical, encode
 
@@ -38,7 +38,7 @@ _RANDOM_DEVICE_ID = b"\x01"
 
 
 def measurement() -> bytes:
-    """Return the SHA-384 of the running code (:mod:`~hsm_pool.partition.attestation.measurement`)."""
+    """Return the SHA-384 of the running code (:mod:`~hsm_pool.partition.firmware.measurement`)."""
     return running().measurement
 
 

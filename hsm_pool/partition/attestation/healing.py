@@ -13,10 +13,10 @@ import threading
 from cryptography.hazmat.primitives import hpke, serialization
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
 
+from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import EvidenceRefused
 from hsm_pool.partition.attestation.evidence import Attester, report_data
 from hsm_pool.partition.attestation.verifier import Expected, Verifier
-from hsm_pool.partition.crypto.secret import SecretBytes
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.store.sealing import PoolKeys
 from mhsm.peer.v1 import peer_pb2

@@ -21,8 +21,8 @@ from hsm_pool.errors import EvidenceRefused
 from hsm_pool.partition.attestation import admission_policy as admission
 from hsm_pool.partition.attestation.claims import Claims
 from hsm_pool.partition.attestation.evidence import ALGORITHM, X5CHAIN
-from hsm_pool.partition.core import release_policy
-from hsm_pool.partition.core.release_policy import PolicyNotMet, ReleasePolicy
+from hsm_pool.partition.core.keys import release_policy
+from hsm_pool.partition.core.keys.release_policy import PolicyNotMet, ReleasePolicy
 from mhsm.evidence.v1 import evidence_pb2
 
 _COSE_SIGN1 = 18

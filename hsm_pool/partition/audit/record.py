@@ -17,7 +17,7 @@ from typing import Any, Final
 import orjson
 
 from hsm_pool.partition.audit.retention import KeptFrom
-from hsm_pool.partition.core import places
+from hsm_pool.partition.core.objects import places
 
 HTTP_STATUS: Final = {
     "OK": 200,

@@ -15,6 +15,7 @@ from pathlib import Path
 import structlog
 from cryptography import x509
 
+from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.errors import AuditUnavailable, MHSMError
 from hsm_pool.partition.attestation.evidence import Attester
 from hsm_pool.partition.audit import files
@@ -25,7 +26,6 @@ from hsm_pool.partition.audit.record import own_record
 from hsm_pool.partition.audit.removal import Removals
 from hsm_pool.partition.audit.tree import Forgotten
 from hsm_pool.partition.audit.witness import CosignPeer, Witness
-from hsm_pool.settings import PartitionSettings
 from mhsm.peer.v1 import peer_pb2
 
 _log = structlog.get_logger()

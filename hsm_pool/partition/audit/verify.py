@@ -34,7 +34,7 @@ from hsm_pool.partition.audit.retention import Claims
 from hsm_pool.partition.audit.signers import Signers
 from hsm_pool.partition.audit.tree import Tree, leaf_hash
 from hsm_pool.partition.audit.witness import read_peers
-from hsm_pool.partition.core.membership import PARTITIONS
+from hsm_pool.partition.core.cluster.membership import PARTITIONS
 
 _OWN = "the log"
 """Source of a log's own checkpoints."""

@@ -17,9 +17,9 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
+from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import BackupRefused
 from hsm_pool.limits import BACKUP_MANIFEST_BYTES_MAX, KEY_BACKUP_BYTES_MAX
-from hsm_pool.partition.crypto.secret import SecretBytes
 from security_domain.encoding import bind, canonical, decode, encode, parse_object
 from security_domain.errors import InvalidFile, OtherVersion
 from security_domain.wrapping import SUITE

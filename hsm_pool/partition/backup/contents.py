@@ -6,8 +6,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
 from hsm_pool import limits
+from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import BackupRefused
-from hsm_pool.partition.core import places
+from hsm_pool.partition.core.cluster.restore import BATCH_BYTES, BATCH_RECORDS
 from hsm_pool.partition.core.model import (
     AccessRecord,
     KeyRecord,
@@ -18,8 +19,7 @@ from hsm_pool.partition.core.model import (
     VaultRecord,
     bytes_about,
 )
-from hsm_pool.partition.core.restore import BATCH_BYTES, BATCH_RECORDS
-from hsm_pool.partition.crypto.secret import SecretBytes
+from hsm_pool.partition.core.objects import places
 from hsm_pool.partition.store import codec, vault_authority
 from hsm_pool.partition.store.sealing import PoolKeys, open_version, seal_material
 from mhsm.record.v1 import record_pb2

@@ -16,9 +16,9 @@ from cryptography.hazmat.primitives import constant_time
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from google.protobuf.message import DecodeError
 
-from hsm_pool.partition.attestation import hardening, system_calls
-from hsm_pool.partition.attestation.hardening import Measure
 from hsm_pool.partition.ceremony.frames import read_frame, write_frame
+from hsm_pool.partition.sandbox import hardening, system_calls
+from hsm_pool.partition.sandbox.hardening import Measure
 from mhsm.ceremony.v1 import ceremony_pb2
 from mhsm.record.v1 import record_pb2
 from security_domain import domain, officers

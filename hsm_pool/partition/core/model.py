@@ -10,9 +10,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum
 
-from hsm_pool.partition.core.key_kinds import Curve as Curve  # noqa: PLC0414 - exported
-from hsm_pool.partition.core.key_kinds import KeyOperation as KeyOperation  # noqa: PLC0414 - exported
-from hsm_pool.partition.core.key_kinds import KeyType as KeyType  # noqa: PLC0414 - exported
+from hsm_pool.common.key_kinds import Curve as Curve  # noqa: PLC0414 - exported
+from hsm_pool.common.key_kinds import KeyOperation as KeyOperation  # noqa: PLC0414 - exported
+from hsm_pool.common.key_kinds import KeyType as KeyType  # noqa: PLC0414 - exported
 
 
 class KeyOrigin(IntEnum):
@@ -37,7 +37,8 @@ class SealedMaterial:
 class RotationPolicy:
     """When a key is rotated automatically, and when each new version expires.
 
-    Durations are ISO 8601 strings as the caller sent them, or "" if unset. core/rotation.py parses them.
+    Durations are ISO 8601 strings as the caller sent them, or "" if unset. core/objects/rotation.py parses
+    them.
     """
 
     time_after_create: str = ""
@@ -73,7 +74,7 @@ class CertificateRecord:
     """The policy and latest operation of a certificate, shared by all its versions."""
 
     policy: str
-    """Azure's JSON with defaults applied (core/certificate_policy.py). It governs the next version."""
+    """Azure's JSON with defaults applied (certificate_policy.py). It governs the next version."""
     policy_created_ms: int = 0
     policy_updated_ms: int = 0
     pending: PendingCertificate | None = None
@@ -83,7 +84,7 @@ class CertificateRecord:
 class KeyRecord:
     """A key: the ordered list of its versions and whether it is soft-deleted.
 
-    Vault secrets and certificates are stored in the same record type (core/places.py).
+    Vault secrets and certificates are stored in the same record type (core/objects/places.py).
     """
 
     key_id: str
@@ -110,7 +111,7 @@ class KeyRecord:
 
 @dataclass(frozen=True, slots=True)
 class KeyReleasePolicy:
-    """The release policy of an exportable or secure wrap key, as raw JSON (core/release_policy.py)."""
+    """The release policy of an exportable or secure wrap key, as raw JSON (core/keys/release_policy.py)."""
 
     data: bytes
     immutable: bool = False

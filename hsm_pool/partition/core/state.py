@@ -13,7 +13,6 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from typing import Protocol
 
-from hsm_pool.partition.core import places
 from hsm_pool.partition.core.model import (
     POOL,
     AccessRecord,
@@ -30,6 +29,7 @@ from hsm_pool.partition.core.model import (
     name_of,
     stored_bytes,
 )
+from hsm_pool.partition.core.objects import places
 
 Changes = Mapping[RecordName, Record | None]
 """New records by name; None stands for a deletion."""

@@ -13,10 +13,7 @@ from dataclasses import dataclass
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, mldsa, mlkem, rsa
 
-from hsm_pool.errors import InvalidField, Overloaded
-from hsm_pool.partition.core.key_kinds import enum_message
-from hsm_pool.partition.core.model import Curve, KeyType, KeyVersionRecord
-from hsm_pool.partition.crypto.algorithms import (
+from hsm_pool.common.algorithms import (
     AKP_SIZES_BITS,
     CURVE_BITS,
     OCT_SIZES_BITS,
@@ -26,8 +23,11 @@ from hsm_pool.partition.crypto.algorithms import (
     check_key_size,
     check_public_exponent,
 )
+from hsm_pool.common.key_kinds import enum_message
+from hsm_pool.common.secret import SecretBytes
+from hsm_pool.errors import InvalidField, Overloaded
+from hsm_pool.partition.core.model import Curve, KeyType, KeyVersionRecord
 from hsm_pool.partition.crypto.loaded_keys import MLDSAPrivateKey, MLKEMPrivateKey
-from hsm_pool.partition.crypto.secret import SecretBytes
 from security_domain import key_loading, rsa_keys
 from security_domain.errors import UnreadableFile
 

@@ -12,8 +12,8 @@ import os
 from cryptography.hazmat.primitives import hashes, keywrap
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 
+from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import AlgorithmNotSupported, DecryptionFailed
-from hsm_pool.partition.crypto.secret import SecretBytes
 
 CKM_RSA_AES_KEY_WRAP = "CKM_RSA_AES_KEY_WRAP"
 _HASHES: dict[str, hashes.HashAlgorithm] = {

@@ -11,8 +11,8 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, mldsa, mlkem, rsa
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
+from hsm_pool.common.secret import SecretBytes
 from hsm_pool.partition.core.model import KeyType
-from hsm_pool.partition.crypto.secret import SecretBytes
 
 
 @dataclass(frozen=True, slots=True, repr=False)

@@ -16,6 +16,8 @@ from cryptography.hazmat.primitives.ciphers.modes import CBC
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from hsm_pool import limits
+from hsm_pool.common.algorithms import Algorithm, Scheme
+from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import (
     AlgorithmNotSupported,
     DecryptionFailed,
@@ -23,9 +25,7 @@ from hsm_pool.errors import (
     InvalidField,
     PayloadTooLarge,
 )
-from hsm_pool.partition.crypto.algorithms import Algorithm, Scheme
 from hsm_pool.partition.crypto.loaded_keys import ECKey, LoadedKey, MLDSAKey, MLKEMKey, OctKey, RSAKey
-from hsm_pool.partition.crypto.secret import SecretBytes
 
 GCM_NONCE_BYTES = 12
 GCM_CALLER_IV_BYTES = range(8, 129)

@@ -27,12 +27,12 @@ from prometheus_client.core import (
 from prometheus_client.exposition import make_wsgi_app
 from prometheus_client.metrics_core import Metric
 
+from hsm_pool.common.http_requests import RequestHandler
 from hsm_pool.partition.audit import record
-from hsm_pool.partition.http_requests import RequestHandler
 from hsm_pool.partition.observability.calls import GRPC
 from hsm_pool.partition.runtime.partition import Partition, PartitionState
-from hsm_pool.partition.services.load import CallQueues
-from hsm_pool.partition.services.operations import OPERATIONS, Kind, Load, audit_name
+from hsm_pool.partition.services.pipeline.admission import CallQueues
+from hsm_pool.partition.services.pipeline.operations import OPERATIONS, Kind, Load, audit_name
 
 _BUCKETS_SECONDS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 _OTHER = "other"

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import uuid
 
+from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.partition.audit.record import Operation
-from hsm_pool.partition.core import role_management, roles
+from hsm_pool.partition.core.access import role_management, roles
 from hsm_pool.partition.core.model import POOL, PoolRecord, Record, RecordName, RoleAssignment
 from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.sealing import PoolKeys
-from hsm_pool.settings import PartitionSettings
 
 
 def first_transaction(

@@ -1,7 +1,7 @@
 """Admits a replacement for a dead partition: first on the chain, then in the etcd cluster.
 
-1. The core (:mod:`hsm_pool.partition.core.membership`) checks that the dead partition holds no lease and
-   that two others are serving. The admission record names the etcd member to remove.
+1. The core (:mod:`hsm_pool.partition.core.cluster.membership`) checks that the dead partition holds no lease
+   and that two others are serving. The admission record names the etcd member to remove.
 2. That member is removed from the cluster, and a new one is added at the same address.
 3. A second mutation marks the admission as complete. Only then does the dead partition's node agent move
    its data directories aside and start empty. A member that returned with its old ID but without its data

@@ -16,21 +16,21 @@ from typing import TYPE_CHECKING
 
 import structlog
 
+from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.errors import FirmwareRefused, FirmwareUnavailable
 from hsm_pool.partition.attestation import admission_policy as admission
-from hsm_pool.partition.attestation.bounded_reads import BoundedReads
-from hsm_pool.partition.attestation.running import running
-from hsm_pool.partition.attestation.slots import Slots
 from hsm_pool.partition.attestation.verifier import TrustAnchors, Verifier
 from hsm_pool.partition.core.commands import ReportSecurityVersion
+from hsm_pool.partition.core.keys.release_policy import ReleasePolicy
 from hsm_pool.partition.core.model import PoolRecord
-from hsm_pool.partition.core.release_policy import ReleasePolicy
 from hsm_pool.partition.deadline import boot_time
-from hsm_pool.settings import PartitionSettings
+from hsm_pool.partition.firmware.bounded_reads import BoundedReads
+from hsm_pool.partition.firmware.running import running
+from hsm_pool.partition.firmware.slots import Slots
 
 if TYPE_CHECKING:
-    from hsm_pool.partition.attestation.published_images import Published
-    from hsm_pool.partition.attestation.update import FirmwareSource
+    from hsm_pool.partition.firmware.published_images import Published
+    from hsm_pool.partition.firmware.update import FirmwareSource
 
 _log = structlog.get_logger()
 SERVED_SECONDS = 10.0
@@ -73,7 +73,7 @@ class PartitionFirmware:
         if settings.firmware:
             directory = Path(settings.firmware.directory)
             root = Path(settings.firmware.root_file).read_bytes()
-            from hsm_pool.partition.attestation.update import FirmwareSource  # loads TUF, which few pools use
+            from hsm_pool.partition.firmware.update import FirmwareSource  # loads TUF, which few pools use
 
             self._source = FirmwareSource(Path(settings.firmware.repository), directory / "metadata", root)
             self._slots = Slots(directory)

@@ -22,6 +22,8 @@ from typing import Protocol
 
 import structlog
 
+from hsm_pool.common.secret import SecretBytes
+from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.errors import (
     AlreadyActivated,
     Cause,
@@ -45,7 +47,6 @@ from hsm_pool.partition.audit.witness import CosignPeer
 from hsm_pool.partition.core.commands import ReportSecurityVersion
 from hsm_pool.partition.core.model import CheckpointRecord, PoolRecord, checkpoint_name
 from hsm_pool.partition.crypto.key_generation import KeyGenerator
-from hsm_pool.partition.crypto.secret import SecretBytes
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.runtime.activation import first_transaction
 from hsm_pool.partition.runtime.firmware import PartitionFirmware
@@ -55,7 +56,6 @@ from hsm_pool.partition.store.etcd_client import Ambiguous, Conflict, EtcdClient
 from hsm_pool.partition.store.leases import system_time_ms
 from hsm_pool.partition.store.sealing import PoolKeys, Tampered
 from hsm_pool.partition.store.state_file import StateDirectory
-from hsm_pool.settings import PartitionSettings
 from mhsm.record.v1 import record_pb2
 from security_domain import container
 

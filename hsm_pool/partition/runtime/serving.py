@@ -5,21 +5,21 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from hsm_pool import limits
+from hsm_pool.common.secret import SecretBytes
+from hsm_pool.common.settings import StoreSettings
 from hsm_pool.partition.audit.trail import AuditTrail
 from hsm_pool.partition.core.model import KeyVersionRecord, PoolRecord, RecordName
 from hsm_pool.partition.crypto.key_generation import KeyGenerator
 from hsm_pool.partition.crypto.loaded_keys import LoadedKey, LoadedKeyCache
-from hsm_pool.partition.crypto.secret import SecretBytes
-from hsm_pool.partition.runtime.due_work import DueWork
-from hsm_pool.partition.runtime.housekeeping import Housekeeper, ReportFirmware
-from hsm_pool.partition.runtime.store_upkeep import StoreUpkeep
+from hsm_pool.partition.runtime.jobs.housekeeping import Housekeeper, ReportFirmware
+from hsm_pool.partition.runtime.jobs.scheduled_work import DueWork
+from hsm_pool.partition.runtime.jobs.store_maintenance import StoreUpkeep
 from hsm_pool.partition.store.committer import Committer
 from hsm_pool.partition.store.etcd_client import EtcdClient
 from hsm_pool.partition.store.follower import Follower
 from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import PoolKeys, open_version
 from hsm_pool.partition.store.state_file import StateDirectory
-from hsm_pool.settings import StoreSettings
 
 _LOADED_KEYS_MAX = 512
 """The capacity of the key cache. Decrypting and parsing a key costs more than an EC signature."""

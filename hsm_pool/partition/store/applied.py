@@ -9,15 +9,15 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Mapping
 
-from hsm_pool.partition.core import membership
+from hsm_pool.partition.core.cluster import membership
 from hsm_pool.partition.core.model import POOL, PoolRecord, Record, RecordName
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.store import chain, loading
 from hsm_pool.partition.store.chain import TableDigest
 from hsm_pool.partition.store.etcd_client import Revision
+from hsm_pool.partition.store.lazy_records import UnopenedRecords, open_as_record
 from hsm_pool.partition.store.leases import Leases
 from hsm_pool.partition.store.sealing import PoolKeys, Tampered
-from hsm_pool.partition.store.unopened import UnopenedRecords, open_as_record
 
 
 class Applied(Leases):

@@ -30,12 +30,15 @@ from hsm_pool.errors import (
     StoreUnavailable,
 )
 from hsm_pool.partition.audit.record import Operation
-from hsm_pool.partition.core import lifecycle, requests, roles, store_room
+from hsm_pool.partition.core import idempotency
+from hsm_pool.partition.core.access import roles
+from hsm_pool.partition.core.access.roles import Access
+from hsm_pool.partition.core.cluster import store_space
+from hsm_pool.partition.core.cluster.store_space import StoreRoom
 from hsm_pool.partition.core.commands import Command, Reply
 from hsm_pool.partition.core.model import Record, RecordName, RequestRecord, stored_bytes
-from hsm_pool.partition.core.roles import Access
+from hsm_pool.partition.core.objects import lifecycle
 from hsm_pool.partition.core.state import Overlay
-from hsm_pool.partition.core.store_room import StoreRoom
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.etcd_client import Ambiguous, Conflict, EtcdClient, Refused
@@ -298,13 +301,13 @@ class Committer:
                 if mutation.access:
                     # Authorize retries too, so a caller who lost a role cannot read the cached response.
                     roles.check(scratch, mutation.access)
-                before = mutation.request_key and requests.answered_before(
+                before = mutation.request_key and idempotency.answered_before(
                     scratch, mutation.request_key, mutation.request_digest
                 )
                 if before:
                     self._finish_or_defer(submission, scratch, overlay, deferred, reply=before.reply)
                     continue
-                store_room.check(self.room, mutation.command)
+                store_space.check(self.room, mutation.command)
                 reply = self._apply(mutation, scratch)
             except MHSMError as error:
                 self._finish_or_defer(submission, scratch, overlay, deferred, error=error)
@@ -338,7 +341,7 @@ class Committer:
             record = RequestRecord(mutation.request_key, mutation.request_digest, reply, mutation.time_ms)
             # The cached response is one put; the head and the log entry are two more.
             room = limits.OPERATIONS_PER_TRANSACTION_MAX - 3 - len(scratch.changes)
-            scratch.put(requests.remember(scratch, record, room))
+            scratch.put(idempotency.remember(scratch, record, room))
         return reply
 
     def _finish_or_defer(

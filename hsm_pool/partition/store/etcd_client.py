@@ -14,8 +14,9 @@ from dataclasses import dataclass
 
 import grpc
 
-from hsm_pool import inner_channels, limits
-from hsm_pool.settings import StoreSettings
+from hsm_pool import limits
+from hsm_pool.common import inner_channels
+from hsm_pool.common.settings import StoreSettings
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
 
 CALL_SECONDS = 1.0

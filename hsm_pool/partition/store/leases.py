@@ -2,7 +2,7 @@
 
 A lease starts just before its renewal is sent. It becomes valid when the watch has delivered the renewal and
 this partition has applied the head that was current when the renewal committed. The rules are in
-:mod:`hsm_pool.partition.core.freshness`.
+:mod:`hsm_pool.partition.core.cluster.freshness`.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from contextlib import contextmanager
 from typing import Protocol
 
 from hsm_pool import limits
-from hsm_pool.partition.core import membership
-from hsm_pool.partition.core.freshness import (
+from hsm_pool.partition.core.cluster import membership
+from hsm_pool.partition.core.cluster.freshness import (
     FreshnessTracker,
     PeerRenewal,
     agreed_clock_offset,

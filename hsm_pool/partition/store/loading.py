@@ -13,8 +13,8 @@ from hsm_pool.partition.core.model import Record, RecordName
 from hsm_pool.partition.core.state import State
 from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.chain import Head, TableDigest
+from hsm_pool.partition.store.lazy_records import UnopenedRecords, open_as_record
 from hsm_pool.partition.store.sealing import MissingEpoch, PoolKeys, RolledBack, Tampered, read_envelope
-from hsm_pool.partition.store.unopened import UnopenedRecords, open_as_record
 from mhsm.record.v1 import record_pb2
 
 RECENT_TRANSACTIONS: Final = 1024

@@ -20,9 +20,9 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
 from cryptography.hazmat.primitives.hmac import HMAC
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from hsm_pool.partition.core import places
+from hsm_pool.common.secret import SecretBytes
 from hsm_pool.partition.core.model import Curve, KeyType, KeyVersionRecord, RecordName, SealedMaterial
-from hsm_pool.partition.crypto.secret import SecretBytes
+from hsm_pool.partition.core.objects import places
 from hsm_pool.partition.crypto.secret_memory import SecretMemory
 from mhsm.record.v1 import record_pb2
 

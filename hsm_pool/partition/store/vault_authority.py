@@ -13,11 +13,11 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 
-from hsm_pool.partition.core import places
+from hsm_pool.common.secret import SecretBytes
 from hsm_pool.partition.core.model import Curve, KeyType, VaultRecord
-from hsm_pool.partition.core.places import ObjectKind
+from hsm_pool.partition.core.objects import places
+from hsm_pool.partition.core.objects.places import ObjectKind
 from hsm_pool.partition.crypto.derived_keys import p256_key
-from hsm_pool.partition.crypto.secret import SecretBytes
 from hsm_pool.partition.store.sealing import KEY_BYTES, PoolKeys, open_material, seal_material
 
 _SIZE_BITS: Final = 8 * KEY_BYTES

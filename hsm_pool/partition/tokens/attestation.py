@@ -18,12 +18,12 @@ from joserfc import jws
 from joserfc.errors import JoseError
 
 from hsm_pool import limits
+from hsm_pool.common import development_authority
+from hsm_pool.common.settings import AttestationAuthority
 from hsm_pool.errors import KeyReleaseRefused, Unauthenticated
-from hsm_pool.partition.core.release_policy import same_authority
-from hsm_pool.partition.tokens import development_authority
+from hsm_pool.partition.core.keys.release_policy import same_authority
 from hsm_pool.partition.tokens.issuer_keys import IssuerKeys
 from hsm_pool.partition.tokens.verification import verified_claims
-from hsm_pool.settings import AttestationAuthority
 from security_domain.encoding import decode
 from security_domain.errors import InvalidFile
 

@@ -16,9 +16,9 @@ from joserfc.errors import JoseError
 from joserfc.jwk import ECKey, RSAKey
 
 from hsm_pool import limits
+from hsm_pool.common import issuer_server
 from hsm_pool.errors import PartitionStarting, Unauthenticated
 from hsm_pool.partition.deadline import boot_time
-from hsm_pool.partition.tokens import issuer_server
 from security_domain.encoding import decode
 from security_domain.errors import InvalidFile
 

@@ -8,12 +8,12 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from hsm_pool import azure_hosts, limits
-from hsm_pool.partition import cloud_identity
+from hsm_pool import limits
+from hsm_pool.common import azure_hosts, cloud_identity
+from hsm_pool.common.settings import PartitionSettings, TokenSettings
 from hsm_pool.partition.tokens.audiences import Service
 from hsm_pool.partition.tokens.issuer_keys import IssuerKeys
 from hsm_pool.partition.tokens.verification import Bearer, TokenVerifier, verified_claims
-from hsm_pool.settings import PartitionSettings, TokenSettings
 from security_domain.encoding import decode
 from security_domain.errors import InvalidFile
 

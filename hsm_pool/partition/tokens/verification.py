@@ -20,11 +20,11 @@ from joserfc.jwk import GuestProtocol
 from joserfc.jws import JWSRegistry
 
 from hsm_pool import limits
+from hsm_pool.common.settings import TokenSettings
 from hsm_pool.errors import Unauthenticated
 from hsm_pool.partition.tokens import audiences, group_overage
 from hsm_pool.partition.tokens.audiences import Service
 from hsm_pool.partition.tokens.issuer_keys import IssuerKey, IssuerKeys
-from hsm_pool.settings import TokenSettings
 
 ALGORITHMS = ("RS256", "ES256")
 _CACHED_MAX = 1_024

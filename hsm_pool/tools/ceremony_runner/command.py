@@ -17,7 +17,7 @@ from typing import Any, Final, Self
 
 from rich.console import Console
 
-from hsm_pool.node import pidfd
+from hsm_pool.node.supervision import pidfd
 
 OUTPUT_TEXT_BYTES_MAX: Final = 64 * 1024
 """Maximum bytes of standard output recorded as text. The digest covers the whole output."""

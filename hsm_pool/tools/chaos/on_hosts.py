@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from hsm_pool.client.connection import Connection, load_connection
-from hsm_pool.tools import own_officers
+from hsm_pool.tools import development_officers
 from hsm_pool.tools.chaos.hosts import BRIDGE, Hosts
 from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest
 from hsm_pool.tools.operator_command import mhsm
@@ -112,7 +112,7 @@ def pool_on_hosts(place: Path, say: Callable[[str], None]) -> Iterator[PoolOnHos
         pool = PoolOnHosts(hosts, place)
         for index in PARTITIONS:
             pool.start(index)
-        own_officers.activate(pool.directory)
+        development_officers.activate(pool.directory)
         say(f"a new pool serves on {', '.join(hosts.addresses)}")
         yield pool
 

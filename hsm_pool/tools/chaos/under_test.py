@@ -18,10 +18,10 @@ from hsm_pool.client import channels
 from hsm_pool.client.connection import Connection, NoConnection, load_connection
 from hsm_pool.client.errors import CallIndefinite, PoolUnreachable
 from hsm_pool.client.pool import Pool
+from hsm_pool.common.inner_channels import DIRECT
 from hsm_pool.errors import AvailabilityError, MHSMError
-from hsm_pool.inner_channels import DIRECT
-from hsm_pool.node.process_facts import signal_own
-from hsm_pool.node.processes import is_running
+from hsm_pool.node.supervision.process_facts import signal_own
+from hsm_pool.node.supervision.processes import is_running
 from mhsm.enclave.v1 import enclave_pb2
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
 from mhsm.pool.v1 import pool_pb2

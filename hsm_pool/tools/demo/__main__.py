@@ -18,7 +18,7 @@ from typing import Any
 from hsm_pool.client.connection import NoConnection, load_connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError, PoolLocked
-from hsm_pool.node.processes import is_running
+from hsm_pool.node.supervision.processes import is_running
 from hsm_pool.tools.demo import files
 from hsm_pool.tools.demo.workload import Workload
 from hsm_pool.tools.interruption import interruptible

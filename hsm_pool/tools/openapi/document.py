@@ -11,9 +11,9 @@ from typing import Any, Final, cast
 from hsm_pool import limits
 from hsm_pool.partition.api.rest.call import API_VERSION, API_VERSION_OPTIONAL, Response, RestCall, Route
 from hsm_pool.partition.api.rest.server import all_routes
-from hsm_pool.partition.services.offer import Services
-from hsm_pool.partition.services.operations import OPERATIONS, Load, Rule
-from hsm_pool.partition.services.pool_settings import THROUGH_ARM
+from hsm_pool.partition.services.admin.pool_settings import THROUGH_ARM
+from hsm_pool.partition.services.pipeline.operations import OPERATIONS, Load, Rule
+from hsm_pool.partition.services.registry import Services
 from hsm_pool.tools.openapi.exchanges import EXCHANGES, Exchange
 from hsm_pool.tools.openapi.schemas import COMPONENTS, Schema, number, one_of, ref, text
 

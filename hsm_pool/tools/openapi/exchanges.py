@@ -9,9 +9,9 @@ from typing import Any, Final
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from hsm_pool import limits
+from hsm_pool.partition.core.access.roles import CRYPTO_USER, WHOLE_POOL, DataAction
 from hsm_pool.partition.core.model import KeyOperation
-from hsm_pool.partition.core.roles import CRYPTO_USER, WHOLE_POOL, DataAction
-from hsm_pool.partition.services.azure_fields import RELEASE_POLICY_CONTENT_TYPE
+from hsm_pool.partition.services.keys.azure_fields import RELEASE_POLICY_CONTENT_TYPE
 from hsm_pool.tools.openapi import schemas
 from hsm_pool.tools.openapi.schemas import Schema, answered, flag, items, number, octets, ref, taken, text
 from security_domain.encoding import canonical, encode

@@ -6,10 +6,10 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from hsm_pool import limits
+from hsm_pool.common.algorithms import ALGORITHMS
+from hsm_pool.partition.core.access.roles import WHOLE_POOL, DataAction
 from hsm_pool.partition.core.model import Curve, KeyOperation, KeyType
-from hsm_pool.partition.core.roles import WHOLE_POOL, DataAction
-from hsm_pool.partition.crypto.algorithms import ALGORITHMS
-from hsm_pool.partition.services.azure_fields import RELEASE_POLICY_CONTENT_TYPE
+from hsm_pool.partition.services.keys.azure_fields import RELEASE_POLICY_CONTENT_TYPE
 from security_domain.officers import OFFICERS_MAX
 
 Schema = Mapping[str, Any]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 
+from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import BackupRefused
 from hsm_pool.partition.backup import bundle, contents
 from hsm_pool.partition.core.model import (
@@ -15,7 +16,6 @@ from hsm_pool.partition.core.model import (
     KeyVersionRecord,
     RotationPolicy,
 )
-from hsm_pool.partition.crypto.secret import SecretBytes
 from hsm_pool.partition.store.sealing import PoolKeys, seal_material
 from mhsm.record.v1 import record_pb2
 from security_domain.encoding import canonical, encode

@@ -11,6 +11,7 @@ from joserfc import jws
 from joserfc.jwk import ECKey, RSAKey
 
 from hsm_pool import limits
+from hsm_pool.common.settings import AttestationAuthority, TokenSettings
 from hsm_pool.errors import KeyReleaseRefused, Unauthenticated
 from hsm_pool.partition.audit import files
 from hsm_pool.partition.audit.checkpoint import Checkpoint, CheckpointInvalid, Note, SignerKey, origin
@@ -19,7 +20,6 @@ from hsm_pool.partition.audit.tree import ProofRefused
 from hsm_pool.partition.tokens.attestation import AttestationVerifier
 from hsm_pool.partition.tokens.issuer_keys import IssuerKeys
 from hsm_pool.partition.tokens.verification import TokenVerifier
-from hsm_pool.settings import AttestationAuthority, TokenSettings
 from hsm_pool.tools.ceremony_runner import plan
 from hsm_pool.tools.chaos.checkers import history, key_life_cycle
 from hsm_pool.tools.chaos.checkers.linearizability import check

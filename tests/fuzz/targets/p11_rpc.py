@@ -8,13 +8,13 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from hsm_pool.partition.crypto.secret import SecretBytes
+from hsm_pool.common.secret import SecretBytes
 from hsm_pool.pkcs11.calls import CALLS
 from hsm_pool.pkcs11.constants import Attribute, KeyType, Mechanism, ObjectClass, ReturnValue
 from hsm_pool.pkcs11.encoding import AskedMechanism
 from hsm_pool.pkcs11.server import answer
 from tests.fuzz.target import Parser, Target
-from tests.pkcs11_caller import BY_NAME, P256, USER, WRITES, Returned, asked, make_pair
+from tests.support.pkcs11_caller import BY_NAME, P256, USER, WRITES, Returned, asked, make_pair
 from tests.unit.pkcs11.partition_token import PIN, PartitionTokens, program
 
 _CALLS_PER_TOKEN = 200

@@ -8,9 +8,10 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.serialization import Encoding, PrivateFormat, PublicFormat, pkcs7
 
 from hsm_pool.client import key_material
+from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import InvalidField
-from hsm_pool.partition.crypto import certificate_files, certificate_reading, key_generation
-from hsm_pool.partition.crypto.secret import SecretBytes
+from hsm_pool.partition.crypto import key_generation
+from hsm_pool.partition.pki import certificate_files, certificate_reading
 from security_domain import certificates, key_files
 from security_domain.errors import UnreadableFile
 from tests.fuzz.keys import chain, cheap_key_derivation, ec_key, rsa_key

@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.serialization import NoEncryption, PrivateFormat, pkcs12
 
 from hsm_pool.errors import InvalidField
-from hsm_pool.partition.crypto import certificate_files
+from hsm_pool.partition.pki import certificate_files
 from tests.fuzz.keys import chain, cheap_key_derivation, ec_key
 from tests.fuzz.target import Parser, Target
 

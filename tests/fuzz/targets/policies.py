@@ -11,11 +11,13 @@ import orjson
 from joserfc.jwk import ECKey, OctKey, RSAKey
 
 from hsm_pool import limits
+from hsm_pool.common import jwk
+from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.rest import key_documents
-from hsm_pool.partition.core import certificate_policy, key_transfer, release_policy, rotation
-from hsm_pool.partition.core.json_fields import JsonFields
-from hsm_pool.partition.crypto import jwk
+from hsm_pool.partition.core.certificates import certificate_policy
+from hsm_pool.partition.core.keys import key_transfer, release_policy
+from hsm_pool.partition.core.objects import rotation
 from tests.fuzz.keys import ec_key, rsa_key
 from tests.fuzz.target import Parser, Target
 

@@ -12,13 +12,13 @@ from typing import Any
 
 import structlog
 
+from hsm_pool.common import logs
 from hsm_pool.errors import InternalError, MHSMError
-from hsm_pool.partition.api.rest.messages import HttpRequest
-from hsm_pool.partition.observability import logs
+from hsm_pool.partition.api.http.messages import HttpRequest
 from tests.fuzz.rest_requests import REQUESTS, UNIQUE, Request, prepare
 from tests.fuzz.target import Parser, Target
 from tests.in_process.pool import InProcessPool
-from tests.running_pool import make_officers, until
+from tests.support.running_pool import make_officers, until
 
 _REQUESTS_PER_NAME = 90
 _numbers = itertools.count()

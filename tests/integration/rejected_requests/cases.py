@@ -14,14 +14,14 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from hsm_pool.partition.crypto import certificate_files
-from hsm_pool.partition.crypto import certificates as x509
+from hsm_pool.partition.pki import certificate_files
+from hsm_pool.partition.pki import certificates as x509
 from security_domain.encoding import encode
-from tests.rest_client import Reply
-from tests.rest_session import RestSession
-from tests.role_tables import GUIDS
-from tests.unit.certificates.external_ca import signed_for
-from tests.unit.certificates.made import NOW_MS, key
+from tests.support.rest_client import Reply
+from tests.support.rest_session import RestSession
+from tests.support.role_tables import GUIDS
+from tests.unit.partition.pki.external_ca import signed_for
+from tests.unit.partition.pki.made import NOW_MS, key
 
 VAULT = "kv1"
 EKM_HOST = "ekm.localhost"

@@ -12,8 +12,8 @@ import pytest
 from hsm_pool.partition.api.rest.resource_routes import ResourceRoutes
 from hsm_pool.partition.api.rest.server import all_routes, all_vault_routes
 from hsm_pool.partition.core.model import VaultRecord
-from hsm_pool.partition.services.backup_jobs import BackupJob
-from hsm_pool.partition.services.offer import Services
+from hsm_pool.partition.services.admin.backup_jobs import BackupJob
+from hsm_pool.partition.services.registry import Services
 from hsm_pool.tools.openapi.document import Nobody
 from tests.integration.rejected_requests.cases import (
     CASES,
@@ -27,9 +27,9 @@ from tests.integration.rejected_requests.cases import (
     route_id,
     send,
 )
-from tests.rest_client import Reply, RestClient, download_body, upload_body
-from tests.rest_session import RestSession
-from tests.role_tables import GUIDS
+from tests.support.rest_client import Reply, RestClient, download_body, upload_body
+from tests.support.rest_session import RestSession
+from tests.support.role_tables import GUIDS
 
 pytestmark = pytest.mark.slow
 

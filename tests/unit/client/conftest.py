@@ -12,7 +12,7 @@ import pytest
 from hsm_pool.client import calls, channels, hedged_call, hedging
 from hsm_pool.client.aio import AsyncPool
 from hsm_pool.client.pool import Pool
-from tests.running_pool import CHANNEL_OPTIONS
+from tests.support.running_pool import CHANNEL_OPTIONS
 from tests.unit.client.protocol_server import Servers
 
 

@@ -25,7 +25,7 @@ from grpc_status import rpc_status
 
 from hsm_pool.client.connection import ClientIdentity, Connection, PartitionConnection
 from hsm_pool.errors import MHSMError
-from hsm_pool.node.pki import Authority
+from hsm_pool.node.provisioning.pki import Authority
 from hsm_pool.partition.api.grpc.errors import error_status
 from mhsm.backup.v1 import backup_pb2, backup_pb2_grpc
 from mhsm.crypto.v1 import crypto_pb2, crypto_pb2_grpc

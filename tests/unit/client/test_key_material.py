@@ -14,8 +14,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from joserfc.jwk import ECKey
 
 from hsm_pool.client import jwk, key_material
+from hsm_pool.common.key_kinds import KeyOperation
 from hsm_pool.errors import InvalidField
-from hsm_pool.partition.core.key_kinds import KeyOperation
 from security_domain.errors import UnreadableFile
 
 PEM, PKCS8 = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8

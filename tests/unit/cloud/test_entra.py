@@ -14,13 +14,13 @@ from hsm_pool.cloud.entra import Entra
 from hsm_pool.cloud.graph import Graph
 from hsm_pool.cloud.messages import Request
 from hsm_pool.cloud.principals import Principals
+from hsm_pool.common.cloud_identity import CloudIdentity
+from hsm_pool.common.settings import TokenSettings
 from hsm_pool.errors import Unauthenticated
-from hsm_pool.node.issuer_files import new_key
-from hsm_pool.partition.cloud_identity import CloudIdentity
+from hsm_pool.identity.issuer_files import new_key
 from hsm_pool.partition.tokens.issuer_keys import IssuerKeys
 from hsm_pool.partition.tokens.trusted_issuers import TwoIssuers
 from hsm_pool.partition.tokens.verification import TokenVerifier
-from hsm_pool.settings import TokenSettings
 from security_domain.encoding import decode
 
 POOL_ID = uuid.uuid4().hex

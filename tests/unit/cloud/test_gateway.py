@@ -18,7 +18,7 @@ from hsm_pool import limits
 from hsm_pool.cloud import rejections
 from hsm_pool.cloud.gateway import Gateway
 from hsm_pool.cloud.routes import FirstPool, HsmRoute, Rejected, Routes
-from tests.running_pool import until
+from tests.support.running_pool import until
 
 ROUTES = Routes(
     api_port=1,

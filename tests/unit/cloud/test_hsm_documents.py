@@ -7,8 +7,8 @@ import uuid
 import pytest
 
 from hsm_pool.cloud.resource_manager.hsm_documents import new_hsm, updated
+from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.errors import InvalidField
-from hsm_pool.partition.core.json_fields import JsonFields
 
 ADMINISTRATOR = str(uuid.uuid4())
 

@@ -7,7 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.kernel import needs_landlock, needs_seccomp
+from tests.support.kernel import needs_landlock, needs_seccomp
 
 FROM_THE_START = ["no_core_files", "not_dumpable", "no_new_privileges"]
 

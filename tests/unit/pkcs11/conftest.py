@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.pkcs11_caller import USER, WRITES, Caller
+from tests.support.pkcs11_caller import USER, WRITES, Caller
 from tests.unit.pkcs11.partition_token import PIN, PartitionTokens, program
 
 

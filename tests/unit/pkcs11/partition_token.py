@@ -10,14 +10,14 @@ from typing import Any, TypeVar
 
 from hsm_pool.client.calls import Call
 from hsm_pool.client.methods import Methods
+from hsm_pool.common.secret import SecretBytes
 from hsm_pool.partition.api.grpc.crypto_service import CryptoService
 from hsm_pool.partition.api.grpc.key_service import KeyService
 from hsm_pool.partition.crypto.key_generation import KeyGenerator
-from hsm_pool.partition.crypto.secret import SecretBytes
-from hsm_pool.partition.services.crypto import Crypto
-from hsm_pool.partition.services.key_creation import KeyMaking
-from hsm_pool.partition.services.keys import Keys
-from hsm_pool.partition.services.load import CallQueues
+from hsm_pool.partition.services.keys.crypto import Crypto
+from hsm_pool.partition.services.keys.key_creation import KeyMaking
+from hsm_pool.partition.services.keys.keys import Keys
+from hsm_pool.partition.services.pipeline.admission import CallQueues
 from hsm_pool.pkcs11.application import Application
 from hsm_pool.pkcs11.constants import ReturnValue
 from hsm_pool.pkcs11.kept_objects import KeptObjects
@@ -27,8 +27,8 @@ from hsm_pool.pkcs11.session_keys import SessionKeys
 from hsm_pool.pkcs11.signatures import Signatures
 from hsm_pool.pkcs11.tokens import Token, Tokens
 from hsm_pool.pkcs11.user import User
-from tests.pkcs11_caller import HANDSHAKE, Caller
-from tests.unit.served import Served, call_of
+from tests.support.pkcs11_caller import HANDSHAKE, Caller
+from tests.support.served import Served, call_of
 
 T = TypeVar("T")
 PIN = b"right"

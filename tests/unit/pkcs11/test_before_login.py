@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from hsm_pool.pkcs11.constants import Attribute, Mechanism, ObjectClass, ReturnValue
-from tests.pkcs11_caller import (
+from tests.support.pkcs11_caller import (
     P256,
     SPACE,
     USER,

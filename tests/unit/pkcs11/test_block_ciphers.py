@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.padding import PKCS7
 
 from hsm_pool.pkcs11.constants import Attribute, KeyType, Mechanism, ObjectClass, ReturnValue
 from hsm_pool.pkcs11.encoding import EMPTY, AskedMechanism, Space
-from tests.pkcs11_caller import SPACE, TEXT, Caller, returned
+from tests.support.pkcs11_caller import SPACE, TEXT, Caller, returned
 
 
 @pytest.mark.parametrize("mechanism", [Mechanism.AES_ECB, Mechanism.AES_CBC, Mechanism.AES_CBC_PAD])

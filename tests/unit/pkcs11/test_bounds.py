@@ -18,7 +18,7 @@ from hsm_pool.pkcs11 import application, crypto_calls, encoding, server
 from hsm_pool.pkcs11.constants import Attribute, Mechanism, ObjectClass, ReturnValue
 from hsm_pool.pkcs11.encoding import EMPTY, AskedMechanism
 from hsm_pool.pkcs11.server import Server
-from tests.pkcs11_caller import READS, SPACE, Caller, SocketCaller, returned
+from tests.support.pkcs11_caller import READS, SPACE, Caller, SocketCaller, returned
 from tests.unit.pkcs11.partition_token import PartitionTokens
 
 DATA = {Attribute.CLASS: ObjectClass.DATA, Attribute.VALUE: b"x"}

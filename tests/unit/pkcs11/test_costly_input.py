@@ -13,8 +13,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from hsm_pool.pkcs11.constants import Attribute, KeyType, ObjectClass, ReturnValue
 from hsm_pool.pkcs11.objects import certificate_attributes, octets_of
-from tests.pkcs11_caller import Caller, certificate_der, returned
-from tests.unit.certificates.crafted import with_null_parameters
+from tests.support.pkcs11_caller import Caller, certificate_der, returned
+from tests.unit.partition.pki.crafted import with_null_parameters
 
 PRIME, OTHER_PRIME = 2**521 - 1, 2**607 - 1
 

@@ -12,14 +12,24 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from hsm_pool.partition.crypto.secret import SecretBytes
+from hsm_pool.common.secret import SecretBytes
 from hsm_pool.pkcs11.application import Application
 from hsm_pool.pkcs11.calls import CALLS, Call
 from hsm_pool.pkcs11.constants import Attribute, Mechanism, ObjectClass, ReturnValue
 from hsm_pool.pkcs11.encoding import AskedMechanism, Malformed, Reader, Space, written
 from hsm_pool.pkcs11.refusals import Refused
 from hsm_pool.pkcs11.server import CALL_BYTES_MAX, Connection, Stream, answer
-from tests.pkcs11_caller import BY_NAME, HANDSHAKE, USER, WRITES, Returned, asked, found, make_pair, read
+from tests.support.pkcs11_caller import (
+    BY_NAME,
+    HANDSHAKE,
+    USER,
+    WRITES,
+    Returned,
+    asked,
+    found,
+    make_pair,
+    read,
+)
 from tests.unit.pkcs11.partition_token import PIN, PartitionTokens, program
 
 NUMBERS = st.integers(0, 2**64 - 1)

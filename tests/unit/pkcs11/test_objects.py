@@ -10,7 +10,18 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from hsm_pool.pkcs11.constants import Attribute, KeyType, Mechanism, ObjectClass, ReturnValue
 from hsm_pool.pkcs11.encoding import EMPTY, AskedMechanism, Space
 from hsm_pool.pkcs11.objects import octets_of
-from tests.pkcs11_caller import READS, SPACE, USER, WRITES, Caller, found, make_pair, returned, sign, verify
+from tests.support.pkcs11_caller import (
+    READS,
+    SPACE,
+    USER,
+    WRITES,
+    Caller,
+    found,
+    make_pair,
+    returned,
+    sign,
+    verify,
+)
 from tests.unit.pkcs11.partition_token import PIN, PartitionTokens, program
 
 

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from hsm_pool.pkcs11.constants import Attribute, KeyType, Mechanism, ObjectClass, ReturnValue
 from hsm_pool.pkcs11.kept_objects import KeptObjects
 from hsm_pool.pkcs11.objects import octets_of
-from tests.pkcs11_caller import (
+from tests.support.pkcs11_caller import (
     P256,
     USER,
     WRITES,

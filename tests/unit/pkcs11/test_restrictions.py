@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from hsm_pool.pkcs11.constants import UNAVAILABLE, KeyType, Mechanism, ObjectClass, ReturnValue
 from hsm_pool.pkcs11.constants import Attribute as A  # noqa: N817 - keeps the table readable
 from hsm_pool.pkcs11.objects import octets_of
-from tests.pkcs11_caller import P256, SPACE, Caller, attribute, certificate_der, found, returned
+from tests.support.pkcs11_caller import P256, SPACE, Caller, attribute, certificate_der, found, returned
 from tests.unit.pkcs11.partition_token import PartitionTokens
 
 Template = dict[int, Any]

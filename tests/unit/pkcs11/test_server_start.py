@@ -15,7 +15,7 @@ import pytest
 from hsm_pool.pkcs11 import server
 from hsm_pool.pkcs11.server import Server
 from hsm_pool.pkcs11.waiting import answers
-from tests.running_pool import ROOT
+from tests.support.running_pool import ROOT
 
 TOKENS: Any = None
 KILLED_WHILE_IT_STARTS = """

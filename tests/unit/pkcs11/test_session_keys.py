@@ -11,7 +11,7 @@ import pytest
 from hsm_pool.errors import NotFresh
 from hsm_pool.pkcs11.objects import SESSION_TAG
 from hsm_pool.pkcs11.session_keys import SessionKeys
-from tests.running_pool import ROOT
+from tests.support.running_pool import ROOT
 from tests.unit.pkcs11.partition_token import PartitionTokens
 
 SERVER = """

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from hsm_pool.pkcs11.constants import Attribute, KeyType, Mechanism, ObjectClass, ReturnValue
 from hsm_pool.pkcs11.encoding import AskedMechanism, Space
-from tests.pkcs11_caller import NOTHING, P256, READS, SPACE, USER, WRITES, Caller, returned
+from tests.support.pkcs11_caller import NOTHING, P256, READS, SPACE, USER, WRITES, Caller, returned
 from tests.unit.pkcs11.partition_token import PIN
 
 CANCELLED = AskedMechanism(NOTHING)

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.cli import pkcs11_commands
-from hsm_pool.cli.ending import Failure
+from hsm_pool.cli.common.exit_codes import Failure
+from hsm_pool.cli.tools import pkcs11_commands
 
 
 @pytest.mark.parametrize("same", [True, False])

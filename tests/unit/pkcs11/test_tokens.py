@@ -8,12 +8,12 @@ from dataclasses import replace
 import pytest
 
 from hsm_pool.client.connection import Connection, load_running
-from hsm_pool.node.layout import NewPool, provision
-from hsm_pool.node.machines import Machines
-from hsm_pool.node.ports import free_ports
+from hsm_pool.node.provisioning.layout import NewPool, provision
+from hsm_pool.node.provisioning.machines import Machines
+from hsm_pool.node.provisioning.ports import free_ports
 from hsm_pool.pkcs11 import tokens
 from hsm_pool.pkcs11.constants import SLOT_TOKEN_PRESENT, ReturnValue
-from tests.pkcs11_caller import READS, Caller, returned
+from tests.support.pkcs11_caller import READS, Caller, returned
 from tests.unit.pkcs11.partition_token import program
 
 

@@ -7,7 +7,7 @@ import os
 from security_domain.azure import document
 from security_domain.azure.items import Item
 from security_domain.secret import Secret
-from tests.running_pool import TestOfficer
+from tests.support.running_pool import TestOfficer
 
 CONTENT = {"hsm_backup": os.urandom(4000), "base_enclave_backup": b"", "partition_enclave_backup": b"0" * 17}
 

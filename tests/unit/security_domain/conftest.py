@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from tests.running_pool import TestOfficer
+from tests.support.running_pool import TestOfficer
 from tests.unit.security_domain.rehearsal import self_signed
 
 

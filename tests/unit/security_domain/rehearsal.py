@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from security_domain import container, domain
 from security_domain.recovery import Recovery
 from security_domain.submission import Context, make_submission, open_own_share
-from tests.running_pool import TestOfficer
+from tests.support.running_pool import TestOfficer
 
 POOL = "0123456789abcdef" * 2
 ATTEMPT = b"attempt-id-16-by"

@@ -24,7 +24,7 @@ from security_domain.errors import (
 )
 from security_domain.officers import parse_officer
 from security_domain.secret import Secret
-from tests.running_pool import TestOfficer
+from tests.support.running_pool import TestOfficer
 from tests.unit.security_domain.azure_documents import CONTENT, content, made, revealed
 
 

@@ -8,7 +8,7 @@ import re
 
 from security_domain.azure import key_derivation, sharing
 from security_domain.secret import Secret
-from tests.running_pool import ROOT
+from tests.support.running_pool import ROOT
 
 
 def documented() -> dict[str, str]:

@@ -21,7 +21,7 @@ from security_domain.azure.transfer_key import ExchangeKey
 from security_domain.encoding import canonical, encode
 from security_domain.errors import InvalidFile, InvalidOfficers, QuorumMissing, ShareRefused
 from security_domain.secret import Secret
-from tests.running_pool import TestOfficer
+from tests.support.running_pool import TestOfficer
 from tests.unit.security_domain.azure_documents import CONTENT, made, revealed
 from tests.unit.security_domain.rehearsal import self_signed
 

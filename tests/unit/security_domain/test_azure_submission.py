@@ -35,7 +35,7 @@ from security_domain.submission import (
     officers_digest,
     public_exchange_key,
 )
-from tests.running_pool import TestOfficer
+from tests.support.running_pool import TestOfficer
 from tests.unit.security_domain.rehearsal import ATTEMPT, create, everything_said
 
 

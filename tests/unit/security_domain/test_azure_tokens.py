@@ -14,7 +14,7 @@ from security_domain.azure import tokens
 from security_domain.encoding import decode, encode
 from security_domain.errors import InvalidFile
 from security_domain.secret import Secret
-from tests.running_pool import TestOfficer
+from tests.support.running_pool import TestOfficer
 from tests.unit.security_domain.rehearsal import everything_said
 
 PLAINTEXT = Secret(b"sixty-four bytes of a share or an item, whatever it is, 64 in all")

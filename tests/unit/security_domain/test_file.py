@@ -21,7 +21,7 @@ from security_domain.encoding import canonical, decode, encode
 from security_domain.errors import InvalidFile, SecurityDomainError
 from security_domain.officers import parse_officer
 from security_domain.wrapping import open_payload, wrap_to_officer
-from tests.running_pool import ROOT, TestOfficer
+from tests.support.running_pool import ROOT, TestOfficer
 from tests.unit.security_domain.rehearsal import (
     create,
     everything_said,

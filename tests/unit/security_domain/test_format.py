@@ -12,7 +12,7 @@ from security_domain import shares
 from security_domain.encoding import bind
 from security_domain.secret import Secret
 from security_domain.wrapping import DerivedKeys, raw_public
-from tests.running_pool import ROOT
+from tests.support.running_pool import ROOT
 
 ROOT_SECRET = bytes(range(32))
 POOL = "0" * 32

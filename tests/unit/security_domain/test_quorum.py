@@ -24,7 +24,7 @@ from security_domain.recovery import SUBMISSIONS_MAX, Recovery, seal_pool_keys
 from security_domain.secret import Secret
 from security_domain.submission import make_submission, seal_submission
 from security_domain.wrapping import open_payload
-from tests.running_pool import TestOfficer
+from tests.support.running_pool import TestOfficer
 from tests.unit.security_domain.rehearsal import (
     ATTEMPT,
     MESSAGE,

@@ -20,7 +20,7 @@ from security_domain.errors import InvalidFile, InvalidShare
 from security_domain.officers import parse_officer
 from security_domain.secret import Secret
 from security_domain.wrapping import OneTimeKey, open_payload, unwrap_by_officer, wrap_to_officer
-from tests.running_pool import TestOfficer
+from tests.support.running_pool import TestOfficer
 from tests.unit.security_domain.rehearsal import everything_said, quotes
 
 ACCEPTED: dict[str, Any] = {"alg": "RSA-OAEP-256", "enc": "A256GCM"}

@@ -1,12 +1,12 @@
-"""gRPC adapter for :mod:`hsm_pool.partition.services.audit_log`."""
+"""gRPC adapter for :mod:`hsm_pool.partition.services.admin.audit_log`."""
 
 from __future__ import annotations
 
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.grpc.contract_errors import contract_errors
 from hsm_pool.partition.audit.query import Filter
-from hsm_pool.partition.services.audit_log import AuditRecords
-from hsm_pool.partition.services.call import Call
+from hsm_pool.partition.services.admin.audit_log import AuditRecords
+from hsm_pool.partition.services.pipeline.call import Call
 from mhsm.audit.v1 import audit_pb2
 
 

@@ -1,12 +1,12 @@
-"""gRPC adapter for :mod:`hsm_pool.partition.services.backups`."""
+"""gRPC adapter for :mod:`hsm_pool.partition.services.admin.backups`."""
 
 from __future__ import annotations
 
 from hsm_pool.partition.api.grpc import convert
 from hsm_pool.partition.api.grpc.contract_errors import contract_errors
 from hsm_pool.partition.api.grpc.key_service import key_response
-from hsm_pool.partition.services.backups import Backups, RestoreStatus
-from hsm_pool.partition.services.call import Call
+from hsm_pool.partition.services.admin.backups import Backups, RestoreStatus
+from hsm_pool.partition.services.pipeline.call import Call
 from mhsm.backup.v1 import backup_pb2
 from mhsm.keys.v1 import keys_pb2
 

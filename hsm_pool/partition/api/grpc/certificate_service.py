@@ -1,4 +1,4 @@
-"""gRPC adapter for :mod:`hsm_pool.partition.services.certificates`."""
+"""gRPC adapter for :mod:`hsm_pool.partition.services.vaults.certificates`."""
 
 from __future__ import annotations
 
@@ -10,11 +10,13 @@ from typing import Any, Final, TypeVar
 from google.protobuf.message import Message
 
 from hsm_pool import limits
+from hsm_pool.common.json_fields import JsonFields
+from hsm_pool.common.request_bounds import load_json
 from hsm_pool.errors import CertificateNotFound, InvalidField
 from hsm_pool.partition.api.grpc import convert
 from hsm_pool.partition.api.grpc.contract_errors import contract_errors
-from hsm_pool.partition.core import certificate_policy_fields, places
-from hsm_pool.partition.core.certificate_issuers import OWN_AUTHORITY, given_contacts
+from hsm_pool.partition.core.certificates import certificate_policy_fields
+from hsm_pool.partition.core.certificates.certificate_issuers import OWN_AUTHORITY, given_contacts
 from hsm_pool.partition.core.commands import (
     DeletedKeyReply,
     Reply,
@@ -23,22 +25,21 @@ from hsm_pool.partition.core.commands import (
     VaultReply,
     VersionReply,
 )
-from hsm_pool.partition.core.json_fields import JsonFields
-from hsm_pool.partition.core.places import ObjectKind
-from hsm_pool.partition.core.request_bounds import load_json
-from hsm_pool.partition.services import values
-from hsm_pool.partition.services.backups import Backups
-from hsm_pool.partition.services.call import Call, KeyReference
-from hsm_pool.partition.services.certificates import (
+from hsm_pool.partition.core.objects import places
+from hsm_pool.partition.core.objects.places import ObjectKind
+from hsm_pool.partition.services.admin.backups import Backups
+from hsm_pool.partition.services.keys.keys import Keys
+from hsm_pool.partition.services.pipeline import values
+from hsm_pool.partition.services.pipeline.call import Call, KeyReference
+from hsm_pool.partition.services.pipeline.mutations import Request
+from hsm_pool.partition.services.vaults.certificates import (
     Certificates,
     CertificateUpdate,
     CertificateVersion,
     FoundCertificate,
     Wanted,
 )
-from hsm_pool.partition.services.keys import Keys
-from hsm_pool.partition.services.mutations import Request
-from hsm_pool.partition.services.vaults import checked_name
+from hsm_pool.partition.services.vaults.vaults import checked_name
 from mhsm.certificates.v1 import certificates_pb2 as pb
 from security_domain import saved_json
 from security_domain.errors import UnreadableFile

@@ -10,9 +10,9 @@ from typing import Any, Final, TypeVar
 from google.protobuf.descriptor import Descriptor
 from google.protobuf.message import Message
 
+from hsm_pool.common.key_kinds import EnumMessage
+from hsm_pool.common.rpc_errors import rebuild
 from hsm_pool.errors import MHSMError
-from hsm_pool.partition.core.key_kinds import EnumMessage
-from hsm_pool.rpc_errors import rebuild
 
 S = TypeVar("S", bound=type)
 

@@ -12,11 +12,10 @@ from google.protobuf.message import Message
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from hsm_pool import limits
+from hsm_pool.common.key_kinds import contract_name
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.audit.record import Operation
-from hsm_pool.partition.core import places
 from hsm_pool.partition.core.commands import DeletedKeyReply, Reply, VersionReply
-from hsm_pool.partition.core.key_kinds import contract_name
 from hsm_pool.partition.core.model import (
     Curve,
     KeyOperation,
@@ -25,13 +24,14 @@ from hsm_pool.partition.core.model import (
     KeyVersionRecord,
     RotationPolicy,
 )
-from hsm_pool.partition.core.places import ObjectKind
-from hsm_pool.partition.services import values
-from hsm_pool.partition.services.azure_fields import RELEASE_POLICY_CONTENT_TYPE
-from hsm_pool.partition.services.call import Call, KeyReference
-from hsm_pool.partition.services.mutations import Request
-from hsm_pool.partition.services.released import Dialect
-from hsm_pool.partition.services.vaults import checked_name
+from hsm_pool.partition.core.objects import places
+from hsm_pool.partition.core.objects.places import ObjectKind
+from hsm_pool.partition.services.keys.azure_fields import RELEASE_POLICY_CONTENT_TYPE
+from hsm_pool.partition.services.keys.release_payload import Dialect
+from hsm_pool.partition.services.pipeline import values
+from hsm_pool.partition.services.pipeline.call import Call, KeyReference
+from hsm_pool.partition.services.pipeline.mutations import Request
+from hsm_pool.partition.services.vaults.vaults import checked_name
 from mhsm.keys.v1 import keys_pb2
 from mhsm.roles.v1 import roles_pb2
 from mhsm.secrets.v1 import secrets_pb2

@@ -1,4 +1,4 @@
-"""gRPC adapter for :mod:`hsm_pool.partition.services.crypto` and secure key wrapping."""
+"""gRPC adapter for :mod:`hsm_pool.partition.services.keys.crypto` and secure key wrapping."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.grpc import convert
 from hsm_pool.partition.api.grpc.contract_errors import contract_errors
 from hsm_pool.partition.api.grpc.errors import error_status
-from hsm_pool.partition.services.call import Call
-from hsm_pool.partition.services.crypto import Ciphertext, Crypto, EncryptedData, Plaintext, Use
-from hsm_pool.partition.services.operations import audit_name
-from hsm_pool.partition.services.pipeline import typed
-from hsm_pool.partition.services.secure_wrap import SecureWraps
+from hsm_pool.partition.services.keys.crypto import Ciphertext, Crypto, EncryptedData, Plaintext, Use
+from hsm_pool.partition.services.keys.secure_wrap import SecureWraps
+from hsm_pool.partition.services.pipeline.call import Call
+from hsm_pool.partition.services.pipeline.operations import audit_name
+from hsm_pool.partition.services.pipeline.pipeline import typed
 from mhsm.crypto.v1 import crypto_pb2
 
 M = TypeVar("M")  # a message

@@ -21,13 +21,13 @@ from google.protobuf.unknown_fields import UnknownFieldSet
 
 from hsm_pool import limits
 from hsm_pool.errors import AuditUnavailable, InvalidField, Overloaded
-from hsm_pool.partition.attestation.image import VERSION_MAX
 from hsm_pool.partition.audit.log import AuditLog
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.deadline import boot_time
-from hsm_pool.partition.services import operations
-from hsm_pool.partition.services.authorization import Caller
-from hsm_pool.partition.services.operations import Kind
+from hsm_pool.partition.firmware.image import VERSION_MAX
+from hsm_pool.partition.services.pipeline import operations
+from hsm_pool.partition.services.pipeline.authorization import Caller
+from hsm_pool.partition.services.pipeline.operations import Kind
 
 if TYPE_CHECKING:
     from hsm_pool.partition.api.grpc.gate import GrpcCall

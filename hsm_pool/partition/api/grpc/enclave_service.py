@@ -1,12 +1,12 @@
-"""gRPC adapter for :mod:`hsm_pool.partition.services.controller`."""
+"""gRPC adapter for :mod:`hsm_pool.partition.services.admin.controller`."""
 
 from __future__ import annotations
 
 from typing import Protocol
 
 from hsm_pool.partition.runtime.partition import PartitionState
-from hsm_pool.partition.services.call import Call
-from hsm_pool.partition.services.controller import Commands, Stamp
+from hsm_pool.partition.services.admin.controller import Commands, Stamp
+from hsm_pool.partition.services.pipeline.call import Call
 from mhsm.enclave.v1 import enclave_pb2
 
 

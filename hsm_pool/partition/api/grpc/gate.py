@@ -14,19 +14,19 @@ from typing import Any
 
 import grpc
 
-from hsm_pool.partition.api.grpc.answers import UnreadResponses
 from hsm_pool.partition.api.grpc.enclave_guard import CallFrequency
 from hsm_pool.partition.api.grpc.errors import final_status
 from hsm_pool.partition.api.grpc.requests import RequestReader, parsed
+from hsm_pool.partition.api.grpc.responses import UnreadResponses
 from hsm_pool.partition.audit.log import AuditLog
 from hsm_pool.partition.audit.record import Operation, caller_address
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.observability.calls import CallObserver, Observation
-from hsm_pool.partition.services.authorization import Caller
-from hsm_pool.partition.services.call import Call
-from hsm_pool.partition.services.load import CallQueues
-from hsm_pool.partition.services.operations import OPERATIONS, Load
-from hsm_pool.partition.services.pipeline import RequestPipeline, RoleGate
+from hsm_pool.partition.services.pipeline.admission import CallQueues
+from hsm_pool.partition.services.pipeline.authorization import Caller
+from hsm_pool.partition.services.pipeline.call import Call
+from hsm_pool.partition.services.pipeline.operations import OPERATIONS, Load
+from hsm_pool.partition.services.pipeline.pipeline import RequestPipeline, RoleGate
 
 
 @dataclass(slots=True, eq=False)

@@ -7,8 +7,8 @@ from functools import lru_cache
 import grpc
 
 from hsm_pool.errors import Unauthenticated
-from hsm_pool.partition.services.authorization import Caller, identify
-from hsm_pool.partition.services.bearers import Bearers
+from hsm_pool.partition.services.pipeline.authorization import Caller, identify
+from hsm_pool.partition.services.pipeline.bearer_tokens import Bearers
 
 
 class CertificateIdentities:

@@ -1,4 +1,4 @@
-"""gRPC adapter for :mod:`hsm_pool.partition.services.keys` and the related key services."""
+"""gRPC adapter for :mod:`hsm_pool.partition.services.keys.keys` and the related key services."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.grpc import convert
 from hsm_pool.partition.api.grpc.contract_errors import contract_errors
 from hsm_pool.partition.core.commands import DeletedKeyReply, Reply, RotationPolicyReply, VersionReply
-from hsm_pool.partition.services.backups import Backups
-from hsm_pool.partition.services.call import Call
-from hsm_pool.partition.services.key_creation import Form, KeyKind, KeyMaking, NewVersion
-from hsm_pool.partition.services.key_release import KeyReleases
-from hsm_pool.partition.services.keys import KeyChange, Keys
-from hsm_pool.partition.services.mutations import Request
-from hsm_pool.partition.services.values import tags
+from hsm_pool.partition.services.admin.backups import Backups
+from hsm_pool.partition.services.keys.key_creation import Form, KeyKind, KeyMaking, NewVersion
+from hsm_pool.partition.services.keys.key_release import KeyReleases
+from hsm_pool.partition.services.keys.keys import KeyChange, Keys
+from hsm_pool.partition.services.pipeline.call import Call
+from hsm_pool.partition.services.pipeline.mutations import Request
+from hsm_pool.partition.services.pipeline.values import tags
 from mhsm.keys.v1 import keys_pb2
 
 R = TypeVar("R", bound=Message)

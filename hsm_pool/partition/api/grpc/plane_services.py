@@ -9,16 +9,16 @@ from typing import Any
 import grpc
 from grpc_health.v1 import health_pb2
 
+from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.errors import MHSMError, NotFresh, PartitionStarting, PermissionDenied, Unauthenticated
 from hsm_pool.partition.api.grpc.errors import final_status
 from hsm_pool.partition.api.grpc.gate import GrpcCall
 from hsm_pool.partition.api.grpc.health_watchers import HealthWatchers, Watcher
 from hsm_pool.partition.attestation.evidence import certificate_key
-from hsm_pool.partition.attestation.running import running
+from hsm_pool.partition.firmware.running import running
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
-from hsm_pool.partition.services.pool import PoolStatus
-from hsm_pool.settings import PartitionSettings
+from hsm_pool.partition.services.admin.pool import PoolStatus
 from mhsm.enclave.v1 import enclave_pb2
 from mhsm.node.v1 import node_pb2
 from mhsm.peer.v1 import peer_pb2

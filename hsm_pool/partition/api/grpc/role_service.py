@@ -1,4 +1,4 @@
-"""gRPC adapter for :mod:`hsm_pool.partition.services.roles`."""
+"""gRPC adapter for :mod:`hsm_pool.partition.services.admin.roles`."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from google.protobuf.message import Message
 
 from hsm_pool.partition.api.grpc import convert
 from hsm_pool.partition.api.grpc.contract_errors import contract_errors
-from hsm_pool.partition.core import role_management
+from hsm_pool.partition.core.access import role_management
 from hsm_pool.partition.core.commands import Reply, RoleAssignmentReply, RoleDefinitionReply
 from hsm_pool.partition.core.model import RoleAssignment, RoleDefinitionRecord
-from hsm_pool.partition.services.call import Call
-from hsm_pool.partition.services.mutations import Request
-from hsm_pool.partition.services.roles import NewAssignment, NewDefinition, Roles
+from hsm_pool.partition.services.admin.roles import NewAssignment, NewDefinition, Roles
+from hsm_pool.partition.services.pipeline.call import Call
+from hsm_pool.partition.services.pipeline.mutations import Request
 from mhsm.roles.v1 import roles_pb2
 
 R = TypeVar("R", bound=Message)

@@ -1,4 +1,4 @@
-"""gRPC adapter for :mod:`hsm_pool.partition.services.secrets`."""
+"""gRPC adapter for :mod:`hsm_pool.partition.services.vaults.secrets`."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ from google.protobuf.message import Message
 from hsm_pool import limits
 from hsm_pool.partition.api.grpc import convert
 from hsm_pool.partition.api.grpc.contract_errors import contract_errors
-from hsm_pool.partition.core import places
 from hsm_pool.partition.core.commands import DeletedKeyReply, Reply, VersionReply
-from hsm_pool.partition.core.places import ObjectKind
-from hsm_pool.partition.services import values
-from hsm_pool.partition.services.backups import Backups
-from hsm_pool.partition.services.call import Call, KeyReference
-from hsm_pool.partition.services.key_creation import NewVersion
-from hsm_pool.partition.services.keys import KeyChange, Keys
-from hsm_pool.partition.services.mutations import Request
-from hsm_pool.partition.services.secrets import Secrets
+from hsm_pool.partition.core.objects import places
+from hsm_pool.partition.core.objects.places import ObjectKind
+from hsm_pool.partition.services.admin.backups import Backups
+from hsm_pool.partition.services.keys.key_creation import NewVersion
+from hsm_pool.partition.services.keys.keys import KeyChange, Keys
+from hsm_pool.partition.services.pipeline import values
+from hsm_pool.partition.services.pipeline.call import Call, KeyReference
+from hsm_pool.partition.services.pipeline.mutations import Request
+from hsm_pool.partition.services.vaults.secrets import Secrets
 from mhsm.secrets.v1 import secrets_pb2
 
 R = TypeVar("R", bound=Message)

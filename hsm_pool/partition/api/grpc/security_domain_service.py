@@ -1,12 +1,12 @@
-"""gRPC adapter for :mod:`hsm_pool.partition.services.security_domain`."""
+"""gRPC adapter for :mod:`hsm_pool.partition.services.admin.security_domain`."""
 
 from __future__ import annotations
 
 from hsm_pool.partition.api.grpc import convert
 from hsm_pool.partition.api.grpc.contract_errors import contract_errors
-from hsm_pool.partition.runtime.ceremony_attempts import Ceremony
-from hsm_pool.partition.services.call import Call
-from hsm_pool.partition.services.security_domain import SecurityDomain
+from hsm_pool.partition.ceremony.ceremony_attempts import Ceremony
+from hsm_pool.partition.services.admin.security_domain import SecurityDomain
+from hsm_pool.partition.services.pipeline.call import Call
 from mhsm.security_domain.v1 import security_domain_pb2
 from security_domain import container
 

@@ -15,8 +15,8 @@ import grpc
 from grpc_health.v1 import health_pb2_grpc
 
 from hsm_pool import limits
+from hsm_pool.common.settings import Identity, PartitionSettings, listened_on
 from hsm_pool.partition.api.grpc import reflection
-from hsm_pool.partition.api.grpc.answers import UnreadResponses
 from hsm_pool.partition.api.grpc.audit_service import AuditService
 from hsm_pool.partition.api.grpc.backlog import Backlog
 from hsm_pool.partition.api.grpc.backup_service import BackupService
@@ -37,6 +37,7 @@ from hsm_pool.partition.api.grpc.plane_services import (
     WatchNeedsToken,
 )
 from hsm_pool.partition.api.grpc.requests import RequestReader
+from hsm_pool.partition.api.grpc.responses import UnreadResponses
 from hsm_pool.partition.api.grpc.role_service import RoleService
 from hsm_pool.partition.api.grpc.secret_service import SecretService
 from hsm_pool.partition.api.grpc.security_domain_service import SecurityDomainService
@@ -45,13 +46,12 @@ from hsm_pool.partition.observability.calls import CallObserver
 from hsm_pool.partition.observability.metrics import MetricsListener, PartitionMetrics
 from hsm_pool.partition.runtime.command_counter import CommandCounter
 from hsm_pool.partition.runtime.partition import Partition
-from hsm_pool.partition.services.authorization import Caller
-from hsm_pool.partition.services.bearers import Bearers
-from hsm_pool.partition.services.controller import Commands
-from hsm_pool.partition.services.load import THREADS
-from hsm_pool.partition.services.offer import Services
+from hsm_pool.partition.services.admin.controller import Commands
+from hsm_pool.partition.services.pipeline.admission import THREADS
+from hsm_pool.partition.services.pipeline.authorization import Caller
+from hsm_pool.partition.services.pipeline.bearer_tokens import Bearers
+from hsm_pool.partition.services.registry import Services
 from hsm_pool.partition.tokens.trusted_issuers import token_verifier
-from hsm_pool.settings import Identity, PartitionSettings, listened_on
 from mhsm.audit.v1 import audit_pb2_grpc
 from mhsm.backup.v1 import backup_pb2_grpc
 from mhsm.certificates.v1 import certificates_pb2_grpc

@@ -1,4 +1,4 @@
-"""gRPC adapter for :mod:`hsm_pool.partition.services.vaults`."""
+"""gRPC adapter for :mod:`hsm_pool.partition.services.vaults.vaults`."""
 
 from __future__ import annotations
 
@@ -10,9 +10,15 @@ from hsm_pool.partition.api.grpc import convert
 from hsm_pool.partition.api.grpc.contract_errors import contract_errors
 from hsm_pool.partition.core.commands import Networks, Reply, VaultReply
 from hsm_pool.partition.core.model import AccessPolicy
-from hsm_pool.partition.services.call import Call
-from hsm_pool.partition.services.mutations import Request
-from hsm_pool.partition.services.vaults import FoundVault, NewVault, VaultChange, Vaults, effective_policies
+from hsm_pool.partition.services.pipeline.call import Call
+from hsm_pool.partition.services.pipeline.mutations import Request
+from hsm_pool.partition.services.vaults.vaults import (
+    FoundVault,
+    NewVault,
+    VaultChange,
+    Vaults,
+    effective_policies,
+)
 from mhsm.vaults.v1 import vaults_pb2
 
 R = TypeVar("R", bound=Message)

@@ -13,16 +13,16 @@ from urllib.parse import quote
 import orjson
 
 from hsm_pool import limits
+from hsm_pool.common.json_fields import JsonFields
+from hsm_pool.common.request_bounds import load_json
 from hsm_pool.errors import InvalidField
+from hsm_pool.partition.api.http.messages import HttpRequest
 from hsm_pool.partition.api.rest import restrictions, spelling
 from hsm_pool.partition.api.rest.challenge import HOST
-from hsm_pool.partition.api.rest.messages import HttpRequest
 from hsm_pool.partition.core.commands import Reply
-from hsm_pool.partition.core.json_fields import JsonFields
-from hsm_pool.partition.core.places import ObjectKind
-from hsm_pool.partition.core.request_bounds import load_json
-from hsm_pool.partition.services.call import Call, KeyReference
-from hsm_pool.partition.services.mutations import Request
+from hsm_pool.partition.core.objects.places import ObjectKind
+from hsm_pool.partition.services.pipeline.call import Call, KeyReference
+from hsm_pool.partition.services.pipeline.mutations import Request
 from security_domain.encoding import decode, encode
 from security_domain.errors import InvalidFile
 

@@ -11,13 +11,14 @@ import json
 from typing import Any, Final
 
 from hsm_pool import limits
+from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.partition.api.rest.call import RestCall
-from hsm_pool.partition.core import places
-from hsm_pool.partition.core.certificate_requests import ValidityLimit
-from hsm_pool.partition.core.json_fields import JsonFields
+from hsm_pool.partition.core.certificates.certificate_requests import ValidityLimit
 from hsm_pool.partition.core.model import VaultRecord
-from hsm_pool.partition.services import azure_fields, values
-from hsm_pool.partition.services.certificates import (
+from hsm_pool.partition.core.objects import places
+from hsm_pool.partition.services.keys import azure_fields
+from hsm_pool.partition.services.pipeline import values
+from hsm_pool.partition.services.vaults.certificates import (
     CertificateUpdate,
     CertificateVersion,
     FoundCertificate,

@@ -13,7 +13,7 @@ from hsm_pool.partition.api.rest import certificate_documents as documents
 from hsm_pool.partition.api.rest import certificate_schemas as schemas
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
 from hsm_pool.partition.api.rest.object_routes import Document, ObjectRoutes
-from hsm_pool.partition.core import certificate_issuers
+from hsm_pool.partition.core.certificates import certificate_issuers
 from hsm_pool.partition.core.commands import (
     DeletedKeyReply,
     Reply,
@@ -22,9 +22,9 @@ from hsm_pool.partition.core.commands import (
     VaultReply,
     VersionReply,
 )
-from hsm_pool.partition.core.places import ObjectKind
-from hsm_pool.partition.services import values
-from hsm_pool.partition.services.offer import Services
+from hsm_pool.partition.core.objects.places import ObjectKind
+from hsm_pool.partition.services.pipeline import values
+from hsm_pool.partition.services.registry import Services
 
 _CERTIFICATE: Final = "/certificates/<name>"
 _PENDING: Final = f"{_CERTIFICATE}/pending"

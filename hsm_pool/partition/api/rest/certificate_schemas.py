@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from hsm_pool.partition.api.rest.restrictions import Schema, Unsupported
-from hsm_pool.partition.core import certificate_policy_fields
-from hsm_pool.partition.core.certificate_policy_fields import Fields
+from hsm_pool.partition.core.certificates import certificate_policy_fields
+from hsm_pool.partition.core.certificates.certificate_policy_fields import Fields
 
 _VALUES_MAX: Final = 12_000
 """Enough for a policy in which every list has its maximum length."""

@@ -8,14 +8,14 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.partition.api.rest import key_documents as documents
 from hsm_pool.partition.api.rest import restrictions
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
-from hsm_pool.partition.core.json_fields import JsonFields
 from hsm_pool.partition.core.model import KeyVersionRecord
-from hsm_pool.partition.services.crypto import Ciphertext, EncryptedData, Plaintext, Use
-from hsm_pool.partition.services.offer import Services
-from hsm_pool.partition.services.released import Dialect
+from hsm_pool.partition.services.keys.crypto import Ciphertext, EncryptedData, Plaintext, Use
+from hsm_pool.partition.services.keys.release_payload import Dialect
+from hsm_pool.partition.services.registry import Services
 
 _SERVICE: Final = "/mhsm.crypto.v1.CryptoService/"
 _KEYS: Final = ("/keys/<name>", "/keys/<name>/<version>")

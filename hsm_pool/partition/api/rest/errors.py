@@ -10,7 +10,7 @@ from typing import Final
 
 from hsm_pool.errors import MHSMError, RoleAssignmentExists
 from hsm_pool.partition.audit.record import http_status
-from hsm_pool.partition.core.roles import vault_of_scope
+from hsm_pool.partition.core.access.roles import vault_of_scope
 
 _CODE: Final = {
     "INVALID_ARGUMENT": "BadParameter",

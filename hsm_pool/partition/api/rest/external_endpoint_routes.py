@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from hsm_pool.partition.api.rest.call import POLL_SOON, Response, RestCall, Route
 from hsm_pool.partition.core.model import ExternalEndpoint, ExternalEndpointChange
-from hsm_pool.partition.services.offer import Services
+from hsm_pool.partition.services.registry import Services
 
 _SERVICE: Final = "/mhsm.external_keys.v1.ExternalKeyManagerService/"
 _ENDPOINTS: Final = "/ekm/privateendpoint"

@@ -10,14 +10,14 @@ import binascii
 from collections.abc import Sequence
 from typing import Any, Final
 
+from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.rest import restrictions
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
-from hsm_pool.partition.core.json_fields import JsonFields
 from hsm_pool.partition.core.model import ExternalKeyManagerRecord
-from hsm_pool.partition.services.external_keys import Connection
-from hsm_pool.partition.services.mutations import retry_on_conflict
-from hsm_pool.partition.services.offer import Services
+from hsm_pool.partition.services.external_keys.external_keys import Connection
+from hsm_pool.partition.services.pipeline.mutations import retry_on_conflict
+from hsm_pool.partition.services.registry import Services
 
 _SERVICE: Final = "/mhsm.external_keys.v1.ExternalKeyManagerService/"
 _PUBLIC: Final = "Public"

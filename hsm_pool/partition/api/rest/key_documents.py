@@ -9,11 +9,10 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Final, TypeVar
 
+from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.rest.call import RestCall
-from hsm_pool.partition.core import places
 from hsm_pool.partition.core.commands import DeletedKeyReply, VersionReply
-from hsm_pool.partition.core.json_fields import JsonFields
 from hsm_pool.partition.core.model import (
     Curve,
     KeyOperation,
@@ -22,9 +21,11 @@ from hsm_pool.partition.core.model import (
     KeyVersionRecord,
     RotationPolicy,
 )
-from hsm_pool.partition.services import azure_fields, values
-from hsm_pool.partition.services.call import KeyReference
-from hsm_pool.partition.services.key_creation import NewVersion
+from hsm_pool.partition.core.objects import places
+from hsm_pool.partition.services.keys import azure_fields
+from hsm_pool.partition.services.keys.key_creation import NewVersion
+from hsm_pool.partition.services.pipeline import values
+from hsm_pool.partition.services.pipeline.call import KeyReference
 from security_domain.encoding import encode
 
 K = TypeVar("K")

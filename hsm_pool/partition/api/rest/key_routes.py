@@ -14,11 +14,12 @@ from hsm_pool.partition.api.rest import restrictions
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
 from hsm_pool.partition.api.rest.object_routes import Document, ObjectRoutes
 from hsm_pool.partition.core.commands import DeletedKeyReply, Reply, RotationPolicyReply, VersionReply
-from hsm_pool.partition.core.places import ObjectKind
-from hsm_pool.partition.services import key_creation, values
-from hsm_pool.partition.services.keys import KeyChange
-from hsm_pool.partition.services.offer import Services
-from hsm_pool.partition.services.released import Dialect
+from hsm_pool.partition.core.objects.places import ObjectKind
+from hsm_pool.partition.services.keys import key_creation
+from hsm_pool.partition.services.keys.keys import KeyChange
+from hsm_pool.partition.services.keys.release_payload import Dialect
+from hsm_pool.partition.services.pipeline import values
+from hsm_pool.partition.services.registry import Services
 
 _KEY: Final = "/keys/<name>"
 _VERSION: Final = f"{_KEY}/<version>"

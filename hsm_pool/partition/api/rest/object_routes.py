@@ -11,12 +11,12 @@ from typing import Any, ClassVar
 
 from hsm_pool.errors import KeyNotFound
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
-from hsm_pool.partition.core import places
 from hsm_pool.partition.core.commands import DeletedKeyReply, Reply, VersionReply
-from hsm_pool.partition.core.places import ObjectKind
-from hsm_pool.partition.services.call import KeyReference
-from hsm_pool.partition.services.mutations import Request
-from hsm_pool.partition.services.offer import Services
+from hsm_pool.partition.core.objects import places
+from hsm_pool.partition.core.objects.places import ObjectKind
+from hsm_pool.partition.services.pipeline.call import KeyReference
+from hsm_pool.partition.services.pipeline.mutations import Request
+from hsm_pool.partition.services.registry import Services
 from security_domain.encoding import encode
 
 Document = dict[str, Any]

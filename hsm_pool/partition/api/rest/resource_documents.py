@@ -10,14 +10,14 @@ import json
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
+from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.partition.api.rest.call import RestCall
 from hsm_pool.partition.audit.record import timestamp
-from hsm_pool.partition.core import vaults
-from hsm_pool.partition.core.json_fields import JsonFields
+from hsm_pool.partition.core.access.vault_access import PREFIX, VaultRole
 from hsm_pool.partition.core.model import AccessPolicy, VaultRecord
-from hsm_pool.partition.core.vault_access import PREFIX, VaultRole
-from hsm_pool.partition.services import values
-from hsm_pool.partition.services.vaults import checked_networks
+from hsm_pool.partition.core.objects import vaults
+from hsm_pool.partition.services.pipeline import values
+from hsm_pool.partition.services.vaults.vaults import checked_networks
 
 TYPE: Final = "Microsoft.KeyVault/vaults"
 LOCATION: Final = "local"

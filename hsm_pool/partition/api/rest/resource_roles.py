@@ -24,12 +24,12 @@ from hsm_pool.partition.api.rest.role_routes import (
     vault_definition,
     vault_definitions,
 )
-from hsm_pool.partition.core import roles
+from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.commands import Reply, RoleAssignmentReply
 from hsm_pool.partition.core.model import RoleAssignment, folded
-from hsm_pool.partition.services import values
-from hsm_pool.partition.services.mutations import Request
-from hsm_pool.partition.services.roles import Roles, VaultAssignment
+from hsm_pool.partition.services.admin.roles import Roles, VaultAssignment
+from hsm_pool.partition.services.pipeline import values
+from hsm_pool.partition.services.pipeline.mutations import Request
 
 _SERVICE: Final = "/mhsm.roles.v1.RoleService/"
 _SUBSCRIPTION: Final = "/subscriptions/<subscription>"

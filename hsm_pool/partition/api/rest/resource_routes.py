@@ -11,18 +11,18 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from hsm_pool import azure_subscription
+from hsm_pool.common import azure_subscription
+from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.errors import InvalidField, VaultNotFound
 from hsm_pool.partition.api.rest import resource_documents as documents
 from hsm_pool.partition.api.rest import restrictions, vault_restrictions
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
 from hsm_pool.partition.api.rest.resource_roles import ResourceRoleRoutes
 from hsm_pool.partition.core.commands import Networks, Reply, VaultReply
-from hsm_pool.partition.core.json_fields import JsonFields
 from hsm_pool.partition.core.model import VaultRecord
-from hsm_pool.partition.services.mutations import retry_on_conflict
-from hsm_pool.partition.services.offer import Services
-from hsm_pool.partition.services.vaults import NewVault, VaultChange
+from hsm_pool.partition.services.pipeline.mutations import retry_on_conflict
+from hsm_pool.partition.services.registry import Services
+from hsm_pool.partition.services.vaults.vaults import NewVault, VaultChange
 
 _VAULTS: Final = "/mhsm.vaults.v1.VaultService/"
 _TENANT: Final = "/mhsm.resources.v1.ResourceManager/ListSubscriptions"

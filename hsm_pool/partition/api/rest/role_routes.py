@@ -10,19 +10,19 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
+from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.errors import InvalidField, RoleAssignmentNotFound, RoleDefinitionNotFound
 from hsm_pool.partition.api.rest import resource_documents, restrictions
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
-from hsm_pool.partition.core import role_management
-from hsm_pool.partition.core import roles as core_roles
+from hsm_pool.partition.core.access import role_management
+from hsm_pool.partition.core.access import roles as core_roles
+from hsm_pool.partition.core.access.vault_access import VAULT_ROLES
 from hsm_pool.partition.core.commands import Reply, RoleAssignmentReply, RoleDefinitionReply
-from hsm_pool.partition.core.json_fields import JsonFields
 from hsm_pool.partition.core.model import RoleAssignment, RoleDefinitionRecord
-from hsm_pool.partition.core.vault_access import VAULT_ROLES
-from hsm_pool.partition.services import values
-from hsm_pool.partition.services.mutations import Request
-from hsm_pool.partition.services.offer import Services
-from hsm_pool.partition.services.roles import NewAssignment, NewDefinition, Roles
+from hsm_pool.partition.services.admin.roles import NewAssignment, NewDefinition, Roles
+from hsm_pool.partition.services.pipeline import values
+from hsm_pool.partition.services.pipeline.mutations import Request
+from hsm_pool.partition.services.registry import Services
 
 _SERVICE: Final = "/mhsm.roles.v1.RoleService/"
 _PROVIDER: Final = "/providers/Microsoft.Authorization"

@@ -8,15 +8,16 @@ from __future__ import annotations
 from typing import Any
 
 from hsm_pool import limits
+from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.partition.api.rest.call import RestCall
 from hsm_pool.partition.api.rest.key_documents import time_ms
-from hsm_pool.partition.core import places
 from hsm_pool.partition.core.commands import DeletedKeyReply, VersionReply
-from hsm_pool.partition.core.json_fields import JsonFields
-from hsm_pool.partition.services import azure_fields, values
-from hsm_pool.partition.services.call import KeyReference
-from hsm_pool.partition.services.key_creation import NewVersion
-from hsm_pool.partition.services.keys import KeyChange
+from hsm_pool.partition.core.objects import places
+from hsm_pool.partition.services.keys import azure_fields
+from hsm_pool.partition.services.keys.key_creation import NewVersion
+from hsm_pool.partition.services.keys.keys import KeyChange
+from hsm_pool.partition.services.pipeline import values
+from hsm_pool.partition.services.pipeline.call import KeyReference
 
 
 def new_version(secret: KeyReference, body: JsonFields) -> NewVersion:

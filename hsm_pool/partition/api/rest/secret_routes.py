@@ -13,11 +13,11 @@ from hsm_pool.partition.api.rest import restrictions
 from hsm_pool.partition.api.rest import secret_documents as documents
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
 from hsm_pool.partition.api.rest.object_routes import Document, ObjectRoutes
-from hsm_pool.partition.core.certificate_policy import PEM, PKCS12
+from hsm_pool.partition.core.certificates.certificate_policy import PEM, PKCS12
 from hsm_pool.partition.core.commands import DeletedKeyReply, Reply, VersionReply
-from hsm_pool.partition.core.places import ObjectKind
-from hsm_pool.partition.services import secrets
-from hsm_pool.partition.services.offer import Services
+from hsm_pool.partition.core.objects.places import ObjectKind
+from hsm_pool.partition.services.registry import Services
+from hsm_pool.partition.services.vaults import secrets
 
 _SECRET: Final = "/secrets/<name>"  # noqa: S105
 _VERSION: Final = f"{_SECRET}/<version>"

@@ -11,11 +11,11 @@ import binascii
 from collections.abc import Sequence
 from typing import Any, Final
 
-from hsm_pool import azure_hosts
+from hsm_pool.common import azure_hosts
 from hsm_pool.errors import CeremonyState, InvalidField
 from hsm_pool.partition.api.rest import restrictions
 from hsm_pool.partition.api.rest.call import POLL_SOON, Response, RestCall, Route
-from hsm_pool.partition.services.security_domain import SecurityDomain
+from hsm_pool.partition.services.admin.security_domain import SecurityDomain
 from security_domain.officers import CERTIFICATE_BYTES_MAX, OFFICERS_MAX
 
 _SERVICE: Final = "/mhsm.security_domain.v1.SecurityDomainService/"

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from hsm_pool.partition import cloud_identity
+from hsm_pool.common import cloud_identity
+from hsm_pool.common.settings import PartitionSettings, RestSettings, TokenSettings, listened_on
+from hsm_pool.partition.api.http.http_server import HttpServer
 from hsm_pool.partition.api.rest.backup_routes import BackupRoutes
 from hsm_pool.partition.api.rest.call import Route
 from hsm_pool.partition.api.rest.certificate_routes import CertificateRoutes
 from hsm_pool.partition.api.rest.challenge import TENANT, Challenge
 from hsm_pool.partition.api.rest.crypto_routes import CryptoRoutes
+from hsm_pool.partition.api.rest.dispatcher import Front
 from hsm_pool.partition.api.rest.external_endpoint_routes import ExternalEndpointRoutes
 from hsm_pool.partition.api.rest.external_key_routes import ExternalKeyRoutes
-from hsm_pool.partition.api.rest.front import Front
-from hsm_pool.partition.api.rest.http_server import HttpServer
 from hsm_pool.partition.api.rest.key_routes import KeyRoutes
 from hsm_pool.partition.api.rest.resource_routes import ResourceRoutes
 from hsm_pool.partition.api.rest.role_routes import RoleRoutes
@@ -20,11 +21,10 @@ from hsm_pool.partition.api.rest.security_domain_routes import SecurityDomainRou
 from hsm_pool.partition.api.rest.setting_routes import SettingRoutes
 from hsm_pool.partition.audit.log import AuditLog
 from hsm_pool.partition.observability.calls import CallObserver
-from hsm_pool.partition.services.bearers import Bearers
-from hsm_pool.partition.services.offer import Services
-from hsm_pool.partition.services.pipeline import RequestPipeline
+from hsm_pool.partition.services.pipeline.bearer_tokens import Bearers
+from hsm_pool.partition.services.pipeline.pipeline import RequestPipeline
+from hsm_pool.partition.services.registry import Services
 from hsm_pool.partition.tokens.trusted_issuers import token_verifier
-from hsm_pool.settings import PartitionSettings, RestSettings, TokenSettings, listened_on
 
 
 def rest_server(

@@ -7,8 +7,8 @@ from typing import Any, Final
 
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
-from hsm_pool.partition.services.offer import Services
-from hsm_pool.partition.services.pool_settings import Setting
+from hsm_pool.partition.services.admin.pool_settings import Setting
+from hsm_pool.partition.services.registry import Services
 
 _SERVICE: Final = "/mhsm.settings.v1.SettingsService/"
 _VALUES: Final = {"true": True, "false": False}

@@ -11,9 +11,10 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from hsm_pool.errors import InvalidField
-from hsm_pool.partition.core import certificate_policy, roles
+from hsm_pool.partition.core.access import roles
+from hsm_pool.partition.core.certificates import certificate_policy
 from hsm_pool.partition.core.model import Curve, KeyOperation
-from hsm_pool.partition.services.azure_fields import (
+from hsm_pool.partition.services.keys.azure_fields import (
     ALGORITHM_NAMES,
     KEY_TRANSPORT_NAMES,
     RELEASE_POLICY_CONTENT_TYPE,

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from hsm_pool.common.key_kinds import KeyOperation
 from hsm_pool.errors import (
     CertificateInProgress,
     CertificateNotFound,
@@ -27,9 +28,9 @@ from hsm_pool.errors import (
 )
 from hsm_pool.partition.api.rest import errors
 from hsm_pool.partition.audit.record import Operation
-from hsm_pool.partition.core import places, vault_access
-from hsm_pool.partition.core.key_kinds import KeyOperation
-from hsm_pool.partition.core.roles import DeniedByAccessPolicy, vault_of_scope
+from hsm_pool.partition.core.access import vault_access
+from hsm_pool.partition.core.access.roles import DeniedByAccessPolicy, vault_of_scope
+from hsm_pool.partition.core.objects import places
 from hsm_pool.partition.tokens import group_overage
 
 _HELP: Final = "For help resolving this issue, please see https://go.microsoft.com/fwlink/?linkid=2125182"

@@ -8,11 +8,11 @@ from __future__ import annotations
 from typing import Final
 
 from hsm_pool import limits
+from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.partition.api.rest import resource_documents as documents
-from hsm_pool.partition.core.json_fields import JsonFields
+from hsm_pool.partition.core.access.vault_access import allowed_by
 from hsm_pool.partition.core.model import VaultRecord
-from hsm_pool.partition.core.vault_access import allowed_by
-from hsm_pool.partition.services.vaults import checked_networks, checked_policies, effective_policies
+from hsm_pool.partition.services.vaults.vaults import checked_networks, checked_policies, effective_policies
 
 _RETENTION: Final = "softDeleteRetentionInDays"
 

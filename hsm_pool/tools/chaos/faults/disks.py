@@ -12,7 +12,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.partition.core.membership import ADMISSION_MS, ADMISSIONS_AT_ONCE
+from hsm_pool.partition.core.cluster.membership import ADMISSION_MS, ADMISSIONS_AT_ONCE
 from hsm_pool.tools.chaos.faults.fault import Blow, Fault
 from hsm_pool.tools.chaos.own_disk import own_disk_of
 from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest

@@ -7,7 +7,7 @@ import signal
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from hsm_pool.tools import own_officers
+from hsm_pool.tools import development_officers
 from hsm_pool.tools.chaos.faults.fault import Blow, Fault
 from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest
 from hsm_pool.tools.operator_command import up_again
@@ -82,12 +82,13 @@ def _kill_all_partitions(pool: PoolUnderTest, _: random.Random) -> Blow:
     for index in PARTITIONS:
         pool.send_signal(index, "partition", signal.SIGKILL)
     return Blow(
-        "all partitions", partial(own_officers.unlock, pool.directory) if pool.connection.attended else None
+        "all partitions",
+        partial(development_officers.unlock, pool.directory) if pool.connection.attended else None,
     )
 
 
 def _no_officers(pool: PoolUnderTest) -> str:
-    if pool.connection.attended and not own_officers.have_domain(pool.directory):
+    if pool.connection.attended and not development_officers.have_domain(pool.directory):
         return "its officers would have to unlock the pool"
     return ""
 

@@ -6,7 +6,7 @@ import random
 
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
-from hsm_pool.tools import own_officers
+from hsm_pool.tools import development_officers
 from hsm_pool.tools.chaos.workloads.workload import Bench, Workload
 
 
@@ -35,17 +35,17 @@ class Ceremonies(Workload):
             if rng.random() < 0.5:
                 self.bench.observations.observe("write", client.rotate_key_encryption_key)
                 self._done["rotations"] += 1
-            elif own_officers.have_domain(self.bench.pool.directory):
-                own_officers.verify(self.bench.pool.directory, rng.randrange(3))
+            elif development_officers.have_domain(self.bench.pool.directory):
+                development_officers.verify(self.bench.pool.directory, rng.randrange(3))
                 self._done["verifications"] += 1
         except MHSMError:
             self._done["interrupted"] += 1
 
     def finish(self) -> None:
         """Verify the shares once more, now that no faults are active."""
-        if own_officers.have_domain(self.bench.pool.directory):
+        if development_officers.have_domain(self.bench.pool.directory):
             try:
-                self.bench.pool.look(lambda: own_officers.verify(self.bench.pool.directory, 0))
+                self.bench.pool.look(lambda: development_officers.verify(self.bench.pool.directory, 0))
             except MHSMError as error:
                 self.bench.findings.add(
                     "broken invariant", f"the officers' shares failed to verify: {error!r}"

@@ -9,7 +9,7 @@ from typing import Final
 
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import AccessError
-from hsm_pool.partition.core.roles import CRYPTO_USER
+from hsm_pool.partition.core.access.roles import CRYPTO_USER
 from hsm_pool.tools.chaos.checkers.changes import ChangeLog
 from hsm_pool.tools.chaos.under_test import PARTITIONS
 from hsm_pool.tools.chaos.workloads.workload import Bench, Workload

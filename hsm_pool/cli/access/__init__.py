@@ -1,0 +1,1 @@
+"""The role, client and token commands."""

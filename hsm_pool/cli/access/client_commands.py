@@ -1,0 +1,104 @@
+"""mhsm client: create and renew client certificates."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import click
+
+from hsm_pool.cli.common.exit_codes import fail
+from hsm_pool.cli.common.files import refuse_existing, write_new
+from hsm_pool.cli.common.options import data_directory_option, json_option
+from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.runner import typed_errors
+from hsm_pool.node.provisioning import client_renewal
+from hsm_pool.node.provisioning.data_directory import pool_settings
+from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
+
+_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]{0,63}")
+
+
+@click.group("client")
+def client_group() -> None:
+    """Manage the pool's clients. Role assignments control what they may do."""
+
+
+@client_group.command("create")
+@click.argument("name")
+@json_option
+@data_directory_option
+@typed_errors
+def create(name: str, data_dir: Path, as_json: bool) -> None:
+    """Create a certificate for client/NAME, valid for 825 days. The client has no roles yet."""
+    if not _NAME.fullmatch(name):
+        fail("a client's name must have 1-64 characters of 0-9 a-z A-Z and hyphen")
+    if not (data_dir / "pool.json").is_file():
+        fail(f"{data_dir} is not a pool's data directory", "mhsm up")
+    pool_id = pool_settings(data_dir)["pool_id"]
+    base = data_dir / "clients" / name
+    certificate_file, key_file = base.with_suffix(".crt"), base.with_suffix(".key")
+    for path in (certificate_file, key_file):
+        refuse_existing(path)
+    ca = Authority.load(
+        (data_dir / "pki/client-ca.crt").read_bytes(), (data_dir / "pki/client-ca.key").read_bytes()
+    )
+    certificate, key = ca.issue(f"spiffe://{pool_id}/client/{name}", validity=SHORT_VALIDITY)
+    write_new(key_file, key)
+    write_new(certificate_file, certificate)
+    report(
+        {
+            "principal_id": f"client/{name}",
+            "certificate_file": str(certificate_file),
+            "key_file": str(key_file),
+        },
+        as_json=as_json,
+        text=f"created client/{name}: {certificate_file}",
+        following=f'mhsm role assignment create --role "Crypto User" --assignee client/{name}',
+    )
+
+
+@client_group.command("renew")
+@click.argument("name", required=False)
+@click.option("--all", "everyone", is_flag=True, help="Renew the certificates of all clients.")
+@json_option
+@data_directory_option
+@typed_errors
+def renew(name: str | None, everyone: bool, data_dir: Path, as_json: bool) -> None:
+    """Replace the certificate of client/NAME, expired or not, with one that lasts 825 days from now.
+
+    The key, the principal and its roles stay the same. A certificate that lasts longer already is kept.
+    The pool does not have to run.
+    """
+    if everyone == (name is not None):
+        raise click.UsageError("give either NAME or --all")
+    if name is not None and not _NAME.fullmatch(name):
+        fail("a client's name must have 1-64 characters of 0-9 a-z A-Z and hyphen")
+    if not (data_dir / "pool.json").is_file():
+        fail(f"{data_dir} is not a pool's data directory", "--data-dir names the pool")
+    try:
+        names = [name] if name else client_renewal.client_names(data_dir)
+        renewals = [client_renewal.prepare(data_dir, entry) for entry in names]
+    except client_renewal.NotRenewable as error:
+        fail(str(error), "mhsm help pools")
+    for renewal in renewals:
+        client_renewal.store(renewal)
+    clients = [
+        {
+            "principal_id": f"client/{renewal.name}",
+            "certificate_file": str(renewal.file),
+            "renewed": renewal.new_pem is not None,
+            "expires": f"{renewal.expires:%Y-%m-%dT%H:%M:%SZ}",
+        }
+        for renewal in renewals
+    ]
+    report(
+        {"clients": clients},
+        as_json=as_json,
+        text=[
+            f"{'renewed' if entry.new_pem else 'kept'} client/{entry.name}: valid until "
+            f"{entry.expires:%Y-%m-%d}"
+            for entry in renewals
+        ],
+        following="",
+    )

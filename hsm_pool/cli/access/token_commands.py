@@ -1,0 +1,49 @@
+"""mhsm token: tokens of the development profile's issuer."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+
+from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
+from hsm_pool.cli.common.files import refuse_existing, write_new
+from hsm_pool.cli.common.options import data_directory_option, json_option
+from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.runner import typed_errors
+from hsm_pool.client.connection import load_connection
+from hsm_pool.client.tokens import NoIssuer, development_token
+
+
+@click.command("token")
+@click.option("--as", "name", required=True, help="Principal name; each name has its own object id.")
+@click.option("--group", "groups", multiple=True, help="Group that the principal belongs to; repeatable.")
+@click.option("--output", type=click.Path(path_type=Path), required=True, help="File for the token.")
+@json_option
+@data_directory_option
+@typed_errors
+def token(name: str, groups: tuple[str, ...], output: Path, data_dir: Path, as_json: bool) -> None:
+    """Get a token of the development issuer; needs the administrator's certificate."""
+    refuse_existing(output)
+    try:
+        issued = development_token(load_connection(data_dir), name, groups)
+    except NoIssuer as error:
+        fail(str(error), "mhsm status", UNREACHABLE)
+    write_new(output, issued["access_token"].encode())
+    assignee = [issued["oid"], *issued["groups"]][
+        -1
+    ]  # if groups were named, suggest assigning the role to one
+    report(
+        {
+            "principal_id": issued["oid"],
+            "groups": issued["groups"],
+            "expires": issued["exp"],
+            "output": str(output),
+        },
+        as_json=as_json,
+        text=[
+            f"wrote a token of {name} to {output}; principal {issued['oid']}",
+            *(f"  group {group} {found}" for group, found in zip(groups, issued["groups"], strict=True)),
+        ],
+        following=f'mhsm role assignment create --role "Crypto User" --assignee {assignee}',
+    )

@@ -1,0 +1,65 @@
+"""Input files of the audit commands: saved checkpoints and the owner's root certificate."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import click
+from cryptography import x509
+
+from hsm_pool.cli.common.exit_codes import fail
+from hsm_pool.cli.common.input_files import named, read_bounded
+from hsm_pool.node.provisioning.data_directory import OWNER_ROOT
+from hsm_pool.partition.audit.checkpoint import CheckpointInvalid, Note
+from hsm_pool.partition.audit.files import parse_json
+from security_domain import certificates
+
+FILE_BYTES_MAX = 16 * 1024 * 1024
+
+owner_root_option = click.option(
+    "--owner-root",
+    type=click.Path(path_type=Path, exists=True, dir_okay=False),
+    help="Root certificate of the pool's owner (PEM) from a source that you trust.",
+)
+
+
+def root_file(data_directory: Path) -> Path:
+    """Return the path of the owner's root certificate in a data directory."""
+    found = data_directory / OWNER_ROOT
+    return found if found.is_file() else data_directory / "nodes" / "0" / "owner" / "root.crt"
+
+
+def load_root(path: Path) -> x509.Certificate:
+    """Return the root certificate of a pool's owner."""
+    if not path.is_file():
+        fail("the root certificate of the pool's owner was not found", "give it with --owner-root")
+    with named(path, "give the pool owner's root certificate with --owner-root"):
+        return certificates.root(read_bounded(path, certificates.FILE_BYTES_MAX))
+
+
+def read_checkpoints(path: Path) -> list[str]:
+    """Return the checkpoints in a file: a signed note, or JSON with audit_checkpoints at any depth."""
+    content = read_bounded(path, FILE_BYTES_MAX)
+    try:
+        texts = _texts(parse_json(content))
+    except (ValueError, RecursionError):
+        texts = [content.decode(errors="replace")]
+    try:
+        for text in texts:
+            Note.parse(text)
+    except CheckpointInvalid:
+        texts = []
+    if not texts:
+        fail(f"{path} holds no checkpoint of an audit log", "")
+    return texts
+
+
+def _texts(value: Any) -> list[str]:
+    if isinstance(value, list):
+        return [text for entry in value for text in _texts(entry)]
+    if not isinstance(value, dict):
+        return []
+    found = value.get("audit_checkpoints")
+    own = [text for text in found if isinstance(text, str)] if isinstance(found, list) else []
+    return own + [text for entry in value.values() for text in _texts(entry)]

@@ -1,0 +1,170 @@
+"""mhsm backup: create, check and restore full backups."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import click
+
+from hsm_pool.cli.backup import restore_progress
+from hsm_pool.cli.common.exit_codes import INTERRUPTED, Failure, fail
+from hsm_pool.cli.common.files import reject_stdout
+from hsm_pool.cli.common.options import caller_options, connect, request_id_option
+from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.progress import progress_bars
+from hsm_pool.cli.common.prompts import confirmed
+from hsm_pool.cli.keys.key_output import resource
+from hsm_pool.client import backup_calls, backups
+from hsm_pool.client.locations import open_location
+from hsm_pool.client.pool import Pool
+from hsm_pool.errors import RestoreState
+from hsm_pool.partition.core.cluster.membership import PARTITIONS
+from hsm_pool.tools.interruption import interruptible
+from mhsm.backup.v1 import backup_pb2
+
+_to = click.option(
+    "--output",
+    callback=reject_stdout,
+    required=True,
+    help="Directory, or URL of an object store (s3://...).",
+)
+_from = click.option(
+    "--from", "location", required=True, help="Directory or URL of a backup, or its manifest.json."
+)
+
+
+@click.group("backup")
+def backup_group() -> None:
+    """Full backups, encrypted to the security domain so that the operator cannot read them."""
+
+
+@backup_group.command("create")
+@_to
+@click.option("--partition", type=click.IntRange(0, 2), default=0, show_default=True)
+@caller_options("administrator")
+def create(output: str, partition: int, **common: Any) -> None:
+    """Take a full backup. Run it again with the same --output to resume an interrupted one."""
+    with connect(common) as pool, interruptible(), progress_bars(common) as progress:
+        try:
+            backup = backups.take(pool, open_location(output), progress, partition)
+        except RestoreState as error:
+            fail(error.message, "mhsm backup create --help")
+        except KeyboardInterrupt:
+            text = f"interrupted: the backup in {output} is not complete; retry within ten minutes to resume"
+            fail(text, f"mhsm backup create --output {output}", INTERRUPTED)
+    report(
+        {
+            "output": output,
+            "backup_id": backup.backup_id,
+            "keys": backup.keys,
+            "parts": backup.parts,
+            "bytes": backup.bytes_written,
+        },
+        as_json=common["as_json"],
+        text=f"{backup.keys} keys in {output} ({backup.bytes_written:,} bytes)",
+        following=f"mhsm backup check --from {output}",
+    )
+
+
+@backup_group.command("check")
+@_from
+@caller_options("administrator")
+def check(location: str, **common: Any) -> None:
+    """Check whether a backup can be restored in this pool, without changing anything."""
+    with connect(common) as pool:
+        manifest = backups.manifest_of(backups.locate(location))
+        found = pool.call(backup_calls.check_restore(manifest))
+    report(
+        {"keys": found.keys, "keys_replaced": found.keys_replaced, **_manifest_summary(manifest)},
+        as_json=common["as_json"],
+        text=f"{found.keys} keys can be restored; a full restore destroys the {found.keys_replaced} here",
+        # A drill ends here, so suggest the command that destroys nothing.
+        following=f"mhsm backup {'restore-key NAME' if found.keys_replaced else 'restore'} --from {location}",
+    )
+
+
+@backup_group.command("restore")
+@_from
+@click.option("--yes", is_flag=True, help="Do not ask.")
+@caller_options("administrator")
+def restore(location: str, yes: bool, **common: Any) -> None:
+    """Replace ALL keys of this pool with those of a backup. Run it again to resume after an interruption."""
+    source = backups.locate(location)
+    with connect(common) as pool:
+        found = pool.call(backup_calls.check_restore(backups.manifest_of(source)))
+        question = f"destroy the {found.keys_replaced} keys of this pool and restore {found.keys}?"
+        if not yes and not confirmed(question, f"mhsm backup restore --from {location} --yes"):
+            fail("nothing was done", "")
+        with interruptible(), progress_bars(common) as progress:
+            try:
+                state = backups.restore(pool, source, progress)
+            except KeyboardInterrupt:
+                _fail_if_restoring(pool, location)
+                raise
+    _report_restore(state, common, f"{found.keys} keys are restored")
+
+
+def _fail_if_restoring(pool: Pool, location: str) -> None:
+    """Raise a failure that explains how to continue, if the interrupted command started a restore."""
+    state = restore_progress.active_restore(pool, range(PARTITIONS))
+    if state is not None:
+        failure = Failure(
+            f"interrupted: {restore_progress.status_line(state)}",
+            restore_progress.next_steps(state, location),
+            INTERRUPTED,
+        )
+        failure.definite = False
+        raise failure from None
+
+
+@backup_group.command("restore-key")
+@click.argument("name")
+@_from
+@request_id_option
+@caller_options("administrator")
+def restore_key(name: str, location: str, request_id: str, **common: Any) -> None:
+    """Restore one key, which must not exist here, from a full backup."""
+    with connect(common) as pool, progress_bars(common) as progress:
+        found = backups.restore_key(pool, backups.locate(location), resource(name), progress, request_id)
+    report(
+        {"name": found.name},
+        as_json=common["as_json"],
+        text=f"restored {found.name}",
+        following=f"mhsm key versions {name}",
+    )
+
+
+@backup_group.command("status")
+@caller_options("administrator")
+def status(**common: Any) -> None:
+    """Show the restore in progress, or the last one."""
+    with connect(common) as pool:
+        state = pool.call(backup_calls.get_restore())
+    if state is None:
+        report({"restore": None}, as_json=common["as_json"], text="there was no restore", following="")
+        return
+    _report_restore(state, common, f"restore {state.restore_id}: {restore_progress.phase(state)}")
+
+
+@backup_group.command("cancel")
+@caller_options("administrator")
+def cancel(**common: Any) -> None:
+    """Cancel a restore that is not committed yet; the pool keeps its previous keys."""
+    with connect(common) as pool, progress_bars(common) as progress:
+        state = backups.cancel(pool, progress)
+    _report_restore(state, common, "the restore is cancelled; the pool keeps its previous keys")
+
+
+def _report_restore(state: backup_pb2.Restore, common: dict[str, Any], text: str) -> None:
+    report(
+        {"restore": restore_progress.described(state)},
+        as_json=common["as_json"],
+        text=text,
+        following="mhsm status",
+    )
+
+
+def _manifest_summary(manifest: bytes) -> dict[str, Any]:
+    fields = json.loads(manifest)  # the pool has checked it
+    return {name: fields[name] for name in ("backup_id", "source_pool_id", "created", "sequence")}

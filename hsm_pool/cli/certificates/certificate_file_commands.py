@@ -1,0 +1,139 @@
+"""mhsm certificate download and import: certificates in files, with or without their keys."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from hsm_pool.cli.certificates import certificate_files
+from hsm_pool.cli.certificates.certificate_output import resource, show_certificate
+from hsm_pool.cli.certificates.certificate_policies import file_option, read_policy
+from hsm_pool.cli.common.exit_codes import fail
+from hsm_pool.cli.common.files import refuse_existing, write_new
+from hsm_pool.cli.common.input_files import named, read_text
+from hsm_pool.cli.common.options import connect, request_id_option
+from hsm_pool.cli.common.output import report
+from hsm_pool.cli.vaults.vault_objects import in_vault, tag_option, version_of, version_option
+from hsm_pool.errors import InvalidField
+from hsm_pool.limits import CERTIFICATE_PASSWORD_LENGTH_MAX
+from security_domain import pem
+
+_FILE: Final = click.Path(exists=True, dir_okay=False, path_type=Path)
+_FILE_FIELDS: Final = {"value", "password", "pwd", "material"}
+"""Request fields whose values come from the imported file."""
+_FORMAT_OF_SUFFIX: Final = {".pfx": "pfx", ".p12": "pfx", ".der": "der", ".cer": "der"}
+
+
+@click.command("download")
+@click.argument("name")
+@click.option("--output", type=click.Path(path_type=Path), required=True)
+@click.option("--with-key", is_flag=True, help="Include the private key.")
+@click.option(
+    "--format",
+    "file_format",
+    type=click.Choice(["pem", "pfx", "der"]),
+    default=None,
+    help="By default from the extension of --output, otherwise pem.",
+)
+@click.option(
+    "--password-file", type=_FILE, default=None, help="File with the PFX password; by default none."
+)
+@version_option
+@in_vault
+def download(name: str, vault: str, output: Path, with_key: bool, **options: Any) -> None:
+    """Write a certificate and its chain to a file. DER holds only the certificate."""
+    file_format = options["file_format"] or _FORMAT_OF_SUFFIX.get(output.suffix.lower(), "pem")
+    password_file: Path | None = options["password_file"]
+    if with_key and file_format == "der":
+        raise click.UsageError("a DER file cannot hold a key: use pem or pfx")
+    if password_file and file_format != "pfx":
+        raise click.UsageError("--password-file needs the pfx format")
+    password = read_text(password_file, CERTIFICATE_PASSWORD_LENGTH_MAX) if password_file else ""
+    refuse_existing(output)
+    with connect(options) as pool:
+        found = pool.get_certificate(resource(vault, name, options["version"]))
+        if not found.certificate_der:
+            fail(
+                f"{name} is not issued yet",
+                f"mhsm certificate request {name} --output {name}.csr",
+            )
+        key = b""
+        if with_key:
+            secret = pool.get_secret(f"vaults/{vault}/secrets/{name}/versions/{version_of(found.name)}")
+            key = certificate_files.key_in_secret(secret.value)
+    if with_key and not key:
+        fail(f"the key of {name} cannot be exported: its policy has exportable false")
+    content = certificate_files.written(
+        found.certificate_der, list(found.chain_der), key, file_format, password
+    )
+    write_new(output, content, 0o600 if key else 0o644)
+    what = "the certificate and its private key" if key else "the certificate"
+    report(
+        {"output": str(output), "name": found.name, "with_key": bool(key)},
+        as_json=options["as_json"],
+        text=f"wrote {what} to {output}",
+        following="",
+    )
+
+
+@contextmanager
+def _name_file_in_errors(file: Path, following: str) -> Iterator[None]:
+    """Add the file name to errors about its content, but not to errors about name, policy or tags.
+
+    Args:
+        file: The imported file.
+        following: The hint to show if the certificate or the key is missing.
+    """
+    try:
+        yield
+    except InvalidField as error:
+        field = error.metadata.get("field", "")
+        if field.partition(".")[0] not in _FILE_FIELDS:
+            raise
+        with named(file, following if field == "value" else ""):
+            raise
+
+
+@click.command("import")
+@click.argument("name")
+@click.option(
+    "--file",
+    "files",
+    type=_FILE,
+    multiple=True,
+    required=True,
+    help="A PFX or PEM file; repeat it if certificate, chain and key are separate files.",
+)
+@click.option(
+    "--password-file", type=_FILE, default=None, help="File with the password; by default you are prompted."
+)
+@file_option
+@click.option("--disabled", is_flag=True)
+@tag_option
+@request_id_option
+@in_vault
+def import_(name: str, vault: str, files: tuple[Path, ...], **options: Any) -> None:
+    """Import a certificate with its private key, or a new version."""
+    policy = read_policy(options["policy_file"]) if options["policy_file"] else None
+    value, password = certificate_files.brought(files, options["password_file"])
+    hint = (
+        ""
+        if pem.pfx_of(value) or len(files) > 1
+        else "certificate and key may be two files: --file FILE --file FILE"
+    )
+    with connect(options) as pool, _name_file_in_errors(files[0], hint):
+        imported = pool.import_certificate(
+            resource(vault, name),
+            value,
+            password,
+            policy=policy,
+            enabled=False if options["disabled"] else None,
+            tags=options["tags"],
+            request_id=options["request_id"],
+        )
+    following = f"mhsm certificate show {name}"
+    show_certificate(imported, options, f"imported {imported.name}", following)

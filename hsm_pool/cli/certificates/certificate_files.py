@@ -1,0 +1,141 @@
+"""Reading and writing certificate files: PFX, PEM and DER, in one file or several."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+import click
+from cryptography.hazmat.primitives.serialization import load_der_private_key
+
+from hsm_pool.cli.common.exit_codes import USAGE, fail
+from hsm_pool.cli.common.input_files import named, read_bounded, read_text
+from hsm_pool.cli.common.prompts import has_terminal
+from hsm_pool.cli.common.terminal import escape
+from hsm_pool.errors import InvalidField
+from hsm_pool.limits import CERTIFICATE_BYTES_MAX, CERTIFICATE_PASSWORD_LENGTH_MAX
+from hsm_pool.partition.pki import certificate_files, pfx
+from security_domain import certificates, key_files, pem
+
+_ENCODING_OVERHEAD: Final = 4
+"""Factor by which base64 and UTF-16 can make a file larger than its content."""
+
+
+def read(path: Path) -> bytes:
+    """Return a file that holds certificates, a key or both."""
+    return read_bounded(path, _ENCODING_OVERHEAD * CERTIFICATE_BYTES_MAX)
+
+
+def brought(files: Sequence[Path], password_file: Path | None) -> tuple[bytes, str]:
+    """Return the bytes to import and their password.
+
+    Files are decrypted here, because a slow key derivation would count against the deadline of the request.
+    One PFX stays a PFX; everything else is put together as one PEM text. The pool reports what is missing or
+    superfluous.
+
+    Args:
+        files: A PFX; or certificates and their key, in one file or several.
+        password_file: The file with the password, or None to prompt if one is needed.
+    """
+    contents = {file: read(file) for file in files}
+    for file, data in contents.items():
+        if not data:
+            fail(f"{file} is empty")
+    only = contents[files[0]]
+    if len(files) == 1 and (pem.pfx_of(only) or not pem.blocks(only)):
+        with named(files[0]):
+            if pem.java_key_store(only):
+                raise pem.refusal(only, "PEM or a PFX")
+            return _as_pfx(
+                pem.pfx_of(only) or pem.der_of(only) or only, _password_reader(files[0], password_file)
+            )
+    texts = []
+    for file, data in contents.items():
+        with named(file):
+            texts.append(_as_pem(data, _password_reader(file, password_file)))
+    return b"".join(texts), ""
+
+
+def _as_pfx(data: bytes, ask: Callable[[], bytes]) -> tuple[bytes, str]:
+    """Return a PFX that is quick to open, and its password. Ask only if the empty password does not work."""
+    password = ""
+    try:
+        contents = pfx.opened(data, password)
+    except InvalidField as error:
+        if error.metadata["field"] != "pwd":
+            return data, password
+        password = ask().decode()
+        contents = pfx.opened(data, password)
+    if len(contents.keys) != 1 or not contents.certificates:
+        return data, password
+    # The same file always gives the same bytes, as a retry with --request-id requires.
+    return pfx.written(contents.keys[0], contents.certificates, 0).reveal(), ""
+
+
+def _as_pem(data: bytes, ask: Callable[[], bytes]) -> bytes:
+    """Return a file's certificates and private key as PEM. Either may be absent."""
+    blocks = pem.blocks(data)
+    has_key = any(block.label.endswith(pem.PRIVATE) for block in blocks) if blocks else _is_der_key(data)
+    has_chain = not has_key or any(map(certificates.holds_certificates, blocks))
+    chain = certificates.der_in(data) if has_chain else []
+    key: Any = key_files.private_key(data, ask) if has_key else None
+    return certificate_files.as_pem(key, chain).reveal()  # the pool refuses keys of other kinds
+
+
+def _is_der_key(data: bytes) -> bool:
+    return not pem.pfx_of(data) and key_files.is_private_key(pem.der_of(data))
+
+
+def read_issued(path: Path) -> bytes:
+    """Return a file of certificates to merge. It is checked here so that an error can name the file."""
+    content = read(path)
+    with named(path):
+        certificates.der_in(content)
+    return content
+
+
+def _password_reader(file: Path, password_file: Path | None) -> Callable[[], bytes]:
+    def ask() -> bytes:
+        if password_file:
+            return read_text(password_file, CERTIFICATE_PASSWORD_LENGTH_MAX).encode()
+        if not has_terminal():
+            fail(
+                f"{file} has a password, and there is no terminal to ask for it",
+                "--password-file FILE",
+                USAGE,
+            )
+        return str(click.prompt(escape(f"password of {file}"), hide_input=True, err=True)).encode()
+
+    return ask
+
+
+def key_in_secret(value: bytes) -> bytes:
+    """Return the private key (PKCS #8, DER) in the secret of a certificate, b"" where it has none."""
+    if blocks := pem.blocks(value):
+        return next(
+            (block.decode("the private key") for block in blocks if block.label.endswith(pem.PRIVATE)), b""
+        )
+    keys = pfx.opened(base64.b64decode(value), "").keys
+    return keys[0].reveal() if keys else b""
+
+
+def written(own: bytes, chain: Sequence[bytes], key_der: bytes, file_format: str, password: str) -> bytes:
+    """Encode a certificate in a file format.
+
+    Args:
+        own: The leaf certificate, DER. The der format holds nothing else.
+        chain: The whole chain, including the leaf.
+        key_der: The private key, or b"" to omit it.
+        file_format: pem, pfx or der.
+        password: The PFX password, or "" for none, as in Azure.
+    """
+    if file_format == "der":
+        return own
+    key: Any = load_der_private_key(key_der, None) if key_der else None
+    if file_format == "pem":
+        return certificate_files.as_pem(key, chain).reveal()
+    if password:  # without a key, only the order says which certificate the file is about
+        chain = [own, *(entry for entry in chain if entry != own)]
+    return certificate_files.as_pfx(key, chain, password).reveal()

@@ -1,0 +1,146 @@
+"""mhsm certificate issuer and contact: a vault's certificate issuers and expiry contacts."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from hsm_pool.cli.common.options import connect, request_id_option
+from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.plain_table import print_table
+from hsm_pool.cli.vaults.vault_objects import document, in_vault, plain_name
+from mhsm.certificates.v1 import certificates_pb2
+
+
+@click.group("issuer")
+def issuer_group() -> None:
+    """Manage the issuers that --issuer can name.
+
+    An issuer with the provider Test is a CA inside the vault and issues immediately. Other providers are
+    stored but never contacted.
+    """
+
+
+@issuer_group.command("set")
+@click.argument("name")
+@click.option("--provider", default="", help="By default the current provider, or Test for a new issuer.")
+@click.option("--account-id", default="", help="Account id at the provider.")
+@click.option("--organization-id", default="", help="Organization id at the provider.")
+@click.option("--enable/--disable", "enabled", default=None, help="A disabled issuer issues nothing.")
+@request_id_option
+@in_vault
+def set_issuer(name: str, vault: str, provider: str, **options: Any) -> None:
+    """Create or update an issuer."""
+    with connect(options) as pool:
+        found = pool.set_certificate_issuer(
+            f"vaults/{vault}/issuers/{name}",
+            provider=provider,
+            account_id=options["account_id"],
+            organization_id=options["organization_id"],
+            enabled=options["enabled"],
+            request_id=options["request_id"],
+        )
+    following = f"mhsm certificate create NAME --dns-name HOST --issuer {name}"
+    _show_issuer(found, options, following)
+
+
+@issuer_group.command("show")
+@click.argument("name")
+@in_vault
+def show_issuer(name: str, vault: str, **common: Any) -> None:
+    """Show an issuer."""
+    with connect(common) as pool:
+        _show_issuer(pool.get_certificate_issuer(f"vaults/{vault}/issuers/{name}"), common, "")
+
+
+@issuer_group.command("list")
+@in_vault
+def list_issuers(vault: str, **common: Any) -> None:
+    """List the issuers."""
+    with connect(common) as pool:
+        found = pool.list_certificate_issuers(vault)
+    if common["as_json"]:
+        report({"issuers": [document(entry) for entry in found]}, as_json=True, text="", following="")
+        return
+    print_table(("name", "provider"), [(plain_name(entry.name), entry.provider) for entry in found], "--json")
+
+
+@issuer_group.command("delete")
+@click.argument("name")
+@request_id_option
+@in_vault
+def delete_issuer(name: str, vault: str, request_id: str, **common: Any) -> None:
+    """Remove an issuer; its certificates stay."""
+    with connect(common) as pool:
+        pool.delete_certificate_issuer(f"vaults/{vault}/issuers/{name}", request_id)
+    following = "mhsm certificate issuer list"
+    report({"deleted": name}, as_json=common["as_json"], text=f"removed {name}", following=following)
+
+
+def _show_issuer(found: certificates_pb2.Issuer, common: dict[str, Any], following: str) -> None:
+    lines = [plain_name(found.name), f"  provider {found.provider}"]
+    lines += [] if found.enabled else ["  disabled"]
+    lines += [f"  account {found.account_id}"] if found.account_id else []
+    lines += [f"  organization {found.organization_id}"] if found.organization_id else []
+    report({"issuer": document(found)}, as_json=common["as_json"], text=lines, following=following)
+
+
+@click.group("contact")
+def contact_group() -> None:
+    """Manage the contacts for certificate expiry notices.
+
+    The pool sends no email. It only stores the contacts for programs that do.
+    """
+
+
+@contact_group.command("add")
+@click.argument("email")
+@click.option("--name", "person", default=None)
+@click.option("--phone", default=None)
+@request_id_option
+@in_vault
+def add_contact(
+    email: str, vault: str, person: str | None, phone: str | None, request_id: str, **common: Any
+) -> None:
+    """Add a contact, or change it."""
+    with connect(common) as pool:
+        known = pool.get_certificate_contacts(vault)
+        before = next((entry for entry in known if entry.email == email), certificates_pb2.Contact())
+        added = certificates_pb2.Contact(
+            email=email,
+            name=before.name if person is None else person,
+            phone=before.phone if phone is None else phone,
+        )
+        changed = [added if entry.email == email else entry for entry in known]
+        found = pool.set_certificate_contacts(
+            vault, changed if added in changed else [*known, added], request_id
+        )
+    _show_contacts(found, common, "mhsm certificate contact list")
+
+
+@contact_group.command("list")
+@in_vault
+def list_contacts(vault: str, **common: Any) -> None:
+    """List the contacts."""
+    with connect(common) as pool:
+        _show_contacts(pool.get_certificate_contacts(vault), common, "")
+
+
+@contact_group.command("delete")
+@click.argument("email")
+@request_id_option
+@in_vault
+def delete_contact(email: str, vault: str, request_id: str, **common: Any) -> None:
+    """Remove a contact."""
+    with connect(common) as pool:
+        left = [entry for entry in pool.get_certificate_contacts(vault) if entry.email != email]
+        found = pool.set_certificate_contacts(vault, left, request_id)
+    _show_contacts(found, common, "")
+
+
+def _show_contacts(found: list[certificates_pb2.Contact], common: dict[str, Any], following: str) -> None:
+    lines = ["  ".join(filter(None, (entry.email, entry.name, entry.phone))) for entry in found]
+    result = {"contacts": [document(entry) for entry in found]}
+    text = lines or "there is no contact"
+    report(result, as_json=common["as_json"], text=text, following=following)

@@ -1,0 +1,204 @@
+"""Certificate policies on the command line: options for common fields, a file for the rest."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+import click
+
+from hsm_pool.cli.common.any_case import AnyCase
+from hsm_pool.cli.common.exit_codes import fail
+from hsm_pool.cli.common.input_files import named, read_value
+from hsm_pool.partition.core.certificates.certificate_policy_fields import (
+    AZ_NAMES,
+    POLICY,
+    Fields,
+    unknown_fields,
+)
+
+F = TypeVar("F", bound=Callable[..., Any])
+_FILE_BYTES_MAX: Final = 256 * 1024
+_KEY_TYPES: Final[Mapping[str, Mapping[str, Any]]] = {
+    "RSA": {"kty": "RSA"},
+    "EC": {"kty": "EC"},
+    **{f"RSA-{size}": {"kty": "RSA", "key_size": size} for size in (2048, 3072, 4096)},
+    **{curve: {"kty": "EC", "crv": curve} for curve in ("P-256", "P-384", "P-521")},
+}
+_COMMON_NAME_LENGTH_MAX: Final = 64
+"""RFC 5280, ub-common-name. Longer host names appear only as subject alternative names."""
+_UNKNOWN_SHOWN_MAX: Final = 10
+_POLICY_FIELDS: Final = {
+    "issuer",
+    "key_props",
+    "secret_props",
+    "x509_props",
+    "lifetime_actions",
+    "platformManaged",
+}
+
+file_option = click.option(
+    "--policy",
+    "policy_file",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    default=None,
+    help="JSON, as mhsm certificate policy or az writes it.",
+)
+
+
+def policy_options(function: F) -> F:
+    """Add the options that describe an issuance policy."""
+    for option in (
+        file_option,
+        click.option(
+            "--key-type",
+            type=AnyCase(list(_KEY_TYPES)),
+            default=None,
+            metavar="TYPE",
+            help=f"One of {', '.join(_KEY_TYPES)}; by default RSA, of 2048 bits.",
+        ),
+        click.option(
+            "--issuer",
+            default=None,
+            help="Self, Unknown (an external CA), or a name from mhsm certificate issuer list.",
+        ),
+        click.option("--valid-months", type=click.IntRange(1), default=None, help="By default 12."),
+        click.option(
+            "--dns-name",
+            "dns_names",
+            multiple=True,
+            help="Host name or address of a server; repeat it or separate names with commas.",
+        ),
+        click.option(
+            "--subject", default=None, help="Such as CN=www.example.com; by default the first --dns-name."
+        ),
+    ):
+        function = option(function)
+    return function
+
+
+def policy_of(options: Mapping[str, Any], *, new: bool) -> dict[str, Any] | None:
+    """Return the policy that the options and the file describe, or None if none were given.
+
+    Args:
+        options: The command's options.
+        new: Whether to build a complete policy, with a default subject and issuer.
+    """
+    file = options["policy_file"]
+    policy = read_policy(file) if file else {}
+    dns_names = [name.strip() for value in options["dns_names"] for name in value.split(",")]
+    if not all(dns_names):
+        raise click.BadParameter("a name must not be empty", param_hint="--dns-name")
+    overrides = {
+        "issuer": {"name": options["issuer"]} if options["issuer"] else {},
+        "key_props": _KEY_TYPES[options["key_type"]] if options["key_type"] else {},
+        "x509_props": _x509_props(options, dns_names, _object(policy, "x509_props"), new=new),
+    }
+    if not file and not any(overrides.values()):
+        return None
+    if new and not file and not options["subject"] and not options["dns_names"]:
+        raise click.UsageError(
+            "--dns-name or --subject is needed; use mhsm certificate set-policy to change single fields"
+        )
+    if new and not file:
+        overrides["issuer"] = overrides["issuer"] or {"name": "Self"}
+    for name, fields in overrides.items():
+        if fields:
+            before = _object(policy, name)
+            policy[name] = with_key_type(before, fields) if name == "key_props" else {**before, **fields}
+    x509 = _object(policy, "x509_props")
+    if new and dns_names and not x509.get("subject") and len(dns_names[0]) <= _COMMON_NAME_LENGTH_MAX:
+        policy["x509_props"] = {**x509, "subject": f"CN={dns_names[0]}"}
+    return policy
+
+
+def with_key_type(key_props: Mapping[str, Any], key_type: Mapping[str, Any]) -> dict[str, Any]:
+    """Return key properties with those of --key-type applied.
+
+    An HSM key stays one. A type without a size keeps the size or curve of a key of that type.
+    """
+    family, _, suffix = str(key_props.get("kty")).upper().partition("-")
+    keeps_size = family == key_type["kty"] and not {"key_size", "crv"} & set(key_type)
+    retained = {
+        name: value for name, value in key_props.items() if keeps_size or name not in {"key_size", "crv"}
+    }
+    return {**retained, **key_type, "kty": key_type["kty"] + ("-HSM" if suffix == "HSM" else "")}
+
+
+def read_policy(file: Path) -> dict[str, Any]:
+    """Return the policy of a file in the REST API's spelling."""
+    with named(file):
+        found = _normalize_names(read_value(file, _FILE_BYTES_MAX), POLICY)
+    if not isinstance(found, dict) or _POLICY_FIELDS.isdisjoint(found):
+        fail(
+            f"{file} is not a policy: it has none of {', '.join(sorted(_POLICY_FIELDS))}",
+            "mhsm certificate policy --help",
+        )
+    if unknown := list(dict.fromkeys(unknown_fields(found))):
+        more = ", ..." if len(unknown) > _UNKNOWN_SHOWN_MAX else ""
+        fail(
+            f"{file} has unknown policy fields: {', '.join(unknown[:_UNKNOWN_SHOWN_MAX])}{more}",
+            "correct or remove them; mhsm certificate policy NAME prints a valid policy",
+        )
+    return found
+
+
+def _object(document: Mapping[str, Any], name: str) -> Mapping[str, Any]:
+    """Return an object of a policy file that options are merged into."""
+    value = document.get(name)
+    if value is not None and not isinstance(value, dict):
+        fail(f"{name} in the policy file must be an object")
+    return value or {}
+
+
+def _x509_props(
+    options: Mapping[str, Any], dns_names: list[str], file_props: Mapping[str, Any], *, new: bool
+) -> dict[str, Any]:
+    props: dict[str, Any] = {}
+    if options["subject"] is not None:
+        props["subject"] = options["subject"]
+    if options["valid_months"]:
+        props["validity_months"] = options["valid_months"]
+    if dns_names:
+        # The option replaces host names and addresses; email addresses, UPNs and URIs stay.
+        sans = {
+            **_object(file_props, "sans"),
+            "dns_names": [name for name in dns_names if not _is_address(name)],
+            "ipAddresses": [name for name in dns_names if _is_address(name)],
+        }
+        props["sans"] = {kind: names for kind, names in sans.items() if names or not new}
+    return props
+
+
+def _is_address(name: str) -> bool:
+    try:
+        ipaddress.ip_address(name)
+    except ValueError:
+        return False
+    return True
+
+
+def _normalize_names(value: Any, fields: Fields | None) -> Any:
+    """Convert az's field names, in camelCase or snake_case, to those of the REST API."""
+    if fields is None:
+        return value
+    if isinstance(value, list):
+        return [_normalize_names(item, fields) if isinstance(item, dict) else item for item in value]
+    if not isinstance(value, dict):
+        return value
+    spellings = {_fold(name): name for name in fields}
+    spellings |= {az_name: name for az_name, name in AZ_NAMES.items() if name in fields}
+    result: dict[str, Any] = {}
+    for written, inner in value.items():
+        name = spellings.get(_fold(written)) or str(written)
+        if result.get(name) is None:
+            result[name] = _normalize_names(inner, fields.get(name))
+        elif inner is not None:
+            fail(f"the policy file sets {name} twice, under two spellings")
+    return result
+
+
+def _fold(name: str) -> str:
+    return name.replace("_", "").lower()

@@ -1,0 +1,96 @@
+"""mhsm certificate request, merge and cancel: certificates issued by an external CA."""
+
+from __future__ import annotations
+
+import base64
+from pathlib import Path
+from typing import Any
+
+import click
+
+from hsm_pool.cli.certificates import certificate_files
+from hsm_pool.cli.certificates.certificate_output import resource, show_certificate
+from hsm_pool.cli.common.files import refuse_existing, write_new
+from hsm_pool.cli.common.options import connect, request_id_option
+from hsm_pool.cli.common.output import report
+from hsm_pool.cli.vaults.vault_objects import document, in_vault, tag_option
+from mhsm.certificates.v1 import certificates_pb2
+
+_OUTCOMES = {
+    certificates_pb2.CertificateOperation.STATUS_COMPLETED: "it was issued already",
+    certificates_pb2.CertificateOperation.STATUS_CANCELLED: "it was cancelled",
+    certificates_pb2.CertificateOperation.STATUS_FAILED: "it failed",
+}
+
+
+@click.command("request")
+@click.argument("name")
+@click.option("--output", type=click.Path(path_type=Path), default=None, help="New file; else it is printed.")
+@in_vault
+def request(name: str, vault: str, output: Path | None, **common: Any) -> None:
+    """Write the certificate signing request (PKCS #10) for a CA."""
+    if output:
+        refuse_existing(output)
+    with connect(common) as pool:
+        found = pool.get_certificate_operation(resource(vault, name))
+    text = _pem(found.signing_request_der)
+    following = f"mhsm certificate merge {name} --file FILE"
+    if found.status in _OUTCOMES:
+        outcome = " ".join(filter(None, (_OUTCOMES[found.status], found.error)))
+        following = f"{outcome}: a new one is needed\nmhsm certificate create {name}"
+    if output:
+        write_new(output, text.encode(), 0o644)
+    result = {"operation": document(found)}
+    lines = f"wrote {output}" if output else text.splitlines()
+    report(result, as_json=common["as_json"], text=lines, following=following)
+
+
+def _pem(request_der: bytes) -> str:
+    lines = base64.encodebytes(request_der).decode().replace("\n", "")
+    body = "\n".join(lines[at : at + 64] for at in range(0, len(lines), 64))
+    return f"-----BEGIN CERTIFICATE REQUEST-----\n{body}\n-----END CERTIFICATE REQUEST-----\n"
+
+
+@click.command("merge")
+@click.argument("name")
+@click.option(
+    "--file",
+    "files",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    multiple=True,
+    required=True,
+    help="PEM, DER or PKCS #7; repeat it for the CA certificates.",
+)
+@click.option("--disabled", is_flag=True)
+@tag_option
+@request_id_option
+@in_vault
+def merge(name: str, vault: str, files: tuple[Path, ...], **options: Any) -> None:
+    """Merge an issued certificate with its pending key."""
+    issued = [certificate_files.read_issued(file) for file in files]
+    with connect(options) as pool:
+        merged = pool.merge_certificate(
+            resource(vault, name),
+            issued,
+            enabled=False if options["disabled"] else None,
+            tags=options["tags"],
+            request_id=options["request_id"],
+        )
+    following = f"mhsm certificate download {name} --with-key --output {name}.pem"
+    show_certificate(merged, options, f"merged {merged.name}", following)
+
+
+@click.command("cancel")
+@click.argument("name")
+@request_id_option
+@in_vault
+def cancel(name: str, vault: str, request_id: str, **common: Any) -> None:
+    """Cancel a pending certificate request."""
+    with connect(common) as pool:
+        found = pool.cancel_certificate_operation(resource(vault, name), request_id)
+    report(
+        {"operation": document(found)},
+        as_json=common["as_json"],
+        text=f"cancelled the request for {name}",
+        following=f"mhsm certificate create {name}",
+    )

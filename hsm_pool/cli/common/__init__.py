@@ -1,0 +1,1 @@
+"""What all commands share: options, input files, output, errors and exit codes."""

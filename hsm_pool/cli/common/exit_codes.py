@@ -1,0 +1,69 @@
+"""Exit codes and failure messages of commands.
+
+Exit codes: 0 done · 1 failed · 2 usage · 3 not activated, or locked · 4 share refused, or quorum missing ·
+5 unreachable · 6 a signature or evidence does not verify · 7 outcome unknown (retry with the same
+request id) · 130 interrupted. Results go to standard output, everything else to standard error: with --json
+an error as one object in the last line, ``{"error": {"message", "reason", "definite", "exit_code", "next",
+"hints"}}``, plus ``"retry_seconds"`` if the pool sent a retry delay.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Any, NoReturn
+
+import click
+
+from hsm_pool.cli.common.suggestions import print_next_steps, with_pool_options
+from hsm_pool.cli.common.terminal import echo
+
+FAILED, USAGE, LOCKED, QUORUM, UNREACHABLE, VERIFICATION, UNKNOWN, INTERRUPTED = 1, 2, 3, 4, 5, 6, 7, 130
+NO_VERDICT = 8
+"""``mhsm chaos`` itself failed. Other commands use 1 for that; there 1 means "invalid"."""
+
+STILL_STARTING, ETCD_UNUSABLE = "STILL_STARTING", "ETCD_UNUSABLE"
+"""Reasons of failures of ``mhsm up``."""
+
+
+class Failure(click.ClickException):
+    """A failed command: what happened and what to do next."""
+
+    reason = ""
+    """The pool's error reason, as gRPC clients get it; "" for an error detected locally."""
+    definite = True
+    """Whether it is certain that nothing was changed."""
+    retry_seconds: float | None = None
+    """The retry delay that the pool requested, if any."""
+
+    def __init__(self, message: str, following: str = "", exit_code: int = FAILED) -> None:
+        super().__init__(message)
+        self.following = with_pool_options(following)  # while the context of the command is there
+        # click reads it from the instance, although it declares it for the class
+        self.exit_code = exit_code  # type: ignore[misc]
+
+    def with_message(self, message: str) -> Failure:
+        """Return the same failure with another message."""
+        failure = Failure(message, "", self.exit_code)
+        failure.following, failure.reason = self.following, self.reason
+        failure.definite, failure.retry_seconds = self.definite, self.retry_seconds
+        return failure
+
+    def show(self, file: Any = None) -> None:  # noqa: ARG002
+        """Print at most a few lines to standard error."""
+        echo(f"mhsm: {self.message}", err=True)
+        print_next_steps(self.following)
+
+
+def fail(message: str, following: str = "", exit_code: int = FAILED, *, reason: str = "") -> NoReturn:
+    """End the command. Callers of the command can branch on ``reason``, which ``--json`` prints."""
+    failure = Failure(message, following, exit_code)
+    failure.reason = reason
+    raise failure
+
+
+def reason_in(stderr: str) -> str:
+    """Return the reason from the standard error of a command that failed with ``--json``, or ""."""
+    try:
+        return str(json.loads(stderr.splitlines()[-1])["error"]["reason"])
+    except (ValueError, LookupError, TypeError):
+        return ""

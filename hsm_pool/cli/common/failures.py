@@ -1,0 +1,129 @@
+"""Maps errors to exit codes and next steps. Imported only after a failure."""
+
+from __future__ import annotations
+
+from hsm_pool.cli.common.exit_codes import FAILED, LOCKED, QUORUM, UNKNOWN, UNREACHABLE, VERIFICATION, Failure
+from hsm_pool.cli.common.suggestions import hints_for_error
+from hsm_pool.client.connection import NoClient, NoConnection, OnlyRuns, PoolStarts
+from hsm_pool.client.errors import PoolUnreachable, SignatureInvalid
+from hsm_pool.errors import (
+    AlreadyActivated,
+    AvailabilityError,
+    Cause,
+    CeremonyState,
+    EvidenceRefused,
+    MHSMError,
+    NotActivated,
+    Overloaded,
+    PoolLocked,
+    RestoreState,
+    ShareRefused,
+    Unauthenticated,
+)
+from security_domain.errors import (
+    QuorumMissing,
+    SecurityDomainError,
+    SubmissionRefused,
+    WhyRefused,
+)
+
+_SHARE_REFUSED = "mhsm security-domain status\nthe named officer must submit their own share, once"
+_SHARE_REFUSED_BECAUSE = {
+    WhyRefused.SUBMITTED_BEFORE.name: "another officer must submit a share",
+    WhyRefused.NO_OFFICER.name: "mhsm security-domain status\n"
+    "when the old quorum of a change of officers is complete, the new officers use the new file\n"
+    "mhsm security-domain fetch-file --output FILE",
+    WhyRefused.OTHER_FORMAT.name: "submit a share of the same file as the others, the pool's own or Azure's\n"
+    "mhsm security-domain status",
+    WhyRefused.OTHER_SHARE.name: "the file may predate a change of officers: "
+    "compare its words with the status\n"
+    "mhsm security-domain status\nmhsm security-domain fetch-file --output FILE",
+}
+DOWNLOAD = (
+    "mhsm security-domain download --required 2 --output security-domain.json "
+    "--attempt-output activation.json --officer FILE --officer FILE --officer FILE"
+)
+"""The command that activates a pool."""
+_NOT_ACTIVATED = (
+    f"mhsm security-domain status\n{DOWNLOAD}\nto recover a lost pool do not download: "
+    "mhsm security-domain init-recovery --security-domain FILE --output attempt.json"
+)
+_STOP = "stop: find out who produced it; mhsm help attestation"
+_OTHER_MEASUREMENT = (
+    "it runs another version than this machine: --firmware-repository, a copy that you have from the "
+    f"publisher, or --policy\nif it is not published there, {_STOP}"
+)
+_ALWAYS: dict[type[Exception], tuple[str, int]] = {
+    PoolStarts: ("mhsm up waits until it is ready\nmhsm up\nmhsm down ends it\nmhsm down", UNREACHABLE),
+    NoConnection: ("--data-dir names the pool\nmhsm up", UNREACHABLE),
+    OnlyRuns: ("--data-dir names the operator's directory\nmhsm help machines", FAILED),
+    NoClient: ("mhsm client create --help", FAILED),
+    PoolLocked: ("mhsm security-domain init-recovery --output attempt.json", LOCKED),
+    QuorumMissing: ("mhsm security-domain submit-share --help", QUORUM),
+    SubmissionRefused: ("each officer's own certificate and key, once", QUORUM),  # on this machine
+    AlreadyActivated: ("mhsm status", FAILED),
+    CeremonyState: ("mhsm security-domain status\nmhsm status", FAILED),
+    SignatureInvalid: ("", VERIFICATION),
+    Unauthenticated: ("mhsm token --as NAME --output FILE", FAILED),
+}
+"""Next step and exit code of the errors for which they never vary."""
+
+
+POLL = "poll the download: GET /securitydomain/download/pending at any partition (mhsm help azure)"
+"""The next step after a download over REST. No mhsm command does it."""
+
+
+def failure_of(error: Exception, request_id: str | None = None, key: str = "NAME") -> Failure:
+    """Return the failure, exit code and next step of an error.
+
+    Args:
+        error: A pool error, a security-domain error or a local file error.
+        request_id: The request id, if a mutation failed.
+        key: The name of the key that the command used, if any.
+    """
+    failure = _failure_of(error, request_id, key)
+    if isinstance(error, MHSMError):
+        failure.reason, failure.definite = error.reason, error.definite
+    if isinstance(error, Overloaded):
+        failure.retry_seconds = error.retry_seconds
+    return failure
+
+
+def _failure_of(error: Exception, request_id: str | None, key: str) -> Failure:
+    text = error.message if isinstance(error, MHSMError) else str(error)
+    retry = f"retry with --request-id {request_id}" if request_id else "retry the command"
+    always = next((_ALWAYS[kind] for kind in _ALWAYS if isinstance(error, kind)), None)
+    if always:
+        return Failure(text, *always)
+    match error:
+        case RestoreState(metadata={"phase": "STAGING"}):
+            return Failure(text, "mhsm backup status\nmhsm backup cancel", FAILED)
+        case RestoreState():
+            return Failure(text, "mhsm backup status", FAILED)
+        case NotActivated():
+            polled = error.metadata.get("cause") == Cause.DOWNLOADED_OVER_REST.name
+            return Failure(text, POLL if polled else _NOT_ACTIVATED, LOCKED)
+        case ShareRefused():
+            because = error.metadata.get("cause", "")
+            return Failure(text, _SHARE_REFUSED_BECAUSE.get(because, _SHARE_REFUSED), QUORUM)
+        case EvidenceRefused():
+            following = _OTHER_MEASUREMENT if "mhsm.measurement" in text else _STOP
+            return Failure(text, following, VERIFICATION)
+        case MHSMError(definite=False):
+            return Failure(text, f"mhsm status\n{retry}", UNKNOWN)
+        case Overloaded():
+            later = f"retry in {error.retry_seconds:g} s, or give a longer --timeout"
+            return Failure(text, later, UNREACHABLE)
+        case PoolUnreachable(metadata={"expired_client": client}):
+            return Failure(text, f"mhsm client renew {client}", UNREACHABLE)
+        case PoolUnreachable() | AvailabilityError():
+            return Failure(text, "mhsm status", UNREACHABLE)
+        case OSError():
+            detail = error.strerror or text
+            return Failure(f"{error.filename}: {detail}" if error.filename else detail)
+        case MHSMError():
+            return Failure(text, hints_for_error(error, key))
+        case SecurityDomainError():
+            return Failure(text, error.remedy)
+        case _:
+            return Failure(text)

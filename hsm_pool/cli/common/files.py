@@ -1,0 +1,61 @@
+"""Files that commands write: never overwritten, never half-written, readable by the owner only.
+
+``-`` means standard output. Messages then go to standard error.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import TypeVar
+
+import click
+
+from hsm_pool.cli.common.exit_codes import fail
+from hsm_pool.cli.common.output import OUTPUT_IS_TAKEN
+from hsm_pool.cli.common.terminal import write_exact
+from hsm_pool.client.new_file import write_new_file
+
+T = TypeVar("T", str, Path)
+
+
+def refuse_existing(path: Path) -> None:
+    """Exit before any work is done if the file exists or cannot be created."""
+    if str(path) == "-":
+        _take_standard_output()
+        return
+    if path.exists():
+        fail(f"{path} exists and is not overwritten", "choose another name or move it away")
+    if not os.access(path.parent, os.W_OK | os.X_OK):
+        fail(
+            f"{path} cannot be written: its directory is missing or not writable",
+            "create the directory, or choose another",
+        )
+
+
+def write_new(path: Path, content: bytes, mode: int = 0o600) -> None:
+    """Write a file that must not exist yet."""
+    if str(path) == "-":
+        write_exact(content)
+        return
+    refuse_existing(path)
+    try:
+        write_new_file(path, content, mode)
+    except FileExistsError:
+        fail(f"{path} exists and is not overwritten", "choose another name or move it away")
+
+
+def reject_stdout(context: click.Context, parameter: click.Parameter, value: T) -> T:  # noqa: ARG001
+    """Option callback that rejects ``-`` for an output that consists of several files."""
+    if str(value) == "-":
+        raise click.BadParameter("more than one file is written: it cannot go to standard output")
+    return value
+
+
+def _take_standard_output() -> None:
+    context = click.get_current_context()
+    if context.params.get("as_json"):
+        raise click.UsageError("--json writes its result to standard output: name a file")
+    if context.meta.setdefault(OUTPUT_IS_TAKEN, False):
+        raise click.UsageError("only one file can go to standard output")
+    context.meta[OUTPUT_IS_TAKEN] = True

@@ -1,0 +1,106 @@
+"""Reading input files in any encoding or formatting that an editor, Windows or a tool produces."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from hsm_pool.cli.common.exit_codes import FAILED, Failure, fail
+from hsm_pool.cli.common.runner import failure_of
+from hsm_pool.errors import InvalidField
+from security_domain import saved_json, saved_text
+from security_domain.errors import SecurityDomainError, UnreadableFile
+
+_ENCODING_OVERHEAD = 4
+"""Factor by which indentation and UTF-16 can make a document larger than its canonical form."""
+
+
+@contextmanager
+def named(path: Path, following: str = "") -> Iterator[None]:
+    """Add the file name to errors about its content, and a hint if the error has none."""
+    try:
+        yield
+    except (SecurityDomainError, InvalidField) as error:
+        refused = failure_of(error)
+        failure = Failure(f"{path}: {refused.message}", refused.following or following, refused.exit_code)
+        failure.reason = refused.reason
+        raise failure from None
+
+
+def read_bounded(path: Path, bytes_max: int) -> bytes:
+    """Read a file, or exit if it exceeds bytes_max. Also works for devices, which report no size."""
+    with path.open("rb") as stream:
+        content = stream.read(bytes_max + 1)
+    if len(content) > bytes_max:
+        fail(f"{path} has more than {bytes_max} bytes", "")
+    return content
+
+
+def read_json(path: Path, bytes_max: int, following: str = "") -> bytes:
+    """Read a JSON document and return its canonical encoding."""
+    content = read_bounded(path, _ENCODING_OVERHEAD * bytes_max)
+    with named(path, following):
+        canonical = saved_json.canonical_octets(content)
+        if len(canonical) > bytes_max:
+            raise UnreadableFile(f"it has more than {bytes_max} bytes")
+        return canonical
+
+
+def read_utf8(path: Path, bytes_max: int, following: str = "") -> bytes:
+    """Read a JSON document as UTF-8 without a byte order mark, keeping its formatting."""
+    with named(path, following):
+        content = saved_text.text_of(read_bounded(path, _ENCODING_OVERHEAD * bytes_max)).encode()
+        saved_json.value_of(content)
+        if len(content) > bytes_max:
+            raise UnreadableFile(f"it has more than {bytes_max} bytes")
+        return content
+
+
+def read_value(path: Path, bytes_max: int) -> Any:
+    """Read and parse a JSON document that may be hand-written.
+
+    Raises:
+        UnreadableFile: The file is not valid JSON.
+    """
+    return saved_json.value_of(read_bounded(path, bytes_max))
+
+
+def read_token(path: Path, bytes_max: int) -> str:
+    """Read a single value, such as a token, without a byte order mark, quotes or surrounding spaces."""
+    with named(path):
+        return saved_text.line_of(read_bounded(path, bytes_max))
+
+
+def read_text(path: Path, length_max: int) -> str:
+    """Read text from a file, or standard input for ``-``. A single line loses its trailing newline."""
+    if str(path) == "-":
+        content = sys.stdin.buffer.read(_ENCODING_OVERHEAD * length_max + 1)
+    else:
+        content = read_bounded(path, _ENCODING_OVERHEAD * length_max)
+    with named(path):
+        text = saved_text.text_of(content)
+    line = text.removesuffix("\n").removesuffix("\r")
+    return text if "\n" in line else line
+
+
+@contextmanager
+def fail_on_parse_error(
+    path: Path, otherwise: str, following: str, exit_code: int = FAILED
+) -> Iterator[None]:
+    """Turn parsing errors in the block into a command failure that names the file.
+
+    Args:
+        path: The file.
+        otherwise: The message, such as "is not an attempt file". The cause is appended if known.
+        following: The hint to show.
+        exit_code: The command's exit code.
+    """
+    try:
+        yield
+    except UnreadableFile as error:
+        fail(f"{path} {otherwise}: {error}", following, exit_code)
+    except (ValueError, KeyError, TypeError, AttributeError, RecursionError, OverflowError):
+        fail(f"{path} {otherwise}", following, exit_code)

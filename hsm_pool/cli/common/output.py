@@ -1,0 +1,34 @@
+"""The result of a command: one JSON object, or a line for people with the next command."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from typing import Any
+
+import click
+
+from hsm_pool.cli.common.suggestions import print_next_steps, with_pool_options
+from hsm_pool.cli.common.terminal import echo
+
+OUTPUT_IS_TAKEN = "hsm_pool.cli.output_is_taken"
+"""Click context key that is true if a file is being written to standard output."""
+
+
+def report(value: dict[str, Any], *, as_json: bool, text: str | Sequence[str], following: str) -> None:
+    """Print a result: one JSON object, or text with the next command.
+
+    Args:
+        value: The JSON object.
+        as_json: Whether to print it instead of the text.
+        text: One line, or a list of lines. A newline inside a line is escaped.
+        following: Suggested commands and hints, one per line.
+    """
+    if as_json:
+        click.echo(json.dumps(value))
+        return
+    context = click.get_current_context(silent=True)
+    taken = context is not None and context.meta.get(OUTPUT_IS_TAKEN, False)
+    echo(*([text] if isinstance(text, str) else text), err=taken)
+    if not taken:  # the next command would need the name of the file
+        print_next_steps(with_pool_options(following))

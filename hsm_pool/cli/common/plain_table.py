@@ -1,0 +1,39 @@
+"""Text tables. Cells are never truncated; columns that do not fit the terminal are omitted."""
+
+from __future__ import annotations
+
+import shutil
+import sys
+from collections.abc import Sequence
+
+from hsm_pool.cli.common.terminal import echo, escape
+
+
+def print_table(titles: Sequence[str], rows: Sequence[Sequence[str]], whole: str) -> None:
+    """Print a table to standard output, and to standard error how many columns do not fit.
+
+    Args:
+        titles: The column titles. Columns are dropped from the right; the first is always shown.
+        rows: The rows, each with one cell per title.
+        whole: The command or option that shows all columns.
+    """
+    lines = [titles, *rows]
+    widths = _widths(lines)
+    count = len(titles)
+    if sys.stdout.isatty():
+        columns = shutil.get_terminal_size().columns
+        while count > 1 and sum(widths[:count]) + 2 * (count - 1) > columns:
+            count -= 1
+    echo(*aligned([line[:count] for line in lines]))
+    if count < len(titles):
+        echo(f"hint: no room for {', '.join(titles[count:])}: {whole}", err=True)
+
+
+def aligned(rows: Sequence[Sequence[str]]) -> list[str]:
+    """Return one line for each row, with the cells escaped and padded into columns."""
+    widths = _widths(rows)
+    return ["  ".join(map(str.ljust, map(escape, row), widths)).rstrip() for row in rows]
+
+
+def _widths(rows: Sequence[Sequence[str]]) -> list[int]:
+    return [max(len(escape(cell)) for cell in column) for column in zip(*rows, strict=True)]

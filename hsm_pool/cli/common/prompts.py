@@ -1,0 +1,47 @@
+"""Confirmation prompts for destructive commands."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable
+from typing import TypeVar
+
+import click
+
+from hsm_pool.cli.common.exit_codes import USAGE, fail
+from hsm_pool.cli.common.terminal import echo, escape
+
+T = TypeVar("T")
+
+
+def has_terminal() -> bool:
+    """Return whether a passphrase prompt is possible, on standard input or /dev/tty."""
+    if sys.stdin.isatty():
+        return True
+    try:
+        os.close(os.open("/dev/tty", os.O_RDWR | getattr(os, "O_NOCTTY", 0)))
+    except OSError:
+        return False
+    return True
+
+
+def confirmed(question: str, following: str) -> bool:
+    """Ask for confirmation. Exit if there is no input to read it from."""
+    return _prompt(lambda: click.confirm(escape(question), err=True), following)
+
+
+def confirm_by_name(question: str, name: str, following: str) -> None:
+    """Make the user type the object's name to confirm a permanent deletion. Exit on a mismatch."""
+    if _prompt(lambda: str(click.prompt(escape(question), err=True)), following) != name:
+        fail("the name does not match; nothing was done", "")
+
+
+def _prompt(ask: Callable[[], T], following: str) -> T:
+    try:
+        return ask()
+    except click.Abort:
+        if sys.stdin.isatty():
+            raise
+        echo(err=True)
+        fail("no confirmation was given: without a terminal use --yes; nothing was done", following, USAGE)

@@ -1,0 +1,112 @@
+"""Runs a command and turns any failure into a message, an exit code and a next step."""
+
+from __future__ import annotations
+
+import functools
+import json
+import os
+import sys
+from collections.abc import Callable
+from typing import Any, NoReturn, TypeVar
+
+import click
+
+from hsm_pool.cli.common.exit_codes import FAILED, INTERRUPTED, Failure
+from hsm_pool.cli.common.suggestions import COMMAND, hint_lines
+from hsm_pool.cli.common.terminal import escape
+from hsm_pool.client.connection import NoClient, NoConnection
+from hsm_pool.errors import MHSMError
+from hsm_pool.node.provisioning.data_directory import DirectoryRefused
+from security_domain.errors import SecurityDomainError
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+def failure_of(error: Exception, request_id: str | None = None, key: str = "NAME") -> Failure:
+    """Return the failure, exit code and next step of an error; arguments as in :mod:`failures`."""
+    from hsm_pool.cli.common import failures  # with the client's errors it imports grpc
+
+    return failures.failure_of(error, request_id, key)
+
+
+def _change_interrupted(request_id: str) -> Failure:
+    """Return the failure of an interrupted mutation, which is safe to retry only with the same id."""
+    following = f"retry with --request-id {request_id}"
+    failure = Failure("interrupted: the request may still have taken effect", following, INTERRUPTED)
+    failure.definite = False
+    return failure
+
+
+def typed_errors(function: F) -> F:
+    """Map the errors of a command to exit codes."""
+
+    @functools.wraps(function)
+    def guarded(*arguments: Any, **options: Any) -> Any:
+        try:
+            return function(*arguments, **options)
+        except BrokenPipeError:
+            raise  # click ends quietly when nobody reads
+        except (MHSMError, SecurityDomainError, NoConnection, NoClient, OSError) as error:
+            raise failure_of(error, options.get("request_id"), options.get("name") or "NAME") from None
+        except KeyboardInterrupt:
+            if not options.get("request_id"):
+                raise
+            raise _change_interrupted(options["request_id"]) from None
+
+    return guarded  # type: ignore[return-value]
+
+
+def _open_closed_streams() -> None:
+    """Open /dev/null for each closed standard stream, so that no other file gets its descriptor."""
+    for descriptor, name, mode in ((0, "stdin", "r"), (1, "stdout", "w"), (2, "stderr", "w")):
+        try:
+            os.fstat(descriptor)
+        except OSError:
+            os.open(os.devnull, os.O_RDWR)
+        if getattr(sys, name) is None:
+            setattr(sys, name, os.fdopen(descriptor, mode, closefd=False))
+
+
+def _show(error: click.ClickException) -> None:
+    """Print an error. --json is read from sys.argv, because parsing itself may have failed."""
+    if "--json" not in sys.argv[1:]:
+        # Click reports a group without arguments as an error whose message is the help page.
+        if not isinstance(error, getattr(click.exceptions, "NoArgsIsHelpError", ())):
+            error.message = escape(error.message)  # type: ignore[misc]
+        error.show()
+        return
+    failure = error if isinstance(error, Failure) else Failure(error.format_message(), "", error.exit_code)
+    details = {
+        "message": failure.message,
+        "reason": failure.reason,
+        "definite": failure.definite,
+        "exit_code": failure.exit_code,
+        "next": [line for line in hint_lines(failure.following) if COMMAND.match(line)],
+        "hints": [line for line in hint_lines(failure.following) if not COMMAND.match(line)],
+    }
+    if failure.retry_seconds is not None:
+        details["retry_seconds"] = failure.retry_seconds
+    click.echo(json.dumps({"error": details}), err=True)
+
+
+def main(group: click.Group) -> NoReturn:
+    """Run a group; Ctrl-C ends with 130."""
+    _open_closed_streams()
+    try:
+        code = group.main(prog_name="mhsm", standalone_mode=False)
+    except click.exceptions.Exit as finished:
+        sys.exit(finished.exit_code)
+    except click.Abort:
+        _show(Failure("interrupted", "", INTERRUPTED))
+        sys.exit(INTERRUPTED)
+    except click.ClickException as error:
+        _show(error)
+        sys.exit(error.exit_code)
+    except BrokenPipeError:
+        sys.exit(FAILED)  # nobody reads
+    except (OSError, DirectoryRefused, MHSMError) as error:
+        failed = failure_of(error)
+        _show(failed)
+        sys.exit(failed.exit_code)
+    # Outside its standalone mode click returns the code of Context.exit().
+    sys.exit(code if isinstance(code, int) else 0)

@@ -1,0 +1,199 @@
+"""Next steps: suggested commands and hints, one per line."""
+
+from __future__ import annotations
+
+import re
+import shlex
+
+import click
+from click.core import ParameterSource
+
+from hsm_pool.cli.common.terminal import echo, escape
+from hsm_pool.errors import (
+    CertificateInProgress,
+    DeletedKeyNotFound,
+    InvalidField,
+    KeyExists,
+    KeyNotFound,
+    KeyNotUsable,
+    KeySoftDeleted,
+    LimitExceeded,
+    ManagedByCertificate,
+    MHSMError,
+    OperationNotPermitted,
+    PermissionDenied,
+    PurgeProtected,
+    RotationPolicyMissing,
+    SecretDisabled,
+    VaultExists,
+    VaultNotFound,
+)
+
+COMMAND = re.compile(r"(?:mhsm|mhsm-fabric|openssl|apt-get) [a-z]")
+"""Matches a line that is a runnable command. Any other line is a hint."""
+
+
+def hint_lines(following: str) -> list[str]:
+    """Split hints at newlines only: other line separators come from input, and are escaped."""
+    return [line for line in following.split("\n") if line]
+
+
+def print_next_steps(following: str) -> None:
+    """Print each line with the prefix "next:" for a command or "hint:" for other text."""
+    for line in hint_lines(following):
+        echo(f"{'next' if COMMAND.match(line) else 'hint'}: {line}", err=True)
+
+
+def with_pool_options(following: str) -> str:
+    """Add this command's --data-dir, --as and --vault to each suggested command that accepts them."""
+    lines = hint_lines(_escape_newlines_of_arguments(following))
+    return "\n".join(_with_pool_options(line).replace("\n", escape("\n")) for line in lines)
+
+
+def _escape_newlines_of_arguments(following: str) -> str:
+    """Keep an argument that a hint repeats, such as a file name, from starting another hint."""
+    context = click.get_current_context(silent=True)
+    for value in context.params.values() if context else ():
+        for argument in map(str, value if isinstance(value, tuple) else (value,)):
+            if "\n" in argument:
+                for spelling in (shlex.quote(argument), argument):
+                    following = following.replace(spelling, escape(spelling))
+    return following
+
+
+def repeated(changed: str) -> str:
+    """Return the current command line with one option replaced by ``changed`` ("--option value").
+
+    What :func:`with_pool_options` adds, and --json, is left out.
+    """
+    context = click.get_current_context()
+    words = [context.command_path]
+    for parameter in context.command.params:
+        name, option = str(parameter.name), parameter.opts[0]
+        typed = context.get_parameter_source(name) is ParameterSource.COMMANDLINE
+        if not typed or name in {"data_dir", "client", "as_json"} or option == changed.partition(" ")[0]:
+            continue
+        value = context.params[name]
+        if value is True:
+            words.append(option)
+        else:
+            values = value if isinstance(value, tuple) else (value,)
+            words += [f"{option} {shlex.quote(str(item))}" for item in values]
+    return " ".join((*words, changed))
+
+
+def _with_pool_options(following: str) -> str:
+    context = click.get_current_context(silent=True)
+    if not context or not COMMAND.match(following) or following.endswith("--help"):
+        return following
+    named = "".join(
+        f" {option} {shlex.quote(str(context.params[name]))}"
+        for name, option in (("vault", "--vault"), ("data_dir", "--data-dir"), ("client", "--as"))
+        if option not in following.split()
+        and (context.get_parameter_source(name) is ParameterSource.COMMANDLINE or _is_vault(context, name))
+        and _accepts_option(context, following.split(), name)
+    )
+    return following + named
+
+
+def _is_vault(context: click.Context, name: str) -> bool:
+    """Return whether this is a non-empty --vault, which is passed on even if MHSM_VAULT set it."""
+    return name == "vault" and bool(context.params.get(name))
+
+
+def _accepts_option(context: click.Context, words: list[str], name: str) -> bool:
+    """Return whether a suggested command should get this option.
+
+    --as is passed on only within a command group, because a key's user may not manage its roles.
+    """
+    if words[0] == "mhsm-fabric":
+        return name == "data_dir"
+    if words[0] != "mhsm" or (name == "client" and words[1] not in context.command_path.split()):
+        return False
+    command: click.Command | None = context.find_root().command
+    for word in words[1:]:
+        if not isinstance(command, click.Group):
+            break
+        command = command.get_command(context, word)
+    return command is not None and any(parameter.name == name for parameter in command.params)
+
+
+def hints_for_error(error: MHSMError, named: str) -> str:
+    """Return the next steps after the pool rejected a request, or "" if there are none.
+
+    Args:
+        error: The pool's error.
+        named: The key or key version that the command was given, or "NAME" if it was given a file.
+    """
+    context = click.get_current_context(silent=True)
+    if not context or not context.params.get("vault"):
+        return _about_keys_and_roles(error, named)
+    if isinstance(error, PermissionDenied | VaultNotFound):
+        return "there may be no such vault\nmhsm vault list\nmhsm role assignment create --help"
+    kind = " ".join(context.command_path.split()[1:-1])
+    if kind.partition(" ")[0] in {"key", "crypto"}:
+        return _about_keys_and_roles(error, named)
+    return _in_vault(error, kind, named)
+
+
+def _about_keys_and_roles(error: MHSMError, named: str) -> str:
+    named = error.metadata.get("key", named)
+    key = named.removeprefix("keys/").partition("/versions/")[0]
+    match error:
+        case KeyNotUsable(metadata={"cause": "disabled"}):
+            return f"mhsm key update {named} --enable"
+        case KeySoftDeleted() | KeyExists(metadata={"state": "deleted"}):
+            return f"mhsm key recover {key}\nmhsm key purge {key}"
+        case KeyNotUsable() | KeyExists(metadata={"state": "active"}) | OperationNotPermitted():
+            return f"mhsm key show {named}"
+        case KeyNotFound():
+            return "mhsm key list"
+        case DeletedKeyNotFound():
+            return "mhsm key list-deleted\na key must be deleted before it is purged"
+        case PurgeProtected():
+            return f"mhsm key show-deleted {key}"
+        case ManagedByCertificate():
+            return f"mhsm certificate show {key}"
+        case RotationPolicyMissing():
+            return f"mhsm key rotation-policy update {key} --time-after-create P90D"
+        case LimitExceeded(metadata={"limit": "keys"}):
+            return "mhsm key list-deleted\nmhsm key purge NAME"
+        case VaultExists(metadata={"state": "deleted"}):
+            return f"mhsm vault recover {named}\nmhsm vault purge {named}"
+        case VaultExists():
+            return f"mhsm vault show {named}"
+        case VaultNotFound():
+            return "mhsm vault list"
+        case InvalidField(metadata={"field": "data_actions" | "not_data_actions"}):
+            return 'mhsm role definition show "Crypto User"\nall data actions: mhsm help roles'
+        case _:
+            return ""
+
+
+def _in_vault(error: MHSMError, kind: str, named: str) -> str:
+    """Return the next steps after an error about a vault's secret or certificate.
+
+    Args:
+        error: The pool's error.
+        kind: The command group, such as "secret".
+        named: The name that the command was given.
+    """
+    match error:
+        case SecretDisabled():
+            return f"mhsm {kind} update {named} --enable"
+        case KeySoftDeleted() | KeyExists(metadata={"state": "deleted"}):
+            return f"mhsm {kind} recover {named}\nmhsm {kind} purge {named}"
+        case ManagedByCertificate():
+            return f"mhsm certificate show {named}"
+        case InvalidField(metadata={"field": "policy.issuer.name"}):
+            return "mhsm certificate issuer list\nmhsm certificate issuer set NAME"
+        case CertificateInProgress():
+            return f"mhsm certificate request {named}\nmhsm certificate cancel {named}"
+        case DeletedKeyNotFound():
+            return f"mhsm {kind} list-deleted"
+        case KeyNotFound() if click.get_current_context().params.get("version"):
+            return f"mhsm {kind} versions {named}"
+        case KeyNotFound():
+            return f"mhsm {kind} list"
+        case _:
+            return ""

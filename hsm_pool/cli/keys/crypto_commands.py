@@ -1,0 +1,271 @@
+"""mhsm crypto: using keys on files."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, TypeVar
+
+import click
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric.mldsa import MLDSAMuHasher
+from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature, encode_dss_signature
+
+from hsm_pool.cli.common.any_case import AnyCase
+from hsm_pool.cli.common.exit_codes import fail
+from hsm_pool.cli.common.files import refuse_existing, write_new
+from hsm_pool.cli.common.input_files import fail_on_parse_error, read_bounded, read_value
+from hsm_pool.cli.common.options import connect
+from hsm_pool.cli.common.output import report
+from hsm_pool.cli.keys.key_output import argument, resource
+from hsm_pool.cli.vaults.vault_objects import as_application, using_keys
+from hsm_pool.client.pool import Pool
+from hsm_pool.common import algorithms
+from hsm_pool.common.key_kinds import KeyOperation
+from hsm_pool.limits import PAYLOAD_BYTES_MAX
+from hsm_pool.partition.crypto.loaded_keys import MLDSAPublicKey
+from mhsm.crypto.v1 import crypto_pb2
+
+Command = TypeVar("Command", bound=Callable[..., Any])
+
+_IN_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+_OUT_FILE = click.Path(path_type=Path)
+_BLOCK_BYTES = 16
+_ZEROS = "A*CBC pads with zeros to 16 bytes, and decrypt does not remove them; A*CBCPAD removes its padding"
+
+
+def _algorithm_option(operation: KeyOperation) -> Callable[[Command], Command]:
+    return click.option(
+        "--algorithm",
+        type=AnyCase(algorithms.names(operation)),
+        required=True,
+        metavar="ALGORITHM",
+        help=f"One of {', '.join(algorithms.names(operation))}. ML-DSA and ML-KEM are PREVIEWs.",
+    )
+
+
+@click.group("crypto")
+def crypto() -> None:
+    """Sign, verify, encrypt, decrypt, wrap and unwrap files; random bytes."""
+
+
+def _digest(pool: Pool, key_name: str, algorithm: str, file: Path) -> bytes:
+    """Hash a file with the algorithm's hash function. RSNULL has none, so the content is returned.
+
+    The ML-DSA digest depends on the public key, which is fetched from the pool.
+    """
+    kind = algorithms.named(algorithm).hash
+    if algorithms.named(algorithm).scheme is algorithms.Scheme.ML_DSA:
+        public = serialization.load_der_public_key(pool.get_key(key_name).public_key_der)
+        if not isinstance(public, MLDSAPublicKey):
+            fail(f"{key_name} is not an ML-DSA key", f"mhsm key show {key_name}")
+        hasher = MLDSAMuHasher(public)
+        with file.open("rb") as stream:
+            while part := stream.read(PAYLOAD_BYTES_MAX):
+                hasher.update(part)
+        return hasher.finalize()
+    if kind is None:
+        return read_bounded(file, PAYLOAD_BYTES_MAX)
+    with file.open("rb") as stream:
+        return hashlib.file_digest(stream, kind.name).digest()
+
+
+def _is_ecdsa(algorithm: str) -> bool:
+    return algorithms.named(algorithm).scheme is algorithms.Scheme.ECDSA
+
+
+def _to_der(signature: bytes) -> bytes:
+    half = len(signature) // 2
+    return encode_dss_signature(
+        int.from_bytes(signature[:half], "big"), int.from_bytes(signature[half:], "big")
+    )
+
+
+def _width(algorithm: str) -> int:
+    """Return the length in bytes of each of r and s."""
+    return (algorithms.CURVE_BITS[algorithms.named(algorithm).curve] + 7) // 8
+
+
+def _check_raw(signature: bytes, algorithm: str) -> None:
+    """Exit if the bytes cannot be a raw EC signature, because exit code 6 would suggest tampering."""
+    if len(signature) == 2 * _width(algorithm):
+        return
+    try:
+        decode_dss_signature(signature)
+    except ValueError:
+        found = f"{len(signature)} bytes"
+    else:
+        found = "DER"
+    wanted = f"an {algorithm} signature must be r || s, {2 * _width(algorithm)} bytes"
+    fail(f"{wanted}, got {found}", "give --der" if found == "DER" else "")
+
+
+def _from_der(signature: bytes, algorithm: str) -> bytes:
+    width = _width(algorithm)
+    try:
+        r, s = decode_dss_signature(signature)
+        return r.to_bytes(width, "big") + s.to_bytes(width, "big")
+    except (ValueError, OverflowError):
+        fail("the signature is not DER", "omit --der for r || s")
+
+
+def _adds_zeros(algorithm: str) -> bool:
+    return algorithms.named(algorithm).scheme is algorithms.Scheme.AES_CBC
+
+
+@crypto.command()
+@click.argument("name")
+@_algorithm_option(KeyOperation.SIGN)
+@click.option("--file", "file", type=_IN_FILE, required=True)
+@click.option("--output", type=_OUT_FILE, required=True)
+@click.option("--der", is_flag=True, help="EC: write DER instead of r || s, as openssl needs it.")
+@using_keys
+def sign(name: str, algorithm: str, file: Path, output: Path, der: bool, **common: Any) -> None:
+    """Sign a file. The file is hashed locally and only the digest is sent."""
+    refuse_existing(output)
+    key_name = resource(name, common["vault"])
+    with connect(common) as pool:
+        signature = pool.sign(key_name, algorithm, _digest(pool, key_name, algorithm, file))
+    version = argument(signature.key_name, common["vault"])
+    write_new(output, _to_der(signature) if der and _is_ecdsa(algorithm) else signature, 0o644)
+    report(
+        {
+            "signature_file": str(output),
+            "key": signature.key_name,
+            "algorithm": algorithm,
+            "bytes": output.stat().st_size,
+        },
+        as_json=common["as_json"],
+        text=f"signed {file}: {output}",
+        # Name the version that signed, because the key may be rotated before verification.
+        following=f"mhsm crypto verify {version} --algorithm {algorithm} --file {file}"
+        f" --signature {output}" + (" --der" if der else ""),
+    )
+
+
+@crypto.command()
+@click.argument("name")
+@_algorithm_option(KeyOperation.VERIFY)
+@click.option("--file", "file", type=_IN_FILE, required=True)
+@click.option("--signature", type=_IN_FILE, required=True)
+@click.option("--der", is_flag=True, help="EC: the signature is DER, not r || s.")
+@using_keys
+def verify(name: str, algorithm: str, file: Path, signature: Path, der: bool, **common: Any) -> None:
+    """Verify a file's signature; exit code 6 when it does not verify."""
+    data = read_bounded(signature, PAYLOAD_BYTES_MAX)
+    if _is_ecdsa(algorithm):
+        if der:
+            data = _from_der(data, algorithm)
+        else:
+            _check_raw(data, algorithm)
+    key_name = resource(name, common["vault"])
+    with connect(common) as pool:
+        pool.verify(key_name, algorithm, _digest(pool, key_name, algorithm, file), data)
+    report({"valid": True}, as_json=common["as_json"], text="the signature verifies", following="")
+
+
+@crypto.command()
+@click.argument("name")
+@_algorithm_option(KeyOperation.ENCRYPT)
+@click.option("--file", "file", type=_IN_FILE, required=True, help="At most 64 KiB.")
+@click.option("--output", type=_OUT_FILE, required=True)
+@using_keys
+def encrypt(name: str, algorithm: str, file: Path, output: Path, **common: Any) -> None:
+    """Encrypt a small file into a JSON file for decrypt."""
+    refuse_existing(output)
+    plaintext = read_bounded(file, PAYLOAD_BYTES_MAX)
+    with connect(common) as pool:
+        key_name = pool.get_key(resource(name, common["vault"])).name
+        sealed = pool.encrypt(key_name, algorithm, plaintext)
+    content = {
+        "key": key_name,
+        "algorithm": algorithm,
+        "ciphertext": base64.b64encode(sealed.ciphertext).decode(),
+        "initialization_vector": base64.b64encode(sealed.initialization_vector).decode(),
+        "authentication_tag": base64.b64encode(sealed.authentication_tag).decode(),
+    }
+    write_new(output, json.dumps(content, indent=2).encode() + b"\n")
+    report(
+        {"output": str(output), "key": key_name},
+        as_json=common["as_json"],
+        text=f"encrypted {file}: {output}",
+        following=f"mhsm crypto decrypt --file {output} --output FILE"
+        + (f"\n{_ZEROS}" if _adds_zeros(algorithm) and len(plaintext) % _BLOCK_BYTES else ""),
+    )
+
+
+@crypto.command()
+@click.option("--file", "file", type=_IN_FILE, required=True, help="A file written by encrypt.")
+@click.option("--output", type=_OUT_FILE, required=True)
+@as_application
+def decrypt(file: Path, output: Path, **common: Any) -> None:
+    """Decrypt a file written by encrypt."""
+    refuse_existing(output)
+    with fail_on_parse_error(file, "was not written by mhsm crypto encrypt", ""):
+        content = read_value(file, 4 * PAYLOAD_BYTES_MAX)
+        sealed = crypto_pb2.Ciphertext(
+            ciphertext=base64.b64decode(content["ciphertext"]),
+            initialization_vector=base64.b64decode(content["initialization_vector"]),
+            authentication_tag=base64.b64decode(content["authentication_tag"]),
+        )
+        name, algorithm = str(content["key"]), str(content["algorithm"])
+    with connect(common) as pool:
+        write_new(output, pool.decrypt(name, algorithm, sealed))
+    report(
+        {"output": str(output)},
+        as_json=common["as_json"],
+        text=f"decrypted: {output}",
+        following=_ZEROS if _adds_zeros(algorithm) else "",
+    )
+
+
+@crypto.command()
+@click.argument("name")
+@_algorithm_option(KeyOperation.WRAP_KEY)
+@click.option("--file", "file", type=_IN_FILE, required=True, help="The raw key to wrap.")
+@click.option("--output", type=_OUT_FILE, required=True)
+@using_keys
+def wrap(name: str, algorithm: str, file: Path, output: Path, **common: Any) -> None:
+    """Wrap a raw key in a file."""
+    refuse_existing(output)
+    data = read_bounded(file, PAYLOAD_BYTES_MAX)
+    with connect(common) as pool:
+        wrapped = pool.wrap_key(resource(name, common["vault"]), algorithm, data)
+    version = argument(wrapped.key_name, common["vault"])
+    write_new(output, wrapped)
+    report(
+        {"output": str(output), "key": wrapped.key_name},
+        as_json=common["as_json"],
+        text=f"wrapped: {output}",
+        following=f"mhsm crypto unwrap {version} --algorithm {algorithm} --file {output} --output FILE",
+    )
+
+
+@crypto.command()
+@click.argument("name")
+@_algorithm_option(KeyOperation.UNWRAP_KEY)
+@click.option("--file", "file", type=_IN_FILE, required=True)
+@click.option("--output", type=_OUT_FILE, required=True)
+@using_keys
+def unwrap(name: str, algorithm: str, file: Path, output: Path, **common: Any) -> None:
+    """Unwrap a wrapped key."""
+    refuse_existing(output)
+    data = read_bounded(file, PAYLOAD_BYTES_MAX)
+    with connect(common) as pool:
+        write_new(output, pool.unwrap_key(resource(name, common["vault"]), algorithm, data))
+    report({"output": str(output)}, as_json=common["as_json"], text=f"unwrapped: {output}", following="")
+
+
+@crypto.command()
+@click.argument("count", type=click.IntRange(1, 128))
+@click.option("--output", type=_OUT_FILE, required=True)
+@as_application
+def random(count: int, output: Path, **common: Any) -> None:
+    """Write random bytes from the pool to a file."""
+    refuse_existing(output)
+    with connect(common) as pool:
+        write_new(output, pool.random_bytes(count))
+    report({"output": str(output), "bytes": count}, as_json=common["as_json"], text=str(output), following="")

@@ -1,0 +1,98 @@
+"""mhsm key attestation and verify-attestation: proof of a key's properties, verifiable offline."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import click
+from cryptography.hazmat.primitives import serialization
+
+from hsm_pool.cli.common.files import refuse_existing, write_new
+from hsm_pool.cli.common.input_files import fail_on_parse_error, named, read_bounded, read_value
+from hsm_pool.cli.common.options import connect, data_directory_option, json_option
+from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.runner import typed_errors
+from hsm_pool.cli.keys.key_output import resource
+from hsm_pool.cli.security_domain.evidence_files import load_roots, root_options
+from hsm_pool.cli.vaults.vault_objects import using_keys
+from hsm_pool.errors import EvidenceRefused
+from hsm_pool.partition.attestation.key_attestation import KeyAttestation, verify
+from security_domain import key_files
+
+_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+_FILE_BYTES_MAX = 64 * 1024
+
+
+@click.command()
+@click.argument("name")
+@click.option("--output", type=click.Path(path_type=Path), required=True, help="File for the attestation.")
+@using_keys
+def attestation(name: str, output: Path, **common: Any) -> None:
+    """Write an attestation of a key's type and of the pool that holds it. It contains no secret."""
+    refuse_existing(output)
+    with connect(common) as pool:
+        found = pool.get_key_attestation(resource(name, common["vault"]))
+    bundle = KeyAttestation(
+        found.attestation.certificates_pem,
+        found.attestation.private_key_attestation,
+        found.attestation.public_key_attestation,
+        found.attestation.version,
+    )
+    content = {"attestation": bundle.to_json(), "name": found.key.name}
+    write_new(output, json.dumps(content, indent=2).encode() + b"\n", 0o644)
+    report(
+        {"name": found.key.name, "output": str(output), "version": bundle.version},
+        as_json=common["as_json"],
+        text=f"wrote {output}: an attestation of {found.key.name}",
+        following=f"mhsm key verify-attestation {output}",
+    )
+
+
+@click.command("verify-attestation")
+@click.argument("file", type=_FILE)
+@click.option(
+    "--public-key", type=_FILE, default=None, help="PEM public key that must match the attested key."
+)
+@root_options
+@json_option
+@data_directory_option
+@typed_errors
+def verify_attestation(
+    file: Path,
+    public_key: Path | None,
+    platform_root: Path | None,
+    owner_root: Path | None,
+    data_dir: Path,
+    as_json: bool,
+) -> None:
+    """Verify a key attestation offline against the pool's two root certificates."""
+    roots = load_roots(data_dir, platform_root, owner_root)
+    with fail_on_parse_error(file, "holds no key attestation", "mhsm key attestation NAME --output FILE"):
+        content = read_value(file, _FILE_BYTES_MAX)
+        name, found = str(content["name"]), KeyAttestation.from_json(content["attestation"])
+    claims = verify(found, roots, datetime.now(UTC))
+    named_claims = claims.named()
+    if name != named_claims["sub"]:
+        raise EvidenceRefused(f"{file} names {name}, but its attestation is for {named_claims['sub']}")
+    if public_key is not None and _digest(public_key) != claims.public_key:
+        raise EvidenceRefused(f"{public_key} is not the public half of the attested key")
+    report(
+        {"verified": True, "claims": named_claims},
+        as_json=as_json,
+        text=[
+            f"{name} of pool {claims.pool_id}: both chains verify",
+            *(f"  {claim}: {value}" for claim, value in named_claims.items()),
+        ],
+        following="",
+    )
+
+
+def _digest(public_key: Path) -> bytes:
+    with named(public_key, "mhsm key public-key NAME --output FILE"):
+        parsed = key_files.public_key(read_bounded(public_key, _FILE_BYTES_MAX))
+    der = parsed.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
+    return hashlib.sha256(der).digest()

@@ -1,0 +1,56 @@
+"""Command-line options for key release policies."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import click
+
+from hsm_pool.cli.common.input_files import named, read_utf8
+from hsm_pool.limits import RELEASE_POLICY_BYTES_MAX
+
+if TYPE_CHECKING:
+    from mhsm.keys.v1 import keys_pb2
+
+F = TypeVar("F")
+FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+
+
+def exportable_option(function: F) -> F:
+    """Add --exportable."""
+    option = click.option(
+        "--exportable",
+        is_flag=True,
+        help="Allow key release. Needs a release policy and cannot be changed later.",
+    )
+    return option(function)  # type: ignore[type-var]
+
+
+def release_policy_options(function: F) -> F:
+    """Add --release-policy and --immutable."""
+    for option in (
+        click.option("--immutable", is_flag=True, help="The release policy can never be replaced."),
+        click.option(
+            "--release-policy", type=FILE, default=None, help="JSON file with the key's release policy."
+        ),
+    ):
+        function = option(function)  # type: ignore[type-var]
+    return function
+
+
+def release_policy_of(options: dict[str, Any]) -> keys_pb2.KeyReleasePolicy | None:
+    """Return the release policy of these options; None without one."""
+    path: Path | None = options["release_policy"]
+    if path is None:
+        if options["immutable"]:
+            raise click.UsageError("--immutable needs --release-policy")
+        return None
+    from hsm_pool.client import calls
+    from hsm_pool.partition.core.keys import release_policy
+
+    following = "mhsm key new-release-policy --help"
+    content = read_utf8(path, RELEASE_POLICY_BYTES_MAX, following)
+    with named(path, following):
+        release_policy.parse(content)
+    return calls.release_policy(content, immutable=options["immutable"])

@@ -1,0 +1,101 @@
+"""mhsm key rotate and mhsm key rotation-policy."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+from google.protobuf.json_format import MessageToDict
+
+from hsm_pool.cli.common.options import connect, request_id_option
+from hsm_pool.cli.common.output import report
+from hsm_pool.cli.keys.key_output import resource, show_key
+from hsm_pool.cli.vaults.vault_objects import using_keys
+from hsm_pool.partition.core.objects.rotation import duration_days
+from mhsm.keys.v1 import keys_pb2
+
+
+@click.command()
+@click.argument("name")
+@request_id_option
+@using_keys
+def rotate(name: str, request_id: str, **common: Any) -> None:
+    """Create a new version of the same type. The key must have a rotation policy."""
+    with connect(common) as pool:
+        rotated = pool.rotate_key(resource(name, common["vault"]), request_id)
+    show_key(rotated, common, f"created {rotated.name}", f"mhsm key versions {name}")
+
+
+@click.group("rotation-policy")
+def rotation_policy() -> None:
+    """Manage automatic rotation and the lifetime of new key versions."""
+
+
+@rotation_policy.command("show")
+@click.argument("name")
+@using_keys
+def show_policy(name: str, **common: Any) -> None:
+    """Show a key's rotation policy."""
+    with connect(common) as pool:
+        policy = pool.get_key_rotation_policy(resource(name, common["vault"]))
+    changing = f"mhsm key rotation-policy update {name} --help"
+    known = policy.expiry_time or policy.lifetime_actions
+    following = f"mhsm key rotate {name}" if known else changing
+    _show_policy(resource(name, common["vault"]), policy, common, following)
+
+
+@rotation_policy.command("update")
+@click.argument("name")
+@click.option("--time-after-create", default="", help="Rotate a version of this age; ISO 8601, e.g. P90D.")
+@click.option("--time-before-expiry", default="", help="Rotate this long before a version expires.")
+@click.option("--expiry-time", default="", help="Lifetime of each new version; ISO 8601, e.g. P2Y.")
+@click.option("--remove", is_flag=True, help="Remove the policy.")
+@request_id_option
+@using_keys
+def update_policy(
+    name: str, time_after_create: str, time_before_expiry: str, expiry_time: str, remove: bool, **options: Any
+) -> None:
+    """Replace a key's rotation policy as a whole."""
+    if time_after_create and time_before_expiry:
+        raise click.UsageError("give --time-after-create or --time-before-expiry, not both")
+    if remove == bool(time_after_create or time_before_expiry or expiry_time):
+        raise click.UsageError("give either policy options or --remove")
+    with connect(options) as pool:
+        policy = pool.update_key_rotation_policy(
+            resource(name, options["vault"]),
+            time_after_create=time_after_create,
+            time_before_expiry=time_before_expiry,
+            expiry_time=expiry_time,
+            request_id=options["request_id"],
+        )
+    following = f"mhsm key rotation-policy show {name}"
+    if expires_before_it_is_rotated(time_after_create, expiry_time):
+        following = f"each version expires before the next one is created\n{following}"
+    _show_policy(resource(name, options["vault"]), policy, options, following)
+
+
+def expires_before_it_is_rotated(time_after_create: str, expiry_time: str) -> bool:
+    """Return whether a policy of these durations leaves a key without a valid version for a time."""
+    if not (time_after_create and expiry_time):
+        return False
+    return duration_days(time_after_create, "time_after_create") > duration_days(expiry_time, "expiry_time")
+
+
+def _show_policy(
+    key_name: str, policy: keys_pb2.KeyRotationPolicy, options: dict[str, Any], following: str
+) -> None:
+    lines = [
+        f"  rotated {action.time_after_create} after creation"
+        if action.time_after_create
+        else f"  rotated {action.time_before_expiry} before expiry"
+        for action in policy.lifetime_actions
+    ]
+    if policy.expiry_time:
+        lines.append(f"  a new version expires after {policy.expiry_time}")
+    head = f"rotation policy of {key_name}" if lines else f"{key_name} has no rotation policy"
+    report(
+        {"rotation_policy": MessageToDict(policy)},
+        as_json=options["as_json"],
+        text=[head, *lines],
+        following=following,
+    )

@@ -1,0 +1,70 @@
+"""mhsm key secure-wrap and secure-unwrap: new keys for attested environments."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import click
+
+from hsm_pool.cli.common.any_case import AnyCase
+from hsm_pool.cli.common.files import refuse_existing, write_new
+from hsm_pool.cli.common.input_files import read_bounded, read_token
+from hsm_pool.cli.common.options import connect
+from hsm_pool.cli.common.output import report
+from hsm_pool.cli.keys.key_output import argument, resource
+from hsm_pool.cli.vaults.vault_objects import using_keys
+from hsm_pool.common import algorithms
+from hsm_pool.common.key_kinds import KeyOperation
+from hsm_pool.limits import PAYLOAD_BYTES_MAX, TOKEN_BYTES_MAX
+
+_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+_algorithm_option = click.option(
+    "--algorithm", type=AnyCase(algorithms.names(KeyOperation.SECURE_WRAP_KEY)), required=True
+)
+
+
+@click.command("secure-wrap")
+@click.argument("name")
+@_algorithm_option
+@click.option("--output", type=click.Path(path_type=Path), required=True, help="File for the wrapped key.")
+@using_keys
+def secure_wrap(name: str, algorithm: str, output: Path, **common: Any) -> None:
+    """Generate a wrapped 256-bit AES key that only an attested environment can get in plaintext."""
+    refuse_existing(output)
+    with connect(common) as pool:
+        wrapped = pool.secure_wrap_key(resource(name, common["vault"]), algorithm)
+    version = argument(wrapped.key_name, common["vault"])
+    write_new(output, wrapped)
+    report(
+        {"output": str(output), "key": wrapped.key_name, "algorithm": algorithm},
+        as_json=common["as_json"],
+        text=f"wrote {output}: a new key, wrapped with {wrapped.key_name}",
+        following=f"mhsm key secure-unwrap {version} --algorithm {algorithm}"
+        f" --file {output} --attestation-token FILE --output FILE",
+    )
+
+
+@click.command("secure-unwrap")
+@click.argument("name")
+@_algorithm_option
+@click.option("--file", "file", type=_FILE, required=True, help="A file written by secure-wrap.")
+@click.option("--attestation-token", type=_FILE, required=True, help="JWT of an attestation authority.")
+@click.option("--output", type=click.Path(path_type=Path), required=True, help="File for the JWS.")
+@using_keys
+def secure_unwrap(
+    name: str, algorithm: str, file: Path, attestation_token: Path, output: Path, **common: Any
+) -> None:
+    """Unwrap a key from secure-wrap, encrypted to the environment that the token attests."""
+    refuse_existing(output)
+    wrapped = read_bounded(file, PAYLOAD_BYTES_MAX)
+    token = read_token(attestation_token, TOKEN_BYTES_MAX)
+    with connect(common) as pool:
+        response = pool.secure_unwrap_key(resource(name, common["vault"]), algorithm, wrapped, token)
+    write_new(output, response.encode())
+    report(
+        {"output": str(output), "algorithm": algorithm},
+        as_json=common["as_json"],
+        text=f"wrote {output}: the key in {file}, encrypted to the attested environment",
+        following="how the environment opens it: mhsm help key-release",
+    )

@@ -1,0 +1,110 @@
+"""What ``mhsm run``, ``mhsm env --proxy`` and ``mhsm up`` share about the local cloud."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, TypeVar
+
+import click
+
+from hsm_pool import limits
+from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
+from hsm_pool.client.connection import Connection, GatewayConnection, OnlyRuns, load_running
+from hsm_pool.client.tokens import NoIssuer
+from hsm_pool.cloud import environment
+from hsm_pool.cloud import settings as cloud_settings
+from hsm_pool.identity import development_client
+
+F = TypeVar("F", bound=Callable[..., Any])
+_RETRY_SECONDS = 0.2
+
+
+def identity_options(function: F) -> F:
+    """Add --as and --credential."""
+    credential = click.option(
+        "--credential",
+        type=click.Choice(environment.CREDENTIALS),
+        default="all",
+        show_default=True,
+        help="Set the variables of this sign-in method only.",
+    )
+    principal = click.option(
+        "--as",
+        "principal",
+        metavar="NAME",
+        default=development_client.NAME,
+        show_default=True,
+        callback=_checked_principal,
+        help="Sign in as this principal. Any other name than the default has only the roles assigned to it.",
+    )
+    return principal(credential(function))
+
+
+def allow_host_option(scope: str) -> Callable[[F], F]:
+    """Return a decorator that adds --allow-host; ``scope`` ends its help text."""
+    return click.option(
+        "--allow-host",
+        "allowed_hosts",
+        metavar="PATTERN",
+        multiple=True,
+        callback=_checked_patterns,
+        help=f"Let the gateway connect to another host, such as *.example.com; repeatable. {scope}",
+    )
+
+
+def checked_hsm_name(_context: click.Context, _parameter: click.Parameter, name: str | None) -> str | None:
+    """Validate the value of --name."""
+    if name is not None and not cloud_settings.is_hsm_name(name):
+        raise click.BadParameter(f"must have {cloud_settings.HSM_NAME_RULE}")
+    return name
+
+
+def _checked_principal(_context: click.Context, _parameter: click.Parameter, name: str) -> str:
+    if not development_client.PRINCIPAL_NAME.fullmatch(name):
+        raise click.BadParameter("must have 1 to 64 letters, digits and hyphens, and not start with a hyphen")
+    return name
+
+
+def _checked_patterns(_context: click.Context, _: click.Parameter, given: tuple[str, ...]) -> tuple[str, ...]:
+    try:
+        cloud_settings.check_host_patterns(given)
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from None
+    return given
+
+
+def running_gateway(data_dir: Path) -> tuple[Connection, GatewayConnection]:
+    """Return a running pool and its gateway, or end the command."""
+    connection = load_running(data_dir)
+    if connection.only_runs:
+        raise OnlyRuns
+    if connection.gateway:
+        return connection, connection.gateway
+    directory = Path(connection.data_directory)
+    if cloud_settings.load(directory).hosted:
+        fail(
+            f"this pool is reached through the gateway of the pool in {directory.parents[1]}", "use that one"
+        )
+    if cloud_settings.is_supported(directory):
+        fail("this pool was started by a version without a gateway", "mhsm down\nmhsm up")
+    fail("only a pool on one machine with the development issuer has a gateway", "mhsm help run")
+
+
+def prepared_environment(
+    connection: Connection, gateway: GatewayConnection, principal: str, credential: str, vault: str
+) -> environment.Environment:
+    """Return the changes to this process's environment, or end the command.
+
+    It waits for a token issuer that is starting; ``mhsm up`` waits for the partitions only.
+    """
+    deadline = time.monotonic() + limits.GATEWAY_CONNECT_SECONDS
+    while True:
+        try:
+            return environment.prepare(connection, gateway, os.environ, principal, credential, vault)
+        except NoIssuer as error:
+            if time.monotonic() > deadline:
+                fail(str(error), "mhsm status", UNREACHABLE)
+        time.sleep(_RETRY_SECONDS)

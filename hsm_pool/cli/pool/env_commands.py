@@ -1,0 +1,147 @@
+"""mhsm env and mhsm az-setup: configure Azure SDK programs and az for the pool."""
+
+from __future__ import annotations
+
+import configparser
+import io
+import os
+import shlex
+import sys
+from pathlib import Path
+
+import click
+
+from hsm_pool.cli.common.exit_codes import Failure, fail
+from hsm_pool.cli.common.files import write_new
+from hsm_pool.cli.common.options import data_directory_option, json_option
+from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.runner import typed_errors
+from hsm_pool.cli.common.terminal import echo, write_exact
+from hsm_pool.cli.pool import cloud_options
+from hsm_pool.client.azure_environment import AZ_DIRECTORY, VAULT_DOMAIN, variables
+from hsm_pool.client.connection import Connection, NoClient, OnlyRuns, RestConnection, load_running
+from hsm_pool.errors import InvalidField, MHSMError, VaultNotFound
+from hsm_pool.identity import development_client
+
+_CHECK_SECONDS = 5.0
+_CLOUD = "MHSM"
+_ENDPOINTS = (
+    "management",
+    "resource_manager",
+    "active_directory",
+    "active_directory_resource_id",
+    "active_directory_graph_resource_id",
+    "microsoft_graph_resource_id",
+)
+
+
+def _connected(data_dir: Path) -> tuple[Connection, RestConnection]:
+    connection = load_running(data_dir)
+    if connection.only_runs:
+        raise OnlyRuns
+    if connection.rest is None:
+        fail(
+            "this pool was created without the development issuer: programs must get tokens from your issuer",
+            "mhsm help clients",
+        )
+    return connection, connection.rest
+
+
+@click.command("env")
+@click.option("--vault", default="", help="Point AZURE_KEYVAULT_URL at this vault, not the Managed HSM.")
+@click.option("--allow-missing", is_flag=True, help="Accept a vault that the program will create itself.")
+@click.option("--proxy", is_flag=True, help="Print the variables of mhsm run: for Azure's production URLs.")
+@cloud_options.identity_options
+@json_option
+@data_directory_option
+@typed_errors
+def env(
+    vault: str,
+    allow_missing: bool,
+    proxy: bool,
+    principal: str,
+    credential: str,
+    data_dir: Path,
+    as_json: bool,
+) -> None:
+    """Print environment variables for Azure SDK programs: eval "$(mhsm env)".
+
+    The output includes the secret of a client that has full access to this pool.
+    """
+    if not proxy and (principal, credential) != (development_client.NAME, "all"):
+        raise click.UsageError("--as and --credential need --proxy")
+    connection, rest = _connected(data_dir)
+    if vault and not allow_missing:
+        _require_vault(connection, vault)
+    if proxy:
+        _, gateway = cloud_options.running_gateway(data_dir)
+        changes = cloud_options.prepared_environment(connection, gateway, principal, credential, vault)
+        found, exports = changes.variables, [f"unset {shlex.quote(name)}" for name in changes.unset]
+    else:
+        found, exports = variables(connection, rest, vault), []
+    exports += [f"export {name}={shlex.quote(value)}" for name, value in found.items()]
+    if as_json or sys.stdout.isatty():
+        report(found, as_json=as_json, text=exports, following='eval "$(...)" sets them in this shell')
+    else:  # a shell evaluates this, so paths must not be escaped
+        write_exact(os.fsencode("\n".join(exports) + "\n"))
+
+
+def _require_vault(connection: Connection, vault: str) -> None:
+    """End the command if the vault does not exist; only warn if the pool cannot tell (it may be locked)."""
+    from hsm_pool.client.pool import Pool
+
+    otherwise = "use --allow-missing if the program does this itself"
+    try:
+        with Pool(connection, "administrator", timeout_seconds=_CHECK_SECONDS) as pool:
+            found = pool.get_vault(vault)
+    except VaultNotFound as error:
+        failure = Failure(error.message, f"mhsm vault list\nmhsm vault create {vault}\n{otherwise}")
+        failure.reason = error.reason
+        raise failure from None
+    except InvalidField:
+        raise
+    except (MHSMError, NoClient) as error:
+        reason = error.message if isinstance(error, MHSMError) else str(error)
+        echo(f"warning: could not check that vault {vault} exists: {reason}", err=True)
+        return
+    if found.HasField("deleted_time"):
+        fail(f"vault {vault} is soft-deleted", f"mhsm vault recover {vault}\n{otherwise}")
+
+
+@click.command("az-setup")
+@json_option
+@data_directory_option
+@typed_errors
+def az_setup(data_dir: Path, as_json: bool) -> None:
+    """Create a separate az configuration that uses this pool's issuer in place of Entra ID."""
+    connection, rest = _connected(data_dir)
+    directory = Path(connection.data_directory) / AZ_DIRECTORY
+    directory.mkdir(mode=0o700, exist_ok=True)
+    cloud = {f"endpoint_{name}": rest.authority for name in _ENDPOINTS}
+    cloud["endpoint_resource_manager"] = rest.url
+    cloud["suffix_keyvault_dns"] = f".{VAULT_DOMAIN}:{rest.url.rpartition(':')[2]}"
+    for file, content in (
+        ("clouds.config", {_CLOUD: cloud}),
+        ("config", {"cloud": {"name": _CLOUD}, "core": {"collect_telemetry": "false"}}),
+    ):
+        (directory / file).unlink(missing_ok=True)
+        write_new(directory / file, _ini(content))
+    host = rest.url.removeprefix("https://")
+    login = (
+        'az login --service-principal --username "$AZURE_CLIENT_ID" --password "$AZURE_CLIENT_SECRET" '
+        '--tenant "$AZURE_TENANT_ID"'
+    )
+    report(
+        {"directory": str(directory), "hsm_name": host},
+        as_json=as_json,
+        text=f"prepared {directory}; the pool's --hsm-name is {host}",
+        following=f"mhsm env\n{login}",
+    )
+
+
+def _ini(sections: dict[str, dict[str, str]]) -> bytes:
+    parser = configparser.ConfigParser(interpolation=None)
+    parser.read_dict(sections)
+    text = io.StringIO()
+    parser.write(text)
+    return text.getvalue().encode()

@@ -1,0 +1,107 @@
+"""mhsm machines: a pool that runs on three machines."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from hsm_pool.cli.common.exit_codes import fail
+from hsm_pool.cli.common.files import reject_stdout
+from hsm_pool.cli.common.options import json_option
+from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.runner import typed_errors
+from hsm_pool.cli.pool.up_command import new_pool, up
+from hsm_pool.node.provisioning.data_directory import PARTITIONS
+from hsm_pool.node.provisioning.machines import FIRST_PORT, FIRST_PORT_MAX, Machines
+
+_NEW_POOL_OPTIONS: Final = {
+    "attended",
+    "recoverable_days",
+    "purge_protection",
+    "keys_max",
+    "versions_per_key_max",
+    "audit_failure",
+    "tokens",
+    "administrators",
+    "attestation_authorities",
+    "firmware_repository",
+    "first_user_id",
+}
+"""Options of ``mhsm up`` that a pool on three machines has, too."""
+
+
+@click.group("machines")
+def machines_group() -> None:
+    """Pools that run on three machines."""
+
+
+def _new_pool_options(function: Any) -> Any:
+    """Add the options that ``mhsm up`` has for a new pool."""
+    shared = [parameter for parameter in up.params if parameter.name in _NEW_POOL_OPTIONS]
+    function.__click_params__ = [*reversed(shared), *function.__click_params__]
+    return function
+
+
+@machines_group.command("create")
+@_new_pool_options
+@click.option(
+    "--address",
+    "addresses",
+    multiple=True,
+    required=True,
+    metavar="HOST",
+    help="IPv4 address or DNS name at which the other machines reach this one; give it three times.",
+)
+@click.option(
+    "--output-dir",
+    type=click.Path(path_type=Path),
+    callback=reject_stdout,
+    required=True,
+    help="New directory for machine-0, machine-1, machine-2 and operator.",
+)
+@click.option("--name", default="", help="DNS name that resolves to all three machines, for REST clients.")
+@click.option(
+    "--first-port",
+    type=click.IntRange(1024, FIRST_PORT_MAX),
+    default=FIRST_PORT,
+    show_default=True,
+    help="First of the consecutive ports used on each machine.",
+)
+@json_option
+@typed_errors
+def create(
+    addresses: tuple[str, ...], output_dir: Path, name: str, first_port: int, as_json: bool, **options: Any
+) -> None:
+    """Create the certificates and settings of a pool for three machines.
+
+    Each machine gets a data directory with only its own secrets. The operator directory, for users of the
+    pool, holds the client certificates. Nothing is started.
+    """
+    from hsm_pool.node.provisioning import layout  # with the certificate authorities
+
+    try:
+        machines = Machines(addresses, first_port, name)
+    except ValueError as refused:
+        fail(str(refused), "mhsm machines create --help")
+    if output_dir.exists() and any(output_dir.iterdir()):
+        fail(f"{output_dir} already exists", "choose another --output-dir")
+    pool_id = layout.provision(output_dir, new_pool(options, set(options)), machines)
+    directories = [output_dir / f"machine-{index}" for index in range(PARTITIONS)]
+    operator = output_dir / "operator"
+    moves = [f"{directory} to {host}" for directory, host in zip(directories, addresses, strict=True)]
+    report(
+        {
+            "pool_id": pool_id,
+            "machines": [
+                {"address": host, "data_directory": str(directory)}
+                for directory, host in zip(directories, addresses, strict=True)
+            ],
+            "operator_directory": str(operator),
+        },
+        as_json=as_json,
+        text=f"created pool {pool_id} for three machines",
+        following=f"move {'; '.join(moves)}\nthen on each machine: mhsm up --data-dir DIRECTORY\n"
+        f"mhsm status --data-dir {operator}",
+    )

@@ -1,0 +1,104 @@
+"""mhsm down and kill: signals to a pool's processes on this machine."""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from pathlib import Path
+
+import click
+
+from hsm_pool.cli.common.exit_codes import FAILED, UNREACHABLE, fail
+from hsm_pool.cli.common.options import data_directory_option, json_option
+from hsm_pool.cli.common.output import report
+from hsm_pool.client.connection import NoConnection, load_running
+from hsm_pool.node.provisioning.data_directory import PARTITIONS, DirectoryRefused, nodes_here, pool_settings
+from hsm_pool.node.supervision.process_facts import signal_own, supervisor_process_id
+
+_DOWN_SECONDS = 40.0
+_POLL_SECONDS = 0.1
+
+
+@click.command()
+@data_directory_option
+@json_option
+def down(data_dir: Path, as_json: bool) -> None:
+    """Stop the pool; leaves no process. Nothing is deleted."""
+    directory = data_dir.absolute()
+    process_id = supervisor_process_id(directory)
+    what = _what_runs_here(directory)
+    if process_id is not None and directory.parent.name == "hsms":
+        from hsm_pool.cli.pool import up_cloud
+
+        up_cloud.refuse_hosted(directory)
+    if process_id is not None:
+        os.kill(process_id, signal.SIGTERM)
+        deadline = time.monotonic() + _DOWN_SECONDS
+        while supervisor_process_id(directory) == process_id:  # mhsm up may start the next one at once
+            if time.monotonic() > deadline:
+                fail(f"the supervisor (process {process_id}) did not stop in time", "mhsm down")
+            time.sleep(_POLL_SECONDS)
+    report(
+        {"was_running": process_id is not None, "data_directory": str(directory)},
+        as_json=as_json,
+        text=f"{what} is stopped" if process_id is not None else f"{what} was not running",
+        following="mhsm up",
+    )
+
+
+def _what_runs_here(directory: Path) -> str:
+    try:
+        here = nodes_here(pool_settings(directory))
+    except (OSError, DirectoryRefused):
+        return "the pool"
+    return f"partition {here[0]}" if len(here) == 1 else "the pool"
+
+
+@click.command()
+@click.argument("partition", type=click.IntRange(0, PARTITIONS - 1))
+@click.option(
+    "--what",
+    type=click.Choice(["partition", "store", "node", "agent"]),
+    default="partition",
+    show_default=True,
+    help="The partition process, its store member, both, or the node agent (and so both).",
+)
+@click.option(
+    "--signal", "signal_name", type=click.Choice(["KILL", "STOP", "CONT"]), default="KILL", show_default=True
+)
+@data_directory_option
+@json_option
+def kill(partition: int, what: str, signal_name: str, data_dir: Path, as_json: bool) -> None:
+    """Send a signal to a partition's processes, for chaos testing. Killed processes are restarted.
+
+    Only processes started by this pool's supervisor and node agents are signaled.
+    """
+    try:
+        connection = load_running(data_dir)
+    except NoConnection as error:
+        fail(str(error), "mhsm up", UNREACHABLE)
+    names = {
+        "partition": ["partition"],
+        "store": ["store_member"],
+        "node": ["store_member", "partition"],
+        "agent": ["node_agent"],
+    }[what]
+    sent: dict[str, int] = {}
+    for name in names:
+        process_id = connection.partitions[partition].process_ids.get(name)
+        if process_id and signal_own(process_id, signal.Signals[f"SIG{signal_name}"], connection):
+            sent[name] = process_id
+    entry = connection.partitions[partition]
+    if not entry.is_here:
+        fail(
+            f"partition {partition} runs on {entry.endpoint.rpartition(':')[0]}", "run the same command there"
+        )
+    if not sent:
+        fail(f"nothing of partition {partition} is running", "mhsm status", FAILED)
+    report(
+        {"partition": partition, "signal": signal_name, "process_ids": sent},
+        as_json=as_json,
+        text=f"sent {signal_name} to {', '.join(f'{name} ({pid})' for name, pid in sent.items())}",
+        following="mhsm status",
+    )

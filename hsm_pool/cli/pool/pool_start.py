@@ -1,0 +1,262 @@
+"""Starting a pool's processes and waiting until they are ready or have failed."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from hsm_pool.cli.common.exit_codes import STILL_STARTING
+from hsm_pool.cli.pool import start_failures
+from hsm_pool.client.connection import Connection, NoConnection, load_connection
+from hsm_pool.client.pool import Pool
+from hsm_pool.cloud import settings as cloud_settings
+from hsm_pool.errors import MHSMError
+from hsm_pool.node.provisioning import ports
+from hsm_pool.node.supervision.process_facts import supervisor_process_id
+from hsm_pool.tools.interruption import held_back
+from mhsm.enclave.v1 import enclave_pb2
+
+if TYPE_CHECKING:
+    from mhsm.enclave.v1.enclave_pb2 import PartitionState
+
+_READY = {
+    enclave_pb2.PARTITION_STATE_PROVISIONED,
+    enclave_pb2.PARTITION_STATE_LOCKED,
+    enclave_pb2.PARTITION_STATE_SERVING,
+    enclave_pb2.PARTITION_STATE_DRAINED,
+    enclave_pb2.PARTITION_STATE_QUARANTINED,
+}
+_UP_SECONDS = 90.0
+_POLL_SECONDS = 0.1
+_PORT_SECONDS = 5.0
+"""How long to wait for another process to release a port."""
+_END_SECONDS = 40.0
+_SERVING_MIN = 2
+"""Number of partitions that a usable pool needs."""
+_MEBIBYTE = 1024 * 1024
+NEW_POOL_BYTES = 400 * _MEBIBYTE
+"""Each store member begins with two files of 64 MB for its log."""
+_STORED_POOL_BYTES = 16 * _MEBIBYTE
+
+
+class NotStarted(Exception):
+    """The pool is not ready.
+
+    Args:
+        text: The cause.
+        following: Suggested commands and hints, one per line.
+        hopeless: Whether waiting cannot help, so the started processes should be stopped.
+        reason: The reason in the command's JSON error.
+    """
+
+    def __init__(self, text: str, following: str, *, hopeless: bool = True, reason: str = "") -> None:
+        super().__init__(text)
+        self.following = following
+        self.hopeless = hopeless
+        self.reason = reason
+
+
+class PoolStart:
+    """Starts a pool and waits for it, or only waits if it is already running.
+
+    Args:
+        directory: The pool's data directory.
+        say: Called repeatedly with a description of the current wait.
+    """
+
+    def __init__(self, directory: Path, say: Callable[[str], None]) -> None:
+        self._directory = directory
+        self._say = say
+        self._process: subprocess.Popen[bytes] | None = None
+        self._log_size = 0
+        self.joined = self._is_supervised()
+        self.awaited: list[str] = []
+        """The other machines, at least one of which must start before the pool can."""
+
+    def begin(self) -> None:
+        """Start the supervisor, unless it runs.
+
+        Raises:
+            NotStarted: The disk is full, or a port is taken.
+        """
+        if self.joined:
+            return
+        check_room(self._directory, _STORED_POOL_BYTES)
+        self._await_ports()
+        with held_back():  # otherwise an interruption could leave an untracked process
+            self.joined = self._is_supervised()
+            if self.joined:  # another command was first, and the connection file is its supervisor's
+                return
+            (self._directory / "connection.json").unlink(missing_ok=True)
+            log = os.open(self._directory / "supervisor.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+            try:
+                self._log_size = os.fstat(log).st_size
+                module = "hsm_pool.node.supervisor"
+                self._process = subprocess.Popen(
+                    [sys.executable, "-m", module, "--data-dir", str(self._directory)],
+                    stdin=subprocess.DEVNULL,
+                    stdout=log,
+                    stderr=log,
+                    start_new_session=True,
+                    cwd="/",
+                )
+            finally:
+                os.close(log)
+
+    def end(self) -> bool:
+        """Stop the supervisor that this command started, and return whether it was running."""
+        process, self._process = self._process, None
+        if process is None or process.poll() is not None:
+            return False
+        process.terminate()
+        try:
+            process.wait(_END_SECONDS)
+        except subprocess.TimeoutExpired:
+            process.kill()  # its child processes die with it
+            process.wait()
+        return True
+
+    def await_ready(self) -> list[PartitionState.ValueType]:
+        """Wait, bounded, until every partition of this machine is in a state that an operator can act on.
+
+        The first of three machines to start returns without waiting and sets :attr:`awaited`.
+
+        Raises:
+            NotStarted: The wait timed out, or a process failed to start.
+        """
+        deadline = time.monotonic() + _UP_SECONDS
+        while time.monotonic() < deadline:
+            states, waits_for = self._look()
+            if states is not None:
+                return states
+            self._say(waits_for)
+            self._check_supervisor()
+            self._check_processes()
+            time.sleep(_POLL_SECONDS)
+        raise NotStarted(
+            f"the pool is not ready after {_UP_SECONDS:.0f} s ({waits_for}), and is still starting",
+            f"mhsm status\nmhsm down\nlogs: {self._directory}/nodes/*/logs",
+            hopeless=False,
+            reason=STILL_STARTING,
+        )
+
+    def _await_ports(self) -> None:
+        endpoints = ports.endpoints_in(self._directory)
+        if foreign := ports.first_foreign(endpoints):
+            raise NotStarted(*start_failures.foreign(foreign))
+        rest_port = ports.rest_port(self._directory)
+        if rest_port:
+            endpoints.append(f"127.0.0.1:{rest_port}")
+        began = time.monotonic()
+        while taken := ports.first_taken(endpoints):
+            if self._is_supervised():  # another command started the pool first, so the ports are its own
+                return
+            # A killed process of this pool exits only when its pending disk I/O completes.
+            timeout = _UP_SECONDS if ports.is_left_of(self._directory, taken) else _PORT_SECONDS
+            if taken.data_directory or time.monotonic() - began > timeout:
+                why, following = start_failures.taken(taken, is_rest_port=taken.port == rest_port)
+                if taken.port == cloud_settings.load(self._directory).proxy_port:
+                    following = "free the port, or move the gateway: mhsm up --proxy-port PORT"
+                raise NotStarted(why, following)
+            self._say(f"waiting for port {taken.endpoint}")
+            time.sleep(_POLL_SECONDS)
+
+    def _is_supervised(self) -> bool:
+        return supervisor_process_id(self._directory) is not None
+
+    def _check_supervisor(self) -> None:
+        if self.joined and not self._is_supervised():
+            self.joined = False  # it was shutting down when this command started
+            self.begin()
+        # Another one may have been started at the same time, and have been first.
+        if self._process and self._process.poll() is not None:
+            if self._is_supervised():
+                self._process, self.joined = None, True
+                return
+            log = self._directory / "supervisor.log"
+            why = start_failures.last_error(log, self._log_size) or "no reason was logged"
+            raise NotStarted(f"the supervisor exited immediately: {why}", f"log: {log}")
+
+    def _check_processes(self) -> None:
+        try:
+            connection = load_connection(self._directory)
+        except NoConnection:
+            return
+        lost = start_failures.lost_pool(connection)
+        if lost:
+            raise NotStarted(lost, f"{start_failures.RECOVER}\nmhsm down", hopeless=False)
+        why = start_failures.process_failure(connection)
+        if why is None:
+            return
+        ready = sum(_state(connection, entry.index)[0] in _READY for entry in connection.partitions)
+        check_room(self._directory, _MEBIBYTE)  # a full disk would be the real cause of any logged error
+        # Keep one machine of three running, so that its partition can be replaced from the first one.
+        useful = ready >= _SERVING_MIN or not all(entry.is_here for entry in connection.partitions)
+        raise NotStarted(why, "mhsm status" if useful else "", hopeless=not useful)
+
+    def _look(self) -> tuple[list[PartitionState.ValueType] | None, str]:
+        """Return the partitions' states once all are ready, else None and what is waited for."""
+        try:
+            connection = load_connection(self._directory)
+        except NoConnection:
+            return None, "the processes are being started"
+        states: list[PartitionState.ValueType] = []
+        for entry in filter(lambda entry: entry.is_here, connection.partitions):
+            if not entry.process_ids.get("partition"):
+                return None, f"partition {entry.index}: its process is being started"
+            state, what = _state(connection, entry.index)
+            if state not in _READY:
+                if state and (awaited := _unreachable_machines(connection)):
+                    self.awaited = awaited
+                    return [state], ""
+                return None, f"partition {entry.index}: {what}"
+            states.append(state)
+        locked = enclave_pb2.PARTITION_STATE_LOCKED
+        if locked in states and len({*states, *_states_elsewhere(connection)} - {None}) > 1:
+            # One partition may unseal or heal a moment later than the first: then it is not locked.
+            return None, f"partition {states.index(locked)} gets the keys of the others"
+        return states, ""
+
+
+def _states_elsewhere(connection: Connection) -> list[PartitionState.ValueType | None]:
+    return [_state(connection, entry.index)[0] for entry in connection.partitions if not entry.is_here]
+
+
+def _unreachable_machines(connection: Connection) -> list[str]:
+    """Return the other machines if none of their partitions responds, so the store has no quorum."""
+    if any(_states_elsewhere(connection)):
+        return []
+    return [entry.endpoint.rpartition(":")[0] for entry in connection.partitions if not entry.is_here]
+
+
+def _state(connection: Connection, index: int) -> tuple[PartitionState.ValueType | None, str]:
+    """Return a partition's state (None if it does not respond) and a description of it."""
+    with Pool(connection, connection.observer, partition=index, timeout_seconds=1.0) as pool:
+        try:
+            status = pool.partition_status(index)
+        except MHSMError:
+            return None, "it does not respond yet"
+    name = enclave_pb2.PartitionState.Name(status.state).removeprefix("PARTITION_STATE_").lower()
+    return status.state, f"{name}, {status.state_reason}" if status.state_reason else name
+
+
+def check_room(directory: Path, needed_bytes: int) -> None:
+    """Check free disk space for a directory, or for its nearest existing parent.
+
+    Raises:
+        NotStarted: Less than needed_bytes is free.
+    """
+    existing = next(path for path in (directory, *directory.parents) if path.exists())
+    usage = shutil.disk_usage(existing)
+    if usage.total and usage.free < needed_bytes:
+        raise NotStarted(
+            f"the disk of {existing} is full: {usage.free // _MEBIBYTE} MiB are left, "
+            f"at least {needed_bytes // _MEBIBYTE} are needed",
+            "free some space, or move the data directory while the pool is stopped",
+        )

@@ -1,0 +1,131 @@
+"""mhsm run: runs a program that is configured for Azure against the pool."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import socket
+import subprocess
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+import click
+from click.core import ParameterSource
+
+from hsm_pool import limits
+from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
+from hsm_pool.cli.common.options import data_directory_option
+from hsm_pool.cli.common.runner import typed_errors
+from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.pool import cloud_options
+from hsm_pool.cli.pool.temporary_pool import temporary_pool
+from hsm_pool.cloud import rejections, routes
+from hsm_pool.node.supervision.processes import dying_with_parent
+
+_FORWARDED: Final = frozenset(
+    {signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2}
+)
+_NOT_EXECUTABLE, _NOT_FOUND, _SIGNALED = 126, 127, 128
+"""Exit codes, as a shell uses them."""
+
+
+@click.command("run", context_settings={"allow_interspersed_args": False})
+@data_directory_option
+@click.option("--temporary", is_flag=True, help="Start an activated pool for this command, then remove it.")
+@click.option("--name", callback=cloud_options.checked_hsm_name, help="The temporary Managed HSM's name.")
+@cloud_options.identity_options
+@cloud_options.allow_host_option("Applies to this command only.")
+@click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
+@click.pass_context
+@typed_errors
+def run(
+    context: click.Context,
+    /,
+    data_dir: Path,
+    temporary: bool,
+    name: str | None,
+    principal: str,
+    credential: str,
+    allowed_hosts: tuple[str, ...],
+    command: tuple[str, ...],
+) -> None:
+    """Run a program against the pool, with its production URLs: mhsm run -- terraform apply.
+
+    Its standard streams, signals and exit code pass through. See mhsm help run.
+    """
+    if temporary and context.get_parameter_source("data_dir") is ParameterSource.COMMANDLINE:
+        raise click.UsageError("--temporary and --data-dir cannot be combined")
+    if name and not temporary:
+        raise click.UsageError("--name needs --temporary; name a stored pool with mhsm up --name")
+    if shutil.which(command[0]) is None:
+        exists = "/" in command[0] and Path(command[0]).exists()
+        problem, code = ("not executable", _NOT_EXECUTABLE) if exists else ("command not found", _NOT_FOUND)
+        fail(f"{command[0]}: {problem}", "", code)
+    with ExitStack() as stack:
+        if temporary:
+            data_dir = stack.enter_context(temporary_pool(name))
+        connection, gateway = cloud_options.running_gateway(data_dir)
+        if allowed_hosts:
+            own = _own_gateway(Path(connection.data_directory), allowed_hosts)
+            gateway = replace(gateway, proxy_url=stack.enter_context(own))
+        changes = cloud_options.prepared_environment(connection, gateway, principal, credential, "")
+        # Blocked before a thread starts, so that only _run receives them.
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, {*_FORWARDED, signal.SIGCHLD})
+        try:
+            stack.enter_context(rejections.reported(gateway.proxy_url, _warn))
+        except OSError:
+            fail(f"the gateway at {gateway.proxy_url} does not respond", "mhsm status", UNREACHABLE)
+        code = _run(command, changes.applied_to(os.environ), {signal.Signals(number) for number in mask})
+    context.exit(code)
+
+
+def _warn(message: str) -> None:
+    with suppress(OSError):
+        echo(f"mhsm: {message}", err=True)
+
+
+def _run(command: Sequence[str], variables: Mapping[str, str], mask: set[signal.Signals]) -> int:
+    """Run a command with the given signal mask, forward signals to it, and return its exit code."""
+    arguments = dying_with_parent(command)
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # an ignored SIGCHLD would discard the exit code
+    ignored_by_python = (signal.SIGPIPE, signal.SIGXFSZ)
+    child = os.posix_spawnp(arguments[0], arguments, variables, setsigmask=mask, setsigdef=ignored_by_python)
+    while True:
+        received = signal.sigwaitinfo({*_FORWARDED, signal.SIGCHLD})
+        if received.si_signo == signal.SIGCHLD:
+            ended, status = os.waitpid(child, os.WNOHANG)
+            if ended:
+                code = os.waitstatus_to_exitcode(status)
+                return code if code >= 0 else _SIGNALED - code
+        elif not _reached_the_child(received):
+            os.kill(child, received.si_signo)
+
+
+def _reached_the_child(received: signal.struct_siginfo) -> bool:
+    """Return whether a terminal sent the signal to the whole process group. A second Ctrl-C means abort."""
+    from_kernel = received.si_code > 0
+    return from_kernel and received.si_signo in {signal.SIGINT, signal.SIGQUIT}
+
+
+@contextmanager
+def _own_gateway(directory: Path, allowed_hosts: tuple[str, ...]) -> Iterator[str]:
+    """Run a gateway for one command and yield its URL, so that other programs stay restricted."""
+    with socket.create_server(("127.0.0.1", 0), backlog=limits.GATEWAY_TUNNELS_MAX) as listener:
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}"
+        process = subprocess.Popen(
+            dying_with_parent(routes.gateway_command(listener, directory / routes.FILE, allowed_hosts)),
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            pass_fds=(listener.fileno(),),
+            start_new_session=True,  # after Ctrl-C the program may still need it to clean up
+        )
+    try:
+        yield url
+    finally:
+        process.kill()
+        process.wait()

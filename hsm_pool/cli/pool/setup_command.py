@@ -1,0 +1,112 @@
+"""mhsm setup: install etcd, the pool's only dependency outside Python."""
+
+from __future__ import annotations
+
+import shlex
+import sys
+from pathlib import Path
+
+import click
+
+from hsm_pool.cli.common.exit_codes import fail
+from hsm_pool.cli.common.options import json_option
+from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.prompts import confirmed
+from hsm_pool.cli.common.terminal import echo
+from hsm_pool.node.etcd import etcd_archive, etcd_binary, etcd_package
+
+
+@click.command()
+@click.option(
+    "--package",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="Take etcd from this downloaded .deb file or tar archive.",
+)
+@click.option(
+    "--sha256", metavar="HEX", help="Published checksum of --package, unless mhsm knows the package."
+)
+@json_option
+def setup(package: Path | None, sha256: str | None, as_json: bool) -> None:
+    """Install etcd, which a pool needs. Idempotent; needs no root.
+
+    A usable etcd on the PATH is used. Otherwise it is fetched with apt or, if apt has no usable version, from
+    conda-forge with micromamba, mamba or conda. It is verified and unpacked, not installed, into
+    $XDG_DATA_HOME/mhsm or ~/.local/share/mhsm, so that no service starts.
+    """
+    if sha256 is not None and package is None:
+        raise click.UsageError("--sha256 needs --package")
+    if package:
+        binary, fetched = str(etcd_binary.user_binary()), _unpack(package, sha256)
+    else:
+        try:
+            binary, fetched = _usable(None), False
+        except etcd_binary.EtcdUnusable:
+            binary, fetched = str(_fetch()), True
+    try:
+        version, warning = etcd_binary.check_version(binary)
+    except etcd_binary.EtcdUnusable as error:
+        fail(str(error), etcd_package.BY_HAND)
+    report(
+        {"etcd": binary, "version": version, "fetched": fetched, "warning": warning},
+        as_json=as_json,
+        text=f"{'fetched' if fetched else 'found'} {binary}: etcd {version}"
+        + (f" ({warning})" if warning else ""),
+        following="mhsm up"
+        if etcd_binary.find_etcd(None) == binary
+        else f"mhsm up --etcd {shlex.quote(binary)}",
+    )
+
+
+def find_or_fetch_etcd(configured: str | None) -> str:
+    """Return the path of the etcd binary. If there is none, offer to fetch it when at a terminal.
+
+    Raises:
+        EtcdUnusable: No usable etcd was found or fetched.
+    """
+    try:
+        return _usable(configured)
+    except etcd_binary.EtcdUnusable:
+        if configured or not sys.stdin.isatty():
+            raise
+        if not confirmed("no usable etcd was found; fetch one for this user?", "mhsm setup"):
+            raise
+        return str(_fetch())
+
+
+def _usable(configured: str | None) -> str:
+    binary = etcd_binary.find_etcd(configured)
+    etcd_binary.usable_version(binary)
+    return binary
+
+
+def _unpack(package: Path, sha256: str | None) -> bool:
+    """Install a package's etcd for this user. Return False if it is already installed."""
+    binary = etcd_binary.user_binary()
+    try:
+        content = etcd_archive.extract(package, sha256)
+        if _is_usable(binary):
+            if binary.read_bytes() == content:
+                return False
+            # Stored pools may use it, and etcd cannot skip or go back a minor version.
+            fail(f"{binary} exists and is not overwritten", "delete it first if you want to replace it")
+        etcd_package.install(content, binary)
+    except (etcd_archive.BadPackage, etcd_package.NotFetched) as error:
+        fail(str(error), "mhsm help pools")
+    return True
+
+
+def _is_usable(binary: Path) -> bool:
+    try:
+        _usable(str(binary))
+    except etcd_binary.EtcdUnusable:
+        return False
+    return True
+
+
+def _fetch() -> Path:
+    binary = etcd_binary.user_binary()
+    try:
+        etcd_package.fetch(binary, lambda line: echo(f"mhsm: {line}", err=True))
+    except etcd_package.NotFetched as error:
+        fail(str(error), etcd_package.BY_HAND)
+    return binary

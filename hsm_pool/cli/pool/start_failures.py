@@ -1,0 +1,116 @@
+"""Explains why a pool does not start, using the failing process's log."""
+
+from __future__ import annotations
+
+import json
+import os
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from hsm_pool.client.connection import Connection
+from hsm_pool.common.regular_files import open_own_file
+
+if TYPE_CHECKING:
+    from hsm_pool.node.provisioning.ports import TakenPort
+
+RECOVER = "recover it in a new pool, from a backup\nmhsm help ceremonies"
+"""The hint for a pool that is permanently lost."""
+_FAILURES_MIN = 5
+"""Consecutive early exits before a process counts as failed. The first few may be transient."""
+_LOG_BYTES_MAX = 64 * 1024
+_TEXT_LENGTH_MAX = 300
+_LOGS = 5
+_SERIOUS = frozenset({"error", "critical", "fatal", "panic"})
+_DETAILS = ("endpoint", "error", "reason", "kind")
+"""Log fields that add detail to an error."""
+_PROCESSES = {
+    "store_member": ("store member", "store"),
+    "partition": ("process", "partition"),
+    "node_agent": ("node agent", "node-agent-{index}"),
+}
+"""Display name and log name of each process, in dependency order."""
+
+
+def taken(port: TakenPort, *, is_rest_port: bool = False) -> tuple[str, str]:
+    """Return why a pool whose port is taken does not start, and what to do."""
+    if is_rest_port:
+        owner = f"process {port.process_id} ({port.command})" if port.process_id else "another process"
+        if port.data_directory:
+            owner = f"the pool in {port.data_directory}"
+        return (
+            f"the pool's REST port {port.endpoint} is taken by {owner}",
+            "free the port and run mhsm up again, or change the pool's URL: mhsm up --rest-port PORT",
+        )
+    if port.data_directory:
+        text = f"port {port.endpoint} is taken by the pool in {port.data_directory}"
+        copy = "a copy of a pool has its ports, so only one of them runs at a time"
+        return f"{text}: {copy}", f"stop that one first: mhsm down --data-dir {port.data_directory}"
+    if port.process_id is None:
+        return f"port {port.endpoint} is taken by another process", f"who: ss -ltnp 'sport = :{port.port}'"
+    return (
+        f"port {port.endpoint} is taken by process {port.process_id} ({port.command})",
+        "a pool keeps the ports that it was created with: stop that process",
+    )
+
+
+def foreign(host: str) -> tuple[str, str]:
+    """Return the message and hint for a data directory that belongs to another machine."""
+    return f"{host} is not an address of this machine", "each machine has a data directory of its own"
+
+
+def lost_pool(connection: Connection) -> str | None:
+    """Return a message if most store disks are lost, which is unrecoverable; otherwise None."""
+    lost = [str(entry.index) for entry in connection.partitions if entry.store_disk_lost]
+    if 2 * len(lost) <= len(connection.partitions):
+        return None
+    return (
+        f"the disks of partitions {', '.join(lost)} are lost, and with them the pool: nothing replaces them"
+    )
+
+
+def process_failure(connection: Connection) -> str | None:
+    """Return why one of the pool's processes keeps exiting, or None if none does."""
+    for name, (what, log) in _PROCESSES.items():
+        for entry in connection.partitions:
+            if entry.failures.get(name, 0) >= _FAILURES_MIN:
+                file = Path(entry.log_directory) / f"{log.format(index=entry.index)}.log"
+                message = next(filter(None, map(last_error, _newest_first(file))), "no reason was logged")
+                return f"partition {entry.index}: its {what} does not stay up: {message} ({file})"
+    return None
+
+
+def _newest_first(log: Path) -> list[Path]:
+    return [log, *(log.with_name(f"{log.stem}.{number}.log") for number in range(1, _LOGS))]
+
+
+def last_error(log: Path, begin: int = 0) -> str:
+    """Return the last error in a log, or "" if there is none.
+
+    Args:
+        log: A file of JSON lines, which may end with the plain output of a crash.
+        begin: The byte offset to start from.
+    """
+    try:
+        # The log is written by a different Unix user.
+        with os.fdopen(open_own_file(log, os.O_RDONLY), "rb") as file:
+            size = file.seek(0, 2)
+            file.seek(max(begin, size - _LOG_BYTES_MAX))
+            lines = file.read(_LOG_BYTES_MAX).decode(errors="replace").splitlines()
+    except OSError:
+        return ""
+    for line in reversed(lines):
+        message = _error_message(line)
+        if message:
+            return "".join(letter for letter in message if letter.isprintable())[:_TEXT_LENGTH_MAX]
+    return ""
+
+
+def _error_message(line: str) -> str:
+    try:
+        event = json.loads(line)
+    except (ValueError, RecursionError):
+        return line.strip()
+    if not isinstance(event, dict) or event.get("level") not in _SERIOUS:
+        return ""
+    details = [str(event[name]) for name in _DETAILS if event.get(name)]
+    return ": ".join([str(event.get("event") or event.get("msg")), *details])

@@ -1,0 +1,527 @@
+"""mhsm status: one line per partition."""
+
+from __future__ import annotations
+
+import json
+import sys
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any, NoReturn
+
+import click
+from rich.console import Console, Group, RenderableType
+from rich.live import Live
+from rich.measure import Measurement
+from rich.table import Table
+from rich.text import Text
+
+from hsm_pool.cli.backup import restore_progress
+from hsm_pool.cli.common.exit_codes import LOCKED, UNREACHABLE
+from hsm_pool.cli.common.failures import DOWNLOAD, POLL
+from hsm_pool.cli.common.options import data_directory_option, json_option
+from hsm_pool.cli.common.runner import failure_of
+from hsm_pool.cli.common.suggestions import print_next_steps, with_pool_options
+from hsm_pool.cli.common.terminal import echo, escape
+from hsm_pool.cli.pool import start_failures
+from hsm_pool.cli.security_domain import ceremony_progress
+from hsm_pool.cli.security_domain.ceremony_progress import purpose
+from hsm_pool.client.connection import Connection, NoConnection, load_connection, load_running
+from hsm_pool.client.errors import PoolUnreachable
+from hsm_pool.client.pool import Pool
+from hsm_pool.common import etcd_versions
+from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.errors import Cause, MHSMError
+from hsm_pool.identity import issuer_key_cache
+from hsm_pool.node.provisioning import data_directory
+from hsm_pool.node.supervision import process_facts
+from mhsm.backup.v1 import backup_pb2
+from mhsm.enclave.v1 import enclave_pb2
+from mhsm.pool.v1 import pool_pb2
+from mhsm.security_domain.v1 import security_domain_pb2
+
+_REFRESH_SECONDS = 0.5
+_WATCH_SECONDS = 1.0
+"""Interval between updates when they are appended instead of redrawn."""
+_WIDTH_OF_NO_TERMINAL = 200
+_WIDTH_MAX = 1000
+"""Columns; more than any line needs."""
+_STATUS_BYTES_MAX = 1024 * 1024
+_SERVING = "SERVING"
+_OTHERS_MIN = 2
+"""Partitions that must serve so that another one may be replaced (G5)."""
+_FAILURES_SHOWN = 2
+"""Consecutive exits before a process is reported. A single one may be a deliberate kill."""
+_PROCESSES = {
+    "node_agent": ("its node agent", "node-agent-{index}"),
+    "partition": ("its process", "partition"),
+    "store_member": ("its store member", "store"),
+}
+"""Display name and log name of each process."""
+_RESPONSE_FIELDS = (
+    "lease_remaining_ms",
+    "applied_sequence",
+    "head",
+    "incarnation",
+    "sealing",
+    "secret_memory",
+    "store_version",
+    "key_count",
+    "recovery_path",
+    "required",
+    "accepted_shares",
+    "audit_records",
+    "audit_cosignatures",
+    "audit_lost_records",
+    "audit_failure",
+    "store_full",
+    "hardening",
+    "ceremony_child_hardening",
+)
+"""JSON fields that come from the partition itself, and are null while it does not respond."""
+_STORE_DISK_LOST = "the disk of its store member is lost: it stays out until the partition is replaced"
+_PUT_BACK = "restore a copy (firmware/root.json is the same in all nodes): a replacement does not recreate it"
+_SILENT_SECONDS_SHOWN = 20
+"""A round of the controller takes 13 s at most."""
+_EXPIRY_WARNING = timedelta(days=180)
+"""How long before the certificates expire a warning is shown."""
+_STORE_FULL = "the store is nearly full: writes that add data are rejected; delete and purge keys"
+COLUMNS = (
+    ("partition", "index"),
+    ("state", "state"),
+    ("lease ms", "lease_remaining_ms"),
+    ("sequence", "applied_sequence"),
+    ("head", "head"),
+    ("starts", "incarnation"),
+    ("keys from", "recovery_path"),
+    ("sealing", "sealing"),
+    ("secrets in", "secret_memory"),
+    ("etcd", "store_version"),
+    ("agent, partition, store", "process_ids"),
+)
+"""Title of each column, and the field of the JSON form that it shows."""
+
+
+@click.command()
+@click.option("--watch", is_flag=True, help="Refresh until interrupted; with --json one object per line.")
+@data_directory_option
+@json_option
+@click.pass_context
+def status(context: click.Context, watch: bool, data_dir: Path, as_json: bool) -> None:
+    """Show the state of each partition.
+
+    Exit code 0: two or more are serving; 3: not activated, or locked; 5: fewer than two are serving.
+    """
+    try:
+        connection = load_running(data_dir)
+    except NoConnection as error:
+        raise failure_of(error) from None
+    with Pool(connection, connection.observer) as pool:
+        if watch and not as_json:
+            _watch(pool, connection, data_dir)
+        while True:
+            rows = rows_of(pool, connection)
+            answering = [row["index"] for row in rows if row["state"] != "UNREACHABLE"]
+            # One machine of three may only query the partitions' status.
+            found = ceremony_progress.active_ceremonies(pool, [] if connection.only_runs else answering)
+            annotate_activation(rows, found.values())
+            ceremonies = {
+                index: ceremony for index, ceremony in found.items() if not isinstance(ceremony, str)
+            }
+            serving = [row["index"] for row in rows if row["state"] == _SERVING]
+            restore = restore_progress.active_restore(pool, [] if connection.only_runs else serving)
+            if as_json:
+                document = _document(connection, rows, ceremonies)
+                document["restore"] = restore_progress.described(restore) if restore else None
+                click.echo(json.dumps(document))
+            if not watch:
+                break
+            time.sleep(_WATCH_SECONDS)
+            connection = _reload(connection, data_dir)
+    code = _exit_code(rows)
+    if not as_json:
+        _show(connection, rows, ceremonies)
+        _show_pool_activity(connection, restore, answering)
+        _print_next_steps(rows, ceremonies, code)
+    context.exit(code)
+
+
+def _reload(connection: Connection, data_dir: Path | None) -> Connection:
+    """Reload the connection file, because restarted processes have new ids.
+
+    If the file is missing because the pool is stopped or starting, the old connection is returned.
+    """
+    with suppress(NoConnection):
+        return load_connection(data_dir) if data_dir else connection
+    return connection
+
+
+def _watch(pool: Pool, connection: Connection, data_dir: Path | None = None) -> NoReturn:
+    """Show the status until interrupted, redrawing on a terminal and appending tables otherwise."""
+    console = _console()
+    if not sys.stdout.isatty():
+        while True:
+            console.print(table(rows_of(pool, _reload(connection, data_dir)), console))
+            echo()
+            time.sleep(_WATCH_SECONDS)
+    with Live(console=console, refresh_per_second=4) as live:
+        while True:
+            live.update(table(rows_of(pool, _reload(connection, data_dir)), console))
+            time.sleep(_REFRESH_SECONDS)
+
+
+def _console() -> Console:
+    return Console(width=None if sys.stdout.isatty() else _WIDTH_OF_NO_TERMINAL)
+
+
+def _document(
+    connection: Connection, rows: list[dict[str, Any]], ceremonies: dict[int, security_domain_pb2.Ceremony]
+) -> dict[str, Any]:
+    from hsm_pool.cli.security_domain.attempts import described  # with all that verifies evidence
+
+    keys = issuer_key_cache.status(Path(connection.data_directory))
+    return {
+        "pool_id": connection.pool_id,
+        "attended": connection.attended,
+        "partitions": rows,
+        "ceremonies": [{"partition": index, **described(ceremony)} for index, ceremony in ceremonies.items()],
+        "fabric_controller": _fabric_controller(connection),
+        "users": process_facts.measured(connection),
+        **({"issuer_keys": keys} if keys else {}),
+    }
+
+
+def _show(
+    connection: Connection, rows: list[dict[str, Any]], ceremonies: dict[int, security_domain_pb2.Ceremony]
+) -> None:
+    console = _console()
+    console.print(table(rows, console))
+    for row in rows:
+        for line in _lines(row):
+            echo(f"partition {row['index']}: {line}")
+    for line in (*_machines(connection), *_missing_files(connection), *_hardening_lines(rows)):
+        echo(line)
+    if "data_directory" in connection.fabric_controller:
+        for line in _controller_lines(_fabric_controller(connection)):
+            echo(line)
+    if connection.supervisor_process_id is not None:
+        echo(process_facts.in_words(process_facts.measured(connection)))
+    for line in store_lines(rows):
+        echo(line)
+    if keys := issuer_key_cache.status(Path(connection.data_directory)):
+        echo(issuer_key_cache.describe(keys))
+    if ending := certificates_end(Path(connection.client_ca_file)):
+        echo(ending)
+        print_next_steps(f"mhsm backup create --output DIRECTORY\n{start_failures.RECOVER}")
+    if lost := start_failures.lost_pool(connection):
+        echo(lost)
+        print_next_steps(start_failures.RECOVER)
+    for index, ceremony in ceremonies.items():
+        echo(f"partition {index}: ceremony in progress: {ceremony_progress.progress(ceremony)}")
+
+
+def _print_next_steps(
+    rows: list[dict[str, Any]], ceremonies: dict[int, security_domain_pb2.Ceremony], code: int
+) -> None:
+    if ceremonies:
+        # Starting another ceremony would fail.
+        print_next_steps(with_pool_options("mhsm security-domain status"))
+        return
+    for line in repair_commands(rows):
+        print_next_steps(with_pool_options(line))
+    polled = any(row["cause"] == Cause.DOWNLOADED_OVER_REST.name for row in rows)
+    following = {
+        "PROVISIONED": POLL if polled else DOWNLOAD,
+        "LOCKED": _init_recovery(rows),
+    }
+    states = {row["state"] for row in rows}
+    if _SERVING in states:  # a locked partition heals from a serving one
+        return
+    drained = [row["index"] for row in rows if row["state"] == "DRAINED" and not row["half_replaced"]]
+    if drained:  # it has the keys, and gives them to the others when it serves
+        print_next_steps(with_pool_options(f"mhsm-fabric resume {drained[0]}"))
+    elif code:
+        for state in sorted(states & following.keys()):
+            print_next_steps(with_pool_options(following[state]))
+
+
+def _init_recovery(rows: list[dict[str, Any]]) -> str:
+    """Return the command that unlocks the pool at a partition whose disk is intact."""
+    intact = [row["index"] for row in rows if row["state"] == "LOCKED" and not row["store_disk_lost"]]
+    at = f" --partition {intact[0]}" if intact and intact[0] else ""
+    return f"mhsm security-domain init-recovery{at} --output attempt.json"
+
+
+def _show_pool_activity(
+    connection: Connection, restore: backup_pb2.Restore | None, answering: list[int]
+) -> None:
+    """Report a restore or startup that keeps the whole pool from serving, and the next step."""
+    if restore:
+        echo(restore_progress.status_line(restore))
+        print_next_steps(with_pool_options(restore_progress.next_steps(restore)))
+    if not answering and (line := process_facts.starting(connection)):
+        echo(line)
+
+
+def rows_of(pool: Pool, connection: Connection) -> list[dict[str, Any]]:
+    """Return one table row per partition, with the same fields whether or not it responds."""
+    rows: list[dict[str, Any]] = []
+    half_replaced: set[int] = set()
+    for entry in connection.partitions:
+        row: dict[str, Any] = {
+            "index": entry.index,
+            "process_ids": entry.process_ids,
+            "failures": entry.failures,
+            "store_disk_lost": entry.store_disk_lost,
+            "node_agent_hardening": entry.node_agent_hardening if entry.is_here else None,
+            "state": "UNREACHABLE",
+            "reason": "",
+            "cause": "",
+            "fresh": False,
+            **dict.fromkeys(_RESPONSE_FIELDS),
+        }
+        try:
+            response = pool.partition_status(entry.index)
+        except PoolUnreachable:
+            row["reason"] = "it does not respond"
+        except MHSMError as error:
+            row["reason"] = error.message
+        else:
+            half_replaced.update(response.half_replaced)
+            row.update(
+                state=enclave_pb2.PartitionState.Name(response.state).removeprefix("PARTITION_STATE_"),
+                reason=response.state_reason,
+                cause=_cause(response),
+                fresh=response.fresh,
+                lease_remaining_ms=response.lease_remaining_ms,
+                applied_sequence=response.applied_sequence,
+                head=response.head_digest_prefix,
+                incarnation=response.incarnation,
+                sealing=response.sealing,
+                secret_memory=response.secret_memory,
+                store_version=response.store_version,
+                store_full=response.store_full,
+                key_count=response.key_count,
+                recovery_path=response.recovery_path,
+                required=response.required,
+                accepted_shares=response.accepted_shares,
+                audit_records=response.audit_records,
+                audit_cosignatures=response.audit_cosignatures,
+                audit_lost_records=response.audit_lost_records,
+                audit_failure=response.audit_failure,
+                hardening=_measures(response.hardening),
+                ceremony_child_hardening=_measures(response.ceremony_child_hardening),
+            )
+        rows.append(row)
+    for row in rows:
+        row["half_replaced"] = row["index"] in half_replaced
+    return rows
+
+
+def _cause(response: pool_pb2.GetPartitionStatusResponse) -> str:
+    """Return the name of a partition's StateCause, or "" if it has none."""
+    name = pool_pb2.StateCause.Name(response.state_cause) if response.state_cause else ""
+    return name.removeprefix("STATE_CAUSE_")
+
+
+def _lines(row: dict[str, Any]) -> Iterator[str]:
+    """Yield a message for each problem of a partition."""
+    replaced = "its replacement was started and has not finished" if row["half_replaced"] else ""
+    full = _STORE_FULL if row["store_full"] else ""
+    disk = _STORE_DISK_LOST if row["store_disk_lost"] else ""
+    yield from filter(None, (row["reason"], replaced, row["audit_failure"], full, disk))
+    yield from unstable(row)
+
+
+def unstable(row: dict[str, Any]) -> Iterator[str]:
+    """Yield a message, with the log's path, for each process of a partition that keeps exiting."""
+    for name, (what, log) in _PROCESSES.items():
+        failures = row["failures"].get(name, 0)
+        if failures >= _FAILURES_SHOWN:
+            index = row["index"]
+            logs = f"nodes/{index}/logs/{log.format(index=index)}.log and those before it"
+            # The count goes back to zero when a process has run for a while.
+            now = ", and runs at the moment" if row["process_ids"].get(name) else ""
+            yield f"{what} does not stay up: ended {failures} times in a row{now}; " + logs
+
+
+def repair_commands(rows: list[dict[str, Any]]) -> Iterator[str]:
+    """Yield the commands that repair partitions that cannot heal, provided two others are serving."""
+    serving = {row["index"] for row in rows if row["state"] == _SERVING and row["fresh"]}
+    for row in rows:
+        lost = row["state"] == "LOCKED" and row["cause"] == Cause.DISK_IS_EMPTY.name
+        needed = row["half_replaced"] or lost or row["state"] == "QUARANTINED" or row["store_disk_lost"]
+        if needed and len(serving - {row["index"]}) >= _OTHERS_MIN:
+            if row["index"] in serving:  # by the other members of the store
+                yield f"mhsm-fabric drain {row['index']}"
+            yield f"mhsm-fabric replace {row['index']}"
+
+
+def annotate_activation(
+    rows: list[dict[str, Any]], found: Iterable[security_domain_pb2.Ceremony | str]
+) -> None:
+    """Set the reason of each provisioned partition to the progress of an activation on any partition."""
+    for ceremony in found:
+        if not isinstance(ceremony, str) and purpose(ceremony) == "activation":
+            missing = ceremony.required - ceremony.accepted
+            shares = f"{missing} more share{'' if missing == 1 else 's'}"
+            for row in rows:
+                if row["state"] == "PROVISIONED":
+                    row["reason"] = f"the security domain is downloaded; waits for {shares}"
+
+
+def _hardening(rows: list[dict[str, Any]]) -> Iterator[tuple[str, str]]:
+    """Yield (processes, measures): partitions and agents grouped by hardening, then ceremony children."""
+    for who, field in (("partition", "hardening"), ("node agent", "node_agent_hardening")):
+        alike: dict[str, list[str]] = {}
+        for row in rows:
+            if row[field] is not None:
+                alike.setdefault(", ".join(row[field]) or "nothing", []).append(str(row["index"]))
+        for measures, indexes in alike.items():
+            yield f"{who} {', '.join(indexes)}", measures.replace("_", " ")
+    for row in rows:
+        if row.get("ceremony_child_hardening"):
+            measures = ", ".join(row["ceremony_child_hardening"])
+            yield f"ceremony child of partition {row['index']}", measures.replace("_", " ")
+
+
+def _controller_hardening(connection: Connection) -> list[str] | None:
+    """Return the hardening that the running controller reports, or None if its status is unreadable."""
+    controller = connection.fabric_controller
+    try:
+        content = read_own_file(Path(controller["data_directory"]) / "status.json", _STATUS_BYTES_MAX)
+        reported = json.loads(content)["controller"]
+        if reported["process_id"] == process_facts.innermost_process_id(controller["process_id"]):
+            return [str(measure) for measure in reported["hardening"]]
+    except (OSError, ValueError, KeyError, TypeError, RecursionError):
+        pass
+    return None
+
+
+def _hardening_lines(rows: list[dict[str, Any]]) -> Iterator[str]:
+    for who, hardening in _hardening(rows):
+        yield f"{who}: hardened with {hardening}"
+
+
+def _fabric_controller(connection: Connection) -> dict[str, Any]:
+    return {
+        "process_id": connection.fabric_controller["process_id"],
+        "hardening": _controller_hardening(connection),
+        "silent_seconds": _controller_silent_seconds(connection),
+        **_sandbox(connection),
+    }
+
+
+def _controller_lines(controller: dict[str, Any]) -> Iterator[str]:
+    """Yield the status lines of the fabric controller."""
+    if controller["hardening"] is not None:
+        measures = ", ".join(controller["hardening"]).replace("_", " ") or "nothing"
+        yield f"fabric controller: hardened with {measures}"
+    bubblewrap = controller["bubblewrap"]
+    sandbox = "under bubblewrap" if bubblewrap else f"no bubblewrap: {controller['bubblewrap_reason']}"
+    yield f"fabric controller: {sandbox}"
+    silent = controller["silent_seconds"]
+    if silent is not None and silent > _SILENT_SECONDS_SHOWN:
+        yield f"fabric controller: no status for {silent} s: it is stopped or hung"
+
+
+def _machines(connection: Connection) -> Iterator[str]:
+    """Yield the host of each partition that runs on another machine."""
+    for entry in connection.partitions:
+        if not entry.is_here:
+            yield f"partition {entry.index}: on {entry.endpoint.rpartition(':')[0]}"
+
+
+def _missing_files(connection: Connection) -> Iterator[str]:
+    """Yield one line per node that is missing files that cannot be recreated."""
+    for entry in filter(lambda entry: entry.is_here, connection.partitions):
+        lost = data_directory.lost_files(Path(connection.data_directory), entry.index)
+        if lost:
+            yield f"partition {entry.index}: gone: {', '.join(lost)}; {_PUT_BACK}"
+
+
+def store_lines(rows: list[dict[str, Any]]) -> Iterator[str]:
+    """Yield one line per running etcd version, with any warning about it."""
+    for version in sorted({row["store_version"] for row in rows if row["store_version"]}):
+        parsed = etcd_versions.parsed(version)
+        warning = etcd_versions.warning(parsed) if parsed else ""
+        yield f"store: etcd {version}" + (f" ({warning})" if warning else "")
+
+
+def certificates_end(authority: Path) -> str:
+    """Return a warning if the pool's certificates expire soon, otherwise "".
+
+    They cannot be renewed, because most CA keys were deleted after the pool was created. In pools created by
+    older versions they expire after 825 days.
+    """
+    from cryptography import x509
+
+    try:
+        ends = x509.load_pem_x509_certificate(authority.read_bytes()).not_valid_after_utc
+    except (OSError, ValueError):
+        return ""
+    if ends - datetime.now(UTC) > _EXPIRY_WARNING:
+        return ""
+    return f"the pool's certificates expire on {ends:%Y-%m-%d} and cannot be renewed: it then stops serving"
+
+
+def _controller_silent_seconds(connection: Connection) -> int | None:
+    """Return the seconds since the controller last wrote its status file, or None if it never did."""
+    try:
+        written_at = (Path(connection.fabric_controller["data_directory"]) / "status.json").lstat().st_mtime
+    except (OSError, KeyError):
+        return None
+    return max(0, int(time.time() - written_at))
+
+
+def _sandbox(connection: Connection) -> dict[str, Any]:
+    """Return whether the controller runs under bubblewrap, as the kernel says, and else why not."""
+    controller = connection.fabric_controller
+    found = process_facts.own_namespaces(controller["process_id"], connection.supervisor_process_id)
+    reason = controller.get("sandbox", {}).get("reason") or "not known"
+    return {"bubblewrap": found, "bubblewrap_reason": "" if found else reason}
+
+
+def _measures(values: Iterable[pool_pb2.HardeningMeasure.ValueType]) -> list[str]:
+    names = (pool_pb2.HardeningMeasure.Name(value) for value in values)
+    return [name.removeprefix("HARDENING_MEASURE_").lower() for name in names]
+
+
+def _exit_code(rows: list[dict[str, Any]]) -> int:
+    if sum(row["state"] == _SERVING and row["fresh"] for row in rows) >= 2:
+        return 0
+    states = {row["state"] for row in rows}
+    if _SERVING not in states and states & {"PROVISIONED", "LOCKED"}:
+        return LOCKED
+    return UNREACHABLE
+
+
+def table(rows: list[dict[str, Any]], console: Console) -> RenderableType:
+    """Return the status table with as many of COLUMNS, from the left, as fit the terminal.
+
+    Cells are never wrapped. A last line says how many columns do not fit.
+    """
+    for count in range(len(COLUMNS), 0, -1):
+        fitting = Table(box=None, pad_edge=False)
+        for title, _ in COLUMNS[:count]:
+            fitting.add_column(title, no_wrap=True)
+        for row in rows:
+            fitting.add_row(*(Text(escape(_cell(row, field))) for _, field in COLUMNS[:count]))
+        unbounded = console.options.update(max_width=_WIDTH_MAX)
+        if Measurement.get(console, unbounded, fitting).maximum <= console.width:
+            break
+    if count == len(COLUMNS):
+        return fitting
+    reported = f"{len(COLUMNS) - count} columns do not fit: mhsm status --json"
+    return Group(fitting, Text(reported, no_wrap=True, overflow="ellipsis"))
+
+
+def _cell(row: dict[str, Any], field: str) -> str:
+    value = row[field]
+    if field == "state":
+        return str(value).lower()
+    if field == "process_ids":
+        return " ".join("-" if process_id is None else str(process_id) for process_id in value.values())
+    return "-" if value is None else str(value)

@@ -1,0 +1,56 @@
+"""An activated pool that exists for the duration of one command."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from hsm_pool.cli.common.exit_codes import fail
+from hsm_pool.cli.common.terminal import echo
+from hsm_pool.node.supervision.processes import dying_with_parent
+from hsm_pool.tools.interruption import interruptible
+
+_MHSM: Final = (sys.executable, "-P", "-m", "hsm_pool.cli")
+_ADVICE: Final = ("next:", "hint:")
+"""Starts the lines of ``mhsm up`` that do not apply to a pool that is removed."""
+_CLEANUP: Final = (
+    'read -r _; directory=$1; shift; "$@" down --data-dir "$directory/pool"; rm -rf "$directory"'
+)
+"""Runs when its standard input is closed, which also happens if this process is killed."""
+
+
+@contextmanager
+def temporary_pool(name: str | None) -> Iterator[Path]:
+    """Start a pool in a temporary directory, yield its data directory, then stop and remove it."""
+    directory = Path(tempfile.mkdtemp(prefix="mhsm-run-"))
+    cleanup = subprocess.Popen(
+        ["sh", "-c", _CLEANUP, "sh", str(directory), *_MHSM],  # noqa: S607
+        stdin=subprocess.PIPE,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+        start_new_session=True,
+    )
+    try:
+        _start(directory / "pool", name)
+        yield directory / "pool"
+    finally:
+        cleanup.communicate()
+
+
+def _start(directory: Path, name: str | None) -> None:
+    command = [*_MHSM, "up", "--activate", "--data-dir", str(directory), *(["--name", name] if name else [])]
+    if sys.stderr.isatty():
+        echo("mhsm: starting a temporary pool", err=True)
+    with interruptible():
+        started = subprocess.run(
+            dying_with_parent(command), stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
+        )
+    if started.returncode:
+        echo(*(line for line in started.stderr.splitlines() if not line.startswith(_ADVICE)), err=True)
+        advice = "to keep the logs, start a pool with mhsm up --activate"
+        fail("the temporary pool did not start, and was removed", advice, max(started.returncode, 1))

@@ -1,0 +1,109 @@
+"""The part of ``mhsm up`` that concerns the local cloud: its options, and waiting for the other pools."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+import click
+
+from hsm_pool import limits
+from hsm_pool.cli.common.exit_codes import fail
+from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.pool import cloud_options, start_failures
+from hsm_pool.cloud import routes
+from hsm_pool.cloud import settings as cloud_settings
+from hsm_pool.node.provisioning import ports
+from hsm_pool.node.supervision.process_facts import supervisor_process_id
+
+F = TypeVar("F", bound=Callable[..., Any])
+OPTIONS: Final[tuple[str, ...]] = ("name", "proxy_port", "allowed_hosts", "managed_hsms_max")
+"""Fields of the cloud settings that are options."""
+NO_GATEWAY: Final = (
+    "--name, --proxy-port, --allow-host and --managed-hsms-max need a pool that runs on one machine and has "
+    "the development issuer"
+)
+_WAIT_SECONDS: Final = 90.0
+_POLL_SECONDS: Final = 0.1
+
+
+def options(function: F) -> F:
+    """Add the options."""
+    for option in (
+        click.option(
+            "--managed-hsms-max",
+            type=click.IntRange(0, limits.MANAGED_HSMS_MAX),
+            default=limits.MANAGED_HSMS_DEFAULT,
+            show_default=True,
+            help="How many more Managed HSMs programs may create, each with a pool of its own.",
+        ),
+        cloud_options.allow_host_option("Replaces the stored list; none clears it."),
+        click.option(
+            "--proxy-port",
+            type=click.IntRange(1024, ports.PORT_MAX),
+            metavar="PORT",
+            help="Port of the gateway, from now on. By default the pool chooses a free port and keeps it.",
+        ),
+        click.option(
+            "--name",
+            callback=cloud_options.checked_hsm_name,
+            help="Name of the Managed HSM, from now on: mhsm run serves it as NAME.managedhsm.azure.net.",
+        ),
+    ):
+        function = option(function)
+    return function
+
+
+def refuse_hosted(directory: Path) -> None:
+    """End the command if another pool starts and stops this one."""
+    if cloud_settings.load(directory).hosted:
+        first = directory.absolute().parents[1]
+        fail(f"this pool starts and stops with the pool in {first}", "run the command with that --data-dir")
+
+
+def store_choices(directory: Path, chosen: dict[str, Any]) -> None:
+    """Store the options that the user gave, or end the command if the pool cannot have them."""
+    if not chosen:
+        return
+    if not cloud_settings.is_supported(directory):
+        fail(NO_GATEWAY, "mhsm up")
+    if chosen.get("allowed_hosts") == ("none",):
+        chosen = chosen | {"allowed_hosts": ()}
+    stored = cloud_settings.load(directory)
+    wanted = replace(stored, **chosen)
+    if wanted == stored:
+        return
+    if supervisor_process_id(directory) is not None:
+        fail(
+            "the pool is running: new settings apply from its next start", "mhsm down\nthe same command again"
+        )
+    if wanted.name and cloud_settings.hosted_directory(directory, wanted.name).exists():
+        fail(f"--name: another Managed HSM is named {wanted.name}", "choose another name")
+    if wanted.proxy_port != stored.proxy_port:
+        if wanted.proxy_port in {*ports.own_ports(directory), ports.rest_port(directory)}:
+            fail(f"--proxy-port: the pool already uses port {wanted.proxy_port}", "choose another port")
+        if taken := ports.first_taken([f"127.0.0.1:{wanted.proxy_port}"]):
+            fail(f"--proxy-port: {start_failures.taken(taken)[0]}", "choose another port")
+    cloud_settings.store(directory, wanted)
+
+
+def await_hosted_pools(directory: Path, first_pool_name: str) -> None:
+    """Wait for the Managed HSMs that programs created earlier, and warn about those that do not start."""
+    deadline, announced = time.monotonic() + _WAIT_SECONDS, False
+    while True:
+        hsms = routes.read(directory / routes.FILE).hsms
+        others = {name: hsm.status for name, hsm in hsms.items() if name != first_pool_name.lower()}
+        starting = [name for name, status in others.items() if status == "starting"]
+        if not starting or time.monotonic() > deadline:
+            break
+        if not announced:
+            announced = True
+            echo(f"waiting for the other Managed HSMs: {', '.join(starting)}", err=True)
+        time.sleep(_POLL_SECONDS)
+    for name, status in others.items():
+        if status in {"starting", "failed"}:
+            log = cloud_settings.hosted_directory(directory, name).with_name(f"{name}.log")
+            echo(f"warning: the Managed HSM {name} has not started; see {log}", err=True)

@@ -1,0 +1,1 @@
+"""The security-domain, ceremony, officers and attest commands."""

@@ -1,0 +1,433 @@
+"""mhsm ceremony: running a written plan, and checking the transcript that it leaves."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from importlib import metadata
+from pathlib import Path
+from typing import Any
+
+import click
+from rich.console import Console
+
+from hsm_pool.cli.common import exit_codes
+from hsm_pool.cli.common.exit_codes import fail
+from hsm_pool.cli.common.files import refuse_existing, reject_stdout, write_new
+from hsm_pool.cli.common.input_files import fail_on_parse_error, read_bounded, read_value
+from hsm_pool.cli.common.options import data_directory_option, json_option
+from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.runner import failure_of
+from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.security_domain import ceremony_progress
+from hsm_pool.client import audit_calls
+from hsm_pool.client.connection import Connection, NoConnection, load_connection
+from hsm_pool.client.pool import Pool
+from hsm_pool.tools.ceremony_runner import transcript, verification
+from hsm_pool.tools.ceremony_runner.display import show_parameters, show_plan, show_step
+from hsm_pool.tools.ceremony_runner.interaction import (
+    ABORT,
+    CONTINUE,
+    AnswersInteraction,
+    Interaction,
+    TerminalInteraction,
+)
+from hsm_pool.tools.ceremony_runner.plan import (
+    DATA_DIRECTORY,
+    Parameter,
+    Plan,
+    PlanRefused,
+    check_value,
+    read_plan,
+)
+from hsm_pool.tools.ceremony_runner.runner import Runner
+from hsm_pool.tools.ceremony_runner.transcript import COMPLETED, FAILED, IdentityRefused, Journal
+from hsm_pool.tools.ceremony_runner.verification import TranscriptRefused
+from security_domain.errors import UnreadableFile
+from security_domain.saved_json import canonical_octets
+
+ANSWERS_BYTES_MAX = 64 * 1024
+_STATUS_SECONDS = 3.0
+"""Timeout for asking a partition whether it has a ceremony in progress, before and after a run."""
+PLANS = Path(__file__).resolve().parents[2] / "tools" / "ceremony_runner" / "plans"
+
+
+@click.group("ceremony")
+def ceremony_group() -> None:
+    """Run ceremonies from a written plan, with a signed transcript."""
+
+
+@ceremony_group.command("list")
+@json_option
+def list_plans(as_json: bool) -> None:
+    """List the built-in plans. Copy and edit one for a different number of officers."""
+    plans = {path: read_plan(path) for path in sorted(PLANS.glob("*.yaml"))}
+    report(
+        {
+            "plans": [
+                {
+                    "name": path.stem,
+                    "title": plan.title,
+                    "steps": len(plan.steps),
+                    "digest": plan.digest,
+                    "words": plan.words,
+                    "file": str(path),
+                }
+                for path, plan in plans.items()
+            ]
+        },
+        as_json=as_json,
+        text=[f"{path.stem:16} {plan.title} ({len(plan.steps)} steps)" for path, plan in plans.items()],
+        following="mhsm ceremony run activation --dry-run",
+    )
+
+
+@ceremony_group.command("run")
+@click.argument("plan_name", metavar="PLAN")
+@click.option(
+    "--output",
+    "output_file",
+    type=click.Path(path_type=Path),
+    callback=reject_stdout,
+    help="The transcript to write.",
+)
+@click.option("--dry-run", is_flag=True, help="Print every step; run nothing, write nothing.")
+@click.option(
+    "--answers",
+    "answers_file",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help='Answers for an unattended run: {"parameters": {NAME: VALUE}, "confirm": ["continue", ...]}.',
+)
+@data_directory_option
+@json_option
+@click.pass_context
+def run(
+    context: click.Context,
+    plan_name: str,
+    output_file: Path | None,
+    dry_run: bool,
+    answers_file: Path | None,
+    data_dir: Path,
+    as_json: bool,
+) -> None:
+    """Run the ceremony PLAN: a file, or the name of a plan that `mhsm ceremony list` shows.
+
+    At a terminal, a failed step can be retried. Exit code 0: completed; 1: a step failed; 130: aborted. In
+    each case the transcript is written and signed with the administrator's key. A security-domain ceremony
+    that the plan started but did not finish stays open, and is reported at the end.
+    """
+    try:
+        plan = _find_plan(plan_name)
+        answers = _read_answers(answers_file, plan) if answers_file else None
+        if dry_run:
+            _dry_run(plan, answers or {}, data_dir, as_json=as_json)
+            return
+        if output_file is None:
+            raise click.UsageError("give --output or --dry-run")
+        context.exit(_run(plan, answers, output_file, data_dir, as_json=as_json))
+    except PlanRefused as error:
+        fail(f"{plan_name}: {error}", "mhsm ceremony run --help", exit_codes.USAGE)
+    except IdentityRefused as error:
+        fail(str(error), "--data-dir names the pool whose administrator signs")
+    except NoConnection as error:
+        raise failure_of(error) from None
+
+
+def _run(
+    plan: Plan, answers: dict[str, Any] | None, output_file: Path, data_dir: Path, *, as_json: bool
+) -> int:
+    _refuse_used_name(output_file)
+    connection = load_connection(data_dir)
+    files = connection.clients.get("administrator")
+    if files is None:
+        raise IdentityRefused("the connection file names no administrator")
+    identity = transcript.load_identity(
+        read_bounded(Path(files.certificate_file), transcript.PEM_BYTES_MAX),
+        read_bounded(Path(files.key_file), transcript.PEM_BYTES_MAX),
+        connection.pool_id,
+    )
+    console = Console(stderr=True)
+    interaction: Interaction
+    if answers is None:
+        if not sys.stdin.isatty():
+            raise click.UsageError("confirming the steps needs a terminal; without one use --answers")
+        interaction = terminal = TerminalInteraction(console)
+        values = {parameter.name: _ask(terminal, parameter) for parameter in plan.parameters}
+    else:
+        interaction = AnswersInteraction(answers["confirm"])
+        values = _parameter_values(plan, answers["parameters"])
+    values[DATA_DIRECTORY] = _data_directory(data_dir)
+    missing = [parameter.name for parameter in plan.parameters if parameter.name not in values]
+    if missing:
+        raise PlanRefused(f"parameter {missing[0]} has no value")
+    steps = plan.filled(values)
+    header = transcript.make_header(
+        plan,
+        values,
+        identity,
+        connection.pool_id,
+        f"mhsm-pool-simulator {metadata.version('mhsm-pool-simulator')}",
+        "terminal" if answers is None else "file",
+    )
+    try:
+        journal = Journal(output_file, header)
+    except FileExistsError:
+        _refuse_used_name(output_file)
+        raise
+
+    def write(content: bytes) -> None:
+        write_new(output_file, content)
+        transcript.sync_directory(output_file.parent)
+
+    before = _active_attempts(connection)
+    outcome = Runner(plan, steps, console, interaction).run(
+        journal, identity, write, lambda: audit_calls.newest_checkpoints(connection)
+    )
+    digest = transcript.sha256(outcome.transcript)
+    left_open: list[int] = []
+    if outcome.result != COMPLETED:
+        left_open = [
+            index for index, attempt in _active_attempts(connection).items() if before.get(index) != attempt
+        ]
+    following = [f"mhsm ceremony verify {output_file} --ca-file {connection.client_ca_file}"]
+    for index in left_open:
+        following += [
+            "to finish it by hand, see what is missing:",
+            "mhsm security-domain status",
+            "to discard its shares:",
+            f"mhsm security-domain cancel --partition {index}",
+        ]
+    report(
+        {
+            "transcript": str(output_file),
+            "result": outcome.result,
+            "reason": outcome.reason,
+            "steps_done": outcome.steps_done,
+            "steps": len(steps),
+            "digest": digest,
+            "left_open": left_open,
+        },
+        as_json=as_json,
+        text=[
+            f"{outcome.result}: {outcome.steps_done} of {len(steps)} steps; transcript {output_file}",
+            *([outcome.reason] if outcome.reason else []),
+            *(f"a security-domain ceremony is still open at partition {index}" for index in left_open),
+        ],
+        following="\n".join(following),
+    )
+    return {COMPLETED: 0, FAILED: exit_codes.FAILED}.get(outcome.result, exit_codes.INTERRUPTED)
+
+
+@ceremony_group.command("verify")
+@click.argument("transcript_file", metavar="TRANSCRIPT", type=click.Path(dir_okay=False, path_type=Path))
+@click.option(
+    "--ca-file",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="Certificate of the pool's client CA, stored separately from the transcript.",
+)
+@click.option(
+    "--file",
+    "files",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    multiple=True,
+    help="An input, output or plan file whose digest must be in the transcript.",
+)
+@json_option
+def verify(transcript_file: Path, ca_file: Path | None, files: tuple[Path, ...], as_json: bool) -> None:
+    """Check a transcript, offline: signature, chain, plan, and the digests of files.
+
+    Exit code 0: the transcript is authentic, even if the ceremony failed; 6: it does not verify.
+    """
+    journal = transcript.journal_path(transcript_file)
+    if not transcript_file.exists() and journal.exists():
+        _refuse_unfinished(journal)
+    if transcript_file.name.endswith(transcript.JOURNAL_SUFFIX):
+        _refuse_unfinished(transcript_file)
+    ca_pem = read_bounded(ca_file, transcript.PEM_BYTES_MAX) if ca_file else None
+    try:
+        verified = verification.verify(read_bounded(transcript_file, transcript.TRANSCRIPT_BYTES_MAX), ca_pem)
+    except TranscriptRefused as error:
+        fail(f"{transcript_file}: {error}", "", exit_codes.VERIFICATION)
+    found = [_match(path, verified) for path in files]
+    document = verified.document
+    authority = (
+        "the certificate was issued by the given CA"
+        if verified.certificate_checked
+        else "no --ca-file: the signature only proves integrity under the embedded certificate"
+    )
+    lines = [
+        f"verified: {verified.plan.title}",
+        f"result:   {verified.result}, {verified.steps_done} of {len(verified.plan.steps)} steps"
+        + (f" ({verified.reason})" if verified.reason else ""),
+        f"time:     {document['started']} to {document['ended']}",
+        f"plan:     {verified.plan.words}",
+        f"signer:   {verified.signer}; {authority}",
+    ]
+    if document["answers"] == "file":
+        lines.append("answers:  from a file; nobody confirmed the steps")
+    lines += [f"file:     {path} is {where}" for path, where in found]
+    report(
+        {
+            "verified": True,
+            "result": verified.result,
+            "reason": verified.reason,
+            "steps_done": verified.steps_done,
+            "steps": len(verified.plan.steps),
+            "title": verified.plan.title,
+            "plan_digest": verified.plan.digest,
+            "started": document["started"],
+            "ended": document["ended"],
+            "answers": document["answers"],
+            "signer": verified.signer,
+            "certificate_checked": verified.certificate_checked,
+            "files": [{"file": path, "evidence": where} for path, where in found],
+        },
+        as_json=as_json,
+        text=lines,
+        following=""
+        if verified.certificate_checked
+        else f"mhsm ceremony verify {transcript_file} --ca-file CA",
+    )
+
+
+def _active_attempts(connection: Connection) -> dict[int, bytes]:
+    """Return the attempt id of each reachable partition's security-domain ceremony in progress."""
+    with Pool(connection, "administrator", timeout_seconds=_STATUS_SECONDS) as pool:
+        found = ceremony_progress.active_ceremonies(pool, range(len(connection.partitions)))
+    return {index: entry.attempt_id for index, entry in found.items() if not isinstance(entry, str)}
+
+
+def _match(path: Path, verified: verification.Verified) -> tuple[str, str]:
+    """Return the path and the role that the file has in the transcript, or exit if it has none."""
+    seen = transcript.evidence(str(path))["sha256"]
+    digests = {seen: ""}
+    with suppress(UnreadableFile):
+        written = canonical_octets(read_bounded(path, transcript.EVIDENCE_BYTES_MAX))
+        digests.setdefault(transcript.sha256(written), " (the same content, formatted differently)")
+    for where, recorded in verified.evidence():
+        if recorded["sha256"] in digests:
+            return str(path), where + digests[recorded["sha256"]]
+    fail(f"{path} is not recorded in this transcript (SHA-256 {seen})", "", exit_codes.VERIFICATION)
+
+
+def _refuse_unfinished(journal: Path) -> None:
+    try:
+        unfinished = verification.read_journal(read_bounded(journal, transcript.TRANSCRIPT_BYTES_MAX))
+    except TranscriptRefused as error:
+        fail(f"{journal}: {error}", "", exit_codes.VERIFICATION)
+    current = f"; step {unfinished.under_way} was in progress" if unfinished.under_way else ""
+    fail(
+        f"{journal} is the journal of an unfinished ceremony ({unfinished.title}): "
+        f"{unfinished.steps_done} of {unfinished.steps} steps done{current}; it is not signed",
+        "keep it as evidence, and hold the ceremony again with another --output",
+        exit_codes.VERIFICATION,
+    )
+
+
+def _refuse_used_name(output_file: Path) -> None:
+    refuse_existing(output_file)
+    journal = transcript.journal_path(output_file)
+    if journal.exists():
+        fail(
+            f"{journal} exists: a ceremony with this name is unfinished or in progress",
+            f"mhsm ceremony verify {output_file}\nchoose another name and keep the journal",
+        )
+
+
+def _find_plan(name: str) -> Plan:
+    path = Path(name)
+    built_in = PLANS / f"{name.removesuffix('.yaml')}.yaml"
+    if not path.is_file() and path.name == name and built_in.is_file():
+        path = built_in
+    if not path.is_file():
+        raise PlanRefused("no such file, and no plan of this name (mhsm ceremony list)")
+    return read_plan(path)
+
+
+def _data_directory(data_dir: Path) -> str:
+    return check_value(Parameter(DATA_DIRECTORY, "", "path", None), str(data_dir.absolute()))
+
+
+def _ask(terminal: TerminalInteraction, parameter: Parameter) -> str:
+    """Ask for a parameter until its value is acceptable."""
+    default = f" [{parameter.default}]" if parameter.default is not None else ""
+    while True:
+        answer = terminal.line(f"{parameter.prompt}{default}: ")
+        if answer is None:
+            raise click.Abort
+        try:
+            return check_value(parameter, answer.strip() or parameter.default or "")
+        except PlanRefused as error:
+            echo(str(error), err=True)
+
+
+def _parameter_values(plan: Plan, values: Mapping[str, str]) -> dict[str, str]:
+    """Return each parameter's given or default value, omitting parameters that have neither."""
+    given: dict[str, str] = {}
+    for parameter in plan.parameters:
+        value = values.get(parameter.name, parameter.default)
+        if value is not None:
+            given[parameter.name] = check_value(parameter, value)
+    return given
+
+
+def _read_answers(path: Path, plan: Plan) -> dict[str, Any]:
+    """Read and validate an answers file. ``confirm`` has one entry per step, or ends with an abort."""
+    with fail_on_parse_error(path, "holds no answers", "mhsm ceremony run --help", exit_codes.USAGE):
+        content = read_value(path, ANSWERS_BYTES_MAX)
+    if not isinstance(content, dict) or not content.keys() <= {"parameters", "confirm"}:
+        fail(f"{path} must be an object with only the fields parameters and confirm", "", exit_codes.USAGE)
+    parameters, confirm = content.get("parameters", {}), content.get("confirm", [])
+    names = {parameter.name for parameter in plan.parameters}
+    if not isinstance(parameters, dict) or not parameters.keys() <= names:
+        fail(
+            f"{path}: parameters must be an object with names of the plan's parameters", "", exit_codes.USAGE
+        )
+    if not all(isinstance(value, str | int) and not isinstance(value, bool) for value in parameters.values()):
+        fail(f"{path}: each parameter must be a string or an integer", "", exit_codes.USAGE)
+    if not isinstance(confirm, list) or not all(answer in (CONTINUE, ABORT) for answer in confirm):
+        fail(f'{path}: confirm must be a list of "{CONTINUE}" and "{ABORT}"', "", exit_codes.USAGE)
+    complete = len(confirm) == len(plan.steps) or (ABORT in confirm and len(confirm) <= len(plan.steps))
+    if "confirm" in content and not complete:
+        fail(
+            f"{path}: confirm must have one answer for each of {len(plan.steps)} steps", "", exit_codes.USAGE
+        )
+    return {"parameters": {name: str(value) for name, value in parameters.items()}, "confirm": confirm}
+
+
+def _dry_run(plan: Plan, answers: Mapping[str, Any], data_dir: Path, *, as_json: bool) -> None:
+    """Print the steps; a parameter without a value stays as its placeholder."""
+    values = _parameter_values(plan, answers.get("parameters", {}))
+    values[DATA_DIRECTORY] = _data_directory(data_dir)
+    steps = plan.filled(values)
+    console = Console(stderr=as_json)
+    show_plan(console, plan)
+    show_parameters(console, plan, values)
+    for number, step in enumerate(steps, start=1):
+        show_step(console, number, len(steps), step)
+    if as_json:
+        click.echo(
+            json.dumps(
+                {
+                    "dry_run": True,
+                    "result": "",
+                    "transcript": None,
+                    "steps_done": 0,
+                    "steps": len(steps),
+                    "plan_digest": plan.digest,
+                    "parameters": [
+                        {
+                            "name": parameter.name,
+                            "prompt": parameter.prompt,
+                            "kind": parameter.kind,
+                            "default": parameter.default,
+                            "value": values.get(parameter.name),
+                        }
+                        for parameter in plan.parameters
+                    ],
+                    "commands": [list(step.command) for step in steps],
+                }
+            )
+        )

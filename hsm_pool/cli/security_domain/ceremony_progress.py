@@ -1,0 +1,158 @@
+"""Text for a ceremony's progress, result and next step."""
+
+from __future__ import annotations
+
+import shlex
+import time
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from hsm_pool.cli.common.exit_codes import LOCKED, fail
+from hsm_pool.errors import MHSMError
+from mhsm.enclave.v1 import enclave_pb2
+from mhsm.security_domain.v1 import security_domain_pb2
+
+if TYPE_CHECKING:
+    from hsm_pool.client.pool import Pool
+
+ATTEMPT_FILE, DOMAIN_FILE, OFFICER_KEY = "ATTEMPT.json", "SECURITY-DOMAIN.json", "OFFICER.key"
+"""Placeholders for unknown file names in suggested commands."""
+_UNLOCKED_SECONDS = 10.0
+"""How long to wait for an unlocked partition to serve. After that, ``mhsm status`` shows why not."""
+_POLL_SECONDS = 0.1
+_DONE = {
+    security_domain_pb2.CEREMONY_PURPOSE_ACTIVATION: "the pool is active",
+    security_domain_pb2.CEREMONY_PURPOSE_RECOVERY: "the pool is unlocked",
+    security_domain_pb2.CEREMONY_PURPOSE_VERIFICATION: "a quorum can open the security domain",
+    security_domain_pb2.CEREMONY_PURPOSE_SHARE_ROTATION: "the new file is in force",
+    security_domain_pb2.CEREMONY_PURPOSE_NEW_GENERATION: "the new generation is in force",
+}
+
+
+def purpose(ceremony: security_domain_pb2.Ceremony) -> str:
+    """Return what a ceremony is for, in one word."""
+    name = security_domain_pb2.CeremonyPurpose.Name(ceremony.purpose)
+    return name.removeprefix("CEREMONY_PURPOSE_").lower()
+
+
+def stage(ceremony: security_domain_pb2.Ceremony) -> str:
+    """Return whose shares a share rotation waits for, or "" for the single-stage ceremonies."""
+    if ceremony.purpose != security_domain_pb2.CEREMONY_PURPOSE_SHARE_ROTATION:
+        return ""
+    return "new officers" if ceremony.new_file else "old quorum"
+
+
+def active_ceremonies(
+    pool: Pool, partitions: Iterable[int] = range(3)
+) -> dict[int, security_domain_pb2.Ceremony | str]:
+    """Return the ceremonies in progress by partition index, or the error message if a query failed."""
+    found: dict[int, security_domain_pb2.Ceremony | str] = {}
+    for index in partitions:
+        try:
+            ceremony = pool.get_ceremony(index)
+        except MHSMError as error:
+            found[index] = error.message
+            continue
+        if ceremony:
+            found[index] = ceremony
+    return found
+
+
+def progress(ceremony: security_domain_pb2.Ceremony) -> str:
+    """Return the purpose, stage and share count of a ceremony in progress."""
+    parts = [purpose(ceremony).replace("_", " ")]
+    if stage(ceremony):
+        parts.append(f"stage: {stage(ceremony)}")
+    if ceremony.required:
+        parts.append(f"{ceremony.accepted} of {ceremony.required} shares")
+    else:
+        parts.append("waits for a restore blob")
+    return ", ".join(parts)
+
+
+def following(ceremony: security_domain_pb2.Ceremony) -> str:
+    """Return the next command of a ceremony in progress, with placeholders for the file names."""
+    if not ceremony.required:
+        return "mhsm security-domain restore-blob --help\nmhsm security-domain upload --help"
+    if ceremony.new_file and not ceremony.accepted and purpose(ceremony) != "activation":
+        return fetch_file(ceremony.partition_index)
+    return submit_share()
+
+
+def fetch_file(partition: int) -> str:
+    """Return the command that fetches the new security-domain file for its officers."""
+    return f"mhsm security-domain fetch-file --partition {partition} --output FILE"
+
+
+def submit_share(
+    attempt: Path | str = ATTEMPT_FILE, domain_file: Path | str = DOMAIN_FILE, key: Path | str = OFFICER_KEY
+) -> str:
+    """Return an officer's submit-share command, with upper-case placeholders for unknown files."""
+    return (
+        f"mhsm security-domain submit-share --attempt {shlex.quote(str(attempt))} "
+        f"--security-domain {shlex.quote(str(domain_file))} --officer-key {shlex.quote(str(key))}"
+    )
+
+
+def officer_key(certificates: Sequence[Path]) -> Path | str:
+    """Return the key file next to the first certificate, or a placeholder if there is none."""
+    beside = certificates[0].with_suffix(".key")
+    return beside if beside.is_file() else OFFICER_KEY
+
+
+def download_command(certificates: Iterable[Path], required: int) -> str:
+    """Return the command that creates a security domain for these officers."""
+    return (
+        f"mhsm security-domain download --required {required} --output security-domain.json "
+        "--attempt-output activation.json "
+        + " ".join(f"--officer {shlex.quote(str(path))}" for path in certificates)
+    )
+
+
+def done(ceremony: security_domain_pb2.Ceremony) -> str:
+    """Describe the result of a completed ceremony."""
+    if ceremony.new_pool:
+        return "the pool is in the recovered security domain, and empty"
+    return _DONE.get(ceremony.purpose, "")
+
+
+def await_unlocked(pool: Pool, ceremony: security_domain_pb2.Ceremony) -> None:
+    """After an unlock, wait until the partition serves. Exit if it is quarantined or stays drained."""
+    recovery = ceremony.purpose == security_domain_pb2.CEREMONY_PURPOSE_RECOVERY
+    if not ceremony.complete or not recovery or ceremony.new_pool:
+        return
+    index, until = ceremony.partition_index, time.monotonic() + _UNLOCKED_SECONDS
+    drained = False
+    while time.monotonic() < until:
+        try:
+            status = pool.partition_status(index)
+        except MHSMError:
+            return  # the shares were accepted; mhsm status shows the rest
+        if status.fresh:
+            return
+        if status.state == enclave_pb2.PARTITION_STATE_QUARANTINED:
+            fail(
+                f"the quorum is complete, but partition {index} may not serve: {status.state_reason}",
+                "unlock the pool at another partition\n"
+                f"mhsm security-domain init-recovery --partition {(index + 1) % 3} --output attempt.json",
+                LOCKED,
+            )
+        drained = status.state == enclave_pb2.PARTITION_STATE_DRAINED
+        time.sleep(_POLL_SECONDS)
+    if drained:  # and no controller has resumed it meanwhile
+        fail(
+            f"the quorum is complete, but partition {index} is drained: it serves no clients and sends no "
+            "keys to the other partitions",
+            f"mhsm-fabric resume {index}",
+            LOCKED,
+        )
+
+
+def after(ceremony: security_domain_pb2.Ceremony) -> str:
+    """Return what to do after a complete ceremony."""
+    if ceremony.new_pool:
+        return "mhsm backup restore --from BACKUP"
+    if ceremony.purpose == security_domain_pb2.CEREMONY_PURPOSE_NEW_GENERATION:
+        return "existing backups belong to the old generation\nmhsm backup create --output DIRECTORY"
+    return "mhsm status"

@@ -1,0 +1,233 @@
+"""Evidence files, and the roots and policy that verify them. Works offline."""
+
+from __future__ import annotations
+
+import base64
+import re
+import tempfile
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, TypeVar
+
+import click
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+
+from hsm_pool.cli.common.exit_codes import fail
+from hsm_pool.cli.common.input_files import named, read_bounded
+from hsm_pool.client.connection import NoConnection, load_connection
+from hsm_pool.errors import EvidenceRefused
+from hsm_pool.node.provisioning import data_directory
+from hsm_pool.partition.attestation import admission_policy as admission
+from hsm_pool.partition.attestation.claims import Claims
+from hsm_pool.partition.attestation.verifier import Expected, TrustAnchors, Verifier, claimed_pool_id
+from hsm_pool.partition.firmware.slots import Slots
+from mhsm.evidence.v1 import evidence_pb2
+from security_domain import certificates
+from security_domain.fingerprints import words
+
+F = TypeVar("F", bound=Callable[..., Any])
+_ROOT_NAME = re.compile(r"CN=pool ([0-9a-f]{8}) ")
+_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+_DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
+
+
+def anchor_options(function: F) -> F:
+    """Add --platform-root, --owner-root, --policy and --firmware-repository."""
+    text = "A copy of the publisher's firmware repository; the images in it are also trusted."
+    function = click.option("--firmware-repository", type=_DIRECTORY, default=None, help=text)(function)
+    text = "Admission policy (JSON); by default the data directory's, else only the installed code."
+    return root_options(click.option("--policy", type=_FILE, default=None, help=text)(function))
+
+
+def root_options(function: F) -> F:
+    """Add --platform-root and --owner-root."""
+    for option, text in (
+        ("--owner-root", "The pool owner's root, PEM; by default the data directory's."),
+        ("--platform-root", "The platform's root, PEM; by default the data directory's."),
+    ):
+        function = click.option(option, type=_FILE, default=None, help=text)(function)
+    return function
+
+
+@dataclass(frozen=True, slots=True)
+class Anchors:
+    """The root certificates and policy that this machine verifies evidence with."""
+
+    verifier: Verifier
+    words: dict[str, str]
+    """Word fingerprints of the roots, keyed by "platform" and "owner"."""
+    pool_id: str
+    """The roots' pool id; only a prefix if the roots were given as files, and "" if unknown."""
+    swapped: Verifier
+    """A verifier with the two roots exchanged, used only to diagnose swapped options."""
+    firmware_versions: dict[bytes, int] = field(default_factory=dict)
+    """Version of each measurement that the firmware repository given vouches for."""
+
+    def verify(self, source: Path, evidence: evidence_pb2.Evidence, expected: Expected) -> Claims:
+        """Return the claims of evidence from a file.
+
+        Raises:
+            EvidenceRefused: The evidence does not verify. The message notes if the file belongs to another
+                pool or the roots are swapped.
+        """
+        try:
+            return self.verifier.verify(evidence, expected)
+        except EvidenceRefused as refused:
+            raise EvidenceRefused(f"{refused.message}{self._confused(source, evidence, expected)}") from None
+
+    def _confused(self, source: Path, evidence: evidence_pb2.Evidence, expected: Expected) -> str:
+        claimed = claimed_pool_id(evidence)
+        if claimed and self.pool_id and not claimed.startswith(self.pool_id):
+            return f"; {source} names pool {claimed}, the roots name pool {self.pool_id}; check --data-dir"
+        try:
+            self.swapped.verify(evidence, expected)
+        except EvidenceRefused:
+            return ""
+        return "; the roots may be swapped: check --platform-root and --owner-root"
+
+    @staticmethod
+    def load(
+        data_dir: Path,
+        platform_root: Path | None,
+        owner_root: Path | None,
+        policy: Path | None,
+        firmware_repository: Path | None = None,
+    ) -> Anchors:
+        """Read roots and policy, from the data directory where no file is given, or end the command."""
+        directory, roots = _directory(data_dir), load_roots(data_dir, platform_root, owner_root)
+        images: frozenset[bytes] = frozenset()
+        floor = 0
+        if owner_root is None:
+            floor = security_version_floor(directory)
+            if policy is None:
+                policy, images = directory / data_directory.ADMISSION_POLICY, _images(directory, floor)
+        versions = _published_versions(firmware_repository) if firmware_repository else {}
+        loaded = admission.load(policy, measurements=images.union(versions))
+        verifier = Verifier(roots, loaded, security_version_floor=floor)
+        swapped = Verifier(TrustAnchors(roots.owner_root, roots.platform_root), loaded)
+        pool_id = _pool_of(roots) if platform_root or owner_root else _pool_id(directory)
+        return Anchors(verifier, _root_words(roots), pool_id, swapped, versions)
+
+
+def load_roots(data_dir: Path, platform_root: Path | None, owner_root: Path | None) -> TrustAnchors:
+    """Read the roots, from the data directory where no file is given, or end the command."""
+    directory = _directory(data_dir)
+    files = (
+        platform_root or directory / data_directory.PLATFORM_ROOT,
+        owner_root or directory / data_directory.OWNER_ROOT,
+    )
+    for file in files:
+        if not file.is_file():
+            fail(f"{file} is missing: evidence cannot be verified", "--platform-root and --owner-root")
+    return TrustAnchors(*(load_certificate(file, "--platform-root and --owner-root") for file in files))
+
+
+def load_certificate(path: Path, following: str) -> x509.Certificate:
+    """Read a CA certificate, or exit."""
+    with named(path, following):
+        return certificates.root(read_bounded(path, certificates.FILE_BYTES_MAX))
+
+
+def root_words(data_dir: Path) -> dict[str, str]:
+    """Return the word fingerprints of a data directory's roots, or {} if they cannot be read."""
+    directory = _directory(data_dir)
+    try:
+        return _root_words(
+            TrustAnchors.load(directory / data_directory.PLATFORM_ROOT, directory / data_directory.OWNER_ROOT)
+        )
+    except (OSError, ValueError):
+        return {}
+
+
+def encode(evidence: evidence_pb2.Evidence) -> dict[str, str]:
+    """Return evidence in its JSON file format."""
+    return {
+        "platform_token": base64.b64encode(evidence.platform_token).decode(),
+        "owner_token": base64.b64encode(evidence.owner_token).decode(),
+    }
+
+
+def decode(content: Any) -> evidence_pb2.Evidence:
+    """Parse evidence from its JSON file format.
+
+    Raises:
+        ValueError, KeyError, TypeError: A token is missing or is not valid base64.
+    """
+    return evidence_pb2.Evidence(
+        platform_token=base64.b64decode(content["platform_token"], validate=True),
+        owner_token=base64.b64decode(content["owner_token"], validate=True),
+    )
+
+
+def _root_words(roots: TrustAnchors) -> dict[str, str]:
+    named = {"platform": roots.platform_root, "owner": roots.owner_root}
+    return {name: words(root.public_bytes(serialization.Encoding.DER)) for name, root in named.items()}
+
+
+def _pool_id(directory: Path) -> str:
+    try:
+        return str(data_directory.pool_settings(directory)["pool_id"])
+    except (OSError, ValueError, KeyError, data_directory.DirectoryRefused):
+        return ""
+
+
+def _pool_of(roots: TrustAnchors) -> str:
+    """Return the pool id prefix in both roots' subjects, or "" if they do not share one."""
+    found = {
+        _ROOT_NAME.search(root.subject.rfc4514_string()) for root in (roots.platform_root, roots.owner_root)
+    }
+    named = {match[1] for match in found if match}
+    return named.pop() if None not in found and len(named) == 1 else ""
+
+
+def security_version_floor(directory: Path) -> int:
+    """Return the highest minimum security version among the pool's nodes, or 0 if none has one.
+
+    Raises:
+        FirmwareRefused: A node's file is not readable.
+    """
+    nodes = directory.glob("nodes/*/firmware")
+    return max((Slots(node).floor() for node in nodes), default=0)
+
+
+def _images(directory: Path, floor: int) -> frozenset[bytes]:
+    """Return the measurements of what partitions may run: verified firmware, not below the floor."""
+    cached = list(directory.glob("nodes/*/firmware/metadata"))
+    if not cached:
+        return frozenset()
+    from hsm_pool.partition.firmware.update import FirmwareSource
+
+    sources = [FirmwareSource(directory, metadata, b"") for metadata in cached]
+    known = [image for source in sources for image in source.known().values()]
+    return frozenset(image.measurement for image in known if image.manifest.security_version >= floor)
+
+
+def _published_versions(repository: Path) -> dict[bytes, int]:
+    """Return the version of each measurement in a repository, verified against its own root.
+
+    Raises:
+        FirmwareRefused: The repository's metadata does not verify or has expired.
+    """
+    from hsm_pool.partition.firmware.update import FirmwareSource
+    from hsm_pool.tools.firmware_repository import Repository
+
+    before = tempfile.tempdir
+    try:
+        with tempfile.TemporaryDirectory() as state:
+            source = FirmwareSource(repository, Path(state), Repository(repository).root())
+            source.refresh()
+            return {image.measurement: version for version, image in source.known().items()}
+    finally:
+        tempfile.tempdir = before  # FirmwareSource pointed it at a directory that is now deleted
+
+
+def _directory(data_dir: Path) -> Path:
+    """Return the data directory, given either the directory itself or a connection file."""
+    if data_dir.is_file():
+        try:
+            return Path(load_connection(data_dir).data_directory)
+        except NoConnection as error:
+            fail(str(error), "--platform-root and --owner-root")
+    return data_dir

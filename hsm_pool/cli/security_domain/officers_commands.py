@@ -1,0 +1,58 @@
+"""mhsm officers: create officer keys for rehearsals."""
+
+from __future__ import annotations
+
+import copy
+from pathlib import Path
+
+import click
+
+from hsm_pool.cli.common.files import refuse_existing, reject_stdout, write_new
+from hsm_pool.cli.common.output import report
+from hsm_pool.cli.security_domain.ceremony_progress import download_command
+from security_domain import officers
+
+_IGNORED_BY_GIT = b"# Private keys are here.\n*\n"
+
+
+@click.group("officers")
+def officers_group() -> None:
+    """Officers of the security domain: each holds one RSA key."""
+
+
+@officers_group.command("create")
+@click.option("--count", type=click.IntRange(1, 10), default=3, show_default=True)
+@click.option("--output-dir", type=click.Path(path_type=Path), callback=reject_stdout, required=True)
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+def create(count: int, output_dir: Path, as_json: bool) -> None:
+    """Create officers' keys and certificates, for rehearsals.
+
+    In production, each officer generates their own key on their own machine.
+    """
+    output_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+    targets = [
+        (output_dir / f"officer-{index}.crt", output_dir / f"officer-{index}.key")
+        for index in range(1, count + 1)
+    ]
+    for path in [path for pair in targets for path in pair]:
+        refuse_existing(path)
+    if not (output_dir / ".gitignore").exists():
+        write_new(output_dir / ".gitignore", _IGNORED_BY_GIT, 0o644)
+    created: list[dict[str, str]] = []
+    for index, (certificate_file, key_file) in enumerate(targets, start=1):
+        certificate_pem, key = officers.make_officer(f"officer-{index}")
+        write_new(key_file, officers.save_private_key(key))
+        write_new(certificate_file, certificate_pem, 0o644)
+        created.append({"certificate_file": str(certificate_file), "key_file": str(key_file)})
+    report(
+        {"officers": created},
+        as_json=as_json,
+        text=f"created {count} officers in {output_dir}",
+        following=download_command((pair[0] for pair in targets), 2),
+    )
+
+
+# The command's former name, which existing scripts and ceremony plans use.
+_make = copy.copy(create)
+_make.name, _make.short_help = "make", "Alias of create."
+officers_group.add_command(_make)

@@ -1,0 +1,245 @@
+"""mhsm security-domain submit-share: one officer's part of a ceremony."""
+
+from __future__ import annotations
+
+import shlex
+import sys
+from pathlib import Path
+from typing import Any
+
+import click
+from cryptography.hazmat.primitives.asymmetric import rsa
+
+from hsm_pool.cli.common.exit_codes import QUORUM, fail
+from hsm_pool.cli.common.files import refuse_existing, write_new
+from hsm_pool.cli.common.input_files import named, read_json
+from hsm_pool.cli.common.options import common_options, connect
+from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.prompts import confirmed
+from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.security_domain import ceremony_progress
+from hsm_pool.cli.security_domain.attempts import (
+    EXISTING_FILE,
+    NEW_FILE,
+    Attempt,
+    attempt_option,
+    certificates,
+    described,
+    private_key,
+    read_attempt,
+    require_evidence,
+    require_own_pool,
+    require_share,
+)
+from hsm_pool.cli.security_domain.evidence_files import Anchors, anchor_options
+from mhsm.security_domain.v1 import security_domain_pb2
+from security_domain import container, submission
+from security_domain.azure import document as azure_document
+from security_domain.azure import submission as azure_submission
+from security_domain.azure.items import DOCUMENT_BYTES_MAX
+from security_domain.encoding import decode
+from security_domain.errors import SecurityDomainError
+from security_domain.fingerprints import words, words_of_digest
+
+_NEW_FILE_PURPOSES = frozenset({submission.ACTIVATION, submission.NEW_GENERATION})
+"""Ceremonies that create a new file, so the officers to approve are those listed in the file."""
+_DOMAIN_FILE_HINT = "--security-domain is the file that download or fetch-file wrote"
+_RIGHT_FILE = (
+    "use the file whose officers submit now: --security-domain\n"
+    "mhsm security-domain fetch-file --partition {partition} --output FILE"
+)
+
+
+@click.command("submit-share")
+@attempt_option
+@click.option(
+    "--security-domain",
+    "domain_file",
+    type=EXISTING_FILE,
+    default=None,
+    help="The security-domain file, or the document of Azure's format.",
+)
+@click.option("--officer-key", "key_file", type=EXISTING_FILE, default=None)
+@click.option(
+    "--officer-certificate",
+    "certificate_file",
+    type=EXISTING_FILE,
+    default=None,
+    help="Needed with a document of Azure's format, which holds no certificates.",
+)
+@click.option(
+    "--output", type=NEW_FILE, default=None, help="Write the submission to this file; works offline."
+)
+@click.option(
+    "--submission", "submission_file", type=EXISTING_FILE, default=None, help="Submit what --output wrote."
+)
+@click.option(
+    "--yes", is_flag=True, help="Do not ask for confirmation before the share is decrypted or sent."
+)
+@anchor_options
+@common_options
+def submit_share(
+    attempt_file: Path,
+    domain_file: Path | None,
+    key_file: Path | None,
+    certificate_file: Path | None,
+    output: Path | None,
+    submission_file: Path | None,
+    yes: bool,
+    platform_root: Path | None,
+    owner_root: Path | None,
+    policy: Path | None,
+    firmware_repository: Path | None,
+    **common: Any,
+) -> None:
+    """Decrypt one officer's share, encrypt it to the exchange key, then sign and submit it.
+
+    The exchange key's evidence is verified first: the key must be held by a partition of the pool whose roots
+    this machine has (--platform-root and --owner-root, or those of --data-dir). The purpose of the share and
+    the new officers are shown before anything is decrypted or sent, and you confirm them at a terminal. An
+    officer on an offline machine writes the submission with --output, and an administrator submits it later
+    with --submission. You are prompted for the passphrase of an encrypted key.
+    """
+    attempt = read_attempt(attempt_file)
+    if submission_file:
+        if domain_file or key_file or certificate_file or output:
+            raise click.UsageError(
+                "--submission needs only --attempt: omit the domain, officer and output options"
+            )
+        submitted = read_json(submission_file, submission.SUBMISSION_BYTES_MAX)
+        require_own_pool(attempt_file, attempt, common["data_dir"])
+        echo(f"exchange key: {words(attempt.exchange_public_key)}", err=True)
+        _agree(attempt, attempt.new_officers, attempt.new_required, yes=yes)
+    else:
+        if not domain_file or not key_file:
+            raise click.UsageError("--security-domain and --officer-key are needed (or --submission)")
+        if output:
+            refuse_existing(output)
+        anchors = Anchors.load(common["data_dir"], platform_root, owner_root, policy, firmware_repository)
+        require_evidence(attempt_file, attempt, anchors, attempt.exchange_public_key)
+        submitted = _make_submission(attempt, domain_file, key_file, certificate_file, yes=yes)
+    if output:
+        write_new(output, submitted)
+        report(
+            {"output": str(output)},
+            as_json=common["as_json"],
+            text=f"wrote {output}: the share, encrypted to the exchange key and signed",
+            following=f"mhsm security-domain submit-share --attempt {attempt_file} --submission {output}",
+        )
+        return
+    with connect(common, client="administrator") as pool:
+        ceremony = pool.submit_share(attempt.partition, attempt.attempt_id, submitted)
+        ceremony_progress.await_unlocked(pool, ceremony)
+    if submission_file:
+        following = f"mhsm security-domain submit-share --attempt {attempt_file} --submission SUBMISSION"
+    else:
+        following = ceremony_progress.submit_share(attempt_file, domain_file or "")
+        following += " --officer-certificate OFFICER.crt" if certificate_file else ""
+        for option, root in (("--platform-root", platform_root), ("--owner-root", owner_root)):
+            following += f" {option} {shlex.quote(str(root))}" if root else ""
+    _report_progress(ceremony, common["as_json"], following)
+
+
+def _make_submission(
+    attempt: Attempt, domain_file: Path, key_file: Path, certificate_file: Path | None, *, yes: bool
+) -> bytes:
+    """Build the submission. The officer confirms before the private key is loaded."""
+    file = read_json(domain_file, DOCUMENT_BYTES_MAX, _DOMAIN_FILE_HINT)
+    if azure_document.is_document(file):
+        if certificate_file is None:
+            raise click.UsageError("a document of Azure's format needs --officer-certificate, too")
+        return _make_azure_submission(attempt, (domain_file, file), key_file, certificate_file, yes=yes)
+    with named(domain_file, _DOMAIN_FILE_HINT):
+        domain = container.parse(file)
+    if (domain.pool_id, domain.generation) != (attempt.pool_id, attempt.generation):
+        fail(
+            f"{domain_file} belongs to another pool or generation than this attempt; {key_file} was not "
+            "opened",
+            _RIGHT_FILE.format(partition=attempt.partition),
+            QUORUM,
+        )
+    echo(f"security-domain file: {words(file)}", err=True)
+    new_officers, required = attempt.new_officers, attempt.new_required
+    if attempt.purpose in _NEW_FILE_PURPOSES:
+        new_officers, required = tuple(entry.thumbprint for entry in domain.officers), domain.required
+    _agree(attempt, new_officers, required, yes=yes)
+    key = private_key(key_file)
+    try:
+        submission.own_entry(domain, key)
+    except SecurityDomainError:
+        fail(
+            f"{domain_file} has no share for {key_file}",
+            "check --security-domain and --officer-key; in a change of officers each quorum has its own file",
+            QUORUM,
+        )
+    with named(domain_file):
+        return submission.make_submission(
+            file,
+            key,
+            attempt.attempt_id,
+            attempt.exchange_public_key,
+            attempt.purpose,
+            attempt.detail,
+        )
+
+
+def _make_azure_submission(
+    attempt: Attempt, document: tuple[Path, bytes], key_file: Path, certificate_file: Path, *, yes: bool
+) -> bytes:
+    path, file = document
+    with named(path):
+        parsed = azure_document.parse(file)
+    certificate = certificates((certificate_file,))[0]
+    officer = require_share(path, parsed, certificate_file, certificate)
+    _agree(attempt, attempt.new_officers, attempt.new_required, yes=yes)
+    key: rsa.RSAPrivateKey = private_key(key_file)
+    if officer.public_key.public_numbers() != key.public_key().public_numbers():
+        fail(
+            f"{certificate_file} is not the certificate of {key_file}",
+            "check --officer-certificate and --officer-key",
+            QUORUM,
+        )
+    with named(path):
+        return azure_submission.make_submission(
+            parsed,
+            key,
+            certificate,
+            attempt.attempt_id,
+            attempt.exchange_public_key,
+            attempt.purpose,
+            attempt.detail,
+        )
+
+
+def _agree(attempt: Attempt, new_officers: tuple[str, ...], required: int, *, yes: bool) -> None:
+    """Show the share's purpose and the new officers' fingerprints, and ask for confirmation at a terminal."""
+    agreed = f"this share is given for: {attempt.purpose.replace('_', ' ')}"
+    if new_officers:
+        agreed += f", to any {required} of these officers"
+    echo(f"{agreed}; it cannot be used for anything else", err=True)
+    for thumbprint in new_officers:
+        # The words are derived from the thumbprint, so neither can be changed without the other.
+        echo(f"  {words_of_digest(decode(thumbprint, 32))}  {thumbprint}", err=True)
+    if not yes and sys.stdin.isatty() and not confirmed("submit?", ""):
+        fail("nothing was submitted")
+
+
+def _report_progress(ceremony: security_domain_pb2.Ceremony, as_json: bool, following: str) -> None:
+    """Report how far a ceremony is.
+
+    Args:
+        ceremony: The ceremony.
+        as_json: Whether to print one JSON object.
+        following: The next officer's command, used if more shares are needed.
+    """
+    missing = ceremony.required - ceremony.accepted
+    text = f"{ceremony.accepted} of {ceremony.required} shares"
+    if ceremony.complete:
+        text += f": {ceremony_progress.done(ceremony)}"
+        following = ceremony_progress.after(ceremony)
+    elif not ceremony.accepted:
+        text = f"the old quorum is complete; the new file waits for {ceremony.required} new shares"
+        following = ceremony_progress.fetch_file(ceremony.partition_index)
+    else:
+        text += f", {missing} more needed"
+    report(described(ceremony), as_json=as_json, text=text, following=following)

@@ -1,0 +1,1 @@
+"""Commands for testing, firmware, PKCS #11, API descriptions and help."""

@@ -1,0 +1,248 @@
+"""mhsm chaos: run a pool under load and faults, and check its guarantees."""
+
+from __future__ import annotations
+
+import functools
+import json
+import os
+import random
+import sys
+import time
+import traceback
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from hsm_pool.cli.common.exit_codes import FAILED, INTERRUPTED, NO_VERDICT, UNKNOWN, Failure, fail
+from hsm_pool.cli.common.options import json_option
+from hsm_pool.cli.common.runner import failure_of, typed_errors
+from hsm_pool.cli.common.terminal import echo
+from hsm_pool.node.provisioning.data_directory import DirectoryRefused
+
+if TYPE_CHECKING:
+    from hsm_pool.tools.chaos.plan import Plan
+    from hsm_pool.tools.chaos.result import Result
+
+_EXIT_CODES: Final = {"valid": 0, "invalid": FAILED, "unknown": UNKNOWN}
+
+
+def _failures_are_no_verdict(command: Callable[..., None]) -> Callable[..., None]:
+    """Keep the command's own failures from exiting with the code of the verdict "invalid"."""
+
+    @functools.wraps(command)
+    def guarded(**options: Any) -> None:
+        try:
+            command(**options)
+        except click.ClickException as failure:
+            if failure.exit_code == FAILED:
+                failure.exit_code = NO_VERDICT  # type: ignore[misc]
+            raise
+        except (click.exceptions.Exit, click.Abort):
+            raise
+        except BrokenPipeError:
+            sys.exit(NO_VERDICT)
+        except DirectoryRefused as error:
+            refused = failure_of(error)
+            raise Failure(refused.message, refused.following, NO_VERDICT) from None
+        except Exception as error:  # noqa: BLE001 - Python would exit with 1
+            echo(*traceback.format_exc().splitlines(), err=True)
+            message = f"internal error ({type(error).__name__}); there is no verdict"
+            raise Failure(message, "", NO_VERDICT) from None
+
+    return guarded
+
+
+def _names(given: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the names from a repeatable option whose values may be comma-separated."""
+    return tuple(name.strip() for text in given for name in text.split(",") if name.strip())
+
+
+@click.command("chaos")
+@click.option(
+    "--workload", "workloads", multiple=True, metavar="NAME", help="Client workload to run; repeatable."
+)
+@click.option("--program", default="", metavar="COMMAND", help="Run a program of yours as the workload.")
+@click.option("--faults", multiple=True, metavar="NAME", help="Faults to inject: all, none, or names.")
+@click.option("--time", "seconds", type=float, default=60.0, show_default=True, help="Seconds under load.")
+@click.option("--every", type=float, default=3.0, show_default=True, help="Seconds between two faults.")
+@click.option("--rate", type=float, default=150.0, show_default=True, help="Operations a second.")
+@click.option("--seed", type=int, default=None, help="Random seed, to reproduce a run.")
+@click.option(
+    "--data-dir",
+    type=click.Path(path_type=Path),
+    default=None,
+    help="A running pool to test; by default a temporary one.",
+)
+@click.option("--hosts", is_flag=True, help="Run the new pool on three hosts with separate networks.")
+@click.option("--output", type=click.Path(path_type=Path), default=None, help="New directory for the report.")
+@click.option("--list", "listed", is_flag=True, help="List the workloads and faults.")
+@click.option(
+    "--judge",
+    type=click.Path(path_type=Path, exists=True, dir_okay=False),
+    default=None,
+    help="Only check the recorded history of an earlier run.",
+)
+@json_option
+@_failures_are_no_verdict
+@typed_errors
+def chaos(
+    workloads: tuple[str, ...],
+    program: str,
+    faults: tuple[str, ...],
+    seconds: float,
+    every: float,
+    rate: float,
+    seed: int | None,
+    data_dir: Path | None,
+    hosts: bool,
+    output: Path | None,
+    listed: bool,
+    judge: Path | None,
+    as_json: bool,
+) -> None:
+    """Inject faults into a pool under load, and check that its guarantees hold.
+
+    Exit codes: 0 valid, 1 invalid, 7 unknown, 8 the command itself failed. With --json the last line
+    has the verdict.
+    """
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # connections break here; before the first use of gRPC
+    from hsm_pool.tools.chaos.hosts import NoHosts
+    from hsm_pool.tools.chaos.plan import DEFAULT_FAULTS, DEFAULT_WORKLOADS, Plan, PlanRefused
+
+    if listed:
+        _list(as_json=as_json)
+        return
+    if judge:
+        _judge(judge, as_json=as_json)
+        return
+    wanted = _names(faults) or DEFAULT_FAULTS
+    run_seed = random.SystemRandom().randrange(2**31) if seed is None else seed
+    clients = _names(workloads) or (() if program else DEFAULT_WORKLOADS)
+    clients += ("program",) if program and "program" not in clients else ()
+    named = () if wanted == ("none",) else wanted
+    try:
+        plan = Plan(clients, named, seconds, every, rate, run_seed, program, hosts)
+        if hosts:
+            _become_root()
+        result = _run(plan, data_dir, output, as_json=as_json)
+    except PlanRefused as error:
+        fail(str(error), "mhsm chaos --list", 2)
+    except NoHosts as missing:
+        fail(str(missing))
+    document = result.as_document()
+    if as_json:
+        click.echo(json.dumps(document))
+    else:
+        echo(*_summary_lines(document, result))
+    click.get_current_context().exit(_EXIT_CODES[document["verdict"]])
+
+
+def _become_root() -> None:
+    """Re-execute this command as root of a user namespace, unless it already runs as root."""
+    from hsm_pool.tools.chaos.hosts import as_root
+
+    if before := as_root():
+        os.execvp(before[0], [*before, sys.executable, *sys.orig_argv[1:]])  # noqa: S606
+
+
+def _run(plan: Plan, data_dir: Path | None, output: Path | None, *, as_json: bool) -> Result:
+    from hsm_pool.tools.chaos.run import run
+    from hsm_pool.tools.interruption import interruptible
+
+    directory = _new_directory(output, plan.seed)
+    began = time.monotonic()
+
+    def say(text: str) -> None:
+        if not as_json:
+            echo(f"[{time.monotonic() - began:6.1f} s] {text}")
+
+    say(f"seed {plan.seed}; the report will be in {directory}")
+    try:
+        with interruptible():
+            result = run(plan, data_dir, directory, say)
+    except KeyboardInterrupt:
+        raise Failure("interrupted; the pool was healed or removed", plan.command(), INTERRUPTED) from None
+    except RuntimeError as error:
+        fail(str(error), "mhsm setup")
+    finally:
+        if not any(directory.iterdir()):
+            directory.rmdir()
+    result.files[:] = [str(directory / name) for name in result.files]
+    return result
+
+
+def _new_directory(given: Path | None, seed: int) -> Path:
+    """Create the given directory, or an unused one named after the seed."""
+    if given:
+        try:
+            given.mkdir(parents=True)
+        except FileExistsError:
+            fail(f"{given} already exists", "name a new directory with --output", 2)
+        return given
+    number = 1
+    while True:
+        directory = Path(f"chaos-{seed}" + (f"-{number}" if number > 1 else ""))
+        try:
+            directory.mkdir()
+        except FileExistsError:
+            number += 1
+        else:
+            return directory
+
+
+def _summary_lines(document: dict[str, object], result: Result) -> list[str]:
+    return [
+        f"{document['verdict']}: {result.counted}",
+        f"acknowledged writes lost: {document['acknowledged_writes_lost']}",
+        f"stale operations: {document['stale_operations']}",
+        *(line for reason in result.reasons for line in reason.split("\n")),
+        *(f"wrote {name}" for name in result.files),
+        f"to reproduce: {document['replay']}",
+    ]
+
+
+def _list(*, as_json: bool) -> None:
+    from hsm_pool.tools.chaos.faults import FAULTS
+    from hsm_pool.tools.chaos.plan import DEFAULT_FAULTS, DEFAULT_WORKLOADS
+    from hsm_pool.tools.chaos.workloads import WORKLOADS
+
+    found = {
+        "workloads": {name: kind.what for name, kind in WORKLOADS.items()},
+        "faults": {name: fault.what for name, fault in FAULTS.items()},
+    }
+    if as_json:
+        click.echo(json.dumps(found))
+        return
+    for title, texts in found.items():
+        echo(f"{title} (* by default)")
+        for name, what in texts.items():
+            mark = "*" if name in {*DEFAULT_FAULTS, *DEFAULT_WORKLOADS} else " "
+            echo(f" {mark} {name:20} {what}")
+
+
+def _judge(file: Path, *, as_json: bool) -> None:
+    from hsm_pool.tools.chaos.checkers import history
+    from hsm_pool.tools.chaos.checkers.key_life_cycle import KEY_LIFE_CYCLE
+    from hsm_pool.tools.chaos.checkers.linearizability import check
+    from hsm_pool.tools.chaos.workloads.keys import explained
+
+    try:
+        recorded = history.load(file)
+    except history.InvalidHistory as error:
+        fail(str(error), "", 2)
+    judged = check(recorded.operations, KEY_LIFE_CYCLE, 120.0)
+    found = {
+        "verdict": judged.verdict.value,
+        "operations": len(recorded.operations),
+        "replay": recorded.replay_command,
+    }
+    if as_json:
+        click.echo(json.dumps(found))
+    else:
+        echo(f"{found['verdict']}: {found['operations']} operations")
+        if judged.witness:
+            echo(*explained(judged).split("\n"))
+        echo(f"to reproduce: {found['replay']}")
+    click.get_current_context().exit(_EXIT_CODES[judged.verdict.value])

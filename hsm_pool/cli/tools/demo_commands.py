@@ -1,0 +1,64 @@
+"""mhsm demo and rehearse: end-to-end scenarios on temporary pools."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+from typing import NoReturn
+
+import click
+
+from hsm_pool.cli.common.exit_codes import fail
+from hsm_pool.limits import KEYS_MAX
+from hsm_pool.node.etcd import etcd_binary
+
+_json = click.option("--json", "as_json", is_flag=True, help="Print the last line only: one JSON object.")
+_seed = click.option("--seed", type=int, default=None, help="Random seed, to reproduce a run.")
+_keep = click.option(
+    "--keep", type=click.Path(path_type=Path), default=None, help="A new directory to keep everything in."
+)
+
+
+@click.command()
+@click.option(
+    "--seconds",
+    type=click.FloatRange(0, 3600),
+    default=8.0,
+    show_default=True,
+    help="Total seconds under load.",
+)
+@_seed
+@_keep
+@_json
+def demo(seconds: float, seed: int | None, keep: Path | None, as_json: bool) -> None:
+    """Demonstrate a temporary pool, from creation through failures to unlocking."""
+    _exec_module(
+        "hsm_pool.tools.demo", {"--seconds": seconds, "--seed": seed, "--keep": keep}, as_json=as_json
+    )
+
+
+@click.command()
+@click.option(
+    "--keys", type=click.IntRange(1, KEYS_MAX), default=2000, show_default=True, help="Keys in the lost pool."
+)
+@_seed
+@_keep
+@_json
+def rehearse(keys: int, seed: int | None, keep: Path | None, as_json: bool) -> None:
+    """Rehearse disaster recovery: destroy a temporary pool and recover it in a new one."""
+    _exec_module(
+        "hsm_pool.tools.rehearsal", {"--keys": keys, "--seed": seed, "--keep": keep}, as_json=as_json
+    )
+
+
+def _exec_module(module: str, options: dict[str, object], *, as_json: bool) -> NoReturn:
+    """Replace this process with a module, which then owns the signals, output and exit code."""
+    try:
+        etcd_binary.find_etcd(None)
+    except etcd_binary.EtcdUnusable as error:
+        fail(str(error), "mhsm setup")
+    given = [text for name, value in options.items() if value is not None for text in (name, str(value))]
+    # -P and PYTHONSAFEPATH keep modules in the current directory from being imported.
+    arguments = [sys.executable, "-P", "-m", module, *given, *(["--json"] if as_json else [])]
+    os.execve(sys.executable, arguments, {**os.environ, "PYTHONSAFEPATH": "1"})  # noqa: S606

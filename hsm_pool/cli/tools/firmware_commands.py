@@ -1,0 +1,270 @@
+"""mhsm firmware: build and publish firmware. These commands need no access to the pool."""
+
+from __future__ import annotations
+
+import tempfile
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from hsm_pool.cli.common.exit_codes import fail
+from hsm_pool.cli.common.files import refuse_existing, reject_stdout, write_new
+from hsm_pool.cli.common.input_files import read_bounded
+from hsm_pool.cli.common.options import json_option
+from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.runner import typed_errors
+from hsm_pool.cli.common.terminal import echo
+from hsm_pool.partition.firmware import image
+from hsm_pool.partition.firmware.image import (
+    IMAGE_BYTES_MAX,
+    SECURITY_VERSION,
+    SECURITY_VERSION_MAX,
+    VERSION_MAX,
+    Manifest,
+)
+from hsm_pool.partition.firmware.measurement import PACKAGES
+from security_domain.fingerprints import words
+
+if TYPE_CHECKING:
+    from hsm_pool.tools.firmware_repository import Repository
+
+_DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
+_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+_repository = click.option("--repository", type=_DIRECTORY, required=True)
+_keys = click.option(
+    "--keys", type=_DIRECTORY, required=True, help="Key directory created by new-repository."
+)
+
+
+@click.group("firmware")
+def firmware_group() -> None:
+    """Build and publish firmware images. mhsm-fabric patch makes partitions fetch and verify them."""
+
+
+@firmware_group.command("new-repository")
+@click.option(
+    "--output",
+    type=click.Path(path_type=Path),
+    callback=reject_stdout,
+    required=True,
+    help="Repository directory to create.",
+)
+@click.option(
+    "--keys-output",
+    type=click.Path(path_type=Path),
+    callback=reject_stdout,
+    required=True,
+    help="Key directory to create.",
+)
+@json_option
+@typed_errors
+def new_repository(output: Path, keys_output: Path, as_json: bool) -> None:
+    """Create an empty repository and its keys. Root and targets need two of three offline keys."""
+    from hsm_pool.tools.firmware_repository import Repository, make_keys
+
+    refuse_existing(output)
+    refuse_existing(keys_output)
+    keys_output.mkdir(mode=0o700)
+    make_keys(keys_output)
+    Repository.create(output, keys_output)
+    report(
+        {"repository": str(output), "keys": str(keys_output)},
+        as_json=as_json,
+        text=f"created {output}; keep the keys in {keys_output} apart from each other and offline",
+        following=f"mhsm up --firmware-repository {output}\nmhsm firmware build --version 1 --output FILE",
+    )
+
+
+@firmware_group.command("build")
+@click.option("--version", type=click.IntRange(1, VERSION_MAX), required=True)
+@click.option(
+    "--security-version",
+    type=click.IntRange(1, SECURITY_VERSION_MAX),
+    default=SECURITY_VERSION,
+    show_default=True,
+    help="Raise it to prevent older images from running.",
+)
+@click.option(
+    "--sources",
+    type=_DIRECTORY,
+    default=None,
+    help="A checkout, or a directory of the packages; the installed distribution by default.",
+)
+@click.option("--output", type=click.Path(path_type=Path), required=True, help="The image file to create.")
+@json_option
+@typed_errors
+def build(version: int, security_version: int, sources: Path | None, output: Path, as_json: bool) -> None:
+    """Build an image: the distribution's packages and a manifest, in one file."""
+    refuse_existing(output)
+    manifest = Manifest(version, security_version)
+    content = image.build(_roots(sources), manifest)
+    with tempfile.TemporaryDirectory() as directory:
+        _, measurement = image.unpack(content, Path(directory) / "image")
+    write_new(output, content, 0o644)
+    report(
+        {
+            "output": str(output),
+            "version": version,
+            "security_version": security_version,
+            "measurement": measurement.hex(),
+        },
+        as_json=as_json,
+        text=[
+            f"wrote {output}: version {version}, security version {security_version}",
+            *_measurement_lines(measurement),
+        ],
+        following=f"mhsm firmware publish --image {output} --repository DIRECTORY --keys DIRECTORY",
+    )
+
+
+@firmware_group.command("publish")
+@_repository
+@click.option("--image", "image_file", type=_FILE, required=True)
+@_keys
+@json_option
+@typed_errors
+def publish(repository: Path, image_file: Path, keys: Path, as_json: bool) -> None:
+    """Publish an image, signed with two offline keys. Version and security version never decrease.
+
+    The key directory must hold two offline keys, snapshot.key and timestamp.key. If the command is
+    interrupted, run it again.
+    """
+    from hsm_pool.partition.firmware.published_images import Published
+    from hsm_pool.tools.firmware_repository import Repository
+
+    content = read_bounded(image_file, IMAGE_BYTES_MAX)
+    with tempfile.TemporaryDirectory() as directory:
+        manifest, measurement = image.unpack(content, Path(directory) / "image")
+    offline = _offline_keys(keys)
+    published = Published(manifest, measurement, len(content))
+    Repository(repository).publish(content, published, offline, keys / "snapshot.key", keys / "timestamp.key")
+    report(
+        {
+            "version": manifest.version,
+            "security_version": manifest.security_version,
+            "measurement": measurement.hex(),
+        },
+        as_json=as_json,
+        text=[f"published version {manifest.version}", *_measurement_lines(measurement)],
+        following=f"mhsm-fabric patch {manifest.version}",
+    )
+
+
+@firmware_group.command("renew")
+@_repository
+@_keys
+@json_option
+@typed_errors
+def renew(repository: Path, keys: Path, as_json: bool) -> None:
+    """Re-sign the timestamp, which expires after a week so that a frozen repository is detected.
+
+    The key directory must hold timestamp.key. Snapshot and targets are also re-signed if they expire within
+    60 days and the directory holds snapshot.key and two offline keys, respectively.
+    """
+    from hsm_pool.tools.firmware_repository import Repository
+
+    opened, snapshot = Repository(repository), keys / "snapshot.key"
+    renewed = opened.renew(
+        keys / "timestamp.key", snapshot if snapshot.is_file() else None, _offline_keys(keys)
+    )
+    _report_renewed(opened, repository, renewed, as_json=as_json)
+
+
+@firmware_group.command("renew-root")
+@_repository
+@_keys
+@json_option
+@typed_errors
+def renew_root(repository: Path, keys: Path, as_json: bool) -> None:
+    """Re-sign the root. It expires after a year, and then nothing can be published or patched.
+
+    The key directory must hold two offline keys. Partitions pick up the new root automatically.
+    """
+    from hsm_pool.tools.firmware_repository import Repository
+
+    opened = Repository(repository)
+    opened.renew_root(_offline_keys(keys))
+    _report_renewed(opened, repository, ["root"], as_json=as_json)
+
+
+def _offline_keys(keys: Path) -> list[Path]:
+    from hsm_pool.tools.firmware_repository import THRESHOLD
+
+    return sorted(keys.glob("offline-*.key"))[:THRESHOLD]
+
+
+def _report_renewed(opened: Repository, repository: Path, renewed: list[str], *, as_json: bool) -> None:
+    """Report what was renewed, when each role expires, and what needs other keys to renew."""
+    from hsm_pool.tools.firmware_repository import RENEWED_BEFORE
+
+    ends = opened.expirations()
+    soon = [
+        role for role, end in ends.items() if role != "timestamp" and end < datetime.now(UTC) + RENEWED_BEFORE
+    ]
+    for role in soon:
+        echo(f"warning: the {role} expires on {ends[role]:%Y-%m-%d}: renew it with its keys", err=True)
+    command = "renew-root" if "root" in soon else "renew"
+    report(
+        {"renewed": renewed, "ends": _expiry_times(opened)},
+        as_json=as_json,
+        text=[
+            f"{role}: until {end}{' (renewed)' * (role in renewed)}"
+            for role, end in _expiry_times(opened).items()
+        ],
+        following=f"mhsm firmware {command} --repository {repository} --keys DIRECTORY" if soon else "",
+    )
+
+
+def _expiry_times(opened: Repository) -> dict[str, str]:
+    return {role: f"{end:%Y-%m-%dT%H:%M:%SZ}" for role, end in opened.expirations().items()}
+
+
+@firmware_group.command("list")
+@_repository
+@json_option
+@typed_errors
+def list_images(repository: Path, as_json: bool) -> None:
+    """List the published images without verifying them; partitions do that."""
+    from hsm_pool.tools.firmware_repository import Repository
+
+    opened = Repository(repository)
+    rows = [
+        {
+            "version": version,
+            "security_version": published.manifest.security_version,
+            "bytes": published.length,
+            "measurement": published.measurement.hex(),
+        }
+        for version, published in sorted(opened.images().items())
+    ]
+    lines = [
+        line
+        for row in rows
+        for line in (
+            f"version {row['version']}: security version {row['security_version']}, {row['bytes']:,} bytes",
+            *_measurement_lines(bytes.fromhex(str(row["measurement"]))),
+        )
+    ]
+    ends = _expiry_times(opened)
+    lines = lines or ["no image yet"]
+    lines += [f"{role}: until {end}" for role, end in ends.items()]
+    report({"images": rows, "ends": ends}, as_json=as_json, text=lines, following="")
+
+
+def _measurement_lines(measurement: bytes) -> list[str]:
+    """Return a measurement as `mhsm attest` shows it, and in words."""
+    return [f"  measurement: {measurement.hex()}", f"  measurement in words: {words(measurement)}"]
+
+
+def _roots(sources: Path | None) -> dict[str, Path]:
+    if sources is None:
+        return image.installed_roots()
+    roots = {package: sources / package for package in PACKAGES}
+    if not roots["mhsm"].is_dir():
+        roots["mhsm"] = sources / "proto" / "gen" / "mhsm"
+    missing = [package for package, root in roots.items() if not (root / "__init__.py").is_file()]
+    if missing:
+        fail(f"{sources} does not hold the package {missing[0]}", "give a checkout of this project")
+    return roots

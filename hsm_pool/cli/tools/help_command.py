@@ -1,0 +1,41 @@
+"""mhsm help: show the documentation pages installed with the package."""
+
+from __future__ import annotations
+
+from importlib import metadata
+from pathlib import Path
+
+import click
+
+from hsm_pool.cli.common.exit_codes import USAGE, fail
+from hsm_pool.cli.common.terminal import echo
+
+_PAGES = "share/doc/mhsm-pool-simulator/*.md"
+_CHECKOUT = Path(__file__).resolve().parents[3]
+_FORMER = {"operations": "pools"}
+"""Topics from earlier versions, mapped to the pages that replaced them."""
+
+
+def pages() -> dict[str, Path]:
+    """Return the pages by topic, from the source checkout if there is one, else the installed ones."""
+    if (_CHECKOUT / "pyproject.toml").is_file():
+        return {path.stem: path for path in sorted((_CHECKOUT / "docs").glob("*.md"))}
+    files = metadata.files("mhsm-pool-simulator") or []
+    found = {file.stem: Path(str(file.locate())) for file in files if file.match(_PAGES)}
+    return dict(sorted(found.items()))
+
+
+@click.command("help")
+@click.argument("topic", required=False)
+def help_(topic: str | None) -> None:
+    """Show the Markdown page on TOPIC, or list the topics."""
+    found = pages()
+    topic = _FORMER.get(topic or "", topic)
+    if topic is None:
+        for name, path in found.items():
+            title = path.read_text().partition("\n")[0].lstrip("# ")
+            echo(f"{name:<14} {title}")
+    elif topic in found:
+        click.echo_via_pager(found[topic].read_text())
+    else:
+        fail(f"there is no page on {topic}", "mhsm help\nfor help on a command, add --help", USAGE)

@@ -1,0 +1,223 @@
+"""mhsm pkcs11: expose the pool as PKCS #11 tokens."""
+
+from __future__ import annotations
+
+import errno
+import os
+import shlex
+import signal
+import sys
+from pathlib import Path
+from typing import Final, NoReturn
+
+import click
+
+from hsm_pool.cli.common.exit_codes import Failure, fail
+from hsm_pool.cli.common.files import write_new
+from hsm_pool.cli.common.options import data_directory_option, json_option
+from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.runner import typed_errors
+from hsm_pool.client.connection import Connection, NoClient, load_running
+
+_MODULE: Final = "pkcs11/p11-kit-client.so"
+_LIBRARY_DIRECTORIES: Final = ("/usr/lib/*", "/usr/lib64", "/usr/lib", "/usr/local/lib", "/opt/homebrew/lib")
+_START_SECONDS: Final = 5.0
+"""How long to wait for a server that is still starting."""
+_socket_option = click.option(
+    "--socket",
+    "path",
+    type=click.Path(path_type=Path),
+    help="Unix socket that programs connect to; by default in the data directory.",
+)
+_public_client_option = click.option(
+    "--public-client",
+    metavar="CLIENT",
+    help="Let programs list public keys and certificates before login. "
+    "The reads use CLIENT's roles and are audited under its name.",
+)
+
+
+def _module_file() -> str:
+    """Return the path of this user's p11-kit module file. For root, p11-kit reads only /etc."""
+    own = "/etc" if os.geteuid() == 0 else os.environ.get("XDG_CONFIG_HOME") or "~/.config"
+    return f"{own}/pkcs11/modules/managed-hsm.module"
+
+
+@click.group("pkcs11")
+def pkcs11_group() -> None:
+    """Expose the pool as PKCS #11 tokens, through p11-kit's client module."""
+
+
+@pkcs11_group.command("serve")
+@_socket_option
+@_public_client_option
+@json_option
+@data_directory_option
+@typed_errors
+def serve(path: Path | None, public_client: str | None, data_dir: Path, as_json: bool) -> None:
+    """Serve PKCS #11 until stopped. The Managed HSM and each vault are one token each."""
+    from hsm_pool.pkcs11.server import Server
+    from hsm_pool.pkcs11.tokens import Tokens
+
+    connection = load_running(data_dir)
+    location = _socket(connection, path)
+    tokens = Tokens(connection, _optional_client(connection, public_client))
+    try:
+        server = Server(tokens, location)
+    except OSError as error:
+        if error.errno == errno.EADDRINUSE:
+            fail(
+                f"a server is already listening at {location}",
+                "mhsm pkcs11 setup\n--socket selects another path",
+            )
+        raise
+    signal.signal(signal.SIGTERM, _exit)
+    tokens.end_left_keys()
+    report(
+        {"address": _address(location)},
+        as_json=as_json,
+        text=f"serving at {location}, until Ctrl-C",
+        following="mhsm pkcs11 setup",
+    )
+    sys.stdout.flush()
+    try:
+        server.serve()
+    except KeyboardInterrupt:
+        return
+    finally:
+        server.close()
+
+
+@pkcs11_group.command("stdio")
+@_public_client_option
+@data_directory_option
+@typed_errors
+def stdio(public_client: str | None, data_dir: Path) -> None:
+    """Serve one program over standard input and output. p11-kit starts this from its module file."""
+    from hsm_pool.pkcs11.server import Connection as Served
+    from hsm_pool.pkcs11.server import Stream
+    from hsm_pool.pkcs11.tokens import Tokens
+
+    if sys.stdin.isatty():
+        fail("this command must be started by p11-kit", "mhsm pkcs11 setup")
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is meant for the program, which may go on
+    connection = load_running(data_dir)
+    tokens = Tokens(connection, _optional_client(connection, public_client))
+    tokens.end_left_keys()
+    Served(Stream(0, 1), tokens).serve()
+
+
+@pkcs11_group.command("pin")
+@click.argument("client", default="application")
+@json_option
+@data_directory_option
+@typed_errors
+def pin(client: str, data_dir: Path, as_json: bool) -> None:
+    """Print the PIN that logs a program in as CLIENT, with its roles. The PIN is created if needed."""
+    from hsm_pool.pkcs11 import pins
+
+    connection = load_running(data_dir)
+    home, client = Path(connection.data_directory), _client(connection, client)
+    found = (pins.pin_of(home, client) or pins.make(home, client)).reveal().decode()
+    report({"client": client, "pin": found}, as_json=as_json, text=found, following="")
+
+
+@pkcs11_group.command("setup")
+@_socket_option
+@click.option(
+    "--module-file",
+    type=click.Path(path_type=Path),
+    is_flag=False,
+    flag_value=_module_file(),
+    help="Also write a p11-kit module file. Without PATH it goes to your p11-kit directory or, for root, "
+    "the system-wide one.",
+)
+@_public_client_option
+@json_option
+@data_directory_option
+@typed_errors
+def setup(
+    path: Path | None, module_file: Path | None, public_client: str | None, data_dir: Path, as_json: bool
+) -> None:
+    """Print environment variables for PKCS #11 programs: eval "$(mhsm pkcs11 setup)".
+
+    The tokens are available while mhsm pkcs11 serve runs; this command waits for a server that is starting.
+    With --module-file, every p11-kit program finds them until you delete the file, and p11-kit starts a
+    server for each program.
+    """
+    from hsm_pool.pkcs11 import pins
+    from hsm_pool.pkcs11.waiting import await_server
+
+    if public_client is not None and not module_file:
+        raise click.UsageError("--public-client needs --module-file; otherwise pass it to mhsm pkcs11 serve")
+    connection = load_running(data_dir)
+    home, module = Path(connection.data_directory), client_module()
+    pin_ = pins.pin_of(home, pins.DEVELOPMENT_CLIENT)
+    if module_file:
+        command = [sys.executable, "-m", "hsm_pool.cli", "pkcs11", "stdio", "--data-dir", str(home)]
+        if public_client is not None:
+            command += ["--public-client", _client(connection, public_client)]
+        module_file = module_file.expanduser()
+        _write_unless_identical(module_file, f"remote: |{shlex.join(command)}\n")
+    java = home / "pkcs11" / "java.cfg"
+    _write_unless_identical(java, f"name = managed-hsm\nlibrary = {module}\nslotListIndex = 0\n")
+    found = {
+        "P11_KIT_SERVER_ADDRESS": _address(_socket(connection, path)),
+        "PKCS11_MODULE_PATH": str(module),
+        "PKCS11_PROVIDER_MODULE": str(module),
+        "PKCS11_JAVA_CONFIGURATION": str(java),
+        "PKCS11_PIN": pin_.reveal().decode() if pin_ else "",
+        "PKCS11_PIN_FILE": str(pins.file_of(home, pins.DEVELOPMENT_CLIENT)),
+    }
+    serves = await_server(_socket(connection, path), _START_SECONDS)
+    exports = [f"export {name}={shlex.quote(value)}" for name, value in found.items() if value]
+    report(
+        found | ({"module_file": str(module_file)} if module_file else {}),
+        as_json=as_json,
+        text=[f"# wrote {module_file}", *exports] if module_file else exports,
+        following="mhsm help pkcs11" if serves else "mhsm pkcs11 serve\nmhsm help pkcs11",
+    )
+
+
+def _client(connection: Connection, name: str) -> str:
+    """Return the name of an existing client, given with or without the prefix client/."""
+    name = name.removeprefix("client/")
+    if "/" in name or not (Path(connection.data_directory) / "clients" / f"{name}.key").is_file():
+        raise NoClient(f"the pool has no client {name}")
+    return name
+
+
+def _optional_client(connection: Connection, name: str | None) -> str:
+    return "" if name is None else _client(connection, name)
+
+
+def _socket(connection: Connection, path: Path | None) -> Path:
+    return (path or Path(connection.data_directory) / "pkcs11.socket").absolute()
+
+
+def _address(path: Path) -> str:
+    return f"unix:path={path}"
+
+
+def client_module() -> Path:
+    """Return p11-kit's client module; end the command without one."""
+    for location in _LIBRARY_DIRECTORIES:
+        for found in Path("/").glob(f"{location[1:]}/{_MODULE}"):
+            return found
+    fail("p11-kit's client module is not installed", "apt install p11-kit-modules, or your system's package")
+
+
+def _write_unless_identical(file: Path, content: str) -> None:
+    """Write a file, unless it already exists with the same content."""
+    if file.is_file() and file.read_text() == content:
+        return
+    file.parent.mkdir(parents=True, exist_ok=True)
+    try:
+        write_new(file, content.encode(), 0o644)
+    except Failure:
+        if not file.is_file() or file.read_text() != content:  # else another shell was quicker
+            raise
+
+
+def _exit(*_: object) -> NoReturn:
+    sys.exit(0)

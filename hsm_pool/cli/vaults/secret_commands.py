@@ -1,0 +1,269 @@
+"""mhsm secret: the secrets of vaults."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import click
+
+from hsm_pool.cli.common.files import refuse_existing, write_new
+from hsm_pool.cli.common.input_files import read_bounded, read_text
+from hsm_pool.cli.common.lazy import Deferred, LazyGroup
+from hsm_pool.cli.common.options import connect, request_id_option
+from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.plain_table import print_table
+from hsm_pool.cli.common.prompts import confirm_by_name
+from hsm_pool.cli.common.terminal import write_exact
+from hsm_pool.cli.keys.key_options import TIME, utc
+from hsm_pool.cli.vaults.vault_objects import (
+    document,
+    in_vault,
+    plain_name,
+    tag_option,
+    version_of,
+    version_option,
+)
+from hsm_pool.limits import KEY_BACKUP_BYTES_MAX, SECRET_BYTES_MAX
+
+if TYPE_CHECKING:
+    from mhsm.secrets.v1 import secrets_pb2
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+_DEFERRED = {
+    "import": Deferred(
+        "hsm_pool.cli.vaults.secret_import_command:import_", "Set secrets from a dotenv, JSON or YAML file."
+    ),
+}
+_CHANGES = ("content_type", "not_before", "expires", "tags")
+
+
+def _attribute_options(function: F) -> F:
+    for option in (
+        tag_option,
+        click.option(
+            "--not-before", type=TIME, metavar="TIME", default=None, help="UTC; informational only."
+        ),
+        click.option("--expires", type=TIME, metavar="TIME", default=None, help="UTC; informational only."),
+        click.option("--content-type", default=None, help="Type of the value, e.g. text/plain."),
+    ):
+        function = option(function)
+    return function
+
+
+def _name(vault: str, name: str, version: str = "") -> str:
+    return f"vaults/{vault}/secrets/{name}" + (f"/versions/{version}" if version else "")
+
+
+@click.group("secret", cls=LazyGroup, deferred=_DEFERRED)
+def secret_group() -> None:
+    """Manage the secrets of vaults."""
+
+
+@secret_group.command("set")
+@click.argument("name")
+@click.option("--value", default=None, help="The value. It is visible in the process list: prefer --file.")
+@click.option(
+    "--file",
+    "file",
+    type=click.Path(exists=True, dir_okay=False, allow_dash=True, path_type=Path),
+    default=None,
+    help="Text file, or - for standard input. The trailing newline of a single line is removed.",
+)
+@click.option("--disabled", is_flag=True)
+@request_id_option
+@_attribute_options
+@in_vault
+def set_(name: str, vault: str, value: str | None, file: Path | None, **options: Any) -> None:
+    """Create a secret, or a new version of it."""
+    if (value is None) == (file is None):
+        raise click.UsageError("give --value or --file, and not both")
+    text = read_text(file, SECRET_BYTES_MAX) if file else value or ""
+    with connect(options) as pool:
+        created = pool.set_secret(
+            _name(vault, name),
+            text,
+            content_type=options["content_type"] or "",
+            enabled=False if options["disabled"] else None,
+            not_before=utc(options["not_before"]),
+            expires=utc(options["expires"]),
+            tags=options["tags"],
+            request_id=options["request_id"],
+        )
+    _report(created, options, f"set {created.name}", f"mhsm secret get {name}")
+
+
+@secret_group.command("get")
+@click.argument("name")
+@version_option
+@click.option("--output", type=click.Path(path_type=Path), default=None, help="New file for the value.")
+@in_vault
+def get(name: str, vault: str, version: str, output: Path | None, **common: Any) -> None:
+    """Print the value of a secret.
+
+    With --json, its attributes are included.
+    """
+    if output:
+        refuse_existing(output)
+    with connect(common) as pool:
+        found = pool.get_secret(_name(vault, name, version))
+    if output:
+        write_new(output, found.value)
+        _report(found.secret, common, f"wrote the value of {found.secret.name} to {output}", "")
+    elif common["as_json"]:
+        click.echo(json.dumps({"secret": document(found.secret), "value": found.value.decode()}))
+    else:
+        write_exact(found.value + b"\n")
+
+
+@secret_group.command("list")
+@in_vault
+def list_(vault: str, **common: Any) -> None:
+    """List the secrets of a vault, without their values."""
+    with connect(common) as pool:
+        _report_list(list(pool.list_secrets(vault)), common)
+
+
+@secret_group.command("versions")
+@click.argument("name")
+@in_vault
+def versions(name: str, vault: str, **common: Any) -> None:
+    """List the versions of a secret, oldest first."""
+    with connect(common) as pool:
+        _report_list(list(pool.list_secret_versions(_name(vault, name))), common, versions=True)
+
+
+@secret_group.command("update")
+@click.argument("name")
+@version_option
+@click.option("--enable/--disable", "enabled", default=None)
+@request_id_option
+@_attribute_options
+@in_vault
+def update(name: str, vault: str, version: str, **options: Any) -> None:
+    """Update a version's attributes. Its value cannot change."""
+    if options["enabled"] is None and not any(options[field] for field in _CHANGES):
+        raise click.UsageError("nothing to change: give at least one option")
+    with connect(options) as pool:
+        changed = pool.update_secret(
+            _name(vault, name, version),
+            content_type=options["content_type"],
+            enabled=options["enabled"],
+            not_before=utc(options["not_before"]),
+            expires=utc(options["expires"]),
+            tags=options["tags"] or None,
+            request_id=options["request_id"],
+        )
+    _report(changed, options, f"changed {changed.name}", "mhsm secret list")
+
+
+@secret_group.command("delete")
+@click.argument("name")
+@request_id_option
+@in_vault
+def delete(name: str, vault: str, request_id: str, **common: Any) -> None:
+    """Soft-delete a secret with all its versions."""
+    with connect(common) as pool:
+        deleted = pool.delete_secret(_name(vault, name), request_id)
+    _report_deleted([deleted], common, f"mhsm secret recover {name}")
+
+
+@secret_group.command("list-deleted")
+@in_vault
+def list_deleted(vault: str, **common: Any) -> None:
+    """List the soft-deleted secrets of a vault."""
+    with connect(common) as pool:
+        _report_deleted(list(pool.list_deleted_secrets(vault)), common, "")
+
+
+@secret_group.command("recover")
+@click.argument("name")
+@request_id_option
+@in_vault
+def recover(name: str, vault: str, request_id: str, **common: Any) -> None:
+    """Recover a soft-deleted secret."""
+    with connect(common) as pool:
+        found = pool.recover_deleted_secret(_name(vault, name), request_id)
+    _report(found, common, f"recovered {found.name}", f"mhsm secret get {name}")
+
+
+@secret_group.command("purge")
+@click.argument("name")
+@click.option("--yes", is_flag=True, help="Do not ask.")
+@request_id_option
+@in_vault
+def purge(name: str, vault: str, yes: bool, request_id: str, **common: Any) -> None:
+    """Permanently delete a soft-deleted secret."""
+    question = "type the secret's name to destroy it permanently"
+    if not yes:
+        confirm_by_name(question, name, f"mhsm secret purge {name} --yes")
+    with connect(common) as pool:
+        pool.purge_deleted_secret(_name(vault, name), request_id)
+    following = "mhsm secret list"
+    report({"purged": name}, as_json=common["as_json"], text=f"purged {name}", following=following)
+
+
+@secret_group.command("backup")
+@click.argument("name")
+@click.option("--output", type=click.Path(path_type=Path), required=True)
+@in_vault
+def backup(name: str, vault: str, output: Path, **common: Any) -> None:
+    """Back up a secret and its versions to a file."""
+    refuse_existing(output)
+    with connect(common) as pool:
+        write_new(output, pool.backup_secret(_name(vault, name)))
+    following = f"mhsm secret restore --file {output}"
+    report({"output": str(output)}, as_json=common["as_json"], text=f"wrote {output}", following=following)
+
+
+@secret_group.command("restore")
+@click.option("--file", type=click.Path(exists=True, dir_okay=False, path_type=Path), required=True)
+@request_id_option
+@in_vault
+def restore(vault: str, file: Path, request_id: str, **common: Any) -> None:
+    """Restore a backup into any vault of the pool."""
+    blob = read_bounded(file, KEY_BACKUP_BYTES_MAX)
+    with connect(common) as pool:
+        found = pool.restore_secret(vault, blob, request_id)
+    _report(found, common, f"restored {found.name}", "mhsm secret list")
+
+
+def _report(found: secrets_pb2.Secret, common: dict[str, Any], text: str, following: str) -> None:
+    lines = [text]
+    if found.content_type:
+        lines.append(f"  {found.content_type}")
+    if not found.attributes.enabled:
+        lines.append("  disabled")
+    lines.extend(f"  {name}={value}" for name, value in sorted(found.tags.items()))
+    result = {"secret": document(found)}
+    report(result, as_json=common["as_json"], text=lines, following=following)
+
+
+def _report_list(found: list[secrets_pb2.Secret], common: dict[str, Any], *, versions: bool = False) -> None:
+    if common["as_json"]:
+        click.echo(json.dumps({"secrets": [document(entry) for entry in found]}))
+        return
+    rows = [
+        (
+            version_of(entry.name) if versions else plain_name(entry.name),
+            entry.content_type or "-",
+            "enabled" if entry.attributes.enabled else "disabled",
+            entry.attributes.created.ToJsonString(),
+        )
+        for entry in found
+    ]
+    print_table(("version" if versions else "name", "content type", "state", "created"), rows, "--json")
+
+
+def _report_deleted(found: list[secrets_pb2.DeletedSecret], common: dict[str, Any], following: str) -> None:
+    lines = [
+        f"{plain_name(entry.secret.name)} is soft-deleted; it will be purged at "
+        f"{entry.scheduled_purge_time.ToJsonString()}"
+        for entry in found
+    ]
+    result = {"deleted_secrets": [document(entry) for entry in found]}
+    text = lines or "no secret is soft-deleted"
+    report(result, as_json=common["as_json"], text=text, following=following)

@@ -1,0 +1,232 @@
+"""mhsm vault: create and manage key vaults."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from hsm_pool.cli.common.lazy import Deferred, LazyGroup
+from hsm_pool.cli.common.options import caller_options, connect, request_id_option
+from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.plain_table import print_table
+from hsm_pool.cli.common.prompts import confirm_by_name
+from hsm_pool.cli.vaults.vault_objects import document
+from hsm_pool.limits import RECOVERABLE_DAYS_MAX, RECOVERABLE_DAYS_MIN
+
+if TYPE_CHECKING:
+    from mhsm.vaults.v1 import vaults_pb2
+
+_as_administrator = caller_options("administrator")
+_DEFERRED = {
+    "run": Deferred(
+        "hsm_pool.cli.vaults.vault_run_command:run", "Run a program that finds vaults by their names."
+    ),
+}
+
+
+@click.group("vault", cls=LazyGroup, deferred=_DEFERRED)
+def vault_group() -> None:
+    """Manage vaults. Each has its own keys, secrets and certificates."""
+
+
+@vault_group.command("create")
+@click.argument("name")
+@click.option(
+    "--administrator",
+    "administrators",
+    metavar="PRINCIPAL",
+    multiple=True,
+    help="Principal with full access, client/NAME or a GUID; by default the pool's built-in clients.",
+)
+@click.option("--access-policies", is_flag=True, help="Authorize with access policies instead of RBAC.")
+@click.option(
+    "--recoverable-days",
+    type=click.IntRange(RECOVERABLE_DAYS_MIN, RECOVERABLE_DAYS_MAX),
+    default=RECOVERABLE_DAYS_MAX,
+    show_default=True,
+    help="Days for which deleted objects can be recovered.",
+)
+@click.option("--purge-protection", is_flag=True, help="Forbid early purges. Cannot be turned off.")
+@request_id_option
+@_as_administrator
+def create(name: str, administrators: tuple[str, ...], **options: Any) -> None:
+    """Create a vault."""
+    with connect(options) as pool:
+        created = pool.create_vault(
+            name,
+            administrators=administrators or _own_clients(options),
+            recoverable_days=options["recoverable_days"],
+            purge_protection=options["purge_protection"],
+            uses_access_policies=options["access_policies"],
+            request_id=options["request_id"],
+        )
+    following = (
+        f'eval "$(mhsm env --vault {created.name})"\nmhsm secret set NAME --vault {created.name} --file FILE'
+    )
+    _report(created, options, f"created {created.name}", following)
+
+
+def _own_clients(options: dict[str, Any]) -> list[str]:
+    """Return the principals of the pool's built-in clients."""
+    from hsm_pool.client.connection import load_connection
+
+    connection = load_connection(options["data_dir"])
+    azure = [connection.rest.client_id] if connection.rest else []
+    return [*(f"client/{name}" for name in connection.clients if name != "administrator"), *azure]
+
+
+@vault_group.command("list")
+@click.option("--deleted", is_flag=True, help="List the soft-deleted vaults.")
+@_as_administrator
+def list_(deleted: bool, **common: Any) -> None:
+    """List the vaults."""
+    with connect(common) as pool:
+        found = list(pool.list_vaults(deleted))
+    documents = [_document(entry, common) for entry in found]
+    if common["as_json"]:
+        report({"vaults": documents}, as_json=True, text="", following="")
+        return
+    if not found:
+        report({}, as_json=False, text="no vaults", following="mhsm vault create NAME")
+        return
+    rows = [(entry["name"], entry["url"], str(entry["object_count"])) for entry in documents]
+    print_table(("name", "url", "objects"), rows, "--json")
+
+
+@vault_group.command("show")
+@click.argument("name")
+@_as_administrator
+def show(name: str, **common: Any) -> None:
+    """Show a vault, a soft-deleted one too."""
+    with connect(common) as pool:
+        found = pool.get_vault(name)
+    following = "" if found.HasField("deleted_time") else f"mhsm secret list --vault {found.name}"
+    _report(found, common, found.name, following)
+
+
+@vault_group.command("update")
+@click.argument("name")
+@click.option(
+    "--access-policies/--roles",
+    "access_policies",
+    default=None,
+    help="Authorize with access policies or RBAC.",
+)
+@click.option("--purge-protection", is_flag=True, help="Forbid early purges. Cannot be turned off.")
+@click.option(
+    "--allow-network", "networks", multiple=True, help="Network allowed over REST, e.g. 10.0.0.0/8."
+)
+@click.option("--allow-all-networks", is_flag=True)
+@request_id_option
+@_as_administrator
+def update(name: str, networks: tuple[str, ...], **options: Any) -> None:
+    """Update a vault's access settings. Omitted settings are unchanged."""
+    changes = (
+        options["access_policies"] is not None,
+        options["purge_protection"],
+        options["allow_all_networks"],
+    )
+    if not networks and not any(changes):
+        raise click.UsageError("nothing to change: give at least one option")
+    with connect(options) as pool:
+        changed = pool.update_vault(
+            name,
+            uses_access_policies=options["access_policies"],
+            purge_protection=options["purge_protection"],
+            allowed_networks=networks if networks or options["allow_all_networks"] else None,
+            request_id=options["request_id"],
+        )
+    _report(changed, options, f"changed {changed.name}", f"mhsm vault show {changed.name}")
+
+
+@vault_group.command("set-policy")
+@click.argument("name")
+@click.option("--assignee", required=True, help="client/NAME of a certificate, or a GUID of a token.")
+@click.option(
+    "--permission",
+    "permissions",
+    multiple=True,
+    help="Such as secrets/get, keys/sign or certificates/all; repeatable. Omit it to remove the policy.",
+)
+@request_id_option
+@_as_administrator
+def set_policy(name: str, assignee: str, permissions: tuple[str, ...], **options: Any) -> None:
+    """Set a principal's access policy."""
+    with connect(options) as pool:
+        changed = pool.update_vault(
+            name, access_policies={assignee: permissions}, request_id=options["request_id"]
+        )
+    what = f"may do {', '.join(permissions)}" if permissions else "has no policy"
+    text, following = f"{assignee} {what} in {changed.name}", f"mhsm vault show {changed.name}"
+    if not changed.uses_access_policies:
+        text = f"stored, but without effect: {changed.name} uses RBAC"
+        following = f"mhsm vault update {changed.name} --access-policies\nmhsm role assignment create --help"
+    _report(changed, options, text, following)
+
+
+@vault_group.command("delete")
+@click.argument("name")
+@request_id_option
+@_as_administrator
+def delete(name: str, request_id: str, **common: Any) -> None:
+    """Soft-delete a vault with all it holds."""
+    with connect(common) as pool:
+        deleted = pool.delete_vault(name, request_id)
+    _report(deleted, common, f"deleted {deleted.name}", f"mhsm vault recover {deleted.name}")
+
+
+@vault_group.command("recover")
+@click.argument("name")
+@request_id_option
+@_as_administrator
+def recover(name: str, request_id: str, **common: Any) -> None:
+    """Recover a soft-deleted vault."""
+    with connect(common) as pool:
+        found = pool.recover_deleted_vault(name, request_id)
+    _report(found, common, f"recovered {found.name}", f"mhsm vault show {found.name}")
+
+
+@vault_group.command("purge")
+@click.argument("name")
+@click.option("--yes", is_flag=True, help="Do not ask.")
+@request_id_option
+@_as_administrator
+def purge(name: str, yes: bool, request_id: str, **common: Any) -> None:
+    """Destroy a soft-deleted vault and all it holds."""
+    question = "type the vault's name to destroy it permanently"
+    if not yes:
+        confirm_by_name(question, name, f"mhsm vault purge {name} --yes")
+    with connect(common) as pool:
+        pool.purge_deleted_vault(name, request_id)
+    report({"purged": name}, as_json=common["as_json"], text=f"purged {name}", following="mhsm vault list")
+
+
+def _document(found: vaults_pb2.Vault, common: dict[str, Any]) -> dict[str, Any]:
+    from hsm_pool.client.azure_environment import vault_url
+    from hsm_pool.client.connection import load_connection
+
+    rest = load_connection(common["data_dir"]).rest
+    return {
+        **document(found),
+        "object_count": found.object_count,
+        "url": vault_url(rest, found.name) if rest else "",
+    }
+
+
+def _report(found: vaults_pb2.Vault, common: dict[str, Any], text: str, following: str) -> None:
+    result = _document(found, common)
+    lines = [text, *([f"  {result['url']}"] if result["url"] else [])]
+    lines.append(f"  {found.recoverable_days} days to recover what is deleted")
+    if found.purge_protection:
+        lines.append("  purge protection")
+    if found.uses_access_policies:
+        lines.append("  access policies decide who may use it")
+        lines += [
+            f"    {policy.principal_id}: {', '.join(policy.permissions)}" for policy in found.access_policies
+        ]
+    if found.allowed_networks:
+        lines.append(f"  reachable from {', '.join(found.allowed_networks)} only")
+    if found.HasField("deleted_time"):
+        lines.append(f"  soft-deleted; it will be purged at {found.scheduled_purge_time.ToJsonString()}")
+    report({"vault": result}, as_json=common["as_json"], text=lines, following=following)

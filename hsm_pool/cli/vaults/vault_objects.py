@@ -1,0 +1,53 @@
+"""Options and naming helpers shared by the key, secret and certificate commands."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import click
+
+from hsm_pool.cli.common.options import caller_options
+from hsm_pool.cli.keys.key_options import tags_of
+
+if TYPE_CHECKING:
+    from google.protobuf.message import Message
+
+F = TypeVar("F", bound=Callable[..., Any])
+as_application = caller_options("application")
+tag_option = click.option("--tag", "tags", multiple=True, callback=tags_of, help="NAME=VALUE; repeatable.")
+version_option = click.option("--version", default="", help="The newest one by default.")
+
+
+def in_vault(function: F) -> F:
+    """Add --vault and the options of a command that uses what a vault holds."""
+    return _vault_option(required=True, help="Name of the vault.")(as_application(function))
+
+
+def using_keys(function: F) -> F:
+    """Add the same options with an optional --vault, because the Managed HSM also holds keys."""
+    return _vault_option(default="", help="Name of the vault; by default the Managed HSM.")(
+        as_application(function)
+    )
+
+
+def _vault_option(**settings: Any) -> Callable[[F], F]:
+    return click.option("--vault", envvar="MHSM_VAULT", show_envvar=True, **settings)
+
+
+def plain_name(resource: str) -> str:
+    """Return the NAME of vaults/{vault}/{kind}/{NAME}/..., as commands take it."""
+    return resource.split("/")[3]
+
+
+def version_of(resource: str) -> str:
+    """Return the version that a resource name ends with, as --version takes it."""
+    return resource.rpartition("/")[2]
+
+
+def document(found: Message) -> dict[str, Any]:
+    """Return a message as --json shows it."""
+    from google.protobuf.json_format import MessageToDict
+
+    result: dict[str, Any] = MessageToDict(found, preserving_proto_field_name=True)
+    return result

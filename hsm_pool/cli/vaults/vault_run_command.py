@@ -1,0 +1,105 @@
+"""mhsm vault run: run a program with vault host names that this machine cannot otherwise resolve.
+
+Programs resolve kv1.vault.localhost through the system resolver. If that fails, the program gets a private
+hosts file in a mount namespace, which needs no root and affects no other process.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import subprocess
+import sys
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from hsm_pool.cli.common.exit_codes import fail
+from hsm_pool.cli.common.options import caller_options, connect
+from hsm_pool.client.azure_environment import VAULT_DOMAIN
+
+_HOSTS: Final = Path("/etc/hosts")
+_MOUNT: Final = 'mount --bind "$1" /etc/hosts && shift && exec "$@"'
+_PROBE_SECONDS: Final = 30.0
+
+
+@click.command("run", context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False})
+@click.option(
+    "--name", "names", multiple=True, help="Name of a vault that the program will create; repeatable."
+)
+@caller_options("administrator")
+@click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
+def run(names: tuple[str, ...], command: tuple[str, ...], **common: Any) -> None:
+    """Run a program that finds vaults by their names: mhsm vault run -- terraform apply."""
+    with connect(common) as pool:
+        hosts = [f"{name}.{VAULT_DOMAIN}" for name in (*(vault.name for vault in pool.list_vaults()), *names)]
+    if not hosts:
+        fail("there is no vault", "mhsm vault create NAME")
+    if known(hosts):
+        sys.exit(_exit_code(command))
+    with tempfile.NamedTemporaryFile("w", prefix="mhsm-hosts-") as file:
+        file.write(f"{_HOSTS.read_text()}\n127.0.0.1 {' '.join(hosts)}\n")
+        file.flush()
+        Path(file.name).chmod(0o644)
+        prefix = _with_hosts(file.name)
+        if obstacle := _obstacle(prefix):
+            added = " ".join(f"--add-host {host}:127.0.0.1" for host in hosts)
+            fail(
+                f"cannot give the program its own hosts file: {obstacle}",
+                f"add this line to /etc/hosts, then run the program: 127.0.0.1 {' '.join(hosts)}\n"
+                f"in Docker, start the container with: {added}",
+            )
+        sys.exit(_exit_code([*prefix, *command]))
+
+
+def _obstacle(prefix: list[str]) -> str:
+    """Return why the namespace cannot be set up, "" if it can.
+
+    A separate run is needed because the exit codes of unshare and mount are also those of ordinary programs.
+    """
+    try:
+        ended = subprocess.run(
+            [*prefix, "true"],
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            errors="replace",
+            timeout=_PROBE_SECONDS,
+            check=False,
+        )
+    except FileNotFoundError:
+        return "unshare is not installed"
+    except subprocess.TimeoutExpired:
+        return "unshare does not finish"
+    if not ended.returncode:
+        return ""
+    return ended.stderr.strip().partition("\n")[0] or f"unshare exited with {ended.returncode}"
+
+
+def _exit_code(command: Sequence[str]) -> int:
+    """Run a command and return its exit code as a shell would."""
+    try:
+        code = subprocess.run(command, check=False).returncode
+    except FileNotFoundError as missing:
+        fail(f"{missing.filename} is not installed", "")
+    return code if code >= 0 else 128 - code
+
+
+def known(hosts: list[str]) -> bool:
+    """Return whether this machine resolves all the host names."""
+    try:
+        return all(socket.getaddrinfo(host, None, socket.AF_INET) for host in hosts)
+    except OSError:
+        return False
+
+
+def _with_hosts(file: str) -> list[str]:
+    """Return a command prefix that runs a program as the same user with another hosts file."""
+    mounted = ["--mount", "sh", "-c", _MOUNT, "sh", file]
+    if os.geteuid() == 0:
+        return ["unshare", *mounted]
+    again = ["unshare", "--user", f"--map-user={os.geteuid()}", f"--map-group={os.getegid()}"]
+    return ["unshare", "--map-root-user", *mounted, *again]

@@ -1,0 +1,45 @@
+"""What a partition needs to serve Azure's production host names.
+
+The supervisor writes two files beside the client-plane certificate at each start. They are not part of
+``partition.json``, so that older programs and firmware images still accept that file.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from hsm_pool.common.settings import PartitionSettings
+
+SETTINGS_FILE: Final = "cloud.json"
+"""Holds ``tenant_id``, ``hsm_name`` and ``keys``, so it is also the JWKS for the tenant's tokens."""
+CERTIFICATE_FILE: Final = "cloud.pem"
+"""The TLS certificate for the production host names, and its private key."""
+
+
+@dataclass(frozen=True, slots=True)
+class CloudIdentity:
+    """The tenant, HSM name and credential files that a partition uses in the local cloud."""
+
+    tenant_id: str
+    hsm_name: str
+    """The Managed HSM's name, in the case that it was created with."""
+    token_keys_file: str
+    certificate_file: str
+
+
+def files(settings: PartitionSettings) -> tuple[Path, Path]:
+    """Return the paths of the settings and of the certificate; they may not exist."""
+    directory = Path(settings.client_plane.certificate_file).parent
+    return directory / SETTINGS_FILE, directory / CERTIFICATE_FILE
+
+
+def load(settings: PartitionSettings) -> CloudIdentity | None:
+    """Return the identity, or None if the pool is not part of a local cloud."""
+    settings_file, certificate_file = files(settings)
+    if not (settings_file.is_file() and certificate_file.is_file()):
+        return None
+    stored = json.loads(settings_file.read_bytes())
+    return CloudIdentity(stored["tenant_id"], stored["hsm_name"], str(settings_file), str(certificate_file))

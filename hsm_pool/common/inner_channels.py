@@ -1,0 +1,39 @@
+"""gRPC channels between the pool's own processes. They use mutual TLS and bypass HTTP proxies.
+
+gRPC takes the proxy of http_proxy, https_proxy or grpc_proxy for every host that no_proxy does not name,
+loopback included.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import grpc
+
+if TYPE_CHECKING:
+    from hsm_pool.common.settings import Identity
+
+DIRECT = ("grpc.enable_http_proxy", 0)
+"""The channel option that disables proxies."""
+
+
+def credentials(identity: Identity) -> grpc.ChannelCredentials:
+    """Return the credentials of a process.
+
+    Raises:
+        OSError: A certificate or key file cannot be read.
+    """
+    return grpc.ssl_channel_credentials(
+        root_certificates=Path(identity.ca_file).read_bytes(),
+        private_key=Path(identity.key_file).read_bytes(),
+        certificate_chain=Path(identity.certificate_file).read_bytes(),
+    )
+
+
+def open_channel(
+    endpoint: str, shown: grpc.ChannelCredentials, options: Sequence[tuple[str, int]] = ()
+) -> grpc.Channel:
+    """Return a channel to another process of the pool, or to its store."""
+    return grpc.secure_channel(endpoint, shown, options=(*options, DIRECT))

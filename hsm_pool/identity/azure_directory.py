@@ -1,0 +1,76 @@
+"""Discovery endpoints for Azure clients: token endpoint, cloud metadata, tenant and subscription.
+
+Sources: OpenID Connect Discovery, section 4, and the fields that az and the identity libraries read from
+responses of Entra ID, Azure Resource Manager and Microsoft Graph.
+"""
+
+from __future__ import annotations
+
+import re
+import uuid
+from typing import Any, Final
+
+from hsm_pool.common import azure_subscription
+from hsm_pool.identity.development_client import NAME, object_id
+
+_CONFIGURATION: Final = re.compile(
+    r"/([A-Za-z0-9.-]{1,64}(?:/[A-Za-z0-9.-]{1,64})?)/(v2\.0/)?\.well-known/openid-configuration"
+)
+CLOUD: Final = "MHSM"
+"""The cloud name under which the pool is registered with az."""
+VAULT_DOMAIN: Final = "vault.localhost"
+
+
+def described(path: str, url: str, pool_id: str, keys_path: str, pool_url: str) -> dict[str, Any] | None:
+    """Return the JSON document for a path, or None if the path is unknown.
+
+    Args:
+        path: The request path without its query string.
+        url: The token issuer's URL, used for all other Azure services.
+        pool_id: Used as both the tenant id and the subscription id.
+        keys_path: The path of the issuer's key set.
+        pool_url: The pool's URL, used for Azure Resource Manager; "" if the pool does not serve REST.
+    """
+    tenant = str(uuid.UUID(pool_id))
+    found = _CONFIGURATION.fullmatch(path)
+    if found:
+        base = f"{url}/{found[1]}"
+        return {
+            "issuer": f"{base}/v2.0",
+            "authorization_endpoint": f"{base}/oauth2/v2.0/authorize",
+            "token_endpoint": f"{base}/oauth2/v2.0/token",
+            "jwks_uri": url + keys_path,
+        }
+    match path:
+        case "/metadata/endpoints":
+            return _cloud(url, pool_url or url)
+        case "/subscriptions":
+            return {"value": [azure_subscription.subscription(tenant)]}
+        case "/tenants":
+            return {"value": [azure_subscription.tenant(tenant)]}
+        case "/v1.0/directoryObjects/getByIds":
+            return {"value": []}
+        case "/v1.0/me":
+            return {"id": object_id(pool_id, NAME), "displayName": NAME}
+        case "/v1.0/servicePrincipals":
+            return {"value": [{"id": object_id(pool_id, NAME), "displayName": NAME}]}
+    return None
+
+
+def _cloud(url: str, pool_url: str) -> dict[str, Any]:
+    slash = url + "/"
+    return {
+        "name": CLOUD,
+        "portal": url,
+        "authentication": {
+            "loginEndpoint": slash,
+            "audiences": [slash],
+            "tenant": "common",
+            "identityProvider": "AAD",
+        },
+        "graphAudience": slash,
+        "graph": slash,
+        "microsoftGraphResourceId": slash,
+        "resourceManager": pool_url,
+        "suffixes": {"keyVaultDns": f"{VAULT_DOMAIN}:{pool_url.rpartition(':')[2]}"},
+    }

@@ -1,0 +1,109 @@
+"""Transfers full backups between the pool and Azure Blob Storage for callers of the REST API.
+
+The courier runs outside the trust boundary. It calls the partitions as an ordinary client, with the token of
+the caller who requested the job, and sees only data encrypted to the security domain.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+import traceback
+import uuid
+from collections import OrderedDict
+from collections.abc import Callable, Mapping
+from dataclasses import asdict, dataclass, field
+from typing import Any, Final
+
+from hsm_pool.errors import MHSMError
+from hsm_pool.partition.services.admin.backup_jobs import BackupJob, Status
+
+JOB_SECONDS_MAX: Final = 3_000.0
+"""Job timeout, shorter than a token's lifetime. An overdue job fails at once and stops after its step."""
+_RUNNING_MAX: Final = 4
+_RETAINED_JOBS_MAX: Final = 256
+_SHORTEST_SECONDS: Final = 2.0
+"""Minimum time for which a job reports InProgress, because Azure's clients expect to see that status."""
+
+
+class TooManyJobs(Exception):
+    """The maximum number of jobs is already in progress."""
+
+
+@dataclass(slots=True)
+class _Job:
+    request: Mapping[str, Any] = field(repr=False)
+    job_id: str = field(default_factory=lambda: uuid.uuid4().hex)
+    started_at: float = field(default_factory=time.time)
+    begun: float = field(default_factory=time.monotonic)
+    ended_at: float | None = None
+    folder_url: str = ""
+    error: tuple[str, str] = ("", "")
+
+    @property
+    def in_progress(self) -> bool:
+        """Whether the job has neither finished nor timed out."""
+        return self.ended_at is None and time.monotonic() < self.begun + JOB_SECONDS_MAX
+
+    def seen(self) -> BackupJob:
+        """Return the job's status as reported to clients."""
+        started = int(self.started_at)
+        ended_at = self.ended_at  # read once: the job's thread may set it meanwhile
+        if ended_at is None and time.monotonic() >= self.begun + JOB_SECONDS_MAX:
+            ended = int(self.started_at + JOB_SECONDS_MAX)
+            message = "the job timed out waiting for blob storage"
+            return BackupJob(self.job_id, "Failed", started, ended, "", "STORAGE_UNAVAILABLE", message)
+        if ended_at is None or time.monotonic() < self.begun + _SHORTEST_SECONDS:
+            return BackupJob(self.job_id, "InProgress", started, None, "", "", "")
+        status: Status = "Failed" if self.error[0] else "Succeeded"
+        return BackupJob(self.job_id, status, started, int(ended_at), self.folder_url, *self.error)
+
+
+class BackupCourier:
+    """Runs each job in its own thread and retains the results of recent jobs. Thread-safe.
+
+    Args:
+        work: Runs a job and returns the URL of the new backup, or "" if the job creates none.
+    """
+
+    def __init__(self, work: Callable[[Mapping[str, Any]], str]) -> None:
+        self._work = work
+        self._jobs: OrderedDict[str, _Job] = OrderedDict()
+        self._lock = threading.Lock()
+
+    def begin(self, request: Mapping[str, Any]) -> dict[str, Any]:
+        """Start a job; see :meth:`BackupJobs.begin` for the request format.
+
+        Raises:
+            TooManyJobs: The maximum number of jobs is already in progress.
+        """
+        job = _Job(request)
+        with self._lock:
+            if sum(known.in_progress for known in self._jobs.values()) >= _RUNNING_MAX:
+                raise TooManyJobs
+            self._jobs[job.job_id] = job
+            finished = [job_id for job_id, known in self._jobs.items() if not known.in_progress]
+            for job_id in finished[: max(0, len(self._jobs) - _RETAINED_JOBS_MAX)]:
+                del self._jobs[job_id]
+        threading.Thread(target=self._run, args=(job,), name=f"backup-{job.job_id}", daemon=True).start()
+        return asdict(job.seen())
+
+    def get(self, job_id: str) -> dict[str, Any] | None:
+        """Return a job's status, or None if the id is unknown."""
+        with self._lock:
+            job = self._jobs.get(job_id)
+        return asdict(job.seen()) if job else None
+
+    def _run(self, job: _Job) -> None:
+        try:
+            job.folder_url = self._work(job.request)
+        except MHSMError as error:
+            job.error = (error.reason, error.message)
+        except OSError as error:
+            job.error = ("STORAGE_UNAVAILABLE", str(error))
+        except Exception as error:  # noqa: BLE001 - any exception fails the job
+            # Log only the traceback: the exception message may contain a shared access signature.
+            traceback.print_tb(error.__traceback__)
+            job.error = ("INTERNAL", f"the backup job failed unexpectedly: {type(error).__name__}")
+        job.request = {}  # token and signature are not needed any more
+        job.ended_at = time.time()

@@ -1,0 +1,35 @@
+"""The development client: the credentials that programs present to the built-in token issuer.
+
+It plays the role of an Entra ID application. Its secret is stored in the data directory and is known to the
+issuer and to anyone who can read the connection file.
+"""
+
+from __future__ import annotations
+
+import re
+import secrets
+import uuid
+from pathlib import Path
+from typing import Final
+
+from hsm_pool.common.atomic_write import write_atomically
+
+NAME: Final = "development"
+"""The client's name at the issuer, from which its object id is derived."""
+PRINCIPAL_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]{0,63}")
+"""Valid names of principals and groups at the issuer."""
+SECRET_FILE: Final = "client-secret"  # noqa: S105 - a name
+_SECRET_BYTES: Final = 24
+
+
+def object_id(pool_id: str, name: str) -> str:
+    """Return the object id (a GUID) of a user, application or group at the built-in token issuer."""
+    return str(uuid.uuid5(uuid.UUID(pool_id), name))
+
+
+def client_secret(directory: Path) -> str:
+    """Return the client secret from the issuer's directory, creating it if an older pool has none."""
+    file = directory / SECRET_FILE
+    if not file.is_file():
+        write_atomically(file, secrets.token_urlsafe(_SECRET_BYTES).encode())
+    return file.read_text().strip()

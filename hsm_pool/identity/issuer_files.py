@@ -1,0 +1,37 @@
+"""The token issuer's signing keys, which it keeps in its own directory."""
+
+from __future__ import annotations
+
+import json
+import uuid
+from pathlib import Path
+from typing import Final
+
+from joserfc.jwk import ECKey
+
+from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.node.provisioning.data_directory import pool_settings
+
+KEYS_PATH: Final = "/keys"
+"""Where the issuer publishes its key set."""
+SIGNING_KEY: Final = "signing-key.json"
+ATTESTATION_KEY: Final = "attestation-key.json"
+_KEY_BYTES_MAX: Final = 4096
+
+
+def new_key() -> ECKey:
+    """Return a key that can sign tokens."""
+    return ECKey.generate_key("P-256", {"kid": uuid.uuid4().hex, "use": "sig", "alg": "ES256"})
+
+
+def load_or_create_key(file: Path) -> ECKey:
+    """Return the key in a file, creating the file if it does not exist."""
+    if not file.is_file():
+        write_atomically(file, json.dumps(new_key().as_dict(private=True)).encode())
+    return ECKey.import_key(json.loads(read_own_file(file, _KEY_BYTES_MAX)))
+
+
+def tenant_id_of(directory: Path) -> str:
+    """Return the GUID of the tenant and of the subscription that a stored pool represents."""
+    return str(uuid.UUID(pool_settings(directory)["pool_id"]))

@@ -1,0 +1,173 @@
+"""The local copy of a remote token issuer's key set (JWKS).
+
+Partitions must not reach the network, so their settings name a file in the data directory. ``pool.json``
+records where the keys come from, and :mod:`hsm_pool.identity.issuer_key_fetcher` keeps the file current.
+Older versions ignore that record and use the file as it is.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+import time
+import urllib.parse
+from contextlib import suppress
+from dataclasses import asdict, dataclass
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any, Final
+
+from hsm_pool import limits
+from hsm_pool.common.atomic_write import remove_temporary_files, write_atomically
+from hsm_pool.common.regular_files import give_directory, read_own_file
+from hsm_pool.node.provisioning.data_directory import DirectoryRefused, pool_settings
+
+POOL_FIELD: Final = "issuer_keys"
+"""The field of pool.json that holds a :class:`KeySource`."""
+DIRECTORY: Final = "issuer-keys"
+_DISCOVERY_PATH = "/.well-known/openid-configuration"
+_URL_LENGTH_MAX = 2_048
+_ERROR_BYTES_MAX = 4_096
+_PUBLIC = 0o644
+
+
+def check_url(name: str, url: object) -> str:
+    """Return a URL that the fetcher may request.
+
+    Raises:
+        ValueError: It is not an https URL, or it contains credentials, which would appear in logs.
+    """
+    if isinstance(url, str) and len(url) <= _URL_LENGTH_MAX and all("!" <= char <= "~" for char in url):
+        with suppress(ValueError):
+            parts = urllib.parse.urlsplit(url)
+            if parts.scheme == "https" and parts.hostname and parts.port != 0 and "@" not in parts.netloc:
+                return url
+    raise ValueError(f"{name} must be an https URL without credentials")
+
+
+@dataclass(frozen=True, slots=True)
+class KeySource:
+    """Where an issuer publishes its keys."""
+
+    issuer: str
+    url: str
+    """The key set's URL; "" to read it from the issuer's OpenID configuration."""
+    ca_file: str
+    """CA certificates in PEM; "" for the system's."""
+    refresh_seconds: int
+
+    def __post_init__(self) -> None:
+        if not all(isinstance(value, str) for value in (self.issuer, self.url, self.ca_file)):
+            raise ValueError("issuer, keys and keys_ca_file must be strings")
+        if self.url:
+            check_url("keys", self.url)
+        else:
+            check_url("without keys, issuer", self.issuer)
+        lowest, highest = limits.TOKEN_KEYS_REFRESH_SECONDS_MIN, limits.TOKEN_KEYS_REFRESH_SECONDS_MAX
+        if type(self.refresh_seconds) is not int or not lowest <= self.refresh_seconds <= highest:
+            raise ValueError(f"keys_refresh_seconds must be an integer from {lowest} to {highest}")
+
+    @property
+    def first_url(self) -> str:
+        """The URL that each refresh requests first."""
+        return self.url or self.issuer.rstrip("/") + _DISCOVERY_PATH
+
+
+def stored_source(data_directory: Path) -> KeySource | None:
+    """Return a pool's key source, or None if it has no remote issuer.
+
+    Raises:
+        DirectoryRefused: pool.json is damaged.
+        OSError: pool.json cannot be read.
+    """
+    stored = pool_settings(data_directory).get(POOL_FIELD)
+    try:
+        return None if stored is None else KeySource(**stored)
+    except (TypeError, ValueError) as error:
+        raise DirectoryRefused(f"{data_directory / 'pool.json'} is damaged: {POOL_FIELD}: {error}") from None
+
+
+class KeyCache:
+    """The files of one data directory's copy. None is secret; the fetcher's user owns the directory."""
+
+    def __init__(self, data_directory: Path) -> None:
+        self._data_directory = data_directory
+        self.directory = data_directory / DIRECTORY
+        self.keys_file = self.directory / "keys.json"
+        self._error_file = self.directory / "error.txt"
+
+    def prepare(self, source: KeySource) -> list[str]:
+        """Prepare the directory before any process of the pool starts; return the fetcher's command.
+
+        Raises:
+            OSError: The directory cannot be written, or the CA file cannot be read.
+        """
+        self.directory.mkdir(exist_ok=True)
+        remove_temporary_files(self.directory)
+        self.expire()
+        self.set_error("")
+        arguments = asdict(source)
+        if source.ca_file:  # the fetcher's user may be unable to read the original
+            copy = self.directory / "ca.pem"
+            write_atomically(copy, Path(source.ca_file).read_bytes(), _PUBLIC)
+            arguments["ca_file"] = str(copy)
+        options = ["--data-dir", str(self._data_directory), "--source", json.dumps(arguments)]
+        return [sys.executable, "-m", "hsm_pool.identity.issuer_key_fetcher", *options]
+
+    def give_to(self, user: int) -> None:
+        """Let the fetcher's user write the directory, and the partitions read it."""
+        give_directory(self.directory, 0o755, (user, user))
+
+    def store(self, key_set: bytes) -> None:
+        """Replace the copy. Its modification time is the time of the last successful fetch."""
+        write_atomically(self.keys_file, key_set, _PUBLIC)
+
+    def expire(self) -> None:
+        """Delete a copy that is too old to trust: the issuer may have revoked its keys."""
+        fetched_at = self._fetched_at()
+        if fetched_at is not None and abs(time.time() - fetched_at) > limits.TOKEN_KEYS_SECONDS_MAX:
+            self.keys_file.unlink(missing_ok=True)
+
+    def set_error(self, error: str) -> None:
+        """Record why the last refresh failed; "" if it succeeded."""
+        if error:
+            write_atomically(self._error_file, error.encode()[:_ERROR_BYTES_MAX], _PUBLIC)
+        else:
+            self._error_file.unlink(missing_ok=True)
+
+    def status(self, source: KeySource) -> dict[str, Any]:
+        """Return the ``issuer_keys`` field of ``mhsm status --json``."""
+        try:
+            error = read_own_file(self._error_file, _ERROR_BYTES_MAX).decode(errors="replace")
+        except OSError:
+            error = ""
+        seconds = self._fetched_at()
+        fetched_at = None if seconds is None else f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%SZ}"
+        return {"source": source.first_url, "fetched_at": fetched_at, "error": error}
+
+    def _fetched_at(self) -> float | None:
+        try:
+            return self.keys_file.lstat().st_mtime
+        except OSError:
+            return None
+
+
+def status(data_directory: Path) -> dict[str, Any] | None:
+    """Return the state of a pool's copy, or None if this machine has none."""
+    cache = KeyCache(data_directory)
+    try:
+        source = stored_source(data_directory) if cache.directory.is_dir() else None
+    except (OSError, DirectoryRefused):
+        return None
+    return cache.status(source) if source else None
+
+
+def describe(state: dict[str, Any]) -> str:
+    """Return the result of :func:`status` as one line."""
+    if state["fetched_at"]:
+        line = f"token issuer keys: fetched at {state['fetched_at']}"
+    else:
+        line = "token issuer keys: no current copy, so tokens cannot be verified"
+    if state["error"]:
+        return f"{line}; the last refresh failed: {state['error']}"
+    return f"{line} (source: {state['source']})"

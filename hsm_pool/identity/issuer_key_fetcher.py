@@ -1,0 +1,136 @@
+"""Keeps the copy of a remote token issuer's keys current: ``python -m hsm_pool.identity.issuer_key_fetcher``.
+
+The supervisor runs it only for a pool with such an issuer. It accepts no connections and takes no input from
+partitions or callers, so neither can cause or influence a request.
+"""
+
+from __future__ import annotations
+
+import argparse
+import http.client
+import json
+import signal
+import time
+import urllib.error
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import NoReturn
+
+import structlog
+
+from hsm_pool import limits
+from hsm_pool.common import issuer_server, logs
+from hsm_pool.identity.issuer_key_cache import KeyCache, KeySource, check_url
+from hsm_pool.partition.tokens.issuer_keys import KeysUnavailable, parse_key_set
+
+_QUOTED_LENGTH_MAX = 200
+_log = structlog.get_logger()
+
+
+class FetchFailed(Exception):
+    """The key set could not be fetched. Not an OSError: the socket module would catch it and retry."""
+
+
+def refresh(source: KeySource, cache: KeyCache) -> float:
+    """Fetch the keys once and record the result; return the seconds until the next attempt.
+
+    Main thread only.
+    """
+    error = ""
+    try:
+        _update(source, cache)
+    except FetchFailed as failed:
+        error = str(failed)
+    except OSError as failed:
+        error = f"cannot write {cache.keys_file}: {failed.strerror}"
+    if error:
+        _log.warning("issuer keys were not refreshed", reason=error)
+    try:
+        cache.expire()
+        cache.set_error(error)
+    except OSError as failed:
+        _log.warning("cannot record the refresh", reason=failed.strerror)
+    return min(source.refresh_seconds, limits.TOKEN_KEYS_RETRY_SECONDS) if error else source.refresh_seconds
+
+
+def _update(source: KeySource, cache: KeyCache) -> None:
+    url = source.url or _discover(source)
+    content = _get(url, source.ca_file)
+    try:
+        keys = parse_key_set(content)
+    except KeysUnavailable:
+        raise FetchFailed(f"{url}: not a JSON key set with at most {limits.TOKEN_KEYS_MAX} keys") from None
+    cache.store(content)  # even without a usable key: the issuer has withdrawn the previous ones
+    if not keys:
+        raise FetchFailed(f"{url}: the key set has no RSA (2048 bits or more) or P-256 signing key")
+
+
+def _discover(source: KeySource) -> str:
+    """Return the key set's URL (OpenID Connect Discovery 1.0, section 4)."""
+    url = source.first_url
+    try:
+        document = json.loads(_get(url, source.ca_file))
+        issuer, keys_url = document["issuer"], document["jwks_uri"]
+    except (ValueError, KeyError, TypeError, RecursionError):
+        raise FetchFailed(f"{url}: not an OpenID configuration with issuer and jwks_uri") from None
+    if issuer != source.issuer:
+        raise FetchFailed(f"{url}: the document is for another issuer: {_quote(issuer)}")
+    try:
+        return check_url("jwks_uri", keys_url)
+    except ValueError as error:
+        raise FetchFailed(f"{url}: {error}") from None
+
+
+def _get(url: str, ca_file: str) -> bytes:
+    seconds = limits.TOKEN_KEYS_REMOTE_FETCH_SECONDS
+    try:
+        with _time_limit(url, seconds), issuer_server.opener(ca_file).open(url) as response:
+            content: bytes = response.read(limits.TOKEN_KEYS_BYTES_MAX + 1)
+    except urllib.error.HTTPError as error:
+        error.close()
+        raise FetchFailed(f"{url}: HTTP status {error.code}") from None
+    except urllib.error.URLError as error:
+        raise FetchFailed(f"{url}: {_quote(error.reason)}") from None
+    except (OSError, ValueError, http.client.HTTPException) as error:
+        raise FetchFailed(f"{url}: {type(error).__name__}: {_quote(error)}") from None
+    if len(content) > limits.TOKEN_KEYS_BYTES_MAX:
+        raise FetchFailed(f"{url}: the response exceeds {limits.TOKEN_KEYS_BYTES_MAX} bytes")
+    return content
+
+
+def _quote(value: object) -> str:
+    """Return text that the server may have chosen, shortened and without control characters."""
+    return str(value)[:_QUOTED_LENGTH_MAX].encode("unicode_escape").decode()
+
+
+@contextmanager
+def _time_limit(url: str, seconds: float) -> Iterator[None]:
+    """Limit a whole request. A socket timeout would restart with every byte received."""
+
+    def interrupt(*_: object) -> NoReturn:
+        raise FetchFailed(f"{url}: no complete response within {seconds:g} s")
+
+    previous_handler = signal.signal(signal.SIGALRM, interrupt)
+    previous_timer = signal.setitimer(signal.ITIMER_REAL, seconds)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, *previous_timer)
+        signal.signal(signal.SIGALRM, previous_handler)
+
+
+def main() -> NoReturn:
+    """Refresh the keys until the process is terminated."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--data-dir", type=Path, required=True)
+    parser.add_argument("--source", type=json.loads, required=True, help="a KeySource as JSON")
+    arguments = parser.parse_args()
+    logs.configure()
+    source, cache = KeySource(**arguments.source), KeyCache(arguments.data_dir)
+    while True:
+        time.sleep(refresh(source, cache))
+
+
+if __name__ == "__main__":
+    main()

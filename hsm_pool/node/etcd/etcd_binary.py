@@ -1,0 +1,105 @@
+"""Finds the etcd binary and rejects versions that are known to lose data."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+
+from hsm_pool.common import etcd_versions
+from hsm_pool.common.etcd_versions import Version
+
+_REPOSITORY_BINARY = Path(__file__).resolve().parents[3] / ".etcd" / "etcd"
+
+
+class EtcdUnusable(Exception):
+    """No etcd binary was found, or its version is unsafe or unsupported."""
+
+
+def user_binary() -> Path:
+    """Return the per-user etcd path: $XDG_DATA_HOME/mhsm/bin/etcd or ~/.local/share/mhsm/bin/etcd."""
+    data_home = os.environ.get("XDG_DATA_HOME", "")
+    # The XDG specification says to ignore relative paths.
+    base = Path(data_home) if Path(data_home).is_absolute() else Path.home() / ".local" / "share"
+    return base / "mhsm" / "bin" / "etcd"
+
+
+def find_etcd(configured: str | None) -> str:
+    """Return the path of the etcd binary: configured, on PATH, beside the project, or the user's.
+
+    An unusable one, such as Ubuntu 22.04's on the PATH, does not hide a usable one further down that list.
+
+    Raises:
+        EtcdUnusable: No binary was found.
+    """
+    if configured:
+        if not Path(configured).is_file():
+            raise EtcdUnusable(f"{configured} does not exist")
+        return str(Path(configured).resolve())
+    on_path = shutil.which("etcd")
+    candidates = [*([Path(on_path).resolve()] if on_path else []), _REPOSITORY_BINARY, user_binary()]
+    # Path.is_file raises for a node agent, which runs as another user and cannot enter the home directory.
+    found = list(dict.fromkeys(str(path) for path in candidates if os.path.isfile(path)))  # noqa: PTH113
+    if not found:
+        raise EtcdUnusable("etcd was not found")
+    if len(found) > 1:
+        for binary in found:
+            with suppress(EtcdUnusable):
+                usable_version(binary)
+                return binary
+    return found[0]
+
+
+def present(configured: str) -> str:
+    """Return the configured etcd binary of an existing pool, or a replacement if it no longer exists.
+
+    The checkout that provided it may have been deleted, or a package may have moved it. If no other binary is
+    found, the configured path is returned so that the later error names it.
+    """
+    if Path(configured).is_file():
+        return configured
+    try:
+        return find_etcd(None)
+    except EtcdUnusable:
+        return configured
+
+
+def check_version(binary: str) -> tuple[str, str]:
+    """Return (version, warning or "") of a binary.
+
+    Raises:
+        EtcdUnusable: See :func:`usable_version`.
+    """
+    version = usable_version(binary)
+    return ".".join(map(str, version)), etcd_versions.warning(version)
+
+
+def usable_version(binary: str, timeout_seconds: float = 10.0) -> Version:
+    """Return the version of a binary.
+
+    Raises:
+        EtcdUnusable: The binary does not run, is not etcd, is known to lose data, or is too old.
+    """
+    try:
+        output = subprocess.run(
+            [binary, "--version"],
+            capture_output=True,
+            text=True,
+            errors="replace",
+            timeout=timeout_seconds,
+            check=True,
+        ).stdout
+    except (OSError, subprocess.SubprocessError):
+        raise EtcdUnusable(f"{binary} does not run") from None
+    version = etcd_versions.parsed(output.partition("etcd Version: ")[2])
+    if version is None:
+        raise EtcdUnusable(f"{binary} is not etcd")
+    text = ".".join(map(str, version))
+    fault = etcd_versions.fault(version)
+    if fault and fault.refused:
+        raise EtcdUnusable(f"etcd {text} {fault.what}: use another version")
+    if version < etcd_versions.OLDEST:
+        raise EtcdUnusable(f"etcd {text} is too old: 3.4 or newer is needed")
+    return version

@@ -1,0 +1,72 @@
+"""Prevents a store member from starting after it has lost its data.
+
+A member that restarts with its old id but no data has forgotten its votes and acknowledgments. Together with
+a lagging member it could form a false majority and roll back acknowledged writes (G1). etcd detects this only
+if it can reach the other members. The agent therefore records, outside the member's directory, that the
+member has had a write-ahead log, and from then on starts it only if the log exists.
+"""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import structlog
+
+from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.settings import NodeSettings
+from hsm_pool.node.etcd import store_member
+
+_log = structlog.get_logger()
+_FILE = "store-member.json"
+
+
+class StoreDisk:
+    """The disk of a node's store member. Not thread-safe; driven by the agent's loop.
+
+    Args:
+        settings: The node's settings.
+        admission: The admission number that the member belongs to, 0 for the original member. Each admission
+            creates a member with a new id.
+    """
+
+    def __init__(self, settings: NodeSettings, admission: int) -> None:
+        self._settings = settings
+        self._admission = admission
+        path = self._path
+        noted = json.loads(path.read_text())["admission"] if path.exists() else None
+        self._had_log = noted == admission
+        self.lost = False
+        """Whether the member's write-ahead log was missing at its last start attempt, which keeps it down."""
+
+    @property
+    def _path(self) -> Path:
+        return Path(self._settings.data_directory) / _FILE
+
+    @property
+    def joining(self) -> bool:
+        """Whether the member is joining a running cluster and does not know its id yet."""
+        return self._admission > 0 and not self._had_log
+
+    @property
+    def settled(self) -> bool:
+        """Whether the member's log has been recorded, or the node has no member."""
+        return self._had_log or self._settings.store_member is None
+
+    def admit(self, number: int) -> None:
+        """Reset the state for a new member that starts with an empty directory."""
+        self._admission, self._had_log, self.lost = number, False, False
+
+    def look(self) -> None:
+        """Record that the member has a write-ahead log, once it has one."""
+        if self._settings.store_member and not self._had_log and store_member.has_joined(self._settings):
+            write_atomically(self._path, json.dumps({"admission": self._admission}).encode())
+            self._had_log = True
+
+    def may_start(self) -> bool:
+        """Return whether the member's data is intact. Call after preparing its directory."""
+        lost = self._had_log and not store_member.has_joined(self._settings)
+        if lost and not self.lost:
+            _log.error("the store member's disk is lost; it does not start without its data")
+        self.lost = lost
+        return not lost

@@ -1,0 +1,152 @@
+"""Builds the command line of an etcd member for etcd 3.4 and later."""
+
+from __future__ import annotations
+
+import socket
+import sys
+from dataclasses import replace
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from hsm_pool.common.etcd_versions import Version
+from hsm_pool.common.settings import NodeSettings, StoreMemberSettings, listened_on
+from hsm_pool.node.etcd import etcd_binary
+
+_CIPHERS = ",".join(
+    (
+        "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
+        "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
+    )
+)
+"""Names that every etcd knows. ChaCha20's depends on the Go version: conda-forge's 3.4.16 has the old one."""
+_HEARTBEAT_MS = 100
+_ELECTION_MS = 1000
+_SNAPSHOT_COUNT = 1000
+"""Transactions between snapshots. etcd keeps this many, plus 5,000, in memory."""
+_VERSION_SECONDS = 5.0
+"""Timeout for ``etcd --version``, which blocks the agent's loop."""
+_FEATURE_GATES_SINCE = (3, 6, 0)
+"""etcd 3.6 accepts both the experimental flags and feature gates; 3.7 accepts only feature gates."""
+_CORRUPTION_CHECK_INTERVAL = "30s"
+_LISTENING_SECONDS = 0.2
+"""How long another member's port may take to accept a connection."""
+
+
+def with_binary(settings: NodeSettings) -> NodeSettings:
+    """Return a node's settings with the current etcd path. Call before the agent is confined."""
+    member = settings.store_member
+    if member is None:
+        return settings
+    return replace(settings, store_member=replace(member, binary=etcd_binary.present(member.binary)))
+
+
+def has_joined(settings: NodeSettings) -> bool:
+    """Return whether the node's member, if it has one, knows its own id: etcd writes it into its first log.
+
+    A joining member takes the id that the cluster's member list has for its address at that moment.
+    """
+    if settings.store_member is None:
+        return True
+    # etcd renames the directory into place with the log in it; another user may own it.
+    try:
+        return (Path(settings.store_member.data_directory) / "member" / "wal").is_dir()
+    except PermissionError:  # the agent has no access before the member's first start
+        return False
+
+
+def command(settings: StoreMemberSettings, *, joining: bool) -> list[str]:
+    """Return a member's command line for the currently installed etcd binary.
+
+    Call this before each start, because the binary may have been replaced. If the binary is unusable, the
+    returned command writes the reason to the member's log and fails.
+
+    Args:
+        settings: The member's settings.
+        joining: Whether it joins a running cluster to replace a failed member.
+    """
+    try:
+        version = etcd_binary.usable_version(settings.binary, _VERSION_SECONDS)
+    except etcd_binary.EtcdUnusable as error:
+        return [sys.executable, "-c", "import sys; sys.exit(sys.argv[1])", str(error)]
+    return command_of(settings, version, joining=joining, comparing=other_members_listen(settings))
+
+
+def other_members_listen(settings: StoreMemberSettings) -> bool:
+    """Return whether all other members are listening, so that the initial corruption check can run.
+
+    A starting member does not respond until its own check is done. Two members that start together would wait
+    7 s for each other and verify nothing.
+    """
+    urls = [url for pair in settings.initial_cluster.split(",") for url in pair.split("=")[1:]]
+    return all(_listens(url) for url in urls if url != settings.peer_url)
+
+
+def _listens(url: str) -> bool:
+    parts = urlsplit(url)
+    try:
+        socket.create_connection((parts.hostname or "", parts.port or 0), _LISTENING_SECONDS).close()
+    except OSError:
+        return False
+    return True
+
+
+def command_of(
+    settings: StoreMemberSettings, version: Version, *, joining: bool, comparing: bool
+) -> list[str]:
+    """Return a member's command line with the flags that an etcd version accepts.
+
+    Compaction is explicit (the partitions know what they have applied), so etcd's own
+    automatic compaction stays off; so do its authentication and leases.
+
+    Args:
+        settings: The member's settings.
+        version: The etcd version.
+        joining: Whether it joins running members.
+        comparing: Whether it compares its data with the other members' before serving, and exits if they
+            differ. The leader also compares all members periodically in either case.
+    """
+    options = {
+        "name": settings.name,
+        "data-dir": settings.data_directory,
+        "listen-client-urls": _listened_on(settings.client_url),
+        "advertise-client-urls": settings.client_url,
+        "listen-peer-urls": _listened_on(settings.peer_url),
+        "initial-advertise-peer-urls": settings.peer_url,
+        "initial-cluster": settings.initial_cluster,
+        "initial-cluster-state": "existing" if joining else "new",
+        "initial-cluster-token": settings.cluster_token,
+        "logger": "zap",
+        "log-outputs": "stderr",
+        "heartbeat-interval": str(_HEARTBEAT_MS),
+        "election-timeout": str(_ELECTION_MS),
+        "cert-file": settings.client_identity.certificate_file,
+        "key-file": settings.client_identity.key_file,
+        "trusted-ca-file": settings.client_identity.ca_file,
+        "peer-cert-file": settings.peer_identity.certificate_file,
+        "peer-key-file": settings.peer_identity.key_file,
+        "peer-trusted-ca-file": settings.peer_identity.ca_file,
+        "snapshot-count": str(_SNAPSHOT_COUNT),
+        "quota-backend-bytes": str(settings.quota_bytes),
+        "cipher-suites": _CIPHERS,
+        **_corruption_checks(version, comparing=comparing),
+    }
+    flags = ["client-cert-auth", "peer-client-cert-auth", "pre-vote"]
+    return [
+        settings.binary,
+        *(f"--{name}={value}" for name, value in options.items()),
+        *(f"--{flag}" for flag in flags),
+    ]
+
+
+def _corruption_checks(version: Version, *, comparing: bool) -> dict[str, str]:
+    if version >= _FEATURE_GATES_SINCE:
+        initial = {"feature-gates": "InitialCorruptCheck=true"} if comparing else {}
+        return {"corrupt-check-time": _CORRUPTION_CHECK_INTERVAL, **initial}
+    initial = {"experimental-initial-corrupt-check": "true"} if comparing else {}
+    return {"experimental-corrupt-check-time": _CORRUPTION_CHECK_INTERVAL, **initial}
+
+
+def _listened_on(url: str) -> str:
+    """Return the listen URL for an advertised URL; etcd requires an IP address there."""
+    scheme, _, endpoint = url.partition("://")
+    return f"{scheme}://{listened_on(endpoint)}"

@@ -1,0 +1,1 @@
+"""Creates and updates a pool's data directory: settings, certificates and ports."""

@@ -1,0 +1,88 @@
+"""Renews the certificates of clients in a data directory.
+
+A principal is the URI in its certificate, so a renewed one keeps its roles and PINs. The key stays the same:
+one file changes, atomically, and the pool does not have to run.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from pathlib import Path
+from typing import Final
+
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+
+from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.node.provisioning.data_directory import pool_settings
+from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
+
+_FILE_BYTES_MAX: Final = 64 * 1024
+_GAIN_MIN: Final = timedelta(days=1)
+"""A certificate is kept unless the new one lasts at least this much longer."""
+
+
+class NotRenewable(Exception):
+    """The certificate cannot be renewed; the message says why."""
+
+
+@dataclass(frozen=True, slots=True)
+class Renewal:
+    """A client's certificate as it will be after :func:`store`."""
+
+    name: str
+    file: Path
+    expires: datetime
+    new_pem: bytes | None
+    """None if the current certificate is kept."""
+
+
+def client_names(directory: Path) -> list[str]:
+    """Return the clients that have a certificate in a data directory."""
+    return sorted(
+        file.stem
+        for file in (directory / "clients").glob("*.crt")
+        # NAME-trusted.crt without a key is a copy of the CA's certificate.
+        if not file.stem.endswith("-trusted") or file.with_suffix(".key").exists()
+    )
+
+
+def prepare(directory: Path, name: str) -> Renewal:
+    """Issue a client's new certificate without storing it.
+
+    Raises:
+        NotRenewable: The CA's key is not here, the CA has expired, or the file is not that client's.
+        OSError: A file cannot be read.
+    """
+    file, ca_key = directory / "clients" / f"{name}.crt", directory / "pki" / "client-ca.key"
+    if not ca_key.is_file():
+        raise NotRenewable(f"{ca_key} is missing; on three machines, use the operator's directory")
+    if not file.is_file():
+        raise NotRenewable(f"the pool has no client {name}: {file} is missing")
+    uri = f"spiffe://{pool_settings(directory)['pool_id']}/client/{name}"
+    try:
+        authority = Authority.load(ca_key.with_suffix(".crt").read_bytes(), ca_key.read_bytes())
+        old = x509.load_pem_x509_certificate(read_own_file(file, _FILE_BYTES_MAX))
+        new = authority.renew(old, SHORT_VALIDITY)
+        names = new.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except (ValueError, x509.ExtensionNotFound) as error:
+        raise NotRenewable(f"{file} cannot be renewed: {error}") from None
+    if names.get_values_for_type(x509.UniformResourceIdentifier) != [uri]:
+        raise NotRenewable(f"{file} is not the certificate of client/{name}")
+    if new.not_valid_after_utc - old.not_valid_after_utc < _GAIN_MIN:
+        return Renewal(name, file, old.not_valid_after_utc, None)
+    return Renewal(name, file, new.not_valid_after_utc, new.public_bytes(serialization.Encoding.PEM))
+
+
+def store(renewal: Renewal) -> None:
+    """Replace the certificate file, keeping its mode and owner."""
+    if renewal.new_pem is None:
+        return
+    before = renewal.file.stat()
+    write_atomically(renewal.file, renewal.new_pem, stat.S_IMODE(before.st_mode))
+    if hasattr(os, "geteuid") and os.geteuid() == 0:
+        os.chown(renewal.file, before.st_uid, before.st_gid, follow_symlinks=False)

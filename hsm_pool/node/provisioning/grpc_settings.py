@@ -1,0 +1,108 @@
+"""The ``grpc`` object of the connection file: what a standard gRPC client needs in order to fail over."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from hsm_pool import limits
+from hsm_pool.common.settings import is_address
+
+_AUTHORITY: Final = "localhost"
+"""Every partition's certificate is valid for this name, also in a pool on three machines."""
+_KEEPALIVE_TIME_MS: Final = 3_000
+_KEEPALIVE_TIMEOUT_MS: Final = 2_000
+_RECONNECT_BACKOFF_MAX_MS: Final = 1_000
+"""Short, so that a client is back at one partition before a rolling patch takes out the next."""
+
+_RETRYABLE: Final = ["UNAVAILABLE", "RESOURCE_EXHAUSTED", "CANCELLED"]
+"""A gRPC server that stops returns CANCELLED for the calls that it has received but not started."""
+
+_SERVICE_CONFIG: Final = {
+    "loadBalancingConfig": [{"round_robin": {}}],
+    "healthCheckConfig": {"serviceName": ""},
+    "methodConfig": [
+        {
+            # Every method: a mutation either requires a request_id or is idempotent.
+            "name": [{}],
+            "retryPolicy": {
+                "maxAttempts": 5,  # gRPC's maximum
+                "initialBackoff": "0.1s",
+                "maxBackoff": "3s",
+                "backoffMultiplier": 4,
+                "retryableStatusCodes": _RETRYABLE,
+            },
+        }
+    ],
+}
+
+_GRPC_JS_ATTEMPTS: Final = 20
+"""grpc-js ignores healthCheckConfig, so with concurrent calls each attempt reaches a drained partition with a
+probability of 1/3. Five attempts would lose 1 call in 243; twenty lose 1 in 3 billion."""
+_GRPC_JS_SERVICE_CONFIG: Final = {
+    "loadBalancingConfig": [{"round_robin": {}}],
+    "methodConfig": [
+        {
+            "name": [{}],
+            "retryPolicy": {
+                "maxAttempts": _GRPC_JS_ATTEMPTS,
+                "initialBackoff": "0.02s",
+                "maxBackoff": "0.4s",
+                "backoffMultiplier": 1.5,
+                "retryableStatusCodes": _RETRYABLE,
+            },
+        }
+    ],
+}
+
+
+def grpc_settings(partitions: Sequence[Mapping[str, Any]], name: str = "") -> dict[str, Any]:
+    """Return the ``grpc`` object.
+
+    Args:
+        partitions: The ``partitions`` entries of the connection file.
+        name: A DNS name that resolves to all machines; "" if there is none.
+    """
+    endpoints = [entry["endpoint"] for entry in partitions]
+    token_endpoints = [entry.get("token_endpoint") for entry in partitions]
+    authority = name or _AUTHORITY
+    options = {
+        "grpc.default_authority": authority,
+        "grpc.ssl_target_name_override": authority,
+        "grpc.keepalive_time_ms": _KEEPALIVE_TIME_MS,
+        "grpc.keepalive_timeout_ms": _KEEPALIVE_TIMEOUT_MS,
+        "grpc.keepalive_permit_without_calls": 1,
+        "grpc.http2.ping_timeout_ms": _KEEPALIVE_TIMEOUT_MS,
+        "grpc.http2.max_pings_without_data": 0,
+        "grpc.max_reconnect_backoff_ms": _RECONNECT_BACKOFF_MAX_MS,
+        # A request that does not fit into this buffer is never retried.
+        "grpc.per_rpc_retry_buffer_size": limits.MESSAGE_BYTES_MAX,
+    }
+    if all(endpoint.startswith("127.") for endpoint in endpoints):
+        options["grpc.enable_http_proxy"] = 0
+    return {
+        "target": _target(endpoints, name),
+        "token_target": _target(token_endpoints, name) if all(token_endpoints) else None,
+        "authority": authority,
+        "keepalive": {
+            "time_ms": _KEEPALIVE_TIME_MS,
+            "timeout_ms": _KEEPALIVE_TIMEOUT_MS,
+            "permit_without_calls": True,
+        },
+        "reconnect_backoff_max_ms": _RECONNECT_BACKOFF_MAX_MS,
+        "service_config": _SERVICE_CONFIG,
+        "channel_options": options,
+        "grpc_js_options": {
+            **options,
+            "grpc.service_config": json.dumps(_GRPC_JS_SERVICE_CONFIG),
+            "grpc-node.retry_max_attempts_limit": _GRPC_JS_ATTEMPTS,
+        },
+    }
+
+
+def _target(endpoints: Sequence[Any], name: str) -> str | None:
+    """Return a target that covers all endpoints; None if there is none: gRPC has no list of host names."""
+    if all(is_address(endpoint.rpartition(":")[0]) for endpoint in endpoints):
+        return f"ipv4:{','.join(endpoints)}"
+    return f"dns:///{name}:{endpoints[0].rpartition(':')[2]}" if name else None

@@ -1,0 +1,590 @@
+"""Creates the data directory of a new pool, with each process's certificates and settings."""
+
+from __future__ import annotations
+
+import json
+import os
+import secrets
+import shutil
+import uuid
+from dataclasses import asdict, dataclass
+from datetime import timedelta
+from pathlib import Path
+from typing import Any, Literal
+
+from joserfc.jwk import ECKey
+
+from hsm_pool import limits
+from hsm_pool.common import settings as settings_module
+from hsm_pool.common.settings import (
+    AttestationAuthority,
+    FirmwareSettings,
+    Identity,
+    InitialAssignment,
+    NodeSettings,
+    OwnerSettings,
+    PartitionSettings,
+    Peer,
+    PlatformSettings,
+    RestSettings,
+    StoreMemberSettings,
+    StoreSettings,
+    TokenIssuerSettings,
+    TokenSettings,
+    TraceSettings,
+)
+from hsm_pool.identity import attestation_authority, development_client
+from hsm_pool.identity.development_client import object_id
+from hsm_pool.identity.issuer_files import ATTESTATION_KEY, KEYS_PATH, SIGNING_KEY, new_key
+from hsm_pool.identity.issuer_key_cache import POOL_FIELD, KeyCache, KeySource
+from hsm_pool.node.provisioning.data_directory import (
+    ADMISSION_POLICY,
+    MACHINE_FORMAT,
+    OWNER_ROOT,
+    PARTITIONS,
+    PLATFORM_ROOT,
+    POOL_FORMAT,
+    DirectoryRefused,
+)
+from hsm_pool.node.provisioning.machines import Machines, Ports, operators_connection, to_others
+from hsm_pool.node.provisioning.pki import POOL_VALIDITY, SHORT_VALIDITY, Authority
+from hsm_pool.node.provisioning.ports import REST_PORT_FILE, reserve_new
+from hsm_pool.node.provisioning.server_certificates import VAULT_HOSTS
+from hsm_pool.partition.core.access.roles import CRYPTO_OFFICER, CRYPTO_USER
+from hsm_pool.pkcs11 import pins
+
+STORE_PREFIX = "/mhsm/"
+AUDIENCE = "https://managedhsm.azure.net"
+"""Audience of the tokens of a Managed HSM (Azure public cloud)."""
+
+
+@dataclass(frozen=True, slots=True)
+class ExternalStore:
+    """An externally managed etcd cluster."""
+
+    endpoints: tuple[str, ...]
+    ca_file: str
+    certificate_file: str
+    key_file: str
+
+
+@dataclass(frozen=True, slots=True)
+class OwnIssuer:
+    """An external issuer of bearer tokens; see TokenSettings for the fields."""
+
+    issuer: str
+    audience: str
+    keys: str = ""
+    """May also be a remote https URL, or "" for OpenID discovery."""
+    keys_ca_file: str = ""
+    keys_refresh_seconds: int | None = None
+
+    def key_source(self) -> KeySource | None:
+        """Return where the keys are fetched for the partitions, or None if they read them directly.
+
+        Raises:
+            ValueError: A field is invalid.
+        """
+        seconds = self.keys_refresh_seconds
+        if isinstance(self.keys, str) and self.keys and settings_module.is_local_key_set(self.keys):
+            if seconds is not None:
+                raise ValueError("keys_refresh_seconds applies only to remote or discovered keys")
+            return None
+        seconds = limits.TOKEN_KEYS_REFRESH_SECONDS if seconds is None else seconds
+        return KeySource(self.issuer, self.keys, self.keys_ca_file, seconds)
+
+    def settings(self, endpoint: str, data_directory: Path = Path()) -> TokenSettings:
+        """Return the token settings of a partition that accepts bearer tokens at an endpoint.
+
+        Args:
+            endpoint: host:port.
+            data_directory: The data directory on the partition's machine, which holds the cached remote keys.
+
+        Raises:
+            ValueError: A field is invalid.
+        """
+        if self.key_source():
+            copy = KeyCache(data_directory).keys_file
+            return TokenSettings(endpoint, self.issuer, self.audience, str(copy), "")
+        return TokenSettings(endpoint, self.issuer, self.audience, self.keys, self.keys_ca_file)
+
+
+@dataclass(frozen=True, slots=True)
+class NewPool:
+    """The options for creating a pool."""
+
+    attended: bool
+    recoverable_days: int
+    etcd_binary: str
+    external_store: ExternalStore | None = None
+    tokens: OwnIssuer | Literal["development"] | None = "development"
+    """The trusted issuer of bearer tokens: an external one, the built-in development one, or none."""
+    firmware_repository: Path | None = None
+    audit_failure: Literal["stop", "continue"] = "stop"
+    purge_protection: bool = False
+    first_user_id: int = limits.FIRST_USER_ID
+    """The first of the user ids that the processes run as when root starts the pool."""
+    administrators: tuple[str, ...] = ()
+    """Object ids of additional initial administrators, who authenticate with tokens."""
+    traces: TraceSettings | None = None
+    external_key_manager: str | None = None
+    """HOST or HOST:PORT of the only external key manager that partitions may connect to."""
+    attestation_authorities: tuple[AttestationAuthority, ...] = ()
+    """Attestation authorities to trust in addition to the development one."""
+    keys_max: int = limits.KEYS_MAX
+    versions_per_key_max: int = limits.VERSIONS_PER_KEY_MAX
+    rest_port: int | None = None
+    """Port of the pool's URL on one machine; None for a free one."""
+    key_users: tuple[str, ...] | None = None
+    """Principals that start as Crypto User and Crypto Officer; None for the pool's own clients."""
+
+
+class _Planes:
+    """One CA for each communication plane, held in memory during provisioning."""
+
+    def __init__(self, pool_id: str) -> None:
+        prefix = f"pool {pool_id[:8]}"
+        self.client = Authority(f"{prefix} client plane")
+        self.peer = Authority(f"{prefix} peer plane")
+        self.fabric = Authority(f"{prefix} fabric plane")
+        self.node = Authority(f"{prefix} node plane")
+        self.store_client = Authority(f"{prefix} store clients")
+        self.store_peer = Authority(f"{prefix} store members")
+        self.platform = Authority(f"{prefix} platform root")
+        self.owner = Authority(f"{prefix} owner root")
+
+
+def provision(directory: Path, new: NewPool, machines: Machines | None = None) -> str:
+    """Atomically create the data directory of a new pool and return the pool's id.
+
+    Args:
+        directory: The data directory. For three machines, the parent of each machine's directory and the
+            operator's directory.
+        new: The options of the new pool.
+        machines: None for a pool on this machine.
+
+    Raises:
+        DirectoryRefused: The directory exists and is not empty, or an option is invalid.
+    """
+    try:
+        directory = directory.resolve()
+    except RuntimeError:  # Python 3.11 and 3.12; later versions raise OSError when the path is used
+        raise DirectoryRefused(f"{directory} is a link to itself") from None
+    if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
+        raise DirectoryRefused(f"{directory} exists and is not a pool's data directory")
+    if not limits.RECOVERABLE_DAYS_MIN <= new.recoverable_days <= limits.RECOVERABLE_DAYS_MAX:
+        raise DirectoryRefused(f"--recoverable-days must be from 7 to 90, got {new.recoverable_days}")
+    directory.parent.mkdir(parents=True, exist_ok=True)
+    building = directory.with_name(f".{directory.name}.new-{secrets.token_hex(4)}")
+    building.mkdir(mode=0o700)
+    try:
+        pool_id = _Builder(building, directory, new, machines).build()
+        if directory.exists():
+            directory.rmdir()
+        building.rename(directory)
+    except BaseException:
+        shutil.rmtree(building, ignore_errors=True)
+        raise
+    _sync_directory(directory.parent)
+    return pool_id
+
+
+class _Builder:
+    """Writes a pool's files into ``building``; the paths inside them refer to ``final``."""
+
+    def __init__(self, building: Path, final: Path, new: NewPool, machines: Machines | None) -> None:
+        self._building = building
+        self._final = final
+        self._new = new
+        self._machines = machines
+        self._pool_id = secrets.token_hex(16)
+        self._planes = _Planes(self._pool_id)
+        self._partitions: list[PartitionSettings] = []
+        if machines:
+            self._hosts = machines.addresses
+            self._ports = [machines.ports(index) for index in range(PARTITIONS)]
+            issuer_port = machines.issuer_port
+        else:
+            self._hosts = ("127.0.0.1",) * PARTITIONS
+            count = len(Ports._fields)
+            *ports, issuer_port, rest_port = reserve_new(
+                final, building, count * PARTITIONS + 1, new.rest_port
+            )
+            if new.tokens:
+                self._write(REST_PORT_FILE, str(rest_port).encode())
+            self._ports = [Ports(*ports[i * count : (i + 1) * count]) for i in range(PARTITIONS)]
+        self._issuer = f"{self._hosts[0]}:{issuer_port}"
+        self._signing_key, self._attestation_key = new_key(), new_key()
+
+    def build(self) -> str:
+        """Write all files and return the pool's id."""
+        planes = self._planes
+        operators = self._operators_directory()
+        for prefix in dict.fromkeys([operators, *map(self._machine_prefix, range(PARTITIONS))]):
+            self._write(f"{prefix}pki/client-ca.crt", planes.client.certificate_pem)
+            self._write(f"{prefix}{PLATFORM_ROOT}", planes.platform.certificate_pem)
+            self._write(f"{prefix}{OWNER_ROOT}", planes.owner.certificate_pem)
+            self._directory(self._building / prefix / Path(ADMISSION_POLICY).parent)
+        self._write(f"{operators}pki/client-ca.key", planes.client.key_pem)
+        for name in ("administrator", "application"):
+            self._identity(f"{operators}clients/{name}", planes.client, f"client/{name}", planes.client)
+        for index in range(PARTITIONS):
+            self._node(index)
+        self._fabric()
+        if self._new.tokens == "development":
+            self._token_issuer()
+        pool = {
+            "format": POOL_FORMAT,
+            "pool_id": self._pool_id,
+            "attended": self._new.attended,
+            "partition_count": PARTITIONS,
+            "recoverable_days": self._new.recoverable_days,
+            "purge_protection": self._new.purge_protection,
+            "first_user_id": self._new.first_user_id,
+        }
+        if isinstance(self._new.tokens, OwnIssuer) and (source := self._new.tokens.key_source()):
+            pool[POOL_FIELD] = asdict(source)
+        if self._machines:
+            self._machines_and_operator(self._machines, pool)
+        else:
+            self._write_json("pool.json", pool)
+        return self._pool_id
+
+    def _machines_and_operator(self, machines: Machines, pool: dict[str, Any]) -> None:
+        """Write pool.json for each machine and for the operator, and the operator's connection file."""
+        common = pool | {"format": MACHINE_FORMAT, "partitions": list(map(to_others, self._partitions))}
+        client = self._planes.client
+        for index in range(PARTITIONS):
+            prefix, name = self._machine_prefix(index), machines.client(index)
+            self._write_json(f"{prefix}pool.json", common | {"machine": index})
+            # This client has no role; the machine uses it only to query partition status.
+            self._identity(f"{prefix}clients/{name}", client, f"client/{name}", client)
+        prefix, secret, pin = self._operators_directory(), "", None
+        if self._new.tokens == "development":
+            secret = development_client.client_secret(
+                self._building / self._machine_prefix(0) / "token-issuer"
+            )
+            pin = pins.development_pin(self._building / prefix)
+        self._write_json(f"{prefix}pool.json", common | {"machine": None})
+        connection = operators_connection(machines, common, self._partitions[0], secret, pin)
+        self._write_json(f"{prefix}connection.json", connection)
+
+    def _machine_prefix(self, index: int) -> str:
+        """Return the path prefix of a node's machine directory; "" for a single-machine pool."""
+        return f"machine-{index}/" if self._machines else ""
+
+    def _operators_directory(self) -> str:
+        return "operator/" if self._machines else ""
+
+    def _endpoint(self, index: int, port: int) -> str:
+        return f"{self._hosts[index]}:{port}"
+
+    def _write_json(self, name: str, value: dict[str, Any]) -> None:
+        self._write(name, json.dumps(value, indent=2).encode() + b"\n")
+
+    def _write(self, name: str, content: bytes) -> str:
+        path = self._building / name
+        self._directory(path.parent)
+        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        with os.fdopen(descriptor, "wb") as stream:
+            stream.write(content)
+            stream.flush()
+            os.fsync(stream.fileno())
+        return str(self._final / name)
+
+    def _directory(self, path: Path) -> None:
+        """Create a directory and its parents with mode 0700; Path.mkdir sets the mode of the last only."""
+        for part in [*reversed(path.relative_to(self._building).parents), path.relative_to(self._building)]:
+            (self._building / part).mkdir(mode=0o700, exist_ok=True)
+
+    def _identity(
+        self,
+        name: str,
+        issuer: Authority,
+        path: str,
+        trusted: Authority,
+        *,
+        server_on: int | None = None,
+        server_name: str = "",
+        validity: timedelta = POOL_VALIDITY,
+    ) -> Identity:
+        """Issue a certificate and write it with its key and trusted CA certificate.
+
+        Args:
+            name: The path of the files, without a suffix.
+            issuer: The CA that signs the certificate.
+            path: The path part of the SPIFFE URI.
+            trusted: The CA that this identity uses to verify its peers.
+            server_on: The index of the node that it serves on; None for a client-only identity.
+            server_name: An additional DNS name for a server.
+            validity: The certificate's lifetime.
+        """
+        uri = f"spiffe://{self._pool_id}/{path}"
+        server = server_on is not None
+        hosts = self._machines.names(server_on) if self._machines and server_on is not None else ()
+        certificate, key = issuer.issue(
+            uri, server=server, server_name=server_name, hosts=hosts, validity=validity
+        )
+        return Identity(
+            certificate_file=self._write(f"{name}.crt", certificate),
+            key_file=self._write(f"{name}.key", key),
+            ca_file=self._write(f"{name}-trusted.crt", trusted.certificate_pem),
+        )
+
+    def _node(self, index: int) -> None:
+        planes, ports = self._planes, self._ports[index]
+        base = f"{self._machine_prefix(index)}nodes/{index}"
+        final = self._final / base
+        for directory in ("partition", "logs", "store", "audit"):
+            self._directory(self._building / base / directory)
+        me = f"partition/{index}"
+        platform_certificate, platform_key = planes.platform.issue(
+            f"spiffe://{self._pool_id}/platform/{index}", client=False, server=False
+        )
+        owner_certificate, owner_key = planes.owner.issue(
+            f"spiffe://{self._pool_id}/{me}", client=False, server=False
+        )
+        partition = PartitionSettings(
+            pool_id=self._pool_id,
+            index=index,
+            partition_count=PARTITIONS,
+            data_directory=str(final / "partition"),
+            client_endpoint=self._endpoint(index, ports.client),
+            peer_endpoint=self._endpoint(index, ports.peer),
+            enclave_endpoint=self._endpoint(index, ports.enclave),
+            node_endpoint=self._endpoint(index, ports.node),
+            client_plane=self._identity(
+                f"{base}/pki/client",
+                planes.client,
+                me,
+                planes.client,
+                server_on=index,
+                server_name=VAULT_HOSTS,
+                # A single-machine pool renews this certificate when it starts.
+                validity=POOL_VALIDITY if self._machines else SHORT_VALIDITY,
+            ),
+            peer_plane=self._identity(f"{base}/pki/peer", planes.peer, me, planes.peer, server_on=index),
+            fabric_plane=self._identity(
+                f"{base}/pki/fabric",
+                planes.fabric,
+                me,
+                planes.fabric,
+                server_on=index,
+                # The controller verifies this name, because its commands do not name their target.
+                server_name=f"partition-{index}.{self._pool_id}",
+            ),
+            node_plane=self._identity(f"{base}/pki/node", planes.node, me, planes.node, server_on=index),
+            peers=tuple(
+                Peer(i, self._endpoint(i, self._ports[i].peer), self._endpoint(i, self._ports[i].node))
+                for i in range(PARTITIONS)
+                if i != index
+            ),
+            store=self._store(index),
+            platform=PlatformSettings(
+                certificate_file=self._write(f"{base}/platform/platform.crt", platform_certificate),
+                key_file=self._write(f"{base}/platform/platform.key", platform_key),
+                root_certificate_file=self._write(
+                    f"{base}/platform/root.crt", planes.platform.certificate_pem
+                ),
+                sealing_key_file=self._write(f"{base}/platform/sealing.key", secrets.token_bytes(32)),
+            ),
+            owner=OwnerSettings(
+                certificate_file=self._write(f"{base}/owner/owner.crt", owner_certificate),
+                key_file=self._write(f"{base}/owner/owner.key", owner_key),
+                root_certificate_file=self._write(f"{base}/owner/root.crt", planes.owner.certificate_pem),
+            ),
+            admission_policy_file=str(self._final / self._machine_prefix(index) / ADMISSION_POLICY),
+            sealing="none" if self._new.attended else "platform",
+            recoverable_days=self._new.recoverable_days,
+            purge_protection=self._new.purge_protection,
+            keys_max=self._new.keys_max,
+            versions_per_key_max=self._new.versions_per_key_max,
+            initial_administrators=self._initial_administrators(),
+            initial_assignments=tuple(
+                InitialAssignment(name, role.role_definition_id)
+                for name in self._key_users()
+                for role in (CRYPTO_USER, CRYPTO_OFFICER)
+            ),
+            tokens=self._tokens(index),
+            rest=self._rest(index),
+            attestation_authorities=self._attestation_authorities(index),
+            firmware=self._firmware(base),
+            audit_directory=str(final / "audit"),
+            audit_failure=self._new.audit_failure,
+            audit_retention_mebibytes=limits.AUDIT_RETENTION_MEBIBYTES,
+            metrics_endpoint=f"127.0.0.1:{ports.metrics}",
+            traces=self._new.traces,
+            external_key_manager=self._new.external_key_manager,
+        )
+        self._partitions.append(partition)
+        settings_file = self._write(f"{base}/partition.json", settings_module.dump(partition).encode())
+        node = NodeSettings(
+            pool_id=self._pool_id,
+            index=index,
+            data_directory=str(final),
+            partition_settings_file=settings_file,
+            partition_lock_file=str(final / "partition" / "lock"),
+            incarnation_file=str(final / "partition" / "incarnation"),
+            log_directory=str(final / "logs"),
+            identity=self._identity(f"{base}/pki/agent", planes.node, f"node/{index}", planes.node),
+            peer_node_endpoints=tuple(peer.node_endpoint for peer in partition.peers),
+            store_member=None if self._new.external_store else self._member(index),
+            firmware=partition.firmware,
+        )
+        self._write(f"{base}/node.json", settings_module.dump(node).encode())
+
+    def _firmware(self, base: str) -> FirmwareSettings | None:
+        repository = self._new.firmware_repository
+        if repository is None:
+            return None
+        try:
+            root = (repository / "metadata" / "1.root.json").read_bytes()
+        except OSError:
+            raise DirectoryRefused(f"{repository} is not a firmware repository") from None
+        return FirmwareSettings(
+            repository=str(repository.resolve()),
+            root_file=self._write(f"{base}/firmware/root.json", root),
+            directory=str(self._final / base / "firmware"),
+        )
+
+    def _store(self, index: int) -> StoreSettings:
+        external = self._new.external_store
+        if external:
+            identity = Identity(external.certificate_file, external.key_file, external.ca_file)
+            prefix = f"{STORE_PREFIX}{self._pool_id}/"
+            quota_bytes = limits.STORE_QUOTA_EXTERNAL_BYTES
+            return StoreSettings(external.endpoints, identity, prefix, (), quota_bytes)
+        order = [index, *(i for i in range(PARTITIONS) if i != index)]
+        return StoreSettings(
+            endpoints=tuple(self._endpoint(i, self._ports[i].store_client) for i in order),
+            identity=self._identity(
+                f"{self._machine_prefix(index)}nodes/{index}/pki/store-client",
+                self._planes.store_client,
+                f"partition/{index}",
+                self._planes.store_client,
+            ),
+            prefix=f"{STORE_PREFIX}{self._pool_id}/",
+            member_peer_urls=tuple(self._peer_url(i) for i in range(PARTITIONS)),
+            quota_bytes=limits.STORE_QUOTA_BYTES,
+        )
+
+    def _peer_url(self, index: int) -> str:
+        return f"https://{self._endpoint(index, self._ports[index].store_peer)}"
+
+    def _member(self, index: int) -> StoreMemberSettings:
+        base, me, planes = f"{self._machine_prefix(index)}nodes/{index}", f"store/{index}", self._planes
+        return StoreMemberSettings(
+            binary=self._new.etcd_binary,
+            name=f"member-{index}",
+            data_directory=str(self._final / base / "store"),
+            client_url=f"https://{self._endpoint(index, self._ports[index].store_client)}",
+            peer_url=self._peer_url(index),
+            initial_cluster=",".join(f"member-{i}={self._peer_url(i)}" for i in range(PARTITIONS)),
+            cluster_token=self._pool_id,
+            client_identity=self._identity(
+                f"{base}/pki/store-server", planes.store_client, me, planes.store_client, server_on=index
+            ),
+            peer_identity=self._identity(
+                f"{base}/pki/store-peer", planes.store_peer, me, planes.store_peer, server_on=index
+            ),
+            quota_bytes=limits.STORE_QUOTA_BYTES,
+        )
+
+    def _tokens(self, index: int) -> TokenSettings | None:
+        endpoint = self._endpoint(index, self._ports[index].tokens)
+        match self._new.tokens:
+            case "development":
+                url = f"https://{self._issuer}"
+                keys = self._keys_of_issuer(index, "tokens", self._signing_key, url + KEYS_PATH)
+                return TokenSettings(endpoint, url, AUDIENCE, *keys)
+            case OwnIssuer() as own:
+                return own.settings(endpoint, self._final / self._machine_prefix(index))
+            case _:
+                return None
+
+    def _keys_of_issuer(self, index: int, name: str, key: ECKey, url: str) -> tuple[str, str]:
+        """Return the location of the development issuer's keys, and the CA file for fetching them.
+
+        On three machines the keys are in a local file, so authentication does not depend on the first
+        machine.
+        """
+        if not self._machines:
+            return url, str(self._final / "pki/client-ca.crt")
+        content = json.dumps({"keys": [key.as_dict(private=False)]}).encode()
+        return self._write(f"{self._machine_prefix(index)}nodes/{index}/pki/issuers/{name}.json", content), ""
+
+    def _rest(self, index: int) -> RestSettings | None:
+        endpoint = self._endpoint(index, self._ports[index].rest)
+        match self._new.tokens:
+            case "development":
+                return RestSettings(endpoint, f"https://{self._issuer}/{uuid.UUID(self._pool_id)}")
+            case OwnIssuer() as own:
+                return RestSettings(endpoint, own.issuer)
+            case _:
+                return None
+
+    def _initial_administrators(self) -> tuple[str, ...]:
+        """Return the initial administrators: a certificate principal, and object ids for token callers."""
+        found = ["client/administrator", *self._new.administrators]
+        if self._new.key_users is not None:
+            return tuple(found)
+        if self._new.tokens == "development":
+            found.append(object_id(self._pool_id, "administrator"))
+        return (*found, *self._development_client())
+
+    def _key_users(self) -> tuple[str, ...]:
+        chosen = self._new.key_users
+        return ("client/application", *self._development_client()) if chosen is None else chosen
+
+    def _development_client(self) -> tuple[str, ...]:
+        """Return the development client's object id, if the pool has the development issuer."""
+        has_one = self._new.tokens == "development"
+        return (object_id(self._pool_id, development_client.NAME),) if has_one else ()
+
+    def _attestation_authorities(self, index: int) -> tuple[AttestationAuthority, ...]:
+        if self._new.tokens != "development":
+            return self._new.attestation_authorities
+        url = f"https://{self._issuer}"
+        keys_url = url + attestation_authority.KEYS_PATH
+        keys = self._keys_of_issuer(index, "attestations", self._attestation_key, keys_url)
+        own = AttestationAuthority(url + attestation_authority.ISSUER_PATH, *keys)
+        return (*self._new.attestation_authorities, own)
+
+    def _token_issuer(self) -> None:
+        client, base = self._planes.client, f"{self._machine_prefix(0)}token-issuer"
+        issuer = TokenIssuerSettings(
+            pool_id=self._pool_id,
+            endpoint=self._issuer,
+            issuer=f"https://{self._issuer}",
+            audience=AUDIENCE,
+            identity=self._identity(f"{base}/issuer", client, "token-issuer", client, server_on=0),
+        )
+        self._write(f"{base}/token-issuer.json", settings_module.dump(issuer).encode())
+        for name, key in ((SIGNING_KEY, self._signing_key), (ATTESTATION_KEY, self._attestation_key)):
+            self._write(f"{base}/{name}", json.dumps(key.as_dict(private=True)).encode())
+
+    def _fabric(self) -> None:
+        base, plane = f"{self._machine_prefix(0)}fabric", self._planes.fabric
+        identity = self._identity(f"{base}/controller", plane, "fabric", plane)
+        fabric = {
+            "pool_id": self._pool_id,
+            "partitions": [
+                {"index": i, "enclave_endpoint": self._endpoint(i, self._ports[i].enclave)}
+                for i in range(PARTITIONS)
+            ],
+            "identity": {
+                "certificate_file": identity.certificate_file,
+                "key_file": identity.key_file,
+                "ca_file": identity.ca_file,
+            },
+            "data_directory": str(self._final / base),
+        }
+        self._write_json(f"{base}/fabric.json", fabric)
+
+
+def _sync_directory(directory: Path) -> None:
+    descriptor = os.open(directory, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)

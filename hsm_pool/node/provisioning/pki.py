@@ -1,0 +1,201 @@
+"""A pool's certificate authorities (one per communication plane) and the certificates they issue.
+
+Each certificate has exactly one SPIFFE-style URI. CA keys are discarded after provisioning, except those of
+the client plane and the local cloud, which belong to the customer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import UTC, datetime, timedelta
+from ipaddress import IPv4Address, ip_network
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from hsm_pool.common.settings import is_address
+
+POOL_VALIDITY = timedelta(days=36_525)
+"""A century, because certificates cannot be renewed once their CA's key is discarded."""
+SHORT_VALIDITY = timedelta(days=825)
+"""Lifetime of renewable certificates. Apple systems reject server certificates that last longer."""
+_BACKDATED = timedelta(minutes=5)
+
+
+def private_key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
+    """Return a private key as PKCS#8 PEM."""
+    return key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
+
+
+class Authority:
+    """A certificate authority (ECDSA P-256, path length 0).
+
+    With ``domains`` it is name-constrained: valid for those DNS names and their subdomains, and no address.
+    """
+
+    def __init__(
+        self, common_name: str, validity: timedelta = POOL_VALIDITY, domains: Sequence[str] = ()
+    ) -> None:
+        self._key = ec.generate_private_key(ec.SECP256R1())
+        name = _name(common_name)
+        builder = (
+            _builder(name, name, self._key.public_key(), validity)
+            .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+            .add_extension(_key_usage(sign_certificates=True), critical=True)
+            .add_extension(x509.SubjectKeyIdentifier.from_public_key(self._key.public_key()), critical=False)
+        )
+        if domains:
+            addresses = [x509.IPAddress(ip_network(everything)) for everything in ("0.0.0.0/0", "::/0")]
+            constraints = x509.NameConstraints(list(map(x509.DNSName, domains)), addresses)
+            builder = builder.add_extension(constraints, critical=True)
+        self._certificate = builder.sign(self._key, hashes.SHA256())
+
+    @classmethod
+    def load(cls, certificate_pem: bytes, key_pem: bytes) -> Authority:
+        """Load a stored CA from its certificate and private key.
+
+        Raises:
+            ValueError: The key is not an EC key or does not match the certificate.
+        """
+        authority = cls.__new__(cls)
+        key = serialization.load_pem_private_key(key_pem, None)
+        if not isinstance(key, ec.EllipticCurvePrivateKey):
+            raise ValueError("the CA's key must be an EC key")
+        authority._key, authority._certificate = key, x509.load_pem_x509_certificate(certificate_pem)
+        if authority._certificate.public_key() != key.public_key():
+            raise ValueError("the CA's key does not match its certificate")
+        return authority
+
+    @property
+    def certificate_pem(self) -> bytes:
+        """The CA's certificate."""
+        return self._certificate.public_bytes(serialization.Encoding.PEM)
+
+    @property
+    def key_pem(self) -> bytes:
+        """The CA's private key."""
+        return private_key_pem(self._key)
+
+    def renew(self, certificate: x509.Certificate, validity: timedelta) -> x509.Certificate:
+        """Return a certificate with the same key, subject and extensions, valid from now.
+
+        The old one may have expired. The new one does not outlast the CA.
+
+        Raises:
+            ValueError: This CA did not issue the certificate, or the CA has expired.
+        """
+        try:
+            certificate.verify_directly_issued_by(self._certificate)
+        except (ValueError, TypeError, InvalidSignature):
+            raise ValueError("it was not issued by this pool's client CA") from None
+        key = certificate.public_key()
+        if not isinstance(key, ec.EllipticCurvePublicKey):
+            raise ValueError("its key must be an EC key")
+        ends = self._certificate.not_valid_after_utc
+        if ends <= datetime.now(UTC):
+            raise ValueError(f"the pool's client CA expired on {ends:%Y-%m-%d}")
+        validity = min(validity, ends - datetime.now(UTC))
+        builder = _builder(certificate.subject, self._certificate.subject, key, validity)
+        for extension in certificate.extensions:
+            builder = builder.add_extension(extension.value, extension.critical)
+        return builder.sign(self._key, hashes.SHA256())
+
+    def issue(
+        self,
+        uri: str,
+        *,
+        server: bool = False,
+        server_name: str = "",
+        hosts: Sequence[str] = (),
+        client: bool = True,
+        validity: timedelta = POOL_VALIDITY,
+    ) -> tuple[bytes, bytes]:
+        """Return (certificate PEM, key PEM) of a new identity.
+
+        Args:
+            uri: The identity's only URI name.
+            server: Also valid for localhost and 127.0.0.1, as a TLS server.
+            server_name: An additional DNS name that identifies this server.
+            hosts: Additional IPv4 addresses and DNS names of its machine.
+            client: Valid as a TLS client.
+            validity: The certificate's lifetime.
+        """
+        names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(uri)]
+        if server:
+            names += [x509.DNSName("localhost"), x509.IPAddress(IPv4Address("127.0.0.1"))]
+        if server_name:
+            names.append(x509.DNSName(server_name))
+        names += [
+            x509.IPAddress(IPv4Address(host)) if is_address(host) else x509.DNSName(host) for host in hosts
+        ]
+        usages = [ExtendedKeyUsageOID.SERVER_AUTH] * server + [ExtendedKeyUsageOID.CLIENT_AUTH] * client
+        return self._issue(uri.rpartition("//")[2], names, usages, validity)
+
+    def issue_for_hosts(self, hosts: Sequence[str], validity: timedelta) -> bytes:
+        """Return a TLS server certificate for these DNS names only, followed by its key, as PEM."""
+        names = list(map(x509.DNSName, hosts))
+        return b"".join(self._issue(hosts[0], names, [ExtendedKeyUsageOID.SERVER_AUTH], validity))
+
+    def _issue(
+        self,
+        common_name: str,
+        names: Sequence[x509.GeneralName],
+        usages: Sequence[x509.ObjectIdentifier],
+        validity: timedelta,
+    ) -> tuple[bytes, bytes]:
+        key = ec.generate_private_key(ec.SECP256R1())
+        builder = _builder(_name(common_name), self._certificate.subject, key.public_key(), validity)
+        if usages:
+            builder = builder.add_extension(x509.ExtendedKeyUsage(usages), critical=False)
+        certificate = (
+            builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+            .add_extension(_key_usage(sign_certificates=False), critical=True)
+            .add_extension(x509.SubjectAlternativeName(names), critical=False)
+            .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+            .add_extension(
+                x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False
+            )
+            .sign(self._key, hashes.SHA256())
+        )
+        return certificate.public_bytes(serialization.Encoding.PEM), private_key_pem(key)
+
+
+def _name(common_name: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name[-64:])])
+
+
+def _builder(
+    subject: x509.Name,
+    issuer: x509.Name,
+    key: ec.EllipticCurvePublicKey,
+    validity: timedelta,
+) -> x509.CertificateBuilder:
+    now = datetime.now(UTC)
+    return (
+        x509.CertificateBuilder()
+        .subject_name(subject)
+        .issuer_name(issuer)
+        .public_key(key)
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(now - _BACKDATED)
+        .not_valid_after(now + validity)
+    )
+
+
+def _key_usage(*, sign_certificates: bool) -> x509.KeyUsage:
+    return x509.KeyUsage(
+        digital_signature=not sign_certificates,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        key_cert_sign=sign_certificates,
+        crl_sign=sign_certificates,
+        encipher_only=False,
+        decipher_only=False,
+    )

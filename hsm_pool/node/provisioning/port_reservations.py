@@ -1,0 +1,123 @@
+"""Records which ports belong to which of this user's pools, so that a new pool does not choose them.
+
+A stopped pool, and a pool that is still being created, listens on nothing: the kernel reports its ports as
+free. The record is in /var/tmp because it must survive a reboot and must not depend on HOME, which test
+suites and services change. It is advisory: if it cannot be used, pools are still created and started.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import os
+import stat
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Final
+
+from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.regular_files import read_own_file
+
+PARENT = Path("/var/tmp")  # noqa: S108 - _lock checks the owner and mode of the directory in it
+RESERVATIONS_MAX: Final = 500
+"""The pools that were started longest ago lose theirs first. The port range has room for about 780."""
+_FILE: Final = "reservations.json"
+_FILE_BYTES_MAX: Final = 8 * 1024 * 1024
+_LOCK_SECONDS: Final = 30.0
+_LOCK_POLL_SECONDS: Final = 0.01
+
+
+@dataclass(frozen=True, slots=True)
+class _Reservation:
+    directory: str
+    building: str
+    """The temporary directory of a pool that is being created, otherwise ""."""
+    ports: list[int]
+
+    def is_being_created(self) -> bool:
+        return bool(self.building) and os.path.exists(self.building)  # noqa: PTH110 - never raises
+
+    def is_current(self) -> bool:
+        # In this order, a concurrent rename of the first directory to the second cannot hide both.
+        return self.is_being_created() or os.path.exists(f"{self.directory}/pool.json")  # noqa: PTH110
+
+
+class Reservations:
+    """The reservations of all pools that still exist."""
+
+    def __init__(self, entries: Iterable[_Reservation]) -> None:
+        self.entries = [entry for entry in entries if entry.is_current()]
+
+    @property
+    def ports(self) -> set[int]:
+        """All reserved ports."""
+        return {port for entry in self.entries for port in entry.ports}
+
+    def reserve(self, directory: Path, ports: Iterable[int], building: Path | None = None) -> None:
+        """Set the ports of the pool in a data directory.
+
+        Args:
+            directory: The data directory. The reservation ends when it no longer holds a pool.
+            ports: All ports of the pool.
+            building: For a new pool, the temporary directory that will be renamed to the data directory.
+        """
+        new = _Reservation(str(directory.resolve()), str(building or ""), sorted(ports))
+        retained = [
+            entry
+            for entry in self.entries
+            # Of two commands that create one pool at the same time, either may win.
+            if entry.directory != new.directory or building or entry.is_being_created()
+        ]
+        self.entries = [*retained, new][-RESERVATIONS_MAX:]
+
+
+@contextmanager
+def locked() -> Iterator[Reservations]:
+    """Give exclusive access to the reservations, and save them afterwards."""
+    directory = PARENT / f"mhsm-ports-{os.geteuid()}"
+    with ExitStack() as stack:
+        try:
+            _lock(directory, stack)
+            usable = True
+        except OSError:
+            usable = False
+        reservations = Reservations(_read(directory / _FILE) if usable else [])
+        yield reservations
+        if usable:
+            with suppress(OSError):
+                write_atomically(
+                    directory / _FILE, json.dumps(list(map(asdict, reservations.entries))).encode()
+                )
+
+
+def _lock(directory: Path, stack: ExitStack) -> None:
+    """Lock the directory until the stack is closed; raise OSError if it is not private or stays locked."""
+    directory.mkdir(mode=0o700, exist_ok=True)
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    stack.callback(os.close, descriptor)
+    status = os.fstat(descriptor)
+    if status.st_uid != os.geteuid() or status.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
+        raise PermissionError(f"{directory} is not private")
+    deadline = time.monotonic() + _LOCK_SECONDS
+    while True:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(_LOCK_POLL_SECONDS)
+        else:
+            return
+
+
+def _read(file: Path) -> list[_Reservation]:
+    try:
+        return [
+            _Reservation(str(entry["directory"]), str(entry["building"]), list(map(int, entry["ports"])))
+            for entry in json.loads(read_own_file(file, _FILE_BYTES_MAX))
+        ]
+    except (OSError, ValueError, TypeError, KeyError, OverflowError, RecursionError):
+        return []  # each pool adds its ports again when it starts

@@ -1,0 +1,281 @@
+"""Chooses free TCP ports for a new pool, and finds the process that occupies an existing pool's port."""
+
+from __future__ import annotations
+
+import errno
+import random
+import socket
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from hsm_pool.cloud import settings as cloud_settings
+from hsm_pool.common import settings as settings_module
+from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.common.settings import PartitionSettings, TokenIssuerSettings, listened_on
+from hsm_pool.node.provisioning import data_directory, port_reservations
+
+REST_PORT_FILE = "rest-port"
+"""In the data directory: the port of the pool's URL, which all partitions share."""
+PORT_MAX = 65_535
+_REST_PORT_BYTES_MAX = 64
+_LOWEST = 10_000
+_ROW_TRIES_MAX = 50
+_TRIES_MAX = 2_000
+_LISTEN_STATE = "0A"
+"""The LISTEN state in /proc/net/tcp (proc_pid_net(5))."""
+_COMMAND_LENGTH_MAX = 80
+
+
+@dataclass(frozen=True, slots=True)
+class TakenPort:
+    """A port of the pool that another process is using."""
+
+    endpoint: str
+    process_id: int | None
+    """The listening process, if this user is allowed to see it."""
+    command: str = ""
+    data_directory: str = ""
+    """The data directory of the pool that uses the port; "" if the process is not part of a pool."""
+
+    @property
+    def port(self) -> int:
+        """The port number of the endpoint."""
+        return int(self.endpoint.rpartition(":")[2])
+
+
+def free_ports(count: int, excluded: Collection[int] = ()) -> list[int]:
+    """Return distinct free ports on 127.0.0.1, below the range of outgoing connections.
+
+    A port there stays free for the pool while its processes restart. They are consecutive if possible, so
+    that pools of different users, which do not share reservations, rarely overlap.
+
+    Args:
+        count: The number of ports.
+        excluded: Ports not to return even if they are free.
+
+    Raises:
+        OSError: No free ports were found.
+    """
+    highest = int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0]) - 1
+    if highest <= _LOWEST + count:
+        highest = 60_000
+    generator = random.SystemRandom()
+    for _ in range(_ROW_TRIES_MAX):
+        first = generator.randrange(_LOWEST, highest - count, count)
+        row = range(first, first + count)
+        if all(port not in excluded and _is_free(port) for port in row):
+            return list(row)
+    chosen: list[int] = []
+    for _ in range(_TRIES_MAX):
+        if len(chosen) == count:
+            return chosen
+        port = generator.randrange(_LOWEST, highest)
+        if port not in chosen and port not in excluded and _is_free(port):
+            chosen.append(port)
+    raise OSError(f"could not find {count} free ports on 127.0.0.1")
+
+
+def reserve_new(directory: Path, building: Path, count: int, rest_port: int | None) -> list[int]:
+    """Choose and reserve the ports of a new pool: ``count`` ports, followed by the REST port.
+
+    Args:
+        directory: The pool's data directory.
+        building: The temporary directory in which the pool is being created.
+        count: Ports needed besides the REST port.
+        rest_port: The user's choice, if any.
+
+    Raises:
+        OSError: No free ports were found.
+    """
+    with port_reservations.locked() as reservations:
+        *chosen, drawn = free_ports(count + 1, reservations.ports | {rest_port or 0})
+        chosen.append(rest_port or drawn)
+        reservations.reserve(directory, chosen, building)
+    return chosen
+
+
+def reserve_stored(directory: Path) -> None:
+    """Reserve the ports of a stored pool, which may have been moved or created by an older version.
+
+    An older version may also have left it without a usable REST port. It gets one now, and one for its
+    gateway.
+    """
+    own = own_ports(directory)
+    with port_reservations.locked() as reservations:
+        if has_shared_port(directory):
+            port = rest_port(directory)
+            if port is None:
+                (port,) = free_ports(1, reservations.ports | own)
+                set_rest_port(directory, port)
+            own.add(port)
+        if cloud_settings.is_supported(directory) and not cloud_settings.load(directory).proxy_port:
+            (port,) = free_ports(1, reservations.ports | own)
+            cloud_settings.store(directory, replace(cloud_settings.load(directory), proxy_port=port))
+            own.add(port)
+        reservations.reserve(directory, own)
+
+
+def has_shared_port(directory: Path) -> bool:
+    """Return whether the pool has one URL: it runs on one machine and serves REST."""
+    if data_directory.pool_settings(directory)["format"] != data_directory.POOL_FORMAT:
+        return False
+    return bool(settings_module.load(PartitionSettings, directory / "nodes/0/partition.json").rest)
+
+
+def rest_port(directory: Path) -> int | None:
+    """Return the stored port of the pool's URL; None if there is none, or it is another port of the pool.
+
+    Raises:
+        DirectoryRefused: The file is damaged.
+    """
+    file = directory / REST_PORT_FILE
+    if not file.is_file():
+        return None
+    try:
+        port = int(read_own_file(file, _REST_PORT_BYTES_MAX))
+    except (ValueError, OSError) as error:
+        if isinstance(error, PermissionError):
+            raise
+        port = -1
+    if not 0 <= port <= PORT_MAX:
+        raise data_directory.DirectoryRefused(f"{file} must contain a port number")
+    return None if not port or port in own_ports(directory) else port
+
+
+def set_rest_port(directory: Path, port: int) -> None:
+    """Store the port of the pool's URL; it applies from the next start."""
+    write_atomically(directory / REST_PORT_FILE, str(port).encode())
+
+
+def own_ports(directory: Path) -> set[int]:
+    """Return the ports of a stored pool on this machine, without the shared REST port."""
+    return {int(endpoint.rpartition(":")[2]) for endpoint in endpoints_in(directory)}
+
+
+def endpoints_of(partitions: Iterable[PartitionSettings]) -> Iterator[str]:
+    """Yield every host:port that the partitions and their store members listen on."""
+    for partition in partitions:
+        yield from (partition.client_endpoint, partition.peer_endpoint, partition.enclave_endpoint)
+        yield from (partition.node_endpoint, partition.metrics_endpoint)
+        if partition.tokens:
+            yield partition.tokens.endpoint
+        if partition.rest:
+            yield partition.rest.endpoint
+        if partition.store.member_peer_urls:  # the pool's own member, not an external cluster
+            yield partition.store.endpoints[0]
+            yield partition.store.member_peer_urls[partition.index].partition("://")[2]
+
+
+def endpoints_in(directory: Path) -> list[str]:
+    """Return every host:port that a stored pool's processes listen on, on this machine."""
+    files = [
+        directory / "nodes" / str(index) / "partition.json"
+        for index in data_directory.nodes_here(data_directory.pool_settings(directory))
+    ]
+    found = list(endpoints_of(settings_module.load(PartitionSettings, file) for file in files))
+    issuer = directory / "token-issuer" / "token-issuer.json"
+    if issuer.is_file():
+        found.append(settings_module.load(TokenIssuerSettings, issuer).endpoint)
+    if proxy_port := cloud_settings.load(directory).proxy_port:
+        found.append(f"127.0.0.1:{proxy_port}")
+    return found
+
+
+def first_taken(endpoints: Iterable[str]) -> TakenPort | None:
+    """Return the first endpoint that is already in use, or None if all are free."""
+    for endpoint in endpoints:
+        host, _, port = listened_on(endpoint).rpartition(":")
+        if not _is_free(int(port), host, reuse=True):
+            return _describe_port(endpoint, int(port))
+    return None
+
+
+def first_foreign(endpoints: Iterable[str]) -> str | None:
+    """Return the first endpoint host that is not an address of this machine, or None."""
+    for host in dict.fromkeys(listened_on(endpoint).rpartition(":")[0] for endpoint in endpoints):
+        with socket.socket() as candidate:
+            try:
+                candidate.bind((host, 0))
+            except OSError as error:
+                if error.errno == errno.EADDRNOTAVAIL:
+                    return host
+    return None
+
+
+def is_left_of(directory: Path, port: TakenPort) -> bool:
+    """Return whether the process that uses a port was started for the pool in this data directory."""
+    return any(f"{directory}/" in word for word in _command(port.process_id))
+
+
+def _is_free(port: int, host: str = "127.0.0.1", *, reuse: bool = False) -> bool:
+    """Return whether a port can be bound.
+
+    Args:
+        port: The port number.
+        host: An address of this machine.
+        reuse: Set SO_REUSEADDR, as servers do, so that connections in TIME_WAIT are ignored.
+    """
+    with socket.socket() as candidate:
+        if reuse:
+            candidate.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            candidate.bind((host, port))
+        except OSError:
+            return False
+        return True
+
+
+def _describe_port(endpoint: str, port: int) -> TakenPort:
+    process_id = _find_listener(port)
+    words = _command(process_id)
+    command = " ".join(words)
+    if len(command) > _COMMAND_LENGTH_MAX:
+        command = command[: _COMMAND_LENGTH_MAX - 3] + "..."
+    return TakenPort(endpoint, process_id, command, _pool_of(process_id))
+
+
+def _find_listener(port: int) -> int | None:
+    sockets = set()
+    for table in ("tcp", "tcp6"):
+        try:
+            lines = Path("/proc/net", table).read_text().splitlines()[1:]
+        except OSError:
+            continue
+        for fields in map(str.split, lines):
+            if fields[3] == _LISTEN_STATE and int(fields[1].rpartition(":")[2], 16) == port:
+                sockets.add(f"socket:[{fields[9]}]")
+    for process in Path("/proc").iterdir():
+        if process.name.isdigit() and sockets and _has_open(process, sockets):
+            return int(process.name)
+    return None
+
+
+def _has_open(process: Path, sockets: set[str]) -> bool:
+    try:
+        return any(str(file.readlink()) in sockets for file in (process / "fd").iterdir())
+    except OSError:  # the process has exited or belongs to another user
+        return False
+
+
+def _command(process_id: int | None) -> list[str]:
+    try:
+        content = Path(f"/proc/{process_id}/cmdline").read_bytes()
+    except OSError:
+        return []
+    return [word for word in content.decode(errors="replace").split("\0") if word.isprintable() and word]
+
+
+def _pool_of(process_id: int | None) -> str:
+    """Return the data directory of the supervisor among a process's ancestors, or ""."""
+    while process_id and process_id > 1:
+        words = _command(process_id)
+        if "hsm_pool.node.supervisor" in words and "--data-dir" in words[:-1]:
+            return words[words.index("--data-dir") + 1]
+        try:
+            status = Path(f"/proc/{process_id}/stat").read_text()
+        except OSError:
+            return ""
+        process_id = int(status.rpartition(")")[2].split()[1])
+    return ""

@@ -1,0 +1,53 @@
+"""Renews the partitions' client-facing server certificates when a pool starts.
+
+Older certificates lack the vault host names, and Apple systems reject long-lived certificates.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Final
+
+from cryptography import x509
+
+from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
+
+VAULT_HOSTS: Final = "*.vault.localhost"
+_AUTHORITY: Final = "pki/client-ca"
+_REMAINING_MIN: Final = timedelta(days=500)
+"""Minimum remaining validity at startup, and so the time that a pool can run without a restart."""
+
+
+def renew(directory: Path, pool_id: str, nodes: Iterable[int]) -> None:
+    """Reissue each partition certificate that lacks the vault host names or expires soon.
+
+    Machines of a three-machine pool do not have the CA key, so they keep their certificates.
+    """
+    authority: Authority | None = None
+    key = directory / f"{_AUTHORITY}.key"
+    if not key.is_file():
+        return
+    for index in nodes:
+        file = directory / "nodes" / str(index) / "pki" / "client.crt"
+        if not file.is_file() or _is_current(file.read_bytes()):
+            continue
+        authority = authority or Authority.load(
+            (directory / f"{_AUTHORITY}.crt").read_bytes(), key.read_bytes()
+        )
+        uri = f"spiffe://{pool_id}/partition/{index}"
+        certificate, private_key = authority.issue(
+            uri, server=True, server_name=VAULT_HOSTS, validity=SHORT_VALIDITY
+        )
+        # Write the key first: after a crash in between, the old certificate triggers another renewal.
+        write_atomically(file.with_suffix(".key"), private_key)
+        write_atomically(file, certificate)
+
+
+def _is_current(certificate_pem: bytes) -> bool:
+    certificate = x509.load_pem_x509_certificate(certificate_pem)
+    names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName)
+    lasts = certificate.not_valid_after_utc - datetime.now(UTC) > _REMAINING_MIN
+    return lasts and VAULT_HOSTS in names.value.get_values_for_type(x509.DNSName)

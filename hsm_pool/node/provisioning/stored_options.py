@@ -1,0 +1,198 @@
+"""Applies ``mhsm up`` options to an existing pool, and rejects changes to options fixed at creation.
+
+Settings files are read at each start, so a changed option takes effect at the next start.
+"""
+
+from __future__ import annotations
+
+import copy
+import json
+from collections.abc import Callable, Collection
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any, Final
+
+from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.identity.issuer_key_cache import POOL_FIELD
+from hsm_pool.node.provisioning.data_directory import NODE_SETTINGS, nodes_here, pool_settings
+from hsm_pool.node.provisioning.layout import NewPool, OwnIssuer
+
+_FILE_BYTES_MAX = 1024 * 1024
+Content = dict[str, Any]
+
+
+class FixedChoice(Exception):
+    """An option conflicts with a setting that was fixed when the pool was created."""
+
+    def __init__(self, option: str, how: str) -> None:
+        super().__init__(f"{option}: this pool was created {how}; create a new pool to change that")
+
+
+def changed_files(directory: Path, wanted: NewPool, typed: Collection[str]) -> dict[Path, Content]:
+    """Return the new content of each settings file that the options change.
+
+    Args:
+        directory: The pool's data directory.
+        wanted: The requested options.
+        typed: The fields of ``wanted`` that the user specified; all others are left unchanged.
+
+    Raises:
+        FixedChoice: An option differs from a setting that cannot be changed.
+        OSError: A settings file cannot be read.
+    """
+    stored = _Stored(directory)
+    before = copy.deepcopy(stored.files)
+    for name in typed:
+        if name in _FIXED:
+            option, how, value_of = _FIXED[name]
+            current = value_of(stored)
+            if current != getattr(wanted, name):
+                raise FixedChoice(option, how.format(current))
+        elif name in _CHANGES:
+            _CHANGES[name](stored, wanted)
+    return {path: content for path, content in stored.files.items() if content != before[path]}
+
+
+def store(files: dict[Path, Content]) -> None:
+    """Write each settings file atomically while the pool is stopped. Safe to retry after an interruption."""
+    for path, content in files.items():
+        mode = path.stat().st_mode & 0o777
+        write_atomically(path, (json.dumps(content, indent=2) + "\n").encode(), mode)
+
+
+class _Stored:
+    """The raw JSON content of a pool's settings files."""
+
+    def __init__(self, directory: Path) -> None:
+        here = nodes_here(pool_settings(directory))
+        self.nodes = [directory / "nodes" / str(index) for index in here]
+        paths = [directory / "pool.json", *(node / name for node in self.nodes for name in NODE_SETTINGS)]
+        self.files: dict[Path, Content] = {
+            path: json.loads(read_own_file(path, _FILE_BYTES_MAX)) for path in paths
+        }
+        self.pool = self.files[directory / "pool.json"]
+        self.agents = [self.files[node / "node.json"] for node in self.nodes]
+        self.partitions = [self.files[node / "partition.json"] for node in self.nodes]
+        self.has_own_issuer = (directory / "token-issuer" / "token-issuer.json").is_file()
+
+
+_FIXED: Final[dict[str, tuple[str, str, Callable[[_Stored], Any]]]] = {
+    "attended": ("--attended", "unattended", lambda stored: stored.pool["attended"]),
+    "purge_protection": (
+        "--purge-protection",
+        "without it",
+        lambda stored: stored.partitions[0]["purge_protection"],
+    ),
+    "recoverable_days": (
+        "--recoverable-days",
+        "with {}",
+        lambda stored: stored.partitions[0]["recoverable_days"],
+    ),
+    "keys_max": ("--keys-max", "with {}", lambda stored: stored.partitions[0]["keys_max"]),
+    "versions_per_key_max": (
+        "--versions-per-key-max",
+        "with {}",
+        lambda stored: stored.partitions[0]["versions_per_key_max"],
+    ),
+}
+"""For each fixed field: its option, a phrase for the error message, and a getter for the stored value."""
+
+
+def _etcd(stored: _Stored, wanted: NewPool) -> None:
+    for agent in stored.agents:
+        if agent["store_member"] is None:
+            raise FixedChoice("--etcd", "with an external store")
+        agent["store_member"]["binary"] = wanted.etcd_binary
+
+
+def _external_store(stored: _Stored, wanted: NewPool) -> None:
+    """Update the endpoints and TLS files of the same external cluster."""
+    store = wanted.external_store
+    assert store
+    for agent, partition in zip(stored.agents, stored.partitions, strict=True):
+        if agent["store_member"] is not None:
+            raise FixedChoice("--external-store", "with store members of its own")
+        files = {name: getattr(store, name) for name in ("certificate_file", "key_file", "ca_file")}
+        partition["store"].update(endpoints=list(store.endpoints), identity=files)
+
+
+def _firmware_repository(stored: _Stored, wanted: NewPool) -> None:
+    """Update the repository's path; partitions still verify it against their stored root."""
+    assert wanted.firmware_repository
+    for settings in (*stored.agents, *stored.partitions):
+        if settings["firmware"] is None:
+            raise FixedChoice("--firmware-repository", "without one")
+        settings["firmware"]["repository"] = str(wanted.firmware_repository.resolve())
+
+
+def _audit_failure(stored: _Stored, wanted: NewPool) -> None:
+    for partition in stored.partitions:
+        partition["audit_failure"] = wanted.audit_failure
+
+
+def _traces(stored: _Stored, wanted: NewPool) -> None:
+    for partition in stored.partitions:
+        partition["traces"] = asdict(wanted.traces) if wanted.traces else None
+
+
+def _external_key_manager(stored: _Stored, wanted: NewPool) -> None:
+    for partition in stored.partitions:
+        partition["external_key_manager"] = wanted.external_key_manager
+
+
+def _attestation_authorities(stored: _Stored, wanted: NewPool) -> None:
+    chosen = [asdict(authority) for authority in wanted.attestation_authorities]
+    for partition in stored.partitions:
+        known = partition["attestation_authorities"]
+        partition["attestation_authorities"] = chosen + (known[-1:] if stored.has_own_issuer else [])
+
+
+def _first_user_id(stored: _Stored, wanted: NewPool) -> None:
+    """Store the first user id; the supervisor updates file ownership at each start."""
+    stored.pool["first_user_id"] = wanted.first_user_id
+
+
+def _administrators(stored: _Stored, wanted: NewPool) -> None:
+    if not set(wanted.administrators) <= set(stored.partitions[0]["initial_administrators"]):
+        raise FixedChoice("--administrator", "with other administrators (assign roles with mhsm role)")
+
+
+def _tokens(stored: _Stored, wanted: NewPool) -> None:
+    """Update the location of the issuer's key set; the issuer and audience cannot change."""
+    known = stored.partitions[0]["tokens"]
+    current = "none" if known is None else "development" if stored.has_own_issuer else known["issuer"]
+    if not isinstance(wanted.tokens, OwnIssuer):
+        if current != (wanted.tokens or "none"):
+            raise FixedChoice("--token-issuer", f"with {current}")
+        return
+    own = wanted.tokens
+    if (
+        stored.has_own_issuer
+        or known is None
+        or (known["issuer"], known["audience"]) != (own.issuer, own.audience)
+    ):
+        raise FixedChoice("--token-issuer", f"with {current}")
+    if source := own.key_source():
+        stored.pool[POOL_FIELD] = asdict(source)
+    else:
+        stored.pool.pop(POOL_FIELD, None)
+    for partition in stored.partitions:
+        # Stored paths stay relative to where the pool was created, even if it was moved (moved_directory.py).
+        created_in = Path(partition["data_directory"]).parents[2]
+        tokens = own.settings(partition["tokens"]["endpoint"], created_in)
+        partition["tokens"].update(keys=tokens.keys, keys_ca_file=tokens.keys_ca_file)
+
+
+_CHANGES: Final[dict[str, Callable[[_Stored, NewPool], None]]] = {
+    "etcd_binary": _etcd,
+    "external_store": _external_store,
+    "firmware_repository": _firmware_repository,
+    "audit_failure": _audit_failure,
+    "traces": _traces,
+    "external_key_manager": _external_key_manager,
+    "attestation_authorities": _attestation_authorities,
+    "first_user_id": _first_user_id,
+    "administrators": _administrators,
+    "tokens": _tokens,
+}

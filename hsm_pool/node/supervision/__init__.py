@@ -1,0 +1,1 @@
+"""Starts, isolates and restarts a pool's processes."""

@@ -1,0 +1,250 @@
+"""The node agent: starts and restarts one partition and one store member. It never sees a secret.
+
+Both children die with the agent. Process ids are printed as JSON lines on standard
+output whenever they change; the supervisor reads them.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import selectors
+import sys
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+import structlog
+
+from hsm_pool.common.settings import REST_SOCKET, NodeSettings
+from hsm_pool.errors import FirmwareRefused
+from hsm_pool.node.etcd import store_member
+from hsm_pool.node.etcd.store_disk import StoreDisk
+from hsm_pool.node.supervision import ownership
+from hsm_pool.node.supervision import partition_admission as admission
+from hsm_pool.node.supervision.exit_notice import ExitNotices, incarnation, partition_is_dead
+from hsm_pool.node.supervision.ownership import NodeUsers
+from hsm_pool.node.supervision.partition_admission import AdmissionWatch
+from hsm_pool.node.supervision.processes import Child, SignalPipe, next_wait_seconds
+from hsm_pool.node.supervision.renewal import Renewal
+from hsm_pool.partition.firmware.slots import INSTALLED, Slots
+from hsm_pool.partition.sandbox import hardening
+from hsm_pool.partition.sandbox.confinement import HeldFiles
+
+_log = structlog.get_logger()
+_PARTITION_BACKOFF_SECONDS = (0.05, 3.0)
+_STORE_BACKOFF_SECONDS = (0.05, 3.0)
+_PARTITION_STOP_SECONDS = 5.0
+_STORE_STOP_SECONDS = 1.0
+"""Short, because etcd cannot transfer leadership when all members stop. Killing it loses no data."""
+_LOOP_SECONDS = 5.0
+_JOINING_SECONDS = 0.2
+_LOST_DISK_SECONDS = 5.0
+START_SECONDS = 60.0
+"""Time allowed for a new firmware image to start serving or report what it is waiting for."""
+
+
+def partition_command(settings: NodeSettings) -> list[str]:
+    """Return the command that starts the partition from the active firmware image or the installed code."""
+    command = [sys.executable, "-m", "hsm_pool.partition", "--settings", settings.partition_settings_file]
+    image = None
+    if settings.firmware:
+        try:
+            image = Slots(Path(settings.firmware.directory)).starting()
+        except FirmwareRefused as refused:
+            _log.error("firmware", reason=refused.message)  # run the installed code, if peers admit it
+    # The image's packages take precedence over the installed ones; libraries come from the machine.
+    return ["env", f"PYTHONPATH={image}", *command] if image else command
+
+
+def hangs(settings: NodeSettings, partition: Child) -> bool:
+    """Return whether the partition is running but its firmware image has exceeded START_SECONDS."""
+    if not settings.firmware or not partition.process:
+        return False
+    if time.monotonic() - partition.started_at < START_SECONDS:
+        return False
+    try:
+        return Slots(Path(settings.firmware.directory)).hangs()
+    except FirmwareRefused:
+        return False  # already logged when the partition started
+
+
+def active_version(settings: NodeSettings) -> int:
+    """Return the firmware version that the next partition start will use."""
+    try:
+        return Slots(Path(settings.firmware.directory)).active().version if settings.firmware else INSTALLED
+    except FirmwareRefused:
+        return INSTALLED
+
+
+def run(
+    settings: NodeSettings,
+    command: Callable[[], Sequence[str]],
+    users: NodeUsers | None = None,
+    held: HeldFiles | None = None,
+) -> None:
+    """Run the node until SIGTERM, or until the agent needs a restart. Call from the main thread.
+
+    Args:
+        settings: The node's settings.
+        command: Returns the partition's command line; called before each start.
+        users: The users that the children run as; None for the current user.
+        held: The files that this process's Landlock rules refer to; None if it is not confined.
+    """
+    renewing = Renewal(settings, held)
+    signals = SignalPipe()
+    notices = ExitNotices(settings)
+    logs = Path(settings.log_directory)
+    inherited = os.environ.get(REST_SOCKET)
+    partition = Child(
+        "partition",
+        (),
+        logs,
+        _PARTITION_BACKOFF_SECONDS,
+        run_as=users.partition_runs_as if users else None,
+        rest_socket=int(inherited) if inherited else None,
+    )
+    children = [partition]
+    member: Child | None = None
+    admitted = admission.read(settings)
+    if not admitted.done:
+        admission.apply(settings, admitted, users)
+    if settings.store_member:
+        member_runs_as = users.member_runs_as if users else None
+        member = Child("store", (), logs, _STORE_BACKOFF_SECONDS, run_as=member_runs_as)
+        children.insert(0, member)
+    disk = StoreDisk(settings, admitted.number)
+    version = INSTALLED
+    watch = AdmissionWatch(settings, admitted.number)
+    last = incarnation(settings)
+    if last and partition_is_dead(settings):
+        notices.send(last)
+    with selectors.DefaultSelector() as selector:
+        selector.register(signals.reader, selectors.EVENT_READ)
+        selector.register(watch.reader, selectors.EVENT_READ)
+        while not signals.stopping and not renewing.due(partition, member):
+            changed = False
+            new = watch.take()
+            if new:
+                _log.warning("replacement partition admitted", number=new.number)
+                _replace(settings, new, partition, member, users)
+                disk.admit(new.number)
+                changed = True
+            disk.look()
+            _kill_if_hung(settings, partition, version)
+            for child in children:
+                changed = child.settle() or changed
+                child.rotate_log_if_full()
+                if child.reap():
+                    changed = True
+                    _log_exit(child, version if child is partition else None)
+                    # The child may have exited because another process holds the lock, so check the lock.
+                    # Read the incarnation first, so that the notice cannot name a newer process.
+                    last = incarnation(settings)
+                    if child is partition and last and partition_is_dead(settings):
+                        notices.send(last)
+                if not child.due():
+                    continue
+                if child is partition and disk.joining:
+                    # Wait until the new member knows its id. Once the partition is visible it can be replaced
+                    # again, and the member would then take its successor's id.
+                    child.start_at = time.monotonic() + _JOINING_SECONDS
+                    continue
+                changed = True
+                if child is partition:
+                    _prepare_partition(settings, users)
+                    child.command = command()
+                    version = active_version(settings)
+                    child.start()
+                else:
+                    _start_store(settings, child, disk, users)
+            if changed:
+                _report(settings, partition, member, disk)
+            longest = _LOOP_SECONDS if disk.settled else _JOINING_SECONDS
+            selector.select(next_wait_seconds(children, renewing.wait_seconds(partition, longest)))
+            signals.drain()
+    partition.stop(_PARTITION_STOP_SECONDS)
+    if member:
+        member.stop(_STORE_STOP_SECONDS)
+    watch.close()
+    notices.close()
+
+
+def _kill_if_hung(settings: NodeSettings, partition: Child, version: int) -> None:
+    if hangs(settings, partition):
+        _log.error(
+            "firmware start timed out", name=partition.name, firmware_version=version, seconds=START_SECONDS
+        )
+        partition.kill()
+
+
+def _log_exit(child: Child, version: int | None) -> None:
+    """Log a child's exit code and, for a partition, its firmware version."""
+    firmware = {} if version is None else {"firmware_version": version}
+    _log.warning("exited", name=child.name, exit_code=child.exit_code, **firmware)
+
+
+def _replace(
+    settings: NodeSettings,
+    new: admission.Admission,
+    partition: Child,
+    member: Child | None,
+    users: NodeUsers | None,
+) -> None:
+    """Stop both children and schedule them to restart with empty data directories."""
+    partition.stop(_PARTITION_STOP_SECONDS)
+    if member and settings.store_member:
+        member.stop(_STORE_STOP_SECONDS)
+    admission.apply(settings, new, users)
+    for child in (member, partition):
+        if child:
+            child.start_at = time.monotonic()
+
+
+def _start_store(settings: NodeSettings, member: Child, disk: StoreDisk, users: NodeUsers | None) -> None:
+    """Prepare the store member's directory and start the member, unless its data was lost."""
+    if settings.store_member is None:
+        return
+    directory = Path(settings.store_member.data_directory)
+    member.start_at = time.monotonic() + _LOST_DISK_SECONDS
+    try:
+        ownership.create_if_missing(directory, 0o700, None)
+        if users:
+            ownership.give_store_directory(directory, users)
+    except OSError as error:  # the member may have replaced it with a symlink
+        _log.error("cannot prepare the store member's directory", cause=error.strerror)
+        return
+    # A member that lost its data stays down until the partition is replaced.
+    if disk.may_start():
+        member.command = store_member.command(settings.store_member, joining=disk.joining)
+        member.start()
+
+
+def _prepare_partition(settings: NodeSettings, users: NodeUsers | None) -> None:
+    """Recreate directories lost with a disk, so that the partition can start and report what is missing."""
+    directory = Path(settings.incarnation_file).parent
+    if ownership.create_if_missing(directory, 0o700, None) and users:
+        ownership.give_partition_directory(directory, users)
+    user = users.partition if users else None
+    ownership.create_if_missing(directory.with_name("audit"), 0o700, user)
+    if settings.firmware:
+        # The agent records each image's start count in this directory.
+        ownership.create_if_missing(Path(settings.firmware.directory), 0o2770 if users else 0o700, user)
+
+
+def _report(settings: NodeSettings, partition: Child, member: Child | None, disk: StoreDisk) -> None:
+    event = {
+        "event": "processes",
+        "index": settings.index,
+        "hardening": [measure.name.lower() for measure in hardening.in_force()],
+        "process_ids": {
+            "partition": partition.process_id,
+            "store_member": member.process_id if member else None,
+        },
+        "failures": {
+            "partition": partition.failures,
+            "store_member": member.failures if member else 0,
+        },
+        "store_disk_lost": disk.lost,
+    }
+    print(json.dumps(event), flush=True)

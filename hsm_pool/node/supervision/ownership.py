@@ -1,0 +1,118 @@
+"""Directory ownership when the partition, store member and agent run as different users.
+
+The agent's group may search, but not list, the partition's and the member's directories. This lets the agent
+read the partition's incarnation and lock files and check for the member's write-ahead log. All other files
+there are accessible only to their owner.
+"""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass
+from pathlib import Path
+
+from hsm_pool.common.regular_files import give_directory, open_own_file
+from hsm_pool.node.supervision.processes import RunAs
+
+CAPABILITIES = ("chown", "kill", "setgid", "setuid")
+"""The capabilities that an agent needs to start and stop its children and to give them new directories."""
+
+_GROUP_SEARCHABLE = 0o2710
+"""Searchable by the group; setgid, so that new files inherit the directory's group."""
+
+
+@dataclass(frozen=True, slots=True)
+class NodeUsers:
+    """The user ids of a node's processes. Each group id equals its user id."""
+
+    node_agent: int
+    partition: int
+    store_member: int
+
+    @property
+    def partition_runs_as(self) -> RunAs:
+        """The credentials that the partition is started with."""
+        return RunAs(self.partition)
+
+    @property
+    def member_runs_as(self) -> RunAs:
+        """The credentials that the store member is started with."""
+        return RunAs(self.store_member)
+
+
+def take(directory: Path, users: NodeUsers) -> None:
+    """Make the agent the owner and only writer of a child's directory.
+
+    Raises:
+        OSError: The path is a symlink; it is not followed.
+    """
+    give_directory(directory, 0o700, (users.node_agent, users.node_agent))
+
+
+def take_tree(directory: Path, users: NodeUsers) -> None:
+    """Make the agent the owner of a child's directory tree, so that it can remove the tree.
+
+    It works top-down: once the agent owns a directory, the child cannot swap an entry for a symlink.
+    """
+    take(directory, users)
+    for path in directory.iterdir():
+        if path.is_dir() and not path.is_symlink():
+            take_tree(path, users)
+
+
+def give_partition_directory(directory: Path, users: NodeUsers) -> None:
+    """Make the partition the owner of its directory and of the files that the agent wrote there."""
+    for name in ("incarnation", "lock"):
+        file = directory / name
+        if file.exists():
+            give_file(file, 0o640, users.partition, users.node_agent)
+    _give(directory, users.partition, users)
+
+
+def give_store_directory(directory: Path, users: NodeUsers) -> None:
+    """Make the store member the owner of its directory. Call before each start, while it is stopped.
+
+    Raises:
+        OSError: The member has replaced its directory with a symlink.
+    """
+    take(directory, users)
+    member = directory / "member"
+    member.mkdir(exist_ok=True)  # if etcd created it, the agent could not enter it
+    _give(member, users.store_member, users)
+    _give(directory, users.store_member, users)
+
+
+def give_file(file: Path, mode: int, user: int, group: int) -> None:
+    """Set the mode and owner of a file in another user's directory, without following links.
+
+    Raises:
+        OSError: The path is not a regular file, or it has other hard links.
+    """
+    descriptor = open_own_file(file, os.O_RDONLY)
+    try:
+        os.fchmod(descriptor, mode)  # only the owner sets it
+        os.fchown(descriptor, user, group)
+    finally:
+        os.close(descriptor)
+
+
+def create_if_missing(directory: Path, mode: int, user: int | None) -> bool:
+    """Recreate a child's directory if it is missing, as after a disk loss; return whether it was created.
+
+    Args:
+        directory: A path in the node's directory, where only the agent creates entries.
+        mode: Permissions.
+        user: The new owner (the group is the agent's); None for the current user.
+    """
+    if directory.exists():
+        return False
+    directory.mkdir(mode=0o700)
+    directory.chmod(mode)
+    if user is not None:
+        os.chown(directory, user, os.getgid())
+    return True
+
+
+def _give(directory: Path, user: int, users: NodeUsers) -> None:
+    agent = users.node_agent
+    give_directory(directory, _GROUP_SEARCHABLE, (agent, agent), (user, agent))

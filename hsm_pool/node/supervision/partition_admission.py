@@ -1,0 +1,154 @@
+"""Starts a newly admitted replacement partition with empty data directories.
+
+The agent polls the other partitions to learn whether a new incarnation of its partition was admitted; it
+trusts them for nothing else. It records an admission before acting on it, so that it can resume after kill
+-9. The old directories are renamed and left next to the new ones for diagnosis. The two most recent
+generations are retained.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import shutil
+import threading
+from dataclasses import dataclass
+from pathlib import Path
+
+import grpc
+import structlog
+
+from hsm_pool.common import inner_channels
+from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.settings import NodeSettings
+from hsm_pool.errors import FirmwareRefused
+from hsm_pool.node.supervision import ownership
+from hsm_pool.node.supervision.exit_notice import incarnation
+from hsm_pool.node.supervision.ownership import NodeUsers
+from hsm_pool.partition.firmware.slots import Slots
+from mhsm.node.v1 import node_pb2, node_pb2_grpc
+
+_log = structlog.get_logger()
+_KEPT_GENERATIONS = 2
+"""How many generations of replaced directories are retained. A store member's takes 60 MB (G5)."""
+_POLL_SECONDS = 1.0
+_CALL_SECONDS = 1.0
+_FILE = "admission.json"
+
+
+@dataclass(frozen=True, slots=True)
+class Admission:
+    """The admission of a replacement for this node's partition; number 0 means no admission."""
+
+    number: int
+    incarnation: int
+    done: bool
+
+
+def read(settings: NodeSettings) -> Admission:
+    """Return the most recently recorded admission."""
+    path = Path(settings.data_directory) / _FILE
+    if not path.exists():
+        return Admission(0, 0, done=True)
+    return Admission(**json.loads(path.read_text()))
+
+
+def apply(settings: NodeSettings, admission: Admission, users: NodeUsers | None = None) -> None:
+    """Move the data directories aside and create empty ones. Idempotent; the children must be stopped.
+
+    The incarnation number is preserved, because peers reject lease renewals from a lower incarnation.
+    """
+    _write(settings, admission)
+    incarnation_file = Path(settings.incarnation_file)
+    directories = [incarnation_file.parent]
+    if settings.store_member:
+        directories.append(Path(settings.store_member.data_directory))
+    for directory in directories:
+        aside = _aside(directory, admission)
+        if directory.exists() and not aside.exists():
+            directory.rename(aside)
+        directory.mkdir(mode=0o700, exist_ok=True)
+        if users:
+            ownership.take(directory, users)
+        _remove_older(directory, users)
+    old = _aside(incarnation_file.parent, admission) / incarnation_file.name
+    last = int(old.read_text()) if old.exists() else 0
+    highest = max(last, incarnation(settings), admission.incarnation - 1)
+    write_atomically(incarnation_file, str(highest).encode())
+    if users:
+        ownership.give_partition_directory(incarnation_file.parent, users)
+    if settings.firmware:
+        # The active firmware image may be what made the old partition fail.
+        with contextlib.suppress(FirmwareRefused):  # logged before each start
+            Slots(Path(settings.firmware.directory)).doubt()
+    _write(settings, Admission(admission.number, admission.incarnation, done=True))
+
+
+def _aside(directory: Path, admission: Admission) -> Path:
+    return directory.with_name(f"{directory.name}.replaced-{admission.number}")
+
+
+def _remove_older(directory: Path, users: NodeUsers | None) -> None:
+    """Remove all but the newest replaced copies of a directory; failures are only logged."""
+    numbers = [path.name.rpartition("-")[2] for path in directory.parent.glob(f"{directory.name}.replaced-*")]
+    generations = sorted(int(number) for number in numbers if number.isdecimal())
+    for number in generations[:-_KEPT_GENERATIONS]:
+        old = directory.with_name(f"{directory.name}.replaced-{number}")
+        try:
+            if users:
+                ownership.take_tree(old, users)
+            shutil.rmtree(old)
+        except OSError as error:
+            _log.warning("cannot remove old directory", directory=old.name, cause=error.strerror)
+        except RecursionError:  # a child can nest directories arbitrarily deep
+            _log.warning("cannot remove old directory", directory=old.name, cause="nested too deeply")
+
+
+def _write(settings: NodeSettings, admission: Admission) -> None:
+    fields = {"number": admission.number, "incarnation": admission.incarnation, "done": admission.done}
+    write_atomically(Path(settings.data_directory) / _FILE, json.dumps(fields).encode())
+
+
+class AdmissionWatch:
+    """Polls the peers for admissions in a background thread. ``reader`` is readable when one arrives."""
+
+    def __init__(self, settings: NodeSettings, known: int) -> None:
+        self._endpoints = settings.peer_node_endpoints
+        self._credentials = inner_channels.credentials(settings.identity)
+        self._known = known
+        self._stopping = threading.Event()
+        self.reader, self._writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        self._thread = threading.Thread(target=self._run, name="admission", daemon=True)
+        self._thread.start()
+
+    def take(self) -> Admission | None:
+        """Return the newest admission received since the last call, or None."""
+        try:
+            data = os.read(self.reader, 4096)
+        except BlockingIOError:
+            return None
+        number, lowest = map(int, data.split(b"\n")[-2].split())
+        return Admission(number, lowest, done=False)
+
+    def close(self) -> None:
+        """Stop the thread, waiting for any call in progress to finish or time out."""
+        self._stopping.set()
+        self._thread.join()
+        os.close(self.reader)
+        os.close(self._writer)
+
+    def _run(self) -> None:
+        channels = [inner_channels.open_channel(endpoint, self._credentials) for endpoint in self._endpoints]
+        stubs = [node_pb2_grpc.NodeServiceStub(channel) for channel in channels]
+        while not self._stopping.wait(_POLL_SECONDS):
+            for stub in stubs:
+                try:
+                    reply = stub.GetAdmission(node_pb2.GetAdmissionRequest(), timeout=_CALL_SECONDS)
+                except grpc.RpcError:
+                    continue
+                if reply.number > self._known:
+                    self._known = reply.number
+                    os.write(self._writer, f"{reply.number} {reply.incarnation}\n".encode())
+        for channel in channels:
+            channel.close()

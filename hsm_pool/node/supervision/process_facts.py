@@ -1,0 +1,157 @@
+"""Reads the ids, users and namespaces of a pool's processes from the kernel (proc_pid_status(5))."""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from hsm_pool.client.connection import Connection
+from hsm_pool.node.supervision import pidfd
+
+_KINDS = {
+    "supervisor": "supervisor",
+    "node_agent": "node agents",
+    "partition": "partitions",
+    "store_member": "store members",
+    "fabric_controller": "fabric controller",
+    "token_issuer": "token issuer",
+    "gateway": "gateway",
+}
+
+_START_SECONDS = 120
+"""How long an unresponsive pool is assumed to be starting, allowing for a busy machine."""
+_GENERATIONS = 2
+"""Depth of the process tree: supervisor, then node agent, then partition."""
+
+
+def supervisor_process_id(directory: Path) -> int | None:
+    """Return the id of the process that holds the supervisor lock, or None if the lock is free."""
+    try:
+        import fcntl
+    except ImportError:  # Windows, where no pool runs
+        return None
+    try:
+        descriptor = os.open(directory / "supervisor.lock", os.O_RDWR)
+    except OSError:
+        return None
+    try:
+        # A shared lock, so that two concurrent callers do not mistake each other for the supervisor.
+        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError:
+        text = os.pread(descriptor, 32, 0)
+        return int(text) if text.isdigit() else None
+    else:
+        return None
+    finally:
+        os.close(descriptor)
+
+
+def starting(connection: Connection) -> str:
+    """Return a status message if the pool is still starting, or "" if it should be responding."""
+    directory = Path(connection.data_directory)
+    failed = any(count for entry in connection.partitions for count in entry.failures.values())
+    try:
+        # The supervisor writes its id there when it starts.
+        seconds = int(time.time() - (directory / "supervisor.lock").stat().st_mtime)
+    except OSError:
+        return ""
+    if not 0 <= seconds < _START_SECONDS or failed or supervisor_process_id(directory) is None:
+        return ""
+    return f"the pool is starting ({seconds} s so far): mhsm up waits until it is ready, mhsm down stops it"
+
+
+def signal_own(process_id: int, number: signal.Signals, connection: Connection) -> bool:
+    """Signal a process only if it is the pool's supervisor or its descendant; return whether it was.
+
+    The check is needed because the kernel reuses the ids of processes that have exited.
+    """
+    supervisor = supervisor_process_id(Path(connection.data_directory))
+    with suppress(ProcessLookupError):
+        # Open the pidfd before the check, so that it cannot refer to a process that reuses the id.
+        descriptor = pidfd.open_process(process_id)
+        try:
+            if supervisor is None or supervisor not in _ancestors(process_id):
+                return False
+            pidfd.send_signal(descriptor, number)
+            return True
+        finally:
+            os.close(descriptor)
+    return False
+
+
+def _ancestors(process_id: int) -> Iterator[int]:
+    """Yield the ids of a process, its parent and its grandparent."""
+    yield process_id
+    parent: int | None = process_id
+    for _ in range(_GENERATIONS):
+        parent = _status_field(parent, "PPid:", 1)
+        if not parent:
+            return
+        yield parent
+
+
+def measured(connection: Connection) -> dict[str, Any]:
+    """Return ``{"separated", "reason", "user_ids"}``; user ids are lists by kind of process.
+
+    ``separated`` is true if no two kinds of process share a user; ``reason`` comes from the supervisor.
+    """
+    found: dict[str, set[int]] = {}
+    for kind, process_id in _processes(connection):
+        user_id = _status_field(process_id, "Uid:", 2)
+        if user_id is not None:
+            found.setdefault(kind, set()).add(user_id)
+    users = [user_id for user_ids in found.values() for user_id in user_ids]
+    separated = len(users) == len(set(users)) and len(found) > 1
+    return {
+        "separated": separated,
+        "reason": "" if separated else str(connection.users.get("reason", "")),
+        "user_ids": {kind: sorted(user_ids) for kind, user_ids in found.items()},
+    }
+
+
+def in_words(users: dict[str, Any]) -> str:
+    """Format the result of :func:`measured` as a line for ``mhsm status``."""
+    if not users["separated"]:
+        return f"users: not separated: {users['reason'] or 'the reason is not known'}"
+    parts = [f"{_KINDS[kind]} {', '.join(map(str, found))}" for kind, found in users["user_ids"].items()]
+    return f"users: {'; '.join(parts)}"
+
+
+def own_namespaces(process_id: int | None, other: int | None) -> bool:
+    """Return whether two processes are in different PID namespaces and different mount namespaces."""
+    try:
+        return all(
+            Path(f"/proc/{process_id}/ns/{kind}").readlink() != Path(f"/proc/{other}/ns/{kind}").readlink()
+            for kind in ("pid", "mnt")
+        )
+    except OSError:
+        return False
+
+
+def innermost_process_id(process_id: int) -> int | None:
+    """Return a process's id inside its own PID namespace."""
+    return _status_field(process_id, "NSpid:", -1)
+
+
+def _processes(connection: Connection) -> Iterator[tuple[str, int | None]]:
+    yield "supervisor", connection.supervisor_process_id
+    for entry in connection.partitions:
+        yield from entry.process_ids.items()
+    yield "fabric_controller", connection.fabric_controller["process_id"]
+    if connection.token_issuer:
+        yield "token_issuer", connection.token_issuer["process_id"]
+    if connection.gateway:
+        yield "gateway", connection.gateway.process_id
+
+
+def _status_field(process_id: int | None, name: str, position: int) -> int | None:
+    try:
+        lines = Path(f"/proc/{process_id}/status").read_text().splitlines()
+    except OSError:
+        return None
+    return next((int(line.split()[position]) for line in lines if line.startswith(name)), None)

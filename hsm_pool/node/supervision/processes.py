@@ -1,0 +1,267 @@
+"""Child processes that die with their parent, are restarted with back-off, and log to files."""
+
+from __future__ import annotations
+
+import os
+import resource
+import shutil
+import signal
+import subprocess
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from itertools import pairwise
+from pathlib import Path
+
+import structlog
+
+from hsm_pool.common.regular_files import open_own_file
+from hsm_pool.common.settings import REST_SOCKET
+
+_log = structlog.get_logger()
+_LOGS_KEPT = 5
+_LOG_BYTES_MAX = 16 * 1024 * 1024
+"""Size at which a log is rotated. A process may run for a year, and any caller can make it log."""
+_STABLE_SECONDS = 10.0
+_DOUBLINGS_MAX = 16
+"""Caps the backoff exponent, which would otherwise overflow a float."""
+
+
+def state_of(process_id: int | None) -> str:
+    """Return the state of a process, a letter of proc(5); "" when it is gone."""
+    try:
+        status = Path(f"/proc/{process_id}/stat").read_text()
+    except OSError:
+        return ""
+    return status.rpartition(")")[2].split()[0]
+
+
+def resident_bytes(process_id: int | None) -> int:
+    """Return a running process's resident memory in bytes.
+
+    Raises:
+        OSError: The process does not exist.
+    """
+    pages = Path(f"/proc/{process_id}/statm").read_text().split()[1]
+    return int(pages) * resource.getpagesize()
+
+
+def is_running(process_id: int) -> bool:
+    """Return whether a process is running; a zombie is not."""
+    return state_of(process_id) not in {"", "Z"}
+
+
+def minimal_environment() -> dict[str, str]:
+    """Return the few variables that a child needs."""
+    kept = ("PATH", "HOME", "LANG", "PYTHONPATH", "GOMAXPROCS", "GOGC")
+    # Otherwise glibc retains freed memory separately for each of a partition's many threads.
+    return {"MALLOC_ARENA_MAX": "2"} | {name: os.environ[name] for name in kept if name in os.environ}
+
+
+@dataclass(frozen=True, slots=True)
+class RunAs:
+    """The user id (also used as the group id) and the capabilities that a process runs with."""
+
+    user_id: int
+    capabilities: tuple[str, ...] = ()
+    """Lowercase names from capabilities(7); the parent process must have them."""
+
+    def options(self) -> list[str]:
+        """Return options of setpriv(1)."""
+        kept = ",".join(["-all", *(f"+{name}" for name in self.capabilities)])
+        number = str(self.user_id)
+        options = ["--reuid", number, "--regid", number, "--clear-groups", "--no-new-privs"]
+        if os.geteuid() == 0:  # otherwise they are already bounded, and bounding needs a privilege
+            options += ["--bounding-set", kept, "--securebits", "+noroot,+noroot_locked"]
+        return [*options, "--inh-caps", kept, "--ambient-caps", kept]
+
+
+def dying_with_parent(command: Sequence[str], run_as: RunAs | None = None) -> list[str]:
+    """Wrap a command so that the kernel kills it when its parent exits.
+
+    The kernel watches the *thread* that started it: start it from the main thread.
+    """
+    return ["setpriv", "--pdeathsig", "KILL", *(run_as.options() if run_as else ()), "--", *command]
+
+
+@dataclass(slots=True)
+class Child:
+    """A child process that is restarted when it exits. Not thread-safe; driven by one loop.
+
+    Args:
+        name: The base name of its log files.
+        command: The command line.
+        log_directory: Where its output goes; None inherits standard error.
+        backoff_seconds: The initial and the maximum delay before a restart.
+        pipe_output: Keep its standard output as a pipe for the owner to read.
+        run_as: Another user to run as; None for this process's own.
+        rest_socket: An open socket that it inherits; the REST_SOCKET environment variable holds the number.
+        descriptors: Other open files that it inherits.
+    """
+
+    name: str
+    command: Sequence[str]
+    log_directory: Path | None
+    backoff_seconds: tuple[float, float]
+    pipe_output: bool = False
+    run_as: RunAs | None = None
+    rest_socket: int | None = None
+    descriptors: tuple[int, ...] = ()
+    process: subprocess.Popen[bytes] | None = None
+    started_at: float = 0.0
+    failures: int = 0
+    """The number of consecutive exits that came soon after a start."""
+    exit_code: int | None = None
+    """The last exit code; negative if the process was killed by a signal."""
+    start_at: float | None = field(default_factory=time.monotonic)
+    """The monotonic time of the next start; None while the process is running."""
+
+    @property
+    def process_id(self) -> int | None:
+        """Process id while it runs."""
+        return self.process.pid if self.process else None
+
+    def start(self) -> None:
+        """Start the process; if that fails, for example after a disk loss, schedule a retry."""
+        self.started_at, self.start_at = time.monotonic(), None
+        try:
+            self._start()
+        except OSError as error:
+            _log.warning("cannot start process", name=self.name, reason=error.strerror, file=error.filename)
+            self._schedule_restart()
+
+    def _start(self) -> None:
+        output = self._open_log()
+        environment = minimal_environment()
+        inherited: tuple[int, ...] = ()
+        if self.rest_socket is not None:
+            environment[REST_SOCKET], inherited = str(self.rest_socket), (self.rest_socket,)
+        try:
+            self.process = subprocess.Popen(
+                dying_with_parent(self.command, self.run_as),
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE if self.pipe_output else output,
+                stderr=output,
+                env=environment,
+                pass_fds=(*inherited, *self.descriptors),
+                cwd="/",
+            )
+        finally:
+            if output is not None:
+                os.close(output)
+
+    def reap(self) -> bool:
+        """Return whether the process has exited since the last call, and if so schedule its restart."""
+        if self.process is None or (exit_code := self.process.poll()) is None:
+            return False
+        self.process, self.exit_code = None, exit_code
+        self._schedule_restart()
+        return True
+
+    def _schedule_restart(self) -> None:
+        now = time.monotonic()
+        self.failures = 0 if now - self.started_at > _STABLE_SECONDS else self.failures + 1
+        first, last = self.backoff_seconds
+        self.start_at = now + min(last, first * 2 ** min(_DOUBLINGS_MAX, max(0, self.failures - 1)))
+
+    def due(self) -> bool:
+        """Return whether the scheduled start time has been reached."""
+        return self.start_at is not None and time.monotonic() >= self.start_at
+
+    def settle(self) -> bool:
+        """Reset the failure count once the process has stayed up long enough; return whether it was reset."""
+        stable = self.process is not None and time.monotonic() - self.started_at > _STABLE_SECONDS
+        if not self.failures or not stable:
+            return False
+        self.failures = 0
+        return True
+
+    def kill(self) -> None:
+        """Kill the process. It is then reaped and restarted as after any other failure."""
+        if self.process:
+            self.process.kill()
+            self.process.wait()
+
+    def stop(self, timeout_seconds: float) -> None:
+        """Send SIGTERM, then SIGKILL after the timeout, and reap the process."""
+        if self.process is None:
+            return
+        self.process.send_signal(signal.SIGTERM)
+        try:
+            self.process.wait(timeout_seconds)
+        except subprocess.TimeoutExpired:
+            self.process.kill()
+            self.process.wait()
+        self.process = None
+
+    def _open_log(self) -> int | None:
+        if self.log_directory is None:
+            return None
+        logs = self._logs(self.log_directory)
+        _rotate(logs)
+        # The child may own the directory, so do not follow links in it.
+        return open_own_file(logs[0], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+
+    def _logs(self, directory: Path) -> list[Path]:
+        """Return the paths of the current log and the rotated logs, newest first."""
+        older = (f"{self.name}.{number}.log" for number in range(1, _LOGS_KEPT))
+        return [directory / name for name in (f"{self.name}.log", *older)]
+
+    def rotate_log_if_full(self) -> None:
+        """Rotate the log if it has reached the size limit.
+
+        The child holds the file open, so it is copied and truncated; lines written in between are lost.
+        """
+        if self.log_directory is None or not self.started_at:
+            return
+        log, *older = self._logs(self.log_directory)
+        try:
+            if log.lstat().st_size < _LOG_BYTES_MAX:
+                return
+            with os.fdopen(open_own_file(log, os.O_RDWR), "rb+") as written:
+                try:
+                    _rotate(older)
+                    copy = open_own_file(older[0], os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+                    with os.fdopen(copy, "wb") as stream:
+                        shutil.copyfileobj(written, stream)
+                finally:
+                    written.truncate(0)  # even if the copy failed: a full disk would stop the partition
+        except OSError as cause:
+            _log.warning("log rotation failed", name=self.name, reason=cause.strerror)
+
+
+def _rotate(logs: Sequence[Path]) -> None:
+    """Rename each log to the next older name, overwriting the oldest."""
+    for newer, older in reversed(list(pairwise(logs))):
+        if newer.exists():
+            newer.replace(older)
+
+
+def next_wait_seconds(children: Sequence[Child], longest_seconds: float) -> float:
+    """Return how long a loop may wait before a child is due."""
+    now = time.monotonic()
+    due = [child.start_at - now for child in children if child.start_at is not None]
+    return max(0.0, min([longest_seconds, *due]))
+
+
+class SignalPipe:
+    """Makes SIGCHLD and the stop signals readable by a selector. Main thread only."""
+
+    def __init__(self) -> None:
+        self.reader, self._writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        self.stopping = False
+        signal.set_wakeup_fd(self._writer, warn_on_full_buffer=False)
+        signal.signal(signal.SIGCHLD, lambda *_: None)
+        for number in (signal.SIGTERM, signal.SIGINT):
+            signal.signal(number, self._stop)
+
+    def _stop(self, *_: object) -> None:
+        self.stopping = True
+
+    def drain(self) -> None:
+        """Discard the pending signal notifications."""
+        try:
+            while os.read(self.reader, 512):
+                pass
+        except BlockingIOError:
+            pass

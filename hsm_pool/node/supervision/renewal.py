@@ -1,0 +1,94 @@
+"""Decides when a node agent must exit so that it is restarted with up-to-date Landlock rules.
+
+Landlock rules refer to inodes, not paths, and the agent's children inherit them. After Python or the virtual
+environment is replaced, the agent can no longer start any program. Its parent (the supervisor or systemd) is
+not confined and can restart it.
+
+An agent's exit also stops its children. The agent therefore waits until its partition is already down, and
+stops its store member only while all other members respond. Each agent has its own time slot, so two members
+never stop at once.
+"""
+
+from __future__ import annotations
+
+import socket
+import time
+from collections.abc import Callable
+from typing import Final
+
+import structlog
+
+from hsm_pool.common.settings import NodeSettings
+from hsm_pool.node.supervision.processes import Child
+from hsm_pool.partition.sandbox.confinement import HeldFiles
+
+_log = structlog.get_logger()
+_FAILURES_MIN: Final = 2
+"""Consecutive failed starts required; a partition that exited for another reason recovers before that."""
+_TURN_SECONDS: Final = 2.0
+_CONNECT_SECONDS: Final = 0.5
+_WAITING_SECONDS: Final = 0.25
+
+
+class Renewal:
+    """Detects that the agent's Landlock rules prevent its partition from starting.
+
+    Args:
+        settings: The node's settings.
+        held: The files that the agent's rules refer to; None if it is not confined.
+        clock: Returns wall-clock time in seconds, which all machines of a pool share.
+    """
+
+    def __init__(
+        self, settings: NodeSettings, held: HeldFiles | None, clock: Callable[[], float] = time.time
+    ) -> None:
+        self._index = settings.index
+        self._held = held
+        self._clock = clock
+        member = settings.store_member
+        pairs = (pair.partition("=") for pair in member.initial_cluster.split(",")) if member else ()
+        self._members = [(url, name == member.name) for name, _, url in pairs] if member else []
+
+    def needed(self, partition: Child) -> bool:
+        """Return whether the partition keeps failing and files that it needs were replaced."""
+        if self._held is None or partition.process:
+            return False
+        # With an external store, restarting the agent stops no store member.
+        failures_min = _FAILURES_MIN if self._members else 0
+        ended = partition.started_at > 0
+        return ended and partition.failures >= failures_min and bool(self._held.replaced())
+
+    def wait_seconds(self, partition: Child, longest_seconds: float) -> float:
+        """Return how long the agent may wait before it calls :meth:`due` again."""
+        return min(longest_seconds, _WAITING_SECONDS) if self.needed(partition) else longest_seconds
+
+    def due(self, partition: Child, member: Child | None) -> bool:
+        """Return whether the agent should exit now."""
+        if not self.needed(partition):
+            return False
+        if member and member.process and not (self._is_its_turn() and self._other_members_respond()):
+            return False
+        assert self._held
+        _log.warning(
+            "exiting to restart because files were replaced",
+            replaced=[str(path) for path in self._held.replaced()[:3]],
+        )
+        return True
+
+    def _is_its_turn(self) -> bool:
+        """Return whether this agent's time slot is in its first half; the second half is for stopping."""
+        turns, rest = divmod(self._clock(), _TURN_SECONDS)
+        return (
+            int(turns) % len(self._members) == self._index % len(self._members) and rest < _TURN_SECONDS / 2
+        )
+
+    def _other_members_respond(self) -> bool:
+        for url, own in self._members:
+            host, _, port = url.rpartition("://")[2].rstrip("/").rpartition(":")
+            if own:
+                continue
+            try:
+                socket.create_connection((host.strip("[]"), int(port)), _CONNECT_SECONDS).close()
+            except OSError:
+                return False
+        return True

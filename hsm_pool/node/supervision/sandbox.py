@@ -1,0 +1,86 @@
+"""Runs the fabric controller under bubblewrap, if it is installed and permitted (G5).
+
+In its own namespaces the controller sees no other process, and no files except Python, its code and its data
+directory. It shares the host's network to reach the enclave interfaces. Source: bwrap(1).
+"""
+
+from __future__ import annotations
+
+import importlib.util
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+from hsm_pool.node.supervision.processes import RunAs, dying_with_parent, minimal_environment
+
+_PACKAGES = ("fabric_controller", "mhsm")
+_SYSTEM = ("/usr", "/bin", "/lib", "/lib64", "/sbin")
+_CONFIGURATION = (
+    "/etc/hosts",
+    "/etc/ld.so.cache",
+    "/etc/localtime",
+    "/etc/nsswitch.conf",
+    "/etc/resolv.conf",
+    "/etc/ssl/openssl.cnf",
+)
+_TRIAL_SECONDS = 20.0
+_REDIRECT_INFO = 'exec "$@" 3>&1 1>&2'
+"""Redirects standard output to bubblewrap's info descriptor, and the controller's output to its log."""
+
+
+class NoSandbox(Exception):
+    """The sandbox is unavailable; the message gives the reason."""
+
+
+def sandboxed(command: Sequence[str], data_directory: Path, run_as: RunAs | None) -> list[str]:
+    """Wrap a command in bubblewrap. The result prints a JSON object with "child-pid" to standard output.
+
+    Raises:
+        NoSandbox: bubblewrap is not installed or does not work on this machine.
+    """
+    program = shutil.which("bwrap")
+    if program is None:
+        raise NoSandbox("bwrap is not installed")
+    prefix = [program, *_options(data_directory)]
+    _probe([*prefix, "--", sys.executable, "-c", "import fabric_controller, grpc"], run_as)
+    return ["sh", "-c", _REDIRECT_INFO, "sh", *prefix, "--info-fd", "3", "--", *command]
+
+
+def _options(data_directory: Path) -> list[str]:
+    # With --as-pid-1, "child-pid" is the controller itself and there is no separate init process.
+    options = ["--unshare-all", "--share-net", "--die-with-parent", "--new-session", "--as-pid-1"]
+    options += ["--proc", "/proc", "--dev", "/dev", "--chdir", "/"]
+    for directory in _SYSTEM:
+        if Path(directory).is_symlink():
+            options += ["--symlink", str(Path(directory).readlink()), directory]
+        elif Path(directory).is_dir():
+            options += ["--ro-bind", directory, directory]
+    readable = [*_CONFIGURATION, sys.base_prefix, sys.prefix]
+    readable += filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))
+    for package in _PACKAGES:
+        spec = importlib.util.find_spec(package)
+        readable += (spec and spec.submodule_search_locations) or ()
+    for path in readable:
+        options += ["--ro-bind-try", path, path]
+    return [*options, "--bind", str(data_directory), str(data_directory)]
+
+
+def _probe(command: Sequence[str], run_as: RunAs | None) -> None:
+    try:
+        result = subprocess.run(
+            dying_with_parent(command, run_as),
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            env=minimal_environment(),
+            cwd="/",
+            timeout=_TRIAL_SECONDS,
+            check=False,
+        )
+    except subprocess.TimeoutExpired:
+        raise NoSandbox("bwrap timed out") from None
+    if result.returncode:
+        lines = result.stderr.decode(errors="replace").strip().splitlines() or ["it failed"]
+        raise NoSandbox(f"bwrap does not work here ({lines[-1][:200]})")

@@ -1,0 +1,114 @@
+"""One REST port for the whole pool, on which each partition has its own socket (SO_REUSEPORT).
+
+The kernel distributes new connections over all listening sockets, whether or not a process accepts them. A
+paused or killed partition keeps receiving connections, because the supervisor and the node agent also hold
+its socket. A killed partition restarts in about a second and accepts the queued connections. If they stay
+queued for longer, the supervisor shuts the socket down: those clients are reset and reconnect, and the other
+partitions get all connections until this one listens again. Queuing is preferred because Azure's clients do
+not retry a POST after a connection failure. If the kernel can migrate queued connections to another socket
+(net.ipv4.tcp_migrate_req, Linux 5.14 and later), the socket is shut down at once.
+"""
+
+from __future__ import annotations
+
+import errno
+import select
+import socket
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import structlog
+
+from hsm_pool.node.provisioning.data_directory import PARTITIONS
+from hsm_pool.node.provisioning.ports import first_taken
+from hsm_pool.node.supervision.processes import state_of
+
+_log = structlog.get_logger()
+CHECK_SECONDS: Final = 0.25
+_MIGRATES: Final = Path("/proc/sys/net/ipv4/tcp_migrate_req")
+_PAUSED_OR_GONE: Final = frozenset(["T", "t", "Z", "X", ""])
+"""Process states as shown in /proc; "" means that the process does not exist."""
+_CHECKS_MAX: Final = 9
+"""Consecutive checks with queued connections before a socket is shut down; no longer than a lease."""
+
+
+class SharedPort:
+    """A pool's sockets, bound but not yet listening. The owner must call :meth:`look` periodically.
+
+    It starts no thread, because the supervisor must be single-threaded to change its mounts (bind_mounts.py).
+
+    Args:
+        port: The port of the pool's URL.
+
+    Raises:
+        OSError: The port is taken.
+    """
+
+    def __init__(self, port: int) -> None:
+        self.endpoint = f"127.0.0.1:{port}"
+        """host:port."""
+        self._waited = [0] * PARTITIONS
+        self._looked_at = time.monotonic()
+        # With SO_REUSEPORT, bind alone would succeed next to another pool of the same user.
+        if first_taken([self.endpoint]):
+            message = (
+                "the pool's REST port is taken; free it, or choose another with mhsm up --rest-port PORT"
+            )
+            raise OSError(errno.EADDRINUSE, message, self.endpoint)
+        self._sockets = [_bind(port) for _ in range(PARTITIONS)]
+
+    def descriptor(self, partition: int) -> int:
+        """Return the socket that a partition inherits."""
+        return self._sockets[partition].fileno()
+
+    def stop_listening(self, partition: int) -> None:
+        """Shut down a partition's socket and drop its queue; the partition listens again when it recovers."""
+        with suppress(OSError):  # it does not listen
+            self._sockets[partition].shutdown(socket.SHUT_RDWR)
+
+    def look(self, process_ids: Sequence[int | None]) -> None:
+        """Shut down the socket of any paused or dead partition whose connections have waited too long.
+
+        Args:
+            process_ids: The partitions' process ids; None for a partition that is not running.
+        """
+        now = time.monotonic()
+        if now - self._looked_at < CHECK_SECONDS:
+            return
+        self._looked_at = now
+        for index, listener in enumerate(self._sockets):
+            if state_of(process_ids[index]) not in _PAUSED_OR_GONE or not _connections_wait(listener):
+                self._waited[index] = 0
+                continue
+            self._waited[index] += 1
+            if self._waited[index] >= _CHECKS_MAX or _kernel_migrates_connections():
+                self._waited[index] = 0
+                _log.warning("partition is not accepting connections", partition=index)
+                self.stop_listening(index)
+
+
+def _kernel_migrates_connections() -> bool:
+    """Return whether the kernel migrates queued connections to another socket when theirs closes."""
+    try:
+        return _MIGRATES.read_text().strip() == "1"
+    except OSError:
+        return False
+
+
+def _bind(port: int) -> socket.socket:
+    listener = socket.socket()
+    listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+    listener.bind(("127.0.0.1", port))
+    return listener
+
+
+def _connections_wait(listener: socket.socket) -> bool:
+    if not listener.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
+        return False
+    poll = select.poll()
+    poll.register(listener, select.POLLIN)
+    return bool(poll.poll(0))

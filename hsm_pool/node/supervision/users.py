@@ -1,0 +1,185 @@
+"""Runs a pool's processes as separate users when root starts the pool (G3, G5).
+
+Nothing is added to /etc/passwd: users and groups are consecutive numeric ids. The three partitions share one
+user, as do the agents and the store members, because file permissions would not isolate peers that hold the
+same keys. The supervisor stays root, so that it can start the others and set file ownership at every start.
+"""
+
+from __future__ import annotations
+
+import grp
+import importlib.util
+import os
+import pwd
+import subprocess
+import sys
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from hsm_pool.common.regular_files import give_directory
+from hsm_pool.common.settings import PartitionSettings
+from hsm_pool.node.supervision import ownership
+from hsm_pool.node.supervision.bind_mounts import PathNotReachable, expose_paths
+from hsm_pool.node.supervision.ownership import NodeUsers
+from hsm_pool.node.supervision.processes import RunAs, dying_with_parent
+
+_SEARCHABLE = 0o711
+_PRIVATE = 0o700
+_STORE_MEMBER_FILES = ("store-server", "store-peer")
+
+
+@dataclass(frozen=True, slots=True)
+class Users:
+    """The user id of each kind of process. Each group id equals its user id."""
+
+    partition: int
+    store_member: int
+    node_agent: int
+    fabric_controller: int
+    token_issuer: int
+    gateway: int
+
+    @classmethod
+    def beginning_at(cls, first: int) -> Users:
+        """Return consecutive user ids starting at ``first``."""
+        return cls(*range(first, first + 6))
+
+    @property
+    def node(self) -> NodeUsers:
+        """The user ids of a node's processes."""
+        return NodeUsers(self.node_agent, self.partition, self.store_member)
+
+    @property
+    def agent_runs_as(self) -> RunAs:
+        """The credentials that a node agent is started with."""
+        return RunAs(self.node_agent, ownership.CAPABILITIES)
+
+
+class NotSeparated(Exception):
+    """All processes run as the user that started the pool; the message says why."""
+
+
+def separate(directory: Path, first: int, etcd: str, partitions: Sequence[PartitionSettings]) -> Users:
+    """Set up mounts and file ownership for separate users. Call at startup, while single-threaded.
+
+    Args:
+        directory: The pool's data directory.
+        first: The first user id.
+        etcd: The store's binary; "" when the store is external.
+        partitions: Settings of all partitions.
+
+    Raises:
+        NotSeparated: The processes cannot run as separate users on this machine.
+    """
+    if os.geteuid() != 0:
+        raise NotSeparated("not root")
+    users = Users.beginning_at(first)
+    if conflict := _find_id_conflict(users):
+        raise NotSeparated(conflict)
+    result = subprocess.run(
+        dying_with_parent(["true"], users.agent_runs_as), capture_output=True, cwd="/", check=False
+    )
+    if result.returncode:  # root in a container may lack the capabilities
+        raise NotSeparated("root may not start processes of other users here")
+    before = directory.stat().st_mode
+    directory.chmod(_SEARCHABLE)
+    try:
+        outside = [path for path in _outside(etcd, partitions) if not path.is_relative_to(directory)]
+        expose_paths([directory, *_code(), *outside])
+    except PathNotReachable as closed:
+        directory.chmod(before)
+        raise NotSeparated(f"other users cannot access {closed}") from None
+    _assign(directory, users, [partition.index for partition in partitions])
+    return users
+
+
+def _code() -> Iterator[Path]:
+    """Yield the paths of the interpreter and of this project's packages."""
+    yield from (Path(sys.prefix), Path(sys.base_prefix), Path(sys.executable))
+    yield from map(Path, filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep)))
+    for package in ("hsm_pool", "security_domain", "fabric_controller", "mhsm"):
+        spec = importlib.util.find_spec(package)
+        yield from (Path(location).parent for location in (spec and spec.submodule_search_locations) or ())
+
+
+def _outside(etcd: str, partitions: Sequence[PartitionSettings]) -> Iterator[Path]:
+    """Yield the user-configured paths that may be outside the data directory."""
+    if etcd:
+        yield Path(etcd)
+    for partition in partitions:
+        store = partition.store.identity
+        yield from map(Path, (store.certificate_file, store.key_file, store.ca_file))
+        if partition.firmware:
+            yield Path(partition.firmware.repository)
+        for issuer in partition.issuers:
+            files = (issuer.keys, issuer.keys_ca_file)
+            yield from (Path(file) for file in files if file and "://" not in file)
+
+
+def _find_id_conflict(users: Users) -> str:
+    """Describe the first id that an existing user or group already has; return "" if all are free."""
+    for number in (getattr(users, name) for name in Users.__slots__):
+        for kind, find in (("user", pwd.getpwuid), ("group", grp.getgrgid)):
+            try:
+                name = find(number)[0]
+            except KeyError:
+                continue
+            return f"{kind} {number} is {name}"
+    return ""
+
+
+def _assign(directory: Path, users: Users, nodes: Iterable[int]) -> None:
+    """Set the owner of everything in a pool's data directory. The pool must be stopped."""
+    for passed in (directory, directory / "pki", directory / "policy", directory / "nodes"):
+        if passed.is_dir():
+            passed.chmod(_SEARCHABLE)
+    for public in (*(directory / "pki").glob("*.crt"), *(directory / "policy").glob("admission-policy.json")):
+        public.chmod(0o644)
+    for index in nodes:
+        _assign_node(directory / "nodes" / str(index), users)
+    for name, user in (("fabric", users.fabric_controller), ("token-issuer", users.token_issuer)):
+        if (directory / name).is_dir():
+            _give_tree(directory / name, user)
+
+
+def _assign_node(node: Path, users: Users) -> None:
+    for path in node.iterdir():
+        if path.is_symlink():  # the agent's own: nothing behind it is given away
+            os.chown(path, users.node_agent, users.node_agent, follow_symlinks=False)
+            continue
+        match path.name.partition(".")[0]:
+            case "partition" | "platform" | "owner" | "audit" | "firmware":
+                _give_tree(path, users.partition)
+            case "store":
+                _give_tree(path, users.store_member)
+            case "pki":
+                path.chmod(_SEARCHABLE)
+                for file in path.iterdir():
+                    _give_tree(file, _reader(file.name, users))
+            case _:
+                _give_tree(path, users.node_agent)
+    os.chown(node, users.node_agent, users.node_agent)
+    node.chmod(_SEARCHABLE)
+    # The agent reads its children's ports and paths from this file, which contains no secret.
+    ownership.give_file(node / "partition.json", 0o640, users.partition, users.node_agent)
+    ownership.give_partition_directory(node / "partition", users.node)
+    if (node / "firmware").is_dir():
+        # The agent records each image's start count in this directory.
+        give_directory(node / "firmware", 0o2770, (users.partition, users.node_agent))
+
+
+def _reader(name: str, users: Users) -> int:
+    if name.startswith("agent"):
+        return users.node_agent
+    return users.store_member if name.startswith(_STORE_MEMBER_FILES) else users.partition
+
+
+def _give_tree(path: Path, user: int) -> None:
+    """Recursively change the owner of a file or directory, without following symlinks."""
+    os.chown(path, user, user, follow_symlinks=False)
+    if path.is_dir() and not path.is_symlink():
+        path.chmod(_PRIVATE)
+        for directory, names, files in os.walk(path):
+            for name in (*names, *files):
+                os.chown(Path(directory) / name, user, user, follow_symlinks=False)

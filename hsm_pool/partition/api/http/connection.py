@@ -1,0 +1,367 @@
+"""An HTTP/1.1 connection with size and time limits. Requests are fully buffered and handled in order.
+
+The llhttp parser rejects ambiguous requests but enforces no limits of its own. Every method runs on the event
+loop thread.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections import deque
+from email.utils import formatdate
+from functools import lru_cache
+from http import HTTPStatus
+from typing import Any, Final, Protocol
+
+import httptools
+import orjson
+
+from hsm_pool import limits
+from hsm_pool.common.http_requests import split_target
+from hsm_pool.partition.api.http.messages import HttpRequest, HttpResponse
+from hsm_pool.partition.api.rest.errors import body
+from hsm_pool.partition.deadline import boot_time
+
+_STORED_HEADERS: Final = frozenset({b"authorization", b"host", b"traceparent"})
+_FRAMING_HEADERS: Final = frozenset({b"content-length", b"transfer-encoding"})
+_HEADER_NAME_LENGTHS: Final = frozenset(map(len, (*_STORED_HEADERS, *_FRAMING_HEADERS, b"expect")))
+"""The name lengths of all headers that are examined, used to skip other headers quickly."""
+_HOST_LENGTH_MAX: Final = 260
+"""A DNS name and a port. Host values are cache keys, even before authentication."""
+_FIXED: Final = (
+    "Cache-Control: no-cache\r\n"
+    "Strict-Transport-Security: max-age=31536000; includeSubDomains\r\n"
+    "X-Content-Type-Options: nosniff\r\n"
+)
+_JSON: Final = "Content-Type: application/json; charset=utf-8\r\n"
+_NO_CONTENT: Final = 204
+_HEADS: Final = {
+    status.value: (
+        f"HTTP/1.1 {status.value} {status.phrase}\r\n{_FIXED}{'' if status == _NO_CONTENT else _JSON}"
+    ).encode("ascii")
+    for status in HTTPStatus
+}
+"""The status line and fixed headers for each status code."""
+_CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
+_REJECTIONS: Final = {
+    400: ("BadParameter", "the request is not valid HTTP/1.1"),
+    413: ("RequestEntityTooLarge", "the request body is too large"),
+    431: ("RequestHeaderFieldsTooLarge", "the request line and headers are too large"),
+    503: ("ServiceUnavailable", "this partition is receiving too much request data; retry later"),
+}
+
+
+class _Refused(Exception):
+    """The request is malformed or exceeds a limit, and is rejected with this HTTP status."""
+
+    def __init__(self, status: int) -> None:
+        super().__init__(status)
+        self.status = status
+
+
+class Listener(Protocol):
+    """The server state and callbacks that all its connections share."""
+
+    connections: dict[Connection, None]
+    """The open connections, ordered from longest idle to most recently active."""
+    body_bytes: int
+    """The total size of the request bodies that are being received."""
+
+    def make_room(self, connection: Connection) -> None:
+        """Close the connection with the oldest unfinished upload, to free memory for this one's body."""
+
+    def take(self, connection: Connection, request: HttpRequest) -> None:
+        """Dispatch a request. :meth:`Connection.answer` is called with the response after this returns."""
+
+
+class Connection(asyncio.Protocol):
+    """The asyncio protocol for one client connection."""
+
+    def __init__(self, listener: Listener) -> None:
+        self._listener = listener
+        self._parser = httptools.HttpRequestParser(self)
+        self._transport: Any = None
+        self._address = ""
+        self._requests: deque[tuple[HttpRequest, bool]] = deque()
+        """Complete requests that await a response, each with its keep-alive flag."""
+        self._answering = False
+        self._ended = False
+        self._unread = False
+        """Whether the write buffer is full because the client is not reading responses."""
+        self._paused = False
+        """Whether reading is paused because a request is in progress."""
+        self._reading = False
+        self._in_head = False
+        """Whether the parser is reading lines: the request head, a chunk header or trailers."""
+        self._past_head = False
+        self._head_bytes = self._line_bytes = 0
+        """The bytes in complete header lines and in the current incomplete line."""
+        self._headers: dict[str, str] = {}
+        self._body = bytearray()
+        self._target = b""
+        self._framing: list[tuple[bytes, bytes]] = []
+        """The Content-Length and Transfer-Encoding headers."""
+        self.until = math.inf
+        """The boot-clock time at which the connection is closed unless there is activity."""
+
+    # -- asyncio ---------------------------------------------------------------------------
+
+    def connection_made(self, transport: Any) -> None:
+        """Record the client's address and start the idle timeout."""
+        self._transport = transport
+        peer = transport.get_extra_info("peername")
+        self._address = peer[0] if isinstance(peer, tuple) else ""
+        self._mark_idle()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Discard buffered requests and unregister the connection."""
+        del exc
+        self._ended = True
+        self._requests.clear()
+        self._drop_body()
+        self._listener.connections.pop(self, None)
+
+    def data_received(self, data: bytes) -> None:
+        """Parse incoming data and dispatch complete requests."""
+        if self._ended:
+            return
+        try:
+            try:
+                self._parser.feed_data(data)
+            except httptools.HttpParserUpgrade as upgrade:
+                self._ignore_upgrade(memoryview(data)[upgrade.args[0] :])
+            if self._in_head:
+                # The parser buffers an incomplete line without limit, so count it here.
+                lines = data.rfind(b"\n") + 1
+                self._line_bytes = len(data) - lines + (0 if lines else self._line_bytes)
+                self._count(0)
+        except _Refused as refused:
+            self._refuse(refused.status)
+        except httptools.HttpParserCallbackError as error:
+            cause = error.__context__
+            self._refuse(cause.status if isinstance(cause, _Refused) else 400)
+        except httptools.HttpParserError:
+            self._refuse(400)
+        if self._answering and not self._ended:
+            # Apply backpressure to a client that pipelines requests.
+            self._paused = True
+            self._transport.pause_reading()
+        self._advance()
+
+    def eof_received(self) -> None:
+        """Let the transport close: a client that sent EOF is not waiting for a response."""
+
+    def pause_writing(self) -> None:
+        """Stop handling requests until the client reads its responses."""
+        self._unread = self._paused = True
+        self._transport.pause_reading()
+        self.until = boot_time() + limits.REST_REQUEST_SECONDS
+
+    def resume_writing(self) -> None:
+        """Resume handling requests after the write buffer has drained."""
+        self._unread = False
+        self._resume()
+        self._mark_idle()
+        self._advance()
+
+    # -- httptools -------------------------------------------------------------------------
+
+    def on_message_begin(self) -> None:
+        """Reset the per-request state and start the request timeout."""
+        self._reading = self._in_head = True
+        self._past_head = False
+        self._headers, self._target, self._head_bytes, self._line_bytes = {}, b"", 0, 0
+        self._framing = []
+        if not self._answering:
+            self.until = boot_time() + limits.REST_REQUEST_SECONDS
+
+    def on_url(self, url: bytes) -> None:
+        """Append a fragment of the request target."""
+        self._target += url
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        """Count a header against the size limit and store it if it is needed."""
+        self._line_bytes = 0
+        self._count(len(name) + len(value))
+        if self._past_head or len(name) not in _HEADER_NAME_LENGTHS:
+            return  # ignore trailers and unused headers
+        name = name.lower()
+        if name in _STORED_HEADERS:
+            header = name.decode("ascii")
+            if header in self._headers:
+                raise _Refused(400)
+            self._headers[header] = value.decode("latin-1").rstrip(" \t")
+        elif name in _FRAMING_HEADERS:
+            if value.isdigit() and int(value) > limits.REST_BODY_BYTES_MAX:
+                raise _Refused(413)
+            self._framing.append((name, value))
+        elif name == b"expect" and value.lower() == b"100-continue":
+            self._headers["expect"] = ""
+
+    def on_headers_complete(self) -> None:
+        """Require a Host header, and send 100 Continue if the client expects it."""
+        self._in_head, self._past_head = False, True
+        self._count(len(self._target))
+        if "host" not in self._headers and self._parser.get_http_version() == "1.1":
+            raise _Refused(400)
+        if self._headers.pop("expect", None) is not None and not self._answering and not self._requests:
+            self._transport.write(_CONTINUE)
+
+    def on_chunk_header(self) -> None:
+        """Resume line counting, because trailers may follow this chunk header."""
+        self._in_head = True
+
+    def on_body(self, data: bytes) -> None:
+        """Buffer a fragment of the body and enforce the body size limits."""
+        self._in_head = False
+        self._listener.body_bytes += len(data)
+        self._body += data
+        if len(self._body) > limits.REST_BODY_BYTES_MAX:
+            raise _Refused(413)
+        if self._listener.body_bytes > limits.REST_BODIES_BYTES_MAX:
+            self._listener.make_room(self)
+            if self._ended:
+                raise _Refused(503)
+
+    def on_message_complete(self) -> None:
+        """Queue the complete request for dispatch."""
+        if self._parser.should_upgrade():
+            return  # the parser skipped the body: see _ignore_upgrade
+        self._reading = self._in_head = False
+        method = self._parser.get_method().decode("ascii")
+        target = self._target.decode("latin-1")
+        if target[0] != "/":
+            authority, target = split_target(target)
+            if authority:
+                self._headers["host"] = authority  # RFC 9112, 3.2.2
+        if len(self._headers.get("host", "")) > _HOST_LENGTH_MAX:
+            raise _Refused(400)
+        request = HttpRequest(method, target, self._headers, bytes(self._body), self._address)
+        self._drop_body()
+        self._requests.append((request, self._parser.should_keep_alive()))
+
+    # -- responses -------------------------------------------------------------------------
+
+    def answer(self, response: HttpResponse) -> None:
+        """Send the response to the current request and dispatch the next one."""
+        self._answering = False
+        if not self._ended:
+            self._send(response)
+            self._advance()
+
+    def close(self) -> None:
+        """Abort the connection without flushing buffered data."""
+        self._ended = True
+        self._drop_body()
+        if self._transport:
+            self._transport.abort()
+
+    @property
+    def sends_body(self) -> bool:
+        """Whether a request body has been partly received."""
+        return bool(self._body)
+
+    @property
+    def answering(self) -> bool:
+        """Whether a request is being handled."""
+        return self._answering
+
+    def _advance(self) -> None:
+        if self._requests and not (self._answering or self._unread or self._ended):
+            self._answering = True
+            self.until = math.inf
+            self._listener.take(self, self._requests[0][0])
+
+    def _send(self, response: HttpResponse) -> None:
+        request, keep_alive = self._requests.popleft()
+        # Close after a 503, so that the client's next connection may reach a healthy partition.
+        keep_alive = keep_alive and response.status != HTTPStatus.SERVICE_UNAVAILABLE
+        if self._paused:
+            self._resume()
+        self._mark_idle()
+        self._transport.write(_serialize(response, keep_alive=keep_alive, head_only=request.method == "HEAD"))
+        if not keep_alive:
+            self._ended = True
+            self._requests.clear()
+            self._transport.close()
+
+    def _resume(self) -> None:
+        """Resume reading only once all pipelined requests are handled, so that the queue cannot grow."""
+        if not self._requests:
+            self._paused = False
+            self._transport.resume_reading()
+
+    def _ignore_upgrade(self, rest: memoryview) -> None:
+        """Continue in HTTP/1.1 after a request that offers another protocol (RFC 9110, 7.8).
+
+        httptools stops after the headers of such a request. A new parser gets the same head without the
+        offer, and then the remaining input, which starts with the body.
+        """
+        while True:
+            method, version = self._parser.get_method(), self._parser.get_http_version()
+            if method == b"CONNECT":
+                raise _Refused(400)
+            headers = [(name.encode(), value.encode("latin-1")) for name, value in self._headers.items()]
+            headers += self._framing
+            if not self._parser.should_keep_alive():
+                headers.append((b"connection", b"close"))
+            lines = b"".join(b"%b: %b\r\n" % header for header in headers)
+            self._parser = httptools.HttpRequestParser(self)
+            self._parser.feed_data(
+                b"%b %b HTTP/%b\r\n%b\r\n" % (method, self._target, version.encode(), lines)
+            )
+            try:
+                self._parser.feed_data(rest)
+            except httptools.HttpParserUpgrade as upgrade:
+                rest = rest[upgrade.args[0] :]
+            else:
+                return
+
+    def _refuse(self, status: int) -> None:
+        """Send an error for a rejected request and stop parsing: the next request's start is unknown."""
+        code, message = _REJECTIONS[status]
+        self._drop_body()
+        if self._answering or self._requests or self._ended:
+            self.close()
+            return
+        response = HttpResponse(status, {}, orjson.dumps(body(code, message)))
+        self._transport.write(_serialize(response, keep_alive=False))
+        # Closing now would lose the response for a client that is still sending, so read and discard.
+        self._ended = True
+        self.until = boot_time() + limits.REST_REQUEST_SECONDS
+
+    def _count(self, size: int) -> None:
+        self._head_bytes += size
+        if self._head_bytes + self._line_bytes > limits.REST_HEADER_BYTES_MAX:
+            raise _Refused(431)
+
+    def _mark_idle(self) -> None:
+        """Restart the idle timeout and mark this connection as the most recently active."""
+        self._listener.connections.pop(self, None)
+        self._listener.connections[self] = None
+        seconds = limits.REST_REQUEST_SECONDS if self._reading else limits.REST_SILENCE_SECONDS
+        self.until = boot_time() + seconds
+
+    def _drop_body(self) -> None:
+        self._listener.body_bytes -= len(self._body)
+        self._body = bytearray()
+
+
+@lru_cache(maxsize=1)
+def _date_header(seconds: int) -> bytes:
+    """Return the Date header line (RFC 9110, 6.6.1), formatted once per second."""
+    return f"Date: {formatdate(seconds, usegmt=True)}\r\n".encode("ascii")
+
+
+def _serialize(response: HttpResponse, *, keep_alive: bool, head_only: bool = False) -> bytes:
+    """Serialize a response to its HTTP/1.1 wire format."""
+    status, headers, body = response
+    lines = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
+    if status != _NO_CONTENT:
+        lines = f"{lines}Content-Length: {len(body)}\r\n"
+    if not keep_alive:
+        lines += "Connection: close\r\n"
+    head = _HEADS[status] + _date_header(int(time.time())) + lines.encode("ascii") + b"\r\n"
+    return head if head_only else head + body

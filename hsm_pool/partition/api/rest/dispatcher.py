@@ -1,0 +1,217 @@
+"""Authenticates, authorizes and audits every REST request, and converts errors to responses.
+
+Each route names an entry in the operations table, which sets its permissions, load class and audit name.
+"""
+
+from __future__ import annotations
+
+import math
+import uuid
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+import orjson
+
+from hsm_pool.errors import AuditUnavailable, MHSMError, Overloaded, RequestError, Unauthenticated
+from hsm_pool.partition.api.http.messages import HttpRequest, HttpResponse
+from hsm_pool.partition.api.rest import errors, vault_errors
+from hsm_pool.partition.api.rest.call import Response, RestCall, Route
+from hsm_pool.partition.api.rest.router import NoSuchMethod, NoSuchPath, Router
+from hsm_pool.partition.api.rest.vault_hosts import vault_of
+from hsm_pool.partition.audit.record import Operation
+from hsm_pool.partition.deadline import Deadline, WouldBlock, boot_time
+from hsm_pool.partition.observability.calls import HTTP, CallObserver
+from hsm_pool.partition.services.pipeline.admission import CallQueues
+from hsm_pool.partition.services.pipeline.bearer_tokens import Bearers
+from hsm_pool.partition.services.pipeline.call import Call
+from hsm_pool.partition.services.pipeline.pipeline import RequestPipeline
+from hsm_pool.partition.tokens.audiences import service_for
+
+_NO_DEADLINE: Final = Deadline(math.inf)
+_INLINE: Final = Deadline(math.inf, inline=True)
+_ALONE: Final = Deadline(math.inf, inline=True, alone=True)
+_CACHED_TARGET_LENGTH: Final = 256
+_CACHED_TARGETS_MAX: Final = 1_024
+
+
+class Front:
+    """Handles the REST requests of one partition. Thread-safe.
+
+    Args:
+        pipeline: Authorizes and audits calls.
+        queues: The partition's admission queues, shared by all APIs.
+        observer: Records metrics and traces.
+        bearers: Identifies callers by their bearer tokens.
+        challenge: Returns the WWW-Authenticate value for a Host header.
+        routes: The routes of the Managed HSM.
+        vault_routes: The routes of a vault.
+    """
+
+    def __init__(
+        self,
+        pipeline: RequestPipeline,
+        queues: CallQueues,
+        observer: CallObserver,
+        bearers: Bearers,
+        challenge: Callable[[str], str],
+        routes: Sequence[Route],
+        vault_routes: Sequence[Route] = (),
+    ) -> None:
+        self._pipeline = pipeline
+        self._queues = queues
+        self._observer = observer
+        self._bearers = bearers
+        self._challenge = challenge
+        self._router, self._vault_router = _router(routes), _router(vault_routes)
+        self._found: dict[tuple[str, str, bool], tuple[Route, Mapping[str, str]]] = {}
+        """A cache of route lookups for recent request targets."""
+        self._drafts: list[bytes] = []
+        """Audit records of the requests handled inline since the last :meth:`commit`."""
+
+    def answer(self, request: HttpRequest, *, inline: bool = False, alone: bool = False) -> HttpResponse:
+        """Handle a request and return its response.
+
+        Args:
+            request: The request.
+            inline: Handle the request only if it does not block. Inline calls must all use the same thread,
+                and their responses must not be sent before :meth:`commit`.
+            alone: Whether no other request is waiting for that thread.
+
+        Raises:
+            WouldBlock: ``inline`` is set and the request would block. It has had no effect yet.
+        """
+        method, authorization = "", request.headers.get("authorization")
+        vault = vault_of(request.headers.get("host", ""))
+        record: Operation | None = None
+        # Send the challenge before examining the path or body, so that any request can discover the issuer.
+        if authorization is None:
+            return self._error_response(
+                request, Unauthenticated("the request must have a bearer token in the Authorization header")
+            )
+        until = _NO_DEADLINE
+        if inline:
+            until = _ALONE if alone else _INLINE
+        observed = None
+        try:
+            caller = self._bearers.identify(authorization, until, service_for(vault))
+            try:
+                route, names = self._find(request, in_vault=bool(vault))
+            except NoSuchPath:
+                return _plain_error(404, "NotFound", "no route matches the request path")
+            except NoSuchMethod as error:
+                allow = ", ".join(error.allowed)
+                return _plain_error(
+                    405, "MethodNotAllowed", "the HTTP method is not allowed for this path", Allow=allow
+                )
+            if not route.inline:
+                until.may_block()
+            method = route.operation
+            observed = self._observer.begin(method, request.headers.items, HTTP)
+            record = self._pipeline.record(caller, request.address, method)
+            call = self._pipeline.begin(record, caller, method, until)
+            call.vault = vault
+            if inline:
+                response = self._run_inline(route, request, call, names)
+                self._drafts.append(self._pipeline.draft(record, method))
+            else:
+                with self._queues.call(caller.uri, call.rule.load, call.deadline) as turn:
+                    call.deadline = turn
+                    self._pipeline.admit(call)
+                    call.deadline = self._pipeline.operation(call.rule, until, turn)
+                    response = route.handle(RestCall(request, call, names, route.path))
+                self._pipeline.succeed(record, method)
+            self._observer.end(observed)
+            return _json_response(response.value, response.status, response.headers, record.correlation_id)
+        except WouldBlock:
+            raise
+        except Exception as error:  # noqa: BLE001 - all errors become responses here
+            failure = self._pipeline.fail(error, method, record)
+            if observed:
+                observed.code = failure.code
+                self._observer.end(observed)
+            return self._error_response(request, failure, record)
+
+    def commit(self) -> HttpResponse | None:
+        """Write the audit records of the inline requests in one batch, which amortizes the cost (G7).
+
+        Returns:
+            None on success. If the write fails, the error to send instead of each of their responses.
+        """
+        drafts, self._drafts = [draft for draft in self._drafts if draft], []
+        try:
+            if drafts:
+                self._pipeline.write(drafts)
+        except AuditUnavailable as error:
+            return self._error_response(HttpRequest("", ""), error)
+        return None
+
+    def _find(self, request: HttpRequest, *, in_vault: bool) -> tuple[Route, Mapping[str, str]]:
+        cache_key = request.method, request.target, in_vault
+        found = self._found.get(cache_key)
+        if found is None:
+            router = self._vault_router if in_vault else self._router
+            found = router.find(request.method, request.parts)
+            if len(request.target) <= _CACHED_TARGET_LENGTH:
+                if len(self._found) >= _CACHED_TARGETS_MAX:
+                    self._found.clear()
+                self._found[cache_key] = found
+        return found
+
+    def _run_inline(
+        self, route: Route, request: HttpRequest, call: Call, names: Mapping[str, str]
+    ) -> Response:
+        """Run a non-blocking call. It takes no queue slot, but one must be available.
+
+        A scoped operation checks the caller's roles itself, so they are normally checked only once. If the
+        request is invalid, they are checked here, so that an unauthorized caller does not see the validation
+        error.
+        """
+        principal, rule = call.identity.uri, call.rule
+        self._queues.begin_inline(principal, rule.load)
+        began = boot_time()
+        try:
+            if not rule.scoped:
+                self._pipeline.admit(call)
+            return route.handle(RestCall(request, call, names, route.path))
+        except RequestError:
+            if rule.scoped:
+                self._pipeline.admit(call)
+            raise
+        finally:
+            self._queues.end_inline(principal, rule.load, boot_time() - began)
+
+    def _error_response(
+        self, request: HttpRequest, failure: MHSMError, record: Operation | None = None
+    ) -> HttpResponse:
+        correlation_id = record.correlation_id if record else uuid.uuid4().hex
+        status = errors.status_of(failure)
+        headers: dict[str, str] = {}
+        if isinstance(failure, Unauthenticated):
+            headers["WWW-Authenticate"] = self._challenge(request.headers.get("host", ""))
+        if status in {429, 503}:
+            seconds = failure.retry_seconds if isinstance(failure, Overloaded) else 0
+            headers["Retry-After"] = str(max(1, math.ceil(seconds)))
+        if vault := vault_of(request.headers.get("host", "")):
+            parts = request.parts
+            resource = "/".join(["", "vaults", vault, *map(str.lower, parts[:1]), *parts[1:2]])
+            status, body = vault_errors.refusal(failure, record, resource)
+            return _json_response(body, status, headers, correlation_id)
+        return _json_response(errors.body_of(failure, correlation_id), status, headers, correlation_id)
+
+
+def _router(routes: Sequence[Route]) -> Router[Route]:
+    """Return a router that also serves HEAD for each safe GET; the connection omits the body."""
+    safe = [route for route in routes if route.method == "GET" and not route.get_changes_state]
+    return Router([*routes, *(replace(route, method="HEAD") for route in safe)])
+
+
+def _plain_error(status: int, code: str, message: str, **headers: str) -> HttpResponse:
+    return _json_response(errors.body(code, message), status, headers, uuid.uuid4().hex)
+
+
+def _json_response(
+    value: Mapping[str, Any] | None, status: int, headers: Mapping[str, str], correlation_id: str
+) -> HttpResponse:
+    body = b"" if value is None else orjson.dumps(value)
+    return HttpResponse(status, {"x-ms-request-id": correlation_id, **headers}, body)

@@ -1,0 +1,383 @@
+"""Runs a partition's security domain ceremonies. A child process handles the shares (G4).
+
+::
+
+    download        every officer proves their share ──► first transaction: the pool is active
+    init_recovery   quorum ──► a locked pool serves again, or a new pool joins the lost pool's domain
+    verify          quorum ──► nothing changes
+    rotate_shares   quorum ──► new file ──► quorum of the new officers ──► the header changes
+    new_generation  every new officer proves their share ──► new root and epoch, the header changes
+
+A ceremony exists only in the memory of one partition's child process. Nothing is written until the last step,
+which is a single transaction. A crash at any point leaves the pool unchanged, and the ceremony must be
+started again.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+import threading
+from collections.abc import Sequence
+
+from hsm_pool.errors import AlreadyActivated, CeremonyState, InvalidField, ShareRefused
+from hsm_pool.partition.ceremony import epochs
+from hsm_pool.partition.ceremony.ceremony_attempts import (
+    ATTEMPT_ID_BYTES,
+    IN_PROGRESS,
+    Attempt,
+    Attempts,
+    Ceremony,
+    Purpose,
+)
+from hsm_pool.partition.ceremony.ceremony_completion import complete
+from hsm_pool.partition.runtime.partition import Partition, PartitionState
+from hsm_pool.partition.store import chain
+from hsm_pool.partition.store.committer import Requester
+from mhsm.ceremony.v1 import ceremony_pb2
+from mhsm.pool.v1 import pool_pb2
+from mhsm.record.v1 import record_pb2
+from security_domain import container
+from security_domain.azure import document as azure_document
+from security_domain.errors import InvalidFile
+
+_THUMBPRINT = re.compile(r"[0-9A-Za-z_-]{43}")
+
+
+class Ceremonies:
+    """Runs a partition's ceremonies, one at a time. Thread-safe."""
+
+    def __init__(self, partition: Partition) -> None:
+        self._partition = partition
+        self._lock = threading.Lock()
+        self._attempts = Attempts(partition, self._lock)
+
+    def close(self) -> None:
+        """Abort the ceremony in progress, if any."""
+        self._attempts.close()
+
+    @property
+    def accepted_shares(self) -> int:
+        """The number of shares that the ceremony in progress has accepted."""
+        attempt = self._attempts.current
+        return len(attempt.accepted_officers) if attempt else 0
+
+    @property
+    def child_hardening(self) -> tuple[pool_pb2.HardeningMeasure.ValueType, ...]:
+        """The hardening measures applied to the child process of the ceremony in progress."""
+        attempt = self._attempts.current
+        return attempt.hardening if attempt and not attempt.complete else ()
+
+    def current(self) -> Ceremony | None:
+        """Return the ceremony in progress, or None."""
+        with self._lock:
+            attempt = self._attempts.live()
+            return attempt.snapshot() if attempt else None
+
+    def download(self, certificates_der: list[bytes], required: int, request_id: str) -> Ceremony:
+        """Create the security domain. The pool becomes active once every officer has proved their share.
+
+        This is idempotent: a retry returns the ceremony in progress or the completed one.
+
+        Raises:
+            InvalidField: The officer certificates or the quorum are invalid.
+            AlreadyActivated: A different request has activated the pool.
+            CeremonyState: Another ceremony is in progress, or the child process died.
+            CommitUnknown: The store did not respond in time.
+        """
+        digest = request_digest(certificates_der, required, request_id)
+        with self._lock:
+            if self._partition.unconfirmed:
+                raise CeremonyState(self._partition.refusal().message)
+            known = self._partition.activated_by(digest)
+            if known is not None:
+                return _completed(known)
+            if self._partition.state is PartitionState.STARTING:
+                raise self._partition.refusal()
+            if self._partition.state is not PartitionState.PROVISIONED:
+                raise AlreadyActivated("the pool is already active")
+            attempt = self._attempts.live()
+            if attempt and attempt.request_digest == digest:
+                return attempt.snapshot()
+            attempt_id = os.urandom(ATTEMPT_ID_BYTES)
+            create = ceremony_pb2.CreateCommand(
+                pool_id=self._partition.settings.pool_id,
+                generation=1,
+                officer_certificates_der=certificates_der,
+                required=required,
+                attempt_id=attempt_id,
+            )
+            request = ceremony_pb2.CeremonyRequest(create=create)
+            started = self._attempts.begin(Purpose.ACTIVATION, attempt_id, request)
+            started.request_digest = digest
+            return started.snapshot()
+
+    def init_recovery(self, file: bytes = b"") -> Ceremony:
+        """Start a ceremony that unlocks a locked pool or recovers a lost pool's domain in a new pool.
+
+        Args:
+            file: The lost pool's security domain file, in the native or Azure format. Pass b"" for a locked
+                pool, which stores its own file, or if a restore blob will supply it.
+
+        Raises:
+            InvalidField: The file is not a security domain, or differs from a locked pool's own file.
+            CeremonyState: The pool is neither locked nor new, or a ceremony is in progress.
+        """
+        with self._lock:
+            partition = self._partition
+            header = partition.header
+            sealed, azure_file = record_pb2.SealedEpoch(), b""
+            if partition.state is PartitionState.LOCKED and header is not None:
+                if file and file != header.security_domain_file:
+                    raise InvalidField(
+                        "security_domain_file must be omitted: a locked pool has its own file",
+                        field="security_domain_file",
+                    )
+                file, azure_file = header.security_domain_file, header.azure_security_domain_file
+                sealed = header.sealed_epoch
+            elif partition.state is not PartitionState.PROVISIONED or partition.unconfirmed:
+                raise CeremonyState(
+                    "recovery requires a locked pool or a new pool that has not been activated"
+                )
+            elif file:
+                file, azure_file = _split_by_format(file)
+            attempt = self._open(Purpose.RECOVERY, file, azure_file, sealed, give_keys=True)
+            attempt.new_pool = partition.state is PartitionState.PROVISIONED
+            return attempt.snapshot()
+
+    def verify(self) -> Ceremony:
+        """Start a ceremony that checks that a quorum can open the security domain and the pool's keys.
+
+        Raises:
+            MHSMError: The pool is not active, or locked.
+            CeremonyState: Another ceremony is in progress.
+        """
+        with self._lock:
+            header = epochs.active_header(self._partition)
+            file, azure_file = header.security_domain_file, header.azure_security_domain_file
+            return self._open(Purpose.VERIFICATION, file, azure_file, header.sealed_epoch).snapshot()
+
+    def rotate_shares(self, certificates_der: list[bytes], required: int) -> Ceremony:
+        """Start a ceremony that splits the existing secret among new officers.
+
+        Raises:
+            InvalidField: The new officer certificates or the quorum are invalid.
+            MHSMError: The pool is not active, or locked.
+            CeremonyState: Another ceremony is in progress.
+        """
+        if not certificates_der:
+            raise InvalidField(
+                "officer_certificates_der must contain the new officers' certificates",
+                field="officer_certificates_der",
+            )
+        with self._lock:
+            header = epochs.active_header(self._partition)
+            attempt = self._open(
+                Purpose.SHARE_ROTATION,
+                header.security_domain_file,
+                header.azure_security_domain_file,
+                header.sealed_epoch,
+                new_officers=certificates_der,
+                new_required=required,
+            )
+            attempt.old_header_digest = chain.value_digest(epochs.header_value(header))
+            return attempt.snapshot()
+
+    def new_generation(self, certificates_der: list[bytes], required: int) -> Ceremony:
+        """Start a ceremony that replaces the security domain. It needs none of the current officers.
+
+        Raises:
+            InvalidField: The new officer certificates or the quorum are invalid.
+            MHSMError: The pool is not active, or locked.
+            CeremonyState: Another ceremony is in progress.
+        """
+        with self._lock:
+            header = epochs.active_header(self._partition)
+            domain = container.parse(header.security_domain_file)
+            attempt_id = os.urandom(ATTEMPT_ID_BYTES)
+            create = ceremony_pb2.CreateCommand(
+                pool_id=domain.pool_id,
+                generation=domain.generation + 1,
+                officer_certificates_der=certificates_der,
+                required=required,
+                attempt_id=attempt_id,
+            )
+            request = ceremony_pb2.CeremonyRequest(create=create)
+            attempt = self._attempts.begin(Purpose.NEW_GENERATION, attempt_id, request)
+            attempt.old_header_digest = chain.value_digest(epochs.header_value(header))
+            return attempt.snapshot()
+
+    def rotate_key_encryption_key(self, requester: Requester) -> int:
+        """Rotate the key-encryption key and return the new epoch. No officer is needed.
+
+        Raises:
+            MHSMError: The pool is not active, or locked.
+            CeremonyState: A ceremony is in progress on this partition, or not every serving partition
+                received the key in time.
+        """
+        with self._lock:
+            epochs.active_header(self._partition)
+            if self._attempts.live():
+                # Rotation changes the header, which would make the ceremony's last share fail.
+                raise CeremonyState(IN_PROGRESS)
+        return epochs.rotate(self._partition, requester)
+
+    def submit_share(self, attempt_id: bytes, submission: bytes, requester: Requester) -> Ceremony:
+        """Pass an officer's share to the child process, and complete the ceremony if it has enough.
+
+        Args:
+            attempt_id: Identifies the ceremony.
+            submission: The officer's encrypted share.
+            requester: The caller that submits it.
+
+        Raises:
+            CeremonyState: The attempt is not in progress, or its child process died.
+            ShareRefused: The share was rejected. Shares accepted earlier remain valid.
+            CommitUnknown: The final commit timed out. The pool's status shows whether it took effect.
+        """
+        with self._lock:
+            attempt = self._attempts.named(attempt_id)
+            try:
+                result = attempt.child.ask(
+                    ceremony_pb2.CeremonyRequest(submit=ceremony_pb2.SubmitCommand(submission=submission))
+                ).submit
+            except ShareRefused as refused:
+                officer = refused.metadata.get("officer", "")
+                # A rejected submission's officer name is unverified, so audit only a well-formed one.
+                if _THUMBPRINT.fullmatch(officer):
+                    requester.operation.officer = officer
+                raise
+            except CeremonyState:
+                if not attempt.child.alive:
+                    self._attempts.end()
+                raise
+            requester.operation.officer = result.officer
+            attempt.accepted_officers = tuple(result.accepted_officers)
+            attempt.required = result.required
+            attempt.file = (
+                result.next_security_domain_file or result.uploaded_security_domain_file or attempt.file
+            )
+            attempt.azure_file = result.next_azure_security_domain_file or attempt.azure_file
+            attempt.new_file = attempt.new_file or bool(result.next_security_domain_file)
+            return self._complete_if_ready(attempt, result, requester)
+
+    def upload_restore_blob(self, attempt_id: bytes, restore_blob: bytes, requester: Requester) -> Ceremony:
+        """Pass a restore blob in Azure's format to the child process instead of shares.
+
+        Raises:
+            CeremonyState: The attempt is not in progress or is not a recovery, or its child process died.
+            InvalidField: The blob is malformed or was created for another exchange certificate or domain.
+            CommitUnknown: The final commit timed out. The pool's status shows whether it took effect.
+        """
+        with self._lock:
+            attempt = self._attempts.named(attempt_id)
+            if attempt.purpose is not Purpose.RECOVERY:
+                raise CeremonyState("a restore blob can be uploaded only during a recovery")
+            upload = ceremony_pb2.UploadCommand(restore_blob=restore_blob)
+            try:
+                result = attempt.child.ask(ceremony_pb2.CeremonyRequest(upload=upload)).submit
+            except CeremonyState as error:
+                if not attempt.child.alive:
+                    self._attempts.end()
+                    raise
+                raise InvalidField(error.message, field="restore_blob") from None
+            attempt.required = result.required
+            attempt.file = result.uploaded_security_domain_file or attempt.file
+            return self._complete_if_ready(attempt, result, requester)
+
+    def _complete_if_ready(
+        self, attempt: Attempt, result: ceremony_pb2.SubmitResult, requester: Requester
+    ) -> Ceremony:
+        """Run the ceremony's final step if the child has enough shares, and return its status."""
+        if result.complete:
+            attempt.complete = True
+            try:
+                complete(self._partition, attempt, result, requester)
+            finally:
+                self._attempts.end()
+        return attempt.snapshot()
+
+    def _transfer_key_name(self) -> str:
+        return f"mhsm-{self._partition.settings.pool_id[:16]}"
+
+    def cancel(self, attempt_id: bytes) -> None:
+        """Abort the ceremony and discard its shares.
+
+        Raises:
+            CeremonyState: The attempt is not in progress.
+        """
+        with self._lock:
+            self._attempts.named(attempt_id)
+            self._attempts.end()
+
+    # -- starting ------------------------------------------------------------------------
+
+    def _open(
+        self,
+        purpose: Purpose,
+        file: bytes,
+        azure_file: bytes,
+        sealed: record_pb2.SealedEpoch,
+        *,
+        give_keys: bool = False,
+        new_officers: list[bytes] | None = None,
+        new_required: int = 0,
+    ) -> Attempt:
+        attempt_id = os.urandom(ATTEMPT_ID_BYTES)
+        command = ceremony_pb2.OpenCommand(
+            security_domain_file=file,
+            azure_security_domain_file=azure_file,
+            attempt_id=attempt_id,
+            sealed_pool_keys=sealed.sealed_pool_keys,
+            epoch=sealed.epoch,
+            give_keys=give_keys,
+            new_officer_certificates_der=new_officers or [],
+            new_required=new_required,
+            transfer_key_name=self._transfer_key_name() if purpose is Purpose.RECOVERY else "",
+        )
+        return self._attempts.begin(purpose, attempt_id, ceremony_pb2.CeremonyRequest(open=command))
+
+
+def _split_by_format(file: bytes) -> tuple[bytes, bytes]:
+    """Detect a file's format and return (native file, Azure document), one of which is b"".
+
+    Raises:
+        InvalidField: The file is not valid in either format.
+    """
+    try:
+        if azure_document.is_document(file):
+            azure_document.parse(file)
+            return b"", file
+        container.parse(file)
+        return file, b""
+    except InvalidFile as error:
+        raise InvalidField(str(error), field="security_domain_file") from None
+
+
+def _completed(header: record_pb2.PoolHeader) -> Ceremony:
+    """Rebuild the status of a completed activation, to respond to a retried request."""
+    file = header.security_domain_file
+    officers = container.parse(file).officers
+    return Ceremony(
+        b"",
+        Purpose.ACTIVATION,
+        b"",
+        0,
+        None,
+        file,
+        len(officers),
+        len(officers),
+        tuple(officer.thumbprint for officer in officers),
+        complete=True,
+        azure_file=header.azure_security_domain_file,
+        new_file=True,
+    )
+
+
+def request_digest(certificates_der: Sequence[bytes], required: int, request_id: str) -> bytes:
+    """Return the SHA-256 digest that identifies a download request, so that retries can be detected."""
+    digest = hashlib.sha256(b"mhsm/activation/v1\x00")
+    for part in (request_id.encode(), str(required).encode(), *certificates_der):
+        digest.update(len(part).to_bytes(4, "big") + part)
+    return digest.digest()

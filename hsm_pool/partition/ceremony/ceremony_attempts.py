@@ -1,0 +1,231 @@
+"""Tracks a partition's current ceremony attempt: its child process, its timeout and its cleanup (G4)."""
+
+from __future__ import annotations
+
+import threading
+import time
+from dataclasses import dataclass
+from enum import IntEnum
+
+from hsm_pool import limits
+from hsm_pool.errors import CeremonyState, InvalidField
+from hsm_pool.partition.attestation.evidence import exchange_key_report_data
+from hsm_pool.partition.ceremony.ceremony_start import start_child
+from hsm_pool.partition.ceremony.parent import CeremonyChild
+from hsm_pool.partition.deadline import boot_time
+from hsm_pool.partition.runtime.partition import Partition, PartitionState
+from mhsm.ceremony.v1 import ceremony_pb2
+from mhsm.evidence.v1 import evidence_pb2
+from mhsm.pool.v1 import pool_pb2
+from security_domain.azure import transfer_key
+
+ATTEMPT_ID_BYTES = 16
+IN_PROGRESS = "a ceremony is in progress on this partition; finish it or cancel it first"
+
+
+class Purpose(IntEnum):
+    """The purpose of a ceremony. The values match mhsm.security_domain.v1.CeremonyPurpose."""
+
+    ACTIVATION = 1
+    RECOVERY = 2
+    VERIFICATION = 3
+    SHARE_ROTATION = 4
+    NEW_GENERATION = 5
+
+
+_STATES = {
+    Purpose.ACTIVATION: {PartitionState.PROVISIONED},
+    Purpose.RECOVERY: {PartitionState.PROVISIONED, PartitionState.LOCKED},
+    Purpose.VERIFICATION: {PartitionState.SERVING, PartitionState.DRAINED},
+    Purpose.SHARE_ROTATION: {PartitionState.SERVING, PartitionState.DRAINED},
+    Purpose.NEW_GENERATION: {PartitionState.SERVING},
+}
+"""The partition states in which each kind of ceremony may start and continue."""
+
+
+@dataclass(frozen=True, slots=True)
+class Ceremony:
+    """The status of a ceremony as shown to officers and administrators. It contains no secrets."""
+
+    attempt_id: bytes
+    purpose: Purpose
+    exchange_public_key: bytes
+    expires_at_ms: int
+    evidence: evidence_pb2.Evidence | None
+    file: bytes
+    """The security domain file whose officers must submit shares now."""
+    accepted: int
+    required: int
+    accepted_officers: tuple[str, ...]
+    complete: bool
+    azure_file: bytes = b""
+    """The same domain in Azure's format, if it is known."""
+    transfer_key: str = ""
+    """The exchange certificate for restore blobs as a JWK, or "" if the ceremony accepts none."""
+    new_officers: tuple[str, ...] = ()
+    """The new officers' thumbprints in a share rotation. Submissions are bound to them."""
+    new_required: int = 0
+    new_file: bool = False
+    """Whether this ceremony created ``file``. If not, it is the domain's existing file."""
+    new_pool: bool = False
+    """Whether a recovery brings the domain into a new pool; else it unlocks a locked one."""
+
+
+@dataclass(slots=True)
+class Attempt:
+    """The mutable state of one ceremony attempt, including its child process."""
+
+    attempt_id: bytes
+    purpose: Purpose
+    child: CeremonyChild
+    expires_at: float
+    expires_at_ms: int
+    exchange_public_key: bytes
+    evidence: evidence_pb2.Evidence
+    file: bytes
+    required: int
+    azure_file: bytes = b""
+    transfer_key: str = ""
+    new_officers: tuple[str, ...] = ()
+    new_required: int = 0
+    new_file: bool = False
+    new_pool: bool = False
+    request_digest: bytes = b""
+    old_header_digest: bytes = b""
+    hardening: tuple[pool_pb2.HardeningMeasure.ValueType, ...] = ()
+    accepted_officers: tuple[str, ...] = ()
+    complete: bool = False
+    timer: threading.Timer | None = None
+    """Aborts the attempt when it expires."""
+
+    def snapshot(self) -> Ceremony:
+        """Return a snapshot of the attempt's public status."""
+        return Ceremony(
+            self.attempt_id,
+            self.purpose,
+            self.exchange_public_key,
+            self.expires_at_ms,
+            self.evidence,
+            self.file,
+            len(self.accepted_officers),
+            self.required,
+            self.accepted_officers,
+            self.complete,
+            self.azure_file,
+            self.transfer_key,
+            self.new_officers,
+            self.new_required,
+            self.new_file,
+            self.new_pool,
+        )
+
+
+class Attempts:
+    """Holds a partition's single active ceremony attempt.
+
+    Not thread-safe: callers must hold ``lock`` for every method except :meth:`close`.
+
+    Args:
+        partition: The partition whose state the attempt depends on and which attests its exchange key.
+        lock: The caller's lock, which the expiry timer also acquires.
+    """
+
+    def __init__(self, partition: Partition, lock: threading.Lock) -> None:
+        self._partition = partition
+        self._lock = lock
+        self.current: Attempt | None = None
+        """The active attempt. If it is read without the lock, it may already have ended."""
+
+    def close(self) -> None:
+        """Abort the attempt in progress and wait for its timer thread to exit."""
+        with self._lock:
+            timer = self.current.timer if self.current else None
+            self.end()
+        if timer:
+            timer.join()
+
+    def begin(self, purpose: Purpose, attempt_id: bytes, request: ceremony_pb2.CeremonyRequest) -> Attempt:
+        """Start a child process and a new attempt, which is aborted automatically when it expires.
+
+        Raises:
+            InvalidField: The child rejected the officers, the quorum or the file.
+            CeremonyState: Another ceremony is in progress on this partition, or the child died.
+            PartitionStarting: No child can start until the partition has restarted.
+        """
+        if self.live():
+            raise CeremonyState(IN_PROGRESS)
+        partition = self._partition
+        child, begun = start_child(partition, request)
+        expires_at_ms = time.time_ns() // 1_000_000 + limits.CEREMONY_SECONDS * 1000
+        certificate = transfer_key.parse_transfer_key(begun.transfer_key) if begun.transfer_key else b""
+        evidence = partition.attester.attest(
+            attempt_id,
+            exchange_key_report_data(attempt_id, begun.exchange_public_key, certificate),
+            begun.exchange_public_key,
+            expires_at_ms // 1000,
+        )
+        attempt = Attempt(
+            attempt_id,
+            purpose,
+            child,
+            boot_time() + limits.CEREMONY_SECONDS,
+            expires_at_ms,
+            begun.exchange_public_key,
+            evidence,
+            begun.security_domain_file,
+            begun.required,
+            begun.azure_security_domain_file,
+            begun.transfer_key,
+            tuple(begun.new_officers),
+            request.open.new_required,
+            new_file=purpose in {Purpose.ACTIVATION, Purpose.NEW_GENERATION},
+            hardening=tuple(begun.hardening),
+        )
+        # The shares and exchange key must not outlive the attempt, even if no further request arrives.
+        timer = threading.Timer(limits.CEREMONY_SECONDS, self._expire, (attempt,))
+        timer.daemon = True
+        attempt.timer = timer
+        self.current = attempt
+        timer.start()
+        return attempt
+
+    def _expire(self, attempt: Attempt) -> None:
+        with self._lock:
+            if self.current is attempt:
+                self.end()
+
+    def live(self) -> Attempt | None:
+        """Return the attempt in progress, or None. An attempt that cannot continue is aborted first."""
+        attempt = self.current
+        stale = attempt and (
+            boot_time() > attempt.expires_at
+            or not attempt.child.alive
+            or self._partition.state not in _STATES[attempt.purpose]
+        )
+        if stale:
+            self.end()
+        return self.current
+
+    def named(self, attempt_id: bytes) -> Attempt:
+        """Return the attempt in progress if it has this ID.
+
+        Raises:
+            InvalidField: The ID has the wrong length.
+            CeremonyState: No attempt with this ID is in progress.
+        """
+        if len(attempt_id) != ATTEMPT_ID_BYTES:
+            raise InvalidField(
+                f"attempt_id must be {ATTEMPT_ID_BYTES} bytes, got {len(attempt_id)}", field="attempt_id"
+            )
+        attempt = self.live()
+        if attempt is None or attempt.attempt_id != attempt_id:
+            raise CeremonyState("this attempt has ended: it is not in progress on this partition")
+        return attempt
+
+    def end(self) -> None:
+        """End the attempt in progress by stopping its child process, which destroys the shares."""
+        if self.current:
+            if self.current.timer:
+                self.current.timer.cancel()
+            self.current.child.close()
+            self.current = None

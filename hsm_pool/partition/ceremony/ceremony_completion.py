@@ -1,0 +1,67 @@
+"""The final step of a ceremony, which applies its result once the child has enough shares (G1, G4).
+
+Each change to the pool takes effect atomically, in one store transaction.
+"""
+
+from __future__ import annotations
+
+from hsm_pool import limits
+from hsm_pool.common.secret import SecretBytes
+from hsm_pool.partition.ceremony import epochs
+from hsm_pool.partition.ceremony.ceremony_attempts import Attempt, Purpose
+from hsm_pool.partition.core.commands import ReplaceSecurityDomain
+from hsm_pool.partition.deadline import Deadline
+from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.store import chain
+from hsm_pool.partition.store.committer import Mutation, Requester
+from hsm_pool.partition.store.sealing import PoolKeys
+from mhsm.ceremony.v1 import ceremony_pb2
+from mhsm.record.v1 import record_pb2
+
+
+def complete(
+    partition: Partition, attempt: Attempt, result: ceremony_pb2.SubmitResult, requester: Requester
+) -> None:
+    """Apply a finished ceremony's result to the pool, according to its purpose.
+
+    Args:
+        partition: The partition that ran the ceremony.
+        attempt: The attempt, with the files that its child process created.
+        result: The child's last response.
+        requester: The caller that submitted the last share.
+
+    Raises:
+        CeremonyState: The pool changed after the ceremony started.
+        CommitUnknown: The store did not respond in time. The pool's status shows the outcome.
+    """
+    match attempt.purpose:
+        case Purpose.RECOVERY if result.pool_keys_secret:
+            keys = PoolKeys(partition.settings.pool_id, SecretBytes(result.pool_keys_secret))
+            partition.adopt(keys, "quorum")
+        case Purpose.ACTIVATION | Purpose.RECOVERY:
+            backup_key, digest = SecretBytes(result.backup_private_key), attempt.request_digest
+            new = epochs.NewDomain(attempt.file, attempt.azure_file, backup_key, digest)
+            epochs.begin(partition, new, requester.operation)
+        case Purpose.SHARE_ROTATION:
+            _replace(partition, attempt, requester)
+        case Purpose.NEW_GENERATION:
+            backup_key = SecretBytes(result.backup_private_key)
+            new = epochs.NewDomain(attempt.file, attempt.azure_file, backup_key)
+            epochs.rotate(partition, requester, attempt.old_header_digest, new)
+        case Purpose.VERIFICATION:
+            pass  # the child has opened the domain and the pool's keys
+
+
+def _replace(partition: Partition, attempt: Attempt, requester: Requester) -> None:
+    """Commit the new security domain file, unless the header changed after the ceremony started."""
+    serving = partition.holding_keys()
+    if serving is None:
+        raise partition.refusal()
+    header = record_pb2.PoolHeader()
+    header.CopyFrom(epochs.active_header(partition))
+    header.security_domain_file = attempt.file
+    header.azure_security_domain_file = attempt.azure_file
+    value = epochs.header_value(header)
+    command = ReplaceSecurityDomain(attempt.old_header_digest, chain.value_digest(value))
+    mutation = Mutation(command, requester.access, requester.operation, value)
+    serving.committer.submit(mutation, Deadline.after(limits.MUTATION_SECONDS_MAX))

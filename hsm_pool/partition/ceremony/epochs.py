@@ -1,0 +1,167 @@
+"""Rotation of the key-encryption key, alone or with a new generation of the security domain.
+
+The new key is proposed on the chain. The other partitions fetch it over the attested peer channel and
+acknowledge it. Only then does one transaction activate it, together with a header that seals it. A crash
+before that leaves the old key active.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from hsm_pool import limits
+from hsm_pool.common.secret import SecretBytes
+from hsm_pool.errors import CeremonyState
+from hsm_pool.partition.audit.record import Operation
+from hsm_pool.partition.core.cluster.epochs import held_by_enough
+from hsm_pool.partition.core.commands import ActivateEpoch, Command, ProposeEpoch
+from hsm_pool.partition.deadline import Deadline
+from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.runtime.serving import Serving
+from hsm_pool.partition.store import chain
+from hsm_pool.partition.store.committer import Mutation, Requester
+from hsm_pool.partition.store.sealing import PoolKeys
+from mhsm.record.v1 import record_pb2
+from security_domain import container
+from security_domain.container import SecurityDomainFile
+from security_domain.recovery import seal_pool_keys
+
+
+@dataclass(frozen=True, slots=True)
+class NewDomain:
+    """The security domain of a new generation."""
+
+    file: bytes
+    azure_file: bytes
+    backup_key: SecretBytes
+    request_digest: bytes = b""
+    """The SHA-256 of the request that created the domain, used to detect retries; b"" if there is none."""
+
+    @property
+    def domain(self) -> SecurityDomainFile:
+        """The parsed security domain file."""
+        return container.parse(self.file)
+
+
+def begin(partition: Partition, new: NewDomain, operation: Operation, *, unconfirmed: bool = False) -> None:
+    """Generate a new pool's keys and commit its first transaction under a security domain.
+
+    Args:
+        partition: A partition of a pool that has no keys yet.
+        new: The security domain that was just created or recovered.
+        operation: The audit record.
+        unconfirmed: Whether the pool stays inactive until its download is confirmed.
+
+    Raises:
+        AlreadyActivated: Another activation came first.
+        CommitUnknown: The store did not respond in time.
+    """
+    pool_id, domain = partition.settings.pool_id, new.domain
+    keys = PoolKeys.generate(pool_id, domain.generation, new.backup_key)
+    header = record_pb2.PoolHeader(
+        pool_id=pool_id,
+        generation=domain.generation,
+        security_domain_file=new.file,
+        activation_request_digest=new.request_digest,
+        sealed_epoch=sealed(domain, keys, keys.epoch),
+        recovery_public_key=domain.recovery_public_key,
+        azure_security_domain_file=new.azure_file,
+        unconfirmed=unconfirmed,
+    )
+    partition.activate(header, keys, operation)
+
+
+def rotate(
+    partition: Partition, requester: Requester, old_header_digest: bytes = b"", new: NewDomain | None = None
+) -> int:
+    """Activate a new key-encryption key and return its epoch.
+
+    Args:
+        partition: A serving partition, or one that holds the keys of a pool with an unconfirmed download.
+        requester: The caller that requested the rotation.
+        old_header_digest: The digest of the header when the ceremony started; b"" for the current header.
+        new: The new security domain, if the generation changes.
+
+    Raises:
+        CeremonyState: A concurrent change interfered, or a serving partition did not receive the key.
+        CommitUnknown: The final commit timed out. The pool's status shows whether it took effect.
+    """
+    serving, old = partition.serving_or_unconfirmed(), partition.header
+    assert old is not None
+    old_header_digest = old_header_digest or chain.value_digest(header_value(old))
+    pool = serving.replica.state.pool()
+    epoch = max(pool.epoch, pool.next_epoch) + 1
+    generation = new.domain.generation if new else 0
+    keys = serving.keys.with_epoch(epoch, generation, new.backup_key if new else None)
+    # Store the key only after the proposal commits: two partitions may have proposed the same epoch.
+    _commit(serving, requester, ProposeEpoch(epoch, partition.settings.index))
+    partition.keep(keys)
+    _await_holders(serving, epoch)
+    header = record_pb2.PoolHeader()
+    header.CopyFrom(old)
+    if new:
+        header.generation = new.domain.generation
+        header.security_domain_file = new.file
+        header.azure_security_domain_file = new.azure_file
+        header.recovery_public_key = new.domain.recovery_public_key
+        header.activation_request_digest = new.request_digest or header.activation_request_digest
+    domain = new.domain if new else container.parse(header.security_domain_file)
+    header.sealed_epoch.CopyFrom(sealed(domain, keys, epoch))
+    value = header_value(header)
+    replica = serving.replica
+    with replica.condition:
+        holding_leases, drained = replica.lease_holders(), replica.state.pool().drained
+    new_header_digest = chain.value_digest(value)
+    command = ActivateEpoch(epoch, holding_leases, drained, old_header_digest, new_header_digest)
+    _commit(serving, requester, command, value)
+    return epoch
+
+
+def sealed(domain: SecurityDomainFile, keys: PoolKeys, epoch: int) -> record_pb2.SealedEpoch:
+    """Encrypt all of a pool's keys, as of an epoch, to the security domain's recovery key with HPKE."""
+    secret = record_pb2.PoolKeysSecret.FromString(keys.export().reveal())
+    secret.epoch = epoch
+    plaintext = secret.SerializeToString(deterministic=True)
+    return record_pb2.SealedEpoch(
+        epoch=epoch,
+        sealed_pool_keys=seal_pool_keys(
+            domain.recovery_public_key, domain.pool_id, domain.generation, epoch, plaintext
+        ),
+    )
+
+
+def active_header(partition: Partition) -> record_pb2.PoolHeader:
+    """Return the header of an active pool whose keys this partition holds.
+
+    Raises:
+        MHSMError: The pool is not active, or locked; the error says which.
+    """
+    header = partition.header
+    if partition.holding_keys() is None or header is None or header.unconfirmed:
+        raise partition.refusal()
+    return header
+
+
+def header_value(header: record_pb2.PoolHeader) -> bytes:
+    """Serialize a header exactly as it is stored."""
+    return header.SerializeToString(deterministic=True)
+
+
+def _await_holders(serving: Serving, epoch: int) -> None:
+    """Wait until every serving partition, and at least two, hold the key of a proposed epoch."""
+    replica = serving.replica
+
+    def held() -> bool:
+        pool = replica.state.pool()
+        if pool.next_epoch != epoch:
+            raise CeremonyState("another key-encryption key was proposed concurrently; start again")
+        return held_by_enough(replica.lease_holders(), pool.holders)
+
+    with replica.condition:
+        if not replica.condition.wait_for(held, limits.EPOCH_HOLD_SECONDS):
+            raise CeremonyState("not every serving partition received the new key-encryption key in time")
+
+
+def _commit(serving: Serving, requester: Requester, command: Command, header: bytes = b"") -> None:
+    mutation = Mutation(command, requester.access, requester.operation, header)
+    serving.committer.submit(mutation, Deadline.after(limits.MUTATION_SECONDS_MAX))

@@ -1,0 +1,209 @@
+"""Azure-style security domain download: the file is returned at once, and no officer proves their share.
+
+::
+
+    download     unconfirmed header and first transaction ──► all partitions hold the keys, none serves
+    retry        the same request returns the same file; a different one creates a new generation
+    first poll   the header is confirmed ──► the pool is active; downloads can no longer replace it
+
+az does not support share proofs, so polling the status counts as confirmation that the caller has the file
+(G4). Until then, the response may have been lost. All state is in the header that the chain refers to, and
+the partitions get the keys from each other, so any partition may crash and any may handle the next request.
+
+Source: Azure Managed HSM security domain REST API. The polling behavior is that of az.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Sequence
+
+from hsm_pool.common.secret import SecretBytes
+from hsm_pool.errors import AlreadyActivated, CeremonyState, CommitUnknown, MHSMError, NotActivated
+from hsm_pool.partition.ceremony import epochs
+from hsm_pool.partition.ceremony.ceremonies import Ceremonies, request_digest
+from hsm_pool.partition.ceremony.ceremony_attempts import ATTEMPT_ID_BYTES, IN_PROGRESS
+from hsm_pool.partition.ceremony.ceremony_start import start_child
+from hsm_pool.partition.core.cluster.epochs import HOLDERS_MIN
+from hsm_pool.partition.core.commands import ReplaceSecurityDomain
+from hsm_pool.partition.deadline import Deadline
+from hsm_pool.partition.runtime.partition import Partition, PartitionState
+from hsm_pool.partition.store import chain
+from hsm_pool.partition.store.committer import Mutation, Requester
+from mhsm.ceremony.v1 import ceremony_pb2
+from mhsm.record.v1 import record_pb2
+
+_WITHOUT_PROOFS = "download without proofs"
+"""Used as the request ID in the request digest, because az does not send one."""
+
+
+class UnprovedDownload:
+    """Handles security domain downloads without share proofs on one partition. Thread-safe."""
+
+    def __init__(self, partition: Partition, ceremonies: Ceremonies) -> None:
+        self._partition = partition
+        self._ceremonies = ceremonies
+        self._lock = threading.Lock()
+
+    def download(
+        self, certificates_der: Sequence[bytes], required: int, requester: Requester, deadline: Deadline
+    ) -> record_pb2.PoolHeader:
+        """Create the security domain, or replace it if its status has not been polled yet.
+
+        This is idempotent: retrying the request that created the domain returns the same domain.
+
+        Args:
+            certificates_der: The officers' certificates.
+            required: The number of shares in a quorum.
+            requester: The caller that requested the download.
+            deadline: When to give up.
+
+        Returns:
+            The pool's header, with the security domain in Azure's format.
+
+        Raises:
+            InvalidField: The officer certificates or the quorum are invalid.
+            AlreadyActivated: The pool is already active.
+            CeremonyState: A ceremony is in progress, or a concurrent download finished first.
+            PoolLocked: A domain was downloaded earlier, and no partition holds its keys any longer.
+            CommitUnknown: The store or the other partitions did not respond in time. Retry the request.
+        """
+        digest = request_digest(certificates_der, required, _WITHOUT_PROOFS)
+        with self._lock:
+            header = self._header()
+            if header is None:
+                self._create_first(certificates_der, required, digest, requester)
+            elif self._partition.holding_keys() is None:
+                raise self._missing_keys_error()
+            elif not header.unconfirmed:
+                raise AlreadyActivated("the pool is already active")
+            elif header.activation_request_digest != digest:
+                self._replace(header, certificates_der, required, digest, requester)
+            self._await_holders(deadline)
+            current = self._header()
+        if current is None or current.activation_request_digest != digest:
+            raise CeremonyState("another download has replaced this one; start again")
+        return current
+
+    def confirm(self, generation: int | None, requester: Requester, deadline: Deadline) -> bool:
+        """Activate the pool in response to a poll of its download status.
+
+        Args:
+            generation: The generation of the polled download, or None for the current one.
+            requester: The caller that polls.
+            deadline: When to give up.
+
+        Returns:
+            Whether the pool was already active.
+
+        Raises:
+            NotActivated: There was no download.
+            CeremonyState: The download was replaced by another one.
+            PoolLocked: No partition holds the keys, so a quorum must unlock the pool.
+            AvailabilityError: This partition cannot commit now. Nothing was changed.
+            CommitUnknown: The store did not respond in time. Poll again.
+        """
+        header = self._header()
+        if header is None:
+            raise NotActivated("no security domain was downloaded")
+        serving = self._partition.holding_keys()
+        if serving is None:
+            raise self._missing_keys_error()
+        if not header.unconfirmed:
+            return True
+        if generation is not None and generation != header.generation:
+            raise CeremonyState("this download was replaced by another one")
+        confirmed = record_pb2.PoolHeader()
+        confirmed.CopyFrom(header)
+        confirmed.unconfirmed = False
+        value = epochs.header_value(confirmed)
+        command = ReplaceSecurityDomain(
+            chain.value_digest(epochs.header_value(header)), chain.value_digest(value)
+        )
+        mutation = Mutation(command, requester.access, requester.operation, value)
+        try:
+            serving.committer.submit(mutation, deadline)
+        except CeremonyState:
+            # A concurrent poll may have confirmed the download first.
+            if self._partition.unconfirmed:
+                raise
+            return True
+        return False
+
+    def _header(self) -> record_pb2.PoolHeader | None:
+        """Return the header verified by the chain or, without the pool's keys, the one in the store."""
+        partition = self._partition
+        return partition.header if partition.holding_keys() else partition.stored_header()
+
+    def _missing_keys_error(self) -> MHSMError:
+        """Return the error for a partition that lacks the keys and so cannot show or confirm a download.
+
+        The stored header cannot be trusted without the keys. An attacker who controls the store could have
+        planted their own domain, and the administrator would then unlock the pool with it (G4).
+        """
+        if self._partition.state is PartitionState.PROVISIONED:
+            return CommitUnknown("this partition has not received the pool's keys yet; retry the request")
+        return self._partition.refusal()
+
+    def _create_first(
+        self, certificates_der: Sequence[bytes], required: int, digest: bytes, requester: Requester
+    ) -> None:
+        if self._partition.state is not PartitionState.PROVISIONED:
+            raise self._partition.refusal()
+        if self._ceremonies.current() is not None:
+            raise CeremonyState(IN_PROGRESS)
+        new = self._create_domain(1, certificates_der, required, digest)
+        try:
+            epochs.begin(self._partition, new, requester.operation, unconfirmed=True)
+        except AlreadyActivated:
+            raise CeremonyState("a concurrent download finished first; retry the request") from None
+
+    def _replace(
+        self,
+        header: record_pb2.PoolHeader,
+        certificates_der: Sequence[bytes],
+        required: int,
+        digest: bytes,
+        requester: Requester,
+    ) -> None:
+        """Replace an unconfirmed security domain with a new generation.
+
+        The commit requires the header to be unchanged, so a poll that arrives first wins.
+        """
+        new = self._create_domain(header.generation + 1, certificates_der, required, digest)
+        old_header_digest = chain.value_digest(epochs.header_value(header))
+        epochs.rotate(self._partition, requester, old_header_digest, new)
+
+    def _create_domain(
+        self, generation: int, certificates_der: Sequence[bytes], required: int, digest: bytes
+    ) -> epochs.NewDomain:
+        """Create a domain in a child process, which reveals no share and no secret except the backup key."""
+        create = ceremony_pb2.CreateCommand(
+            pool_id=self._partition.settings.pool_id,
+            generation=generation,
+            officer_certificates_der=certificates_der,
+            required=required,
+            attempt_id=bytes(ATTEMPT_ID_BYTES),
+            without_proofs=True,
+        )
+        child, begun = start_child(self._partition, ceremony_pb2.CeremonyRequest(create=create))
+        child.close()
+        return epochs.NewDomain(
+            begun.security_domain_file,
+            begun.azure_security_domain_file,
+            SecretBytes(begun.backup_private_key),
+            digest,
+        )
+
+    def _await_holders(self, deadline: Deadline) -> None:
+        """Wait until a second partition holds the keys, so that any one partition may crash."""
+        serving = self._partition.holding_keys()
+        if serving is None:
+            raise self._partition.refusal()
+        replica = serving.replica
+        with replica.condition:
+            held = replica.condition.wait_for(
+                lambda: len(replica.serving()) >= HOLDERS_MIN, deadline.remaining()
+            )
+        if not held:
+            raise CommitUnknown("no other partition has received the pool's keys yet; retry the request")

@@ -1,0 +1,1 @@
+"""Authorization rules: RBAC roles, role assignments and vault access policies."""

@@ -1,0 +1,323 @@
+"""Pure logic for creating and deleting role definitions and role assignments.
+
+Assignments are stored per principal: an access check reads one record for each principal, and only that
+principal's operations wait while it changes. Listings and errors depend on the single ROLES record, which
+every change updates.
+
+As in the real service, a role can stay assigned after its definition is deleted, and then allows nothing.
+Purging a key does not remove the assignments at its scope.
+
+The pool grants some roles implicitly: at activation, and to the administrators of a new vault.
+Programs written for Azure assign those roles themselves, so an implicit assignment is no duplicate
+of an explicit one. Both then exist, and deleting the explicit one restores the earlier access.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from typing import Final
+
+from hsm_pool import limits
+from hsm_pool.errors import (
+    InvalidField,
+    LimitExceeded,
+    RoleAssignmentExists,
+    RoleAssignmentNotFound,
+    RoleDefinitionNotFound,
+    VaultNotFound,
+)
+from hsm_pool.partition.core.access import roles
+from hsm_pool.partition.core.access.vault_access import PREFIX as VAULT_PREFIX
+from hsm_pool.partition.core.access.vault_access import VAULT_ADMINISTRATOR, VAULT_ROLES, VaultRole
+from hsm_pool.partition.core.commands import (
+    CreateRoleAssignment,
+    CreateRoleDefinition,
+    DeleteRoleAssignment,
+    DeleteRoleDefinition,
+    RoleAssignmentReply,
+    RoleDefinitionReply,
+)
+from hsm_pool.partition.core.model import (
+    ROLES,
+    PrincipalRecord,
+    Record,
+    RecordName,
+    RoleAssignment,
+    RoleDefinitionRecord,
+    RolesRecord,
+    principal_name,
+    role_definition_name,
+    vault_name,
+)
+from hsm_pool.partition.core.state import Changes, View
+
+RoleCommand = CreateRoleDefinition | DeleteRoleDefinition | CreateRoleAssignment | DeleteRoleAssignment
+RoleReply = RoleDefinitionReply | RoleAssignmentReply
+
+
+def apply(command: RoleCommand, view: View) -> tuple[RoleReply, Changes]:
+    """Validate an RBAC command and return its reply and record changes.
+
+    Raises:
+        MHSMError: The command is rejected.
+    """
+    match command:
+        case CreateRoleDefinition():
+            return _create_definition(command, view)
+        case DeleteRoleDefinition():
+            return _delete_definition(command, view)
+        case CreateRoleAssignment():
+            return _create_assignment(command, view)
+        case DeleteRoleAssignment():
+            return _delete_assignment(command, view)
+
+
+_BUILT_IN: Final[Mapping[str, roles.BuiltInRole | VaultRole]] = {**roles.BUILT_IN_ROLES, **VAULT_ROLES}
+
+
+def custom_definitions(view: View) -> list[RoleDefinitionRecord]:
+    """Return the custom role definitions, by id."""
+    found = [record for record in view.access_records() if isinstance(record, RoleDefinitionRecord)]
+    return sorted(found, key=lambda record: record.role_definition_id)
+
+
+def definition(view: View, role_definition_id: str) -> RoleDefinitionRecord:
+    """Return a role definition, built-in or custom.
+
+    Raises:
+        RoleDefinitionNotFound: No such role.
+    """
+    built_in = _BUILT_IN.get(role_definition_id)
+    if built_in:
+        return built_in_record(built_in)
+    record = view.get(role_definition_name(role_definition_id))
+    if not isinstance(record, RoleDefinitionRecord):
+        raise RoleDefinitionNotFound(f"no role definition {role_definition_id}")
+    return record
+
+
+def built_in_record(role: roles.BuiltInRole | VaultRole) -> RoleDefinitionRecord:
+    """Return a built-in role in the form of a custom one."""
+    actions = tuple(sorted(action.value for action in role.data_actions))
+    return RoleDefinitionRecord(role.role_definition_id, role.role_name, role.description, actions, ())
+
+
+def is_built_in(role_definition_id: str) -> bool:
+    """Return whether the id is that of a built-in Managed HSM or vault role."""
+    return role_definition_id in _BUILT_IN
+
+
+def full_action_names(role_definition_id: str, actions: Iterable[str]) -> list[str]:
+    """Return Azure's names of a role's data actions, with the prefix."""
+    prefix = VAULT_PREFIX if role_definition_id in VAULT_ROLES else roles.PREFIX
+    return [prefix + action for action in actions]
+
+
+def assignments(view: View) -> list[RoleAssignment]:
+    """Return all role assignments, by scope and name."""
+    found = [
+        assignment
+        for record in view.access_records()
+        if isinstance(record, PrincipalRecord)
+        for assignment in record.assignments
+    ]
+    return sorted(found, key=lambda assignment: (assignment.scope, assignment.name))
+
+
+def assignment(view: View, scope: str, name: str) -> RoleAssignment:
+    """Return a role assignment.
+
+    Raises:
+        RoleAssignmentNotFound: No such assignment at that scope.
+    """
+    view.get(ROLES)
+    named = [found for found in assignments(view) if found.name == name]
+    for found in named:
+        if found.scope == scope:
+            return found
+    for found in named:
+        if roles.same_scope(view, found.scope, scope):
+            return found
+    raise RoleAssignmentNotFound(f"no role assignment {name} at {scope}")
+
+
+def initial(assigned: list[RoleAssignment]) -> Changes:
+    """Return the records for a new pool's initial role assignments."""
+    changes: dict[RecordName, Record | None] = {ROLES: RolesRecord(1)}
+    for entry in assigned:
+        record = changes.get(principal_name(entry.principal_id))
+        before = record.assignments if isinstance(record, PrincipalRecord) else ()
+        changes[principal_name(entry.principal_id)] = PrincipalRecord(entry.principal_id, (*before, entry))
+    return changes
+
+
+def _create_definition(
+    command: CreateRoleDefinition, view: View
+) -> tuple[RoleDefinitionReply, dict[RecordName, Record | None]]:
+    record = command.definition
+    touched = _touched(view)
+    full_names = {role.role_name.casefold() for role in _BUILT_IN.values()}
+    # The CLI accepts built-in names without "Managed HSM", so a custom role must not use those either.
+    built_in_names = full_names | {name.removeprefix("managed hsm ") for name in full_names}
+    if record.role_definition_id in _BUILT_IN or record.role_name.casefold() in built_in_names:
+        raise InvalidField(
+            "a custom role must not use the name or GUID of a built-in role", field="role_definition_id"
+        )
+    others = [
+        other for other in custom_definitions(view) if other.role_definition_id != record.role_definition_id
+    ]
+    if any(other.role_name.casefold() == record.role_name.casefold() for other in others):
+        raise InvalidField("another custom role already has this name", field="role_name")
+    if len(others) >= limits.ROLE_DEFINITIONS_MAX:
+        raise LimitExceeded(
+            f"the pool already has the maximum of {limits.ROLE_DEFINITIONS_MAX} custom role definitions"
+        )
+    return RoleDefinitionReply(record), {role_definition_name(record.role_definition_id): record, **touched}
+
+
+def _delete_definition(
+    command: DeleteRoleDefinition, view: View
+) -> tuple[RoleDefinitionReply, dict[RecordName, Record | None]]:
+    if command.role_definition_id in _BUILT_IN:
+        raise InvalidField("a built-in role cannot be deleted", field="role_definition_id")
+    record = definition(view, command.role_definition_id)
+    return RoleDefinitionReply(record), {
+        role_definition_name(command.role_definition_id): None,
+        **_touched(view),
+    }
+
+
+def _create_assignment(
+    command: CreateRoleAssignment, view: View
+) -> tuple[RoleAssignmentReply, dict[RecordName, Record | None]]:
+    new = command.assignment
+    new = replace(new, scope=roles.stored_scope(view, new.scope))
+    touched = _touched(view)
+    definition(view, new.role_definition_id)
+    _check_kind(view, new)
+    existing = assignments(view)
+    at_scope = [other for other in existing if roles.same_scope(view, other.scope, new.scope)]
+    replaced = next((other for other in at_scope if other.name == new.name), None)
+    if replaced:
+        if not (command.upsert and _same_grant(replaced, new)):
+            raise _exists(replaced)
+        principal_type = new.principal_type or replaced.principal_type
+        new = replace(replaced, description=new.description, principal_type=principal_type)
+    else:
+        for other in at_scope:
+            if _same_grant(other, new) and not _is_implicit(other, command.initial):
+                raise _exists(other)
+        _check_room(view, existing, new)
+    if new.description:
+        _check_descriptions([new, *(other for other in existing if other != replaced)])
+    record = view.get(principal_name(new.principal_id))
+    before = record.assignments if isinstance(record, PrincipalRecord) else ()
+    changed = PrincipalRecord(new.principal_id, (*(other for other in before if other != replaced), new))
+    return RoleAssignmentReply(new), {principal_name(new.principal_id): changed, **touched}
+
+
+def _exists(found: RoleAssignment) -> RoleAssignmentExists:
+    # Some versions of az match these words, and then return the existing assignment.
+    return RoleAssignmentExists("the role assignment already exists", name=found.name, scope=found.scope)
+
+
+def _same_grant(first: RoleAssignment, other: RoleAssignment) -> bool:
+    return (first.principal_id, first.role_definition_id) == (other.principal_id, other.role_definition_id)
+
+
+def _is_implicit(found: RoleAssignment, initial: frozenset[tuple[str, str]]) -> bool:
+    """Return whether the pool granted a role itself. If that was not recorded, infer it from ``initial``."""
+    if found.implicit is not None:
+        return found.implicit
+    if found.scope == roles.WHOLE_POOL:
+        return (found.principal_id, found.role_definition_id) in initial
+    # Earlier releases did not record who created a vault. By default it is one of the initial principals.
+    return (
+        found.role_definition_id == VAULT_ADMINISTRATOR.role_definition_id
+        and found.scope == roles.vault_scope(roles.vault_of_scope(found.scope))
+        and any(principal_id == found.principal_id for principal_id, _ in initial)
+    )
+
+
+def _check_descriptions(found: Iterable[RoleAssignment]) -> None:
+    """Limit their total size: the purge of a vault rewrites many principals' records in one transaction."""
+    maximum = limits.ROLE_ASSIGNMENT_DESCRIPTIONS_BYTES_MAX
+    if sum(len(entry.description.encode()) for entry in found) > maximum:
+        raise LimitExceeded(f"the descriptions of all role assignments must not exceed {maximum} bytes")
+
+
+def _check_kind(view: View, new: RoleAssignment) -> None:
+    """Check that a role can apply at the assignment's scope.
+
+    Raises:
+        InvalidField: A Managed HSM role is assigned in a vault, or a vault role at a Managed HSM key scope.
+    """
+    vault, of_vaults = roles.vault_of_scope(new.scope), new.role_definition_id in VAULT_ROLES
+    if vault and not of_vaults:
+        raise InvalidField(
+            "only the built-in Key Vault roles can be assigned in a vault", field="role_definition_id"
+        )
+    if of_vaults and not vault and new.scope != roles.WHOLE_POOL:
+        raise InvalidField("a Key Vault role must be assigned at / or /vaults/{vault}", field="scope")
+    if vault and view.get(vault_name(vault)) is None:
+        raise VaultNotFound(f"there is no vault {vault}")
+
+
+def _check_room(view: View, existing: list[RoleAssignment], new: RoleAssignment) -> None:
+    if roles.is_whole_pool(new.scope):
+        count = sum(roles.is_whole_pool(other.scope) for other in existing)
+        if count >= limits.ROLE_ASSIGNMENTS_AT_POOL_MAX:
+            raise LimitExceeded(
+                f"the pool-wide scope already has the maximum of {count} role assignments", scope=new.scope
+            )
+    else:
+        is_vault = new.scope == roles.vault_scope(roles.vault_of_scope(new.scope))
+        maximum = limits.ROLE_ASSIGNMENTS_AT_VAULT_MAX if is_vault else limits.ROLE_ASSIGNMENTS_AT_KEY_MAX
+        if sum(roles.same_scope(view, other.scope, new.scope) for other in existing) >= maximum:
+            raise LimitExceeded(
+                f"{new.scope} already has the maximum of {maximum} role assignments", scope=new.scope
+            )
+    if len(existing) >= limits.ROLE_ASSIGNMENTS_MAX:
+        raise LimitExceeded(
+            f"the pool already has the maximum of {limits.ROLE_ASSIGNMENTS_MAX} role assignments"
+        )
+    of_principal = sum(other.principal_id == new.principal_id for other in existing)
+    if of_principal >= limits.ROLE_ASSIGNMENTS_OF_PRINCIPAL_MAX:
+        raise LimitExceeded(f"{new.principal_id} already has the maximum of {of_principal} role assignments")
+
+
+def _delete_assignment(
+    command: DeleteRoleAssignment, view: View
+) -> tuple[RoleAssignmentReply, dict[RecordName, Record | None]]:
+    found = assignment(view, command.scope, command.name)
+    record = view.get(principal_name(found.principal_id))
+    before = record.assignments if isinstance(record, PrincipalRecord) else ()
+    left = tuple(other for other in before if other != found)
+    changed = PrincipalRecord(found.principal_id, left) if left else None
+    return RoleAssignmentReply(found), {principal_name(found.principal_id): changed, **_touched(view)}
+
+
+def without_scope(view: View, scope: str) -> Changes:
+    """Return changes that delete all assignments at a scope. A vault's scope includes those inside it."""
+    vault = roles.vault_of_scope(scope)
+    whole_vault = bool(vault) and scope == roles.vault_scope(vault)
+
+    def is_removed(other: str) -> bool:
+        return other == scope or (whole_vault and roles.vault_of_scope(other) == vault)
+
+    changes: dict[RecordName, Record | None] = {}
+    view.get(ROLES)
+    for principal_id in sorted(
+        {found.principal_id for found in assignments(view) if is_removed(found.scope)}
+    ):
+        record = view.get(principal_name(principal_id))
+        before = record.assignments if isinstance(record, PrincipalRecord) else ()
+        left = tuple(other for other in before if not is_removed(other.scope))
+        changes[principal_name(principal_id)] = PrincipalRecord(principal_id, left) if left else None
+    return {**changes, **_touched(view)} if changes else changes
+
+
+def _touched(view: View) -> dict[RecordName, Record | None]:
+    record = view.get(ROLES)
+    return {ROLES: RolesRecord(record.changes + 1 if isinstance(record, RolesRecord) else 1)}

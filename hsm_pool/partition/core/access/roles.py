@@ -1,0 +1,529 @@
+"""Local RBAC: data actions, built-in roles, scopes, and the access check for every operation.
+
+Source: Azure Managed HSM, local RBAC built-in roles. Where its pages contradict each other
+or the role list of the real service, that list is followed: the Crypto Auditor reads deleted
+keys and purges none; the Administrator has the data actions of settings; "Backup User" and
+"Restore User" are the names. docs/roles.md tabulates all of it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from enum import Enum
+from functools import lru_cache
+from ipaddress import ip_address, ip_network
+from typing import Final, TypeVar
+
+from hsm_pool import limits
+from hsm_pool.errors import InvalidField, PermissionDenied
+from hsm_pool.partition.core.access import vault_access
+from hsm_pool.partition.core.access.vault_access import VAULT_ROLES, VaultAction
+from hsm_pool.partition.core.cluster import restore
+from hsm_pool.partition.core.model import (
+    KeyOperation,
+    PrincipalRecord,
+    RoleDefinitionRecord,
+    VaultRecord,
+    folded,
+    principal_name,
+    role_definition_name,
+    vault_name,
+)
+from hsm_pool.partition.core.objects import key_names
+from hsm_pool.partition.core.state import View
+
+T = TypeVar("T")
+V = TypeVar("V", bound=View)
+
+PREFIX: Final = "Microsoft.KeyVault/managedHsm/"
+"""The prefix of each data action in Azure's JSON and error messages."""
+
+
+class DataAction(Enum):
+    """A Managed HSM data action. The value is Azure's name without its prefix."""
+
+    SECURITY_DOMAIN_DOWNLOAD = "securitydomain/download/action"
+    SECURITY_DOMAIN_DOWNLOAD_READ = "securitydomain/download/read"
+    SECURITY_DOMAIN_UPLOAD = "securitydomain/upload/action"
+    SECURITY_DOMAIN_UPLOAD_READ = "securitydomain/upload/read"
+    SECURITY_DOMAIN_TRANSFER_KEY_READ = "securitydomain/transferkey/read"
+    KEYS_READ = "keys/read/action"
+    KEYS_WRITE = "keys/write/action"
+    KEYS_ROTATE = "keys/rotate/action"
+    KEYS_CREATE = "keys/create"
+    KEYS_DELETE = "keys/delete"
+    KEYS_IMPORT = "keys/import/action"
+    KEYS_EXPORT = "keys/export/action"
+    KEYS_RELEASE = "keys/release/action"
+    KEYS_BACKUP = "keys/backup/action"
+    KEYS_RESTORE = "keys/restore/action"
+    KEYS_ENCRYPT = "keys/encrypt/action"
+    KEYS_DECRYPT = "keys/decrypt/action"
+    KEYS_WRAP = "keys/wrap/action"
+    KEYS_UNWRAP = "keys/unwrap/action"
+    KEYS_SIGN = "keys/sign/action"
+    KEYS_VERIFY = "keys/verify/action"
+    KEYS_DERIVE = "keys/derive/action"
+    DELETED_KEYS_READ = "keys/deletedKeys/read/action"
+    DELETED_KEYS_RECOVER = "keys/deletedKeys/recover/action"
+    DELETED_KEYS_DELETE = "keys/deletedKeys/delete"
+    RANDOM = "rng/action"
+    ROLE_ASSIGNMENTS_READ = "roleAssignments/read/action"
+    ROLE_ASSIGNMENTS_WRITE = "roleAssignments/write/action"
+    ROLE_ASSIGNMENTS_DELETE = "roleAssignments/delete/action"
+    ROLE_DEFINITIONS_READ = "roleDefinitions/read/action"
+    ROLE_DEFINITIONS_WRITE = "roleDefinitions/write/action"
+    ROLE_DEFINITIONS_DELETE = "roleDefinitions/delete/action"
+    BACKUP_START = "backup/start/action"
+    BACKUP_STATUS = "backup/status/action"
+    RESTORE_START = "restore/start/action"
+    RESTORE_STATUS = "restore/status/action"
+    SETTINGS_READ = "settings/read/action"
+    SETTINGS_WRITE = "settings/write/action"
+    EKM_READ = "ekm/read"
+    EKM_WRITE = "ekm/write"
+    EKM_DELETE = "ekm/delete"
+
+    @property
+    def full_name(self) -> str:
+        """Azure's name with its prefix."""
+        return PREFIX + self.value
+
+
+_A = DataAction
+_READ_ROLES = frozenset({_A.ROLE_ASSIGNMENTS_READ, _A.ROLE_DEFINITIONS_READ})
+_MANAGE_ROLES = _READ_ROLES | {
+    _A.ROLE_ASSIGNMENTS_WRITE,
+    _A.ROLE_ASSIGNMENTS_DELETE,
+    _A.ROLE_DEFINITIONS_WRITE,
+    _A.ROLE_DEFINITIONS_DELETE,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class BuiltInRole:
+    """An immutable Managed HSM role that exists in every pool."""
+
+    role_definition_id: str
+    role_name: str
+    description: str
+    data_actions: frozenset[DataAction]
+
+
+ADMINISTRATOR: Final = BuiltInRole(
+    "a290e904-7015-4bba-90c8-60543313cdb4",
+    "Managed HSM Administrator",
+    "Security domain, full backup and restore, roles and settings. No use of keys.",
+    _MANAGE_ROLES
+    | {
+        _A.SECURITY_DOMAIN_DOWNLOAD,
+        _A.SECURITY_DOMAIN_DOWNLOAD_READ,
+        _A.SECURITY_DOMAIN_UPLOAD,
+        _A.SECURITY_DOMAIN_UPLOAD_READ,
+        _A.SECURITY_DOMAIN_TRANSFER_KEY_READ,
+        _A.BACKUP_START,
+        _A.BACKUP_STATUS,
+        _A.RESTORE_START,
+        _A.RESTORE_STATUS,
+        _A.SETTINGS_READ,
+        _A.SETTINGS_WRITE,
+        _A.EKM_READ,
+        _A.EKM_WRITE,
+        _A.EKM_DELETE,
+    },
+)
+CRYPTO_OFFICER: Final = BuiltInRole(
+    "515eb02d-2335-4d2d-92f2-b1cbdf9c3778",
+    "Managed HSM Crypto Officer",
+    "Roles; purges, recovers and exports keys. No other use of keys.",
+    _MANAGE_ROLES | {_A.DELETED_KEYS_READ, _A.DELETED_KEYS_RECOVER, _A.DELETED_KEYS_DELETE, _A.KEYS_EXPORT},
+)
+CRYPTO_USER: Final = BuiltInRole(
+    "21dbd100-6940-42c2-9190-5d6cb909625b",
+    "Managed HSM Crypto User",
+    "Everything with keys but purging, recovering and exporting them.",
+    _READ_ROLES
+    | {
+        _A.KEYS_READ,
+        _A.KEYS_WRITE,
+        _A.KEYS_ROTATE,
+        _A.KEYS_CREATE,
+        _A.KEYS_DELETE,
+        _A.KEYS_IMPORT,
+        _A.KEYS_RELEASE,
+        _A.KEYS_BACKUP,
+        _A.KEYS_RESTORE,
+        _A.KEYS_ENCRYPT,
+        _A.KEYS_DECRYPT,
+        _A.KEYS_WRAP,
+        _A.KEYS_UNWRAP,
+        _A.KEYS_SIGN,
+        _A.KEYS_VERIFY,
+        _A.KEYS_DERIVE,
+        _A.RANDOM,
+    },
+)
+POLICY_ADMINISTRATOR: Final = BuiltInRole(
+    "4bd23610-cdcf-4971-bdee-bdc562cc28e4",
+    "Managed HSM Policy Administrator",
+    "Makes and deletes role definitions and role assignments.",
+    _MANAGE_ROLES,
+)
+CRYPTO_AUDITOR: Final = BuiltInRole(
+    "2c18b078-7c48-4d3a-af88-5a3a1b3f82b3",
+    "Managed HSM Crypto Auditor",
+    "Reads keys, deleted keys and roles.",
+    _READ_ROLES | {_A.KEYS_READ, _A.DELETED_KEYS_READ},
+)
+CRYPTO_SERVICE_ENCRYPTION_USER: Final = BuiltInRole(
+    "33413926-3206-4cdd-b39a-83574fe37a17",
+    "Managed HSM Crypto Service Encryption User",
+    "Reads keys, wraps and unwraps with them: for services that encrypt at rest.",
+    frozenset({_A.KEYS_READ, _A.KEYS_WRAP, _A.KEYS_UNWRAP}),
+)
+CRYPTO_SERVICE_RELEASE_USER: Final = BuiltInRole(
+    "21dbd100-6940-42c2-9190-5d6cb909625c",
+    "Managed HSM Crypto Service Release User",
+    "Releases keys to a trusted execution environment.",
+    frozenset({_A.KEYS_RELEASE}),
+)
+BACKUP_USER: Final = BuiltInRole(
+    "7b127d3c-77bd-4e3e-bbe0-dbb8971fa7f8",
+    "Managed HSM Backup User",
+    "Backs up single keys or the whole pool.",
+    frozenset({_A.BACKUP_START, _A.BACKUP_STATUS, _A.KEYS_BACKUP}),
+)
+RESTORE_USER: Final = BuiltInRole(
+    "6efe6056-5259-49d2-8b3d-d3d73544b20b",
+    "Managed HSM Restore User",
+    "Restores single keys or the whole pool.",
+    frozenset({_A.RESTORE_START, _A.RESTORE_STATUS, _A.KEYS_RESTORE}),
+)
+
+BUILT_IN_ROLES: Final[Mapping[str, BuiltInRole]] = {
+    role.role_definition_id: role
+    for role in (
+        ADMINISTRATOR,
+        CRYPTO_OFFICER,
+        CRYPTO_USER,
+        POLICY_ADMINISTRATOR,
+        CRYPTO_AUDITOR,
+        CRYPTO_SERVICE_ENCRYPTION_USER,
+        CRYPTO_SERVICE_RELEASE_USER,
+        BACKUP_USER,
+        RESTORE_USER,
+    )
+}
+"""The built-in roles by their GUID."""
+
+ACTION_OF_OPERATION: Final[Mapping[KeyOperation, DataAction]] = {
+    KeyOperation.ENCRYPT: _A.KEYS_ENCRYPT,
+    KeyOperation.DECRYPT: _A.KEYS_DECRYPT,
+    KeyOperation.SIGN: _A.KEYS_SIGN,
+    KeyOperation.VERIFY: _A.KEYS_VERIFY,
+    KeyOperation.WRAP_KEY: _A.KEYS_WRAP,
+    KeyOperation.UNWRAP_KEY: _A.KEYS_UNWRAP,
+}
+"""The data action that each cryptographic operation requires."""
+
+WHOLE_POOL: Final = "/"
+_WHOLE_POOL_SCOPES = frozenset({WHOLE_POOL, "/keys"})
+_KEYS: Final = "/keys/"
+_NAME: Final = rf"[0-9a-zA-Z-]{{1,{limits.KEY_ID_LENGTH_MAX}}}"
+_KEY_SCOPE = re.compile(rf"{_KEYS}{_NAME}")
+_VAULTS: Final = "/vaults/"
+_VAULT_SCOPE = re.compile(rf"{_VAULTS}([0-9a-zA-Z-]{{3,24}})(/(keys|secrets|certificates)/{_NAME})?")
+
+Action = DataAction | VaultAction
+"""A Managed HSM or vault data action."""
+
+_SHOWABLE = re.compile(r"[!-~]{1,100}")
+"""Matches caller input that is safe to echo in an error message."""
+
+# Restore and ceremony actions stay available during a restore; they check their own preconditions.
+_WHILE_RESTORING = frozenset(
+    {
+        _A.RESTORE_START,
+        _A.RESTORE_STATUS,
+        _A.SECURITY_DOMAIN_DOWNLOAD,
+        _A.SECURITY_DOMAIN_DOWNLOAD_READ,
+        _A.SECURITY_DOMAIN_UPLOAD,
+        _A.SECURITY_DOMAIN_UPLOAD_READ,
+        _A.SECURITY_DOMAIN_TRANSFER_KEY_READ,
+    }
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Access:
+    """An access to authorize. It is checked against the same state as the operation (guarantee G2).
+
+    ``principals`` are the caller and the caller's groups. ``scope`` is "/" for the whole pool, "/keys/{key}"
+    for a key, "/vaults/{vault}" for a vault, or a path such as "/vaults/{vault}/secrets/{secret}".
+    """
+
+    principals: tuple[str, ...]
+    action: Action
+    scope: str = WHOLE_POOL
+    address: str = ""
+    """The client's IP address, for requests to a vault."""
+    listing: bool = False
+    """Whether the operation returns a list; access policies have separate permissions for that."""
+
+
+class DeniedByAccessPolicy(PermissionDenied):
+    """A vault's access policies deny the request. Only REST reports this differently from its base class."""
+
+
+def check(view: View, access: Access) -> None:
+    """Check that a role assignment allows an access.
+
+    Raises:
+        PermissionDenied: No assignment or access policy allows it, or the vault's network rules deny it.
+        RestoreState: A restore is in progress, so the roles may be incomplete.
+    """
+    vault = vault_of_scope(access.scope)
+    if not _allowed(view, access.principals, (access.action,), access.scope, vault, listing=access.listing):
+        denied = PermissionDenied(
+            f"not authorized to access {access.action.full_name} on {access.scope}",
+            action=access.action.full_name,
+            scope=access.scope,
+        )
+        raise _classify_denial(view, access.principals, vault, denied)
+    # Check the network last, so that an unauthorized caller cannot learn that the vault exists.
+    if vault and access.address:
+        _check_network(view, vault, access.address)
+
+
+def permitted(access: Access, decide: Callable[[V], T]) -> Callable[[V], T]:
+    """Wrap ``decide`` so that it runs only after the access check passes on the same view."""
+
+    def checked(view: V) -> T:
+        check(view, access)
+        return decide(view)
+
+    return checked
+
+
+def check_anywhere(
+    view: View,
+    principals: tuple[str, ...],
+    actions: tuple[Action, ...],
+    vault: str = "",
+    in_vaults: tuple[Action, ...] = (),
+) -> None:
+    """Check that a role assignment at any scope, or at any within a vault, allows one of the actions.
+
+    Args:
+        view: The state.
+        principals: The caller and the caller's groups.
+        actions: The caller needs at least one of these.
+        vault: The target vault; "" if there is none or it is not known yet.
+        in_vaults: Actions that also suffice, in case the target turns out to be a vault.
+
+    Raises:
+        PermissionDenied: No assignment allows any of the actions.
+        RestoreState: A restore is in progress, so the roles may be incomplete.
+    """
+    if not _allowed(view, principals, (*actions, *in_vaults), None, vault):
+        names = " or ".join(action.full_name for action in actions)
+        where = f"any scope of {vault_scope(vault)}" if vault else "any scope"
+        denied = PermissionDenied(f"not authorized to access {names} on {where}", action=names)
+        raise _classify_denial(view, principals, vault, denied)
+
+
+def _classify_denial(
+    view: View, principals: tuple[str, ...], vault: str, denied: PermissionDenied
+) -> PermissionDenied:
+    """Return a denial as DeniedByAccessPolicy if the vault's access policies caused it.
+
+    Naming the access policies reveals that the vault exists, so it is limited to callers who know that: those
+    who have a policy in the vault or may list vaults.
+    """
+    record = view.get(vault_name(vault)) if vault else None
+    if not isinstance(record, VaultRecord) or record.deleted or record.role_based:
+        return denied
+    has_policy = any(policy.principal_id in principals for policy in record.policies)
+    if has_policy or _allowed(view, principals, (_A.SETTINGS_READ,), WHOLE_POOL, ""):
+        return DeniedByAccessPolicy(denied.message, **denied.metadata)
+    return denied
+
+
+def _allowed(
+    view: View,
+    principals: tuple[str, ...],
+    actions: tuple[Action, ...],
+    scope: str | None,
+    vault: str,
+    *,
+    listing: bool | None = None,
+) -> bool:
+    if any(action not in _WHILE_RESTORING for action in actions):
+        restore.refuse_while_restoring(view)
+    if vault:
+        record = view.get(vault_name(vault))
+        if not isinstance(record, VaultRecord) or record.deleted:
+            return False  # a missing vault must look the same as a forbidden one
+        if not record.role_based:
+            return _allowed_by_policy(record, principals, actions, listing=listing)
+    elif scope is None and _allowed_by_any_policy(view, principals, actions):
+        return True
+    for principal in principals:
+        record = view.get(principal_name(principal))
+        if not isinstance(record, PrincipalRecord):
+            continue
+        for assignment in record.assignments:
+            if (scope is None and _can_apply_in(assignment.scope, vault)) or (
+                scope is not None and covers(view, assignment.scope, scope)
+            ):
+                allowed = actions_of(view, assignment.role_definition_id)
+                if any(action in allowed for action in actions):
+                    return True
+    return False
+
+
+def _check_network(view: View, vault: str, address: str) -> None:
+    """Check a client address against a vault's network rules.
+
+    Raises:
+        PermissionDenied: The address is not in an allowed network.
+    """
+    record = view.get(vault_name(vault))
+    if isinstance(record, VaultRecord) and record.addresses is not None:
+        client = ip_address(address)
+        if not any(client in _network(allowed) for allowed in record.addresses):
+            raise PermissionDenied(
+                f"client address {address} is not allowed to access this vault", address=address
+            )
+
+
+_network = lru_cache(maxsize=1_024)(ip_network)
+
+
+def _allowed_by_policy(
+    vault: VaultRecord,
+    principals: tuple[str, ...],
+    actions: tuple[Action, ...],
+    *,
+    listing: bool | None = None,
+) -> bool:
+    return any(
+        not vault_access.allowed_by(policy.permissions, listing=listing).isdisjoint(actions)
+        for policy in vault.policies
+        if policy.principal_id in principals
+    )
+
+
+def _allowed_by_any_policy(view: View, principals: tuple[str, ...], actions: tuple[Action, ...]) -> bool:
+    """Return whether any vault's access policies allow an action, before the target vault is known."""
+    if not any(isinstance(action, VaultAction) for action in actions):
+        return False
+    vaults = (record for record in view.access_records() if isinstance(record, VaultRecord))
+    for vault in vaults:
+        if not vault.role_based and _allowed_by_policy(vault, principals, actions):
+            # Add the vault to the read set, so the decision is cached only until that record changes.
+            view.get(vault_name(vault.name))
+            return True
+    return False
+
+
+def _can_apply_in(assigned: str, vault: str) -> bool:
+    """Return whether an assignment's scope can apply inside a vault. An empty ``vault`` matches any."""
+    return not vault or assigned == WHOLE_POOL or vault_of_scope(assigned) == vault
+
+
+def covers(view: View, assigned: str, wanted: str) -> bool:
+    """Return whether an assignment at one scope applies at another; "/" and "/keys" are the whole pool.
+
+    A vault role can be assigned for all vaults (at "/"), for one vault, or for one object in a vault.
+    """
+    if vault_of_scope(wanted):
+        return assigned == WHOLE_POOL or f"{folded(wanted)}/".startswith(f"{folded(assigned)}/")
+    return assigned in _WHOLE_POOL_SCOPES or same_scope(view, assigned, wanted)
+
+
+def same_scope(view: View, scope: str, other: str) -> bool:
+    """Return whether two scopes are the same. Key names are compared as in ``key_names.same``."""
+    if scope == other or is_whole_pool(scope) or is_whole_pool(other):
+        return scope == other
+    return key_names.same(view, scope.removeprefix(_KEYS), other.removeprefix(_KEYS))
+
+
+def stored_scope(view: View, scope: str) -> str:
+    """Return a scope with its key name in the stored case, or unchanged if the key does not exist.
+
+    Raises:
+        InvalidField: Several keys differ from this name in case only.
+    """
+    key = None if is_whole_pool(scope) else key_names.find(view, scope.removeprefix(_KEYS))
+    return key_scope(key.key_id) if key else scope
+
+
+def is_whole_pool(scope: str) -> bool:
+    """Return whether a scope is the whole pool."""
+    return scope in _WHOLE_POOL_SCOPES
+
+
+def actions_of(view: View, role_definition_id: str) -> frozenset[DataAction] | frozenset[VaultAction]:
+    """Return the data actions that a role allows, or an empty set if its definition was deleted."""
+    built_in = BUILT_IN_ROLES.get(role_definition_id) or VAULT_ROLES.get(role_definition_id)
+    if built_in:
+        return built_in.data_actions
+    record = view.get(role_definition_name(role_definition_id))
+    if not isinstance(record, RoleDefinitionRecord):
+        return frozenset()
+    return _effective(record)
+
+
+def _effective(record: RoleDefinitionRecord) -> frozenset[DataAction]:
+    # Unknown data actions, written by a later release, allow nothing.
+    known = {action.value: action for action in DataAction}
+    allowed = set(record.data_actions) - set(record.not_data_actions)
+    return frozenset(known[value] for value in allowed if value in known)
+
+
+def key_scope(key_id: str) -> str:
+    """Return the RBAC scope of a Managed HSM key or a vault object."""
+    return (_VAULTS if "/" in key_id else _KEYS) + key_id
+
+
+def vault_scope(vault: str) -> str:
+    """Return the scope of a vault."""
+    return _VAULTS + vault
+
+
+def vault_of_scope(scope: str) -> str:
+    """Return the vault name in a scope, or "" if it is not a vault scope."""
+    return scope.split("/")[2] if scope.startswith(_VAULTS) else ""
+
+
+def parse_scope(scope: str) -> str:
+    """Validate and normalize a scope: "/", "/keys", "/keys/{key}", a vault or a vault object.
+
+    Raises:
+        InvalidField: The scope has none of these forms.
+    """
+    if found := _VAULT_SCOPE.fullmatch(scope):
+        return vault_scope(found[1].lower()) + (found[2] or "")
+    if scope not in _WHOLE_POOL_SCOPES and not _KEY_SCOPE.fullmatch(scope):
+        raise InvalidField(
+            "scope must be /, /keys, /keys/{key}, /vaults/{vault} or /vaults/{vault}/secrets/{secret}",
+            field="scope",
+        )
+    return scope
+
+
+def parse_data_actions(names: Iterable[str], field: str) -> tuple[str, ...]:
+    """Validate data actions and return them in the caller's order, without prefixes or duplicates.
+
+    Raises:
+        InvalidField: A data action is unknown.
+    """
+    known = {action.value for action in DataAction}
+    found = dict.fromkeys(name.removeprefix(PREFIX) for name in names)
+    for name in sorted(found.keys() - known):
+        shown = name if _SHOWABLE.fullmatch(name) else "an entry"
+        raise InvalidField(f"{shown} is not a known data action; wildcards are not supported", field=field)
+    return tuple(found)

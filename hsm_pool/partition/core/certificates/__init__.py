@@ -1,0 +1,1 @@
+"""Rules for certificates: policies, names, issuers and pending operations."""

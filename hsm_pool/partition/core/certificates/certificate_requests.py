@@ -1,0 +1,169 @@
+"""Validation of the certificate policies and attributes that callers send.
+
+Stored policies are parsed by :mod:`certificate_policy` alone. The stricter rules here apply only to new
+input. A restriction in a request is either enforced or rejected with an error that names its field.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from hsm_pool.common.json_fields import JsonFields
+from hsm_pool.errors import InvalidField
+from hsm_pool.partition.core.certificates import (
+    certificate_names,
+    certificate_policy,
+    certificate_policy_fields,
+)
+from hsm_pool.partition.core.certificates.certificate_policy import CertificatePolicy, KeyProperties
+
+_DEPTH_MAX: Final = 16
+_SHOWN_LENGTH_MAX: Final = 80
+_NO_EXPIRY_SECONDS: Final = 253_402_300_799
+"""9999-12-31T23:59:59Z, which stands for no expiry (RFC 5280, 4.1.2.5)."""
+
+
+@dataclass(frozen=True, slots=True)
+class ValidityLimit:
+    """The ``nbf`` and ``exp`` of an ``attributes`` object, in Unix seconds; 0 if absent."""
+
+    field: str
+    not_before: int = 0
+    expires: int = 0
+
+    @classmethod
+    def parse(cls, attributes: JsonFields) -> ValidityLimit:
+        """Read the limit from the attributes of a request.
+
+        Raises:
+            InvalidField: A time is not an integer.
+        """
+        return cls(attributes.field("").rstrip("."), attributes.number("nbf"), attributes.number("exp"))
+
+    def check(self, now_ms: int, not_before_ms: int = 0, expires_ms: int = 0) -> None:
+        """Check that a certificate cannot be used outside this limit.
+
+        A version is valid exactly as long as its X.509 certificate, so a narrower limit cannot be enforced.
+
+        Args:
+            now_ms: The current time.
+            not_before_ms: The start of the certificate's validity; 0 if it is not issued yet.
+            expires_ms: The certificate's expiry; 0 if it is not issued yet.
+
+        Raises:
+            InvalidField: The limit is narrower than the certificate's validity.
+        """
+        if self.not_before * 1000 > max(now_ms, not_before_ms):
+            raise self._rejection("nbf", "must not be later than the start of the certificate's validity")
+        if self.expires and self.expires < (expires_ms // 1000 or _NO_EXPIRY_SECONDS):
+            raise self._rejection(
+                "exp", "must not be earlier than the certificate's expiry; set x509_props.validity_months"
+            )
+
+    def _rejection(self, name: str, reason: str) -> InvalidField:
+        return InvalidField(f"{self.field}.{name} {reason}", field=f"{self.field}.{name}")
+
+
+def policy_attributes(document: Mapping[str, Any] | None) -> JsonFields:
+    """Return the ``attributes`` of a policy. The JavaScript SDK repeats the version's attributes there."""
+    return JsonFields(document or {}, "policy").members("attributes")
+
+
+def new_policy(document: Mapping[str, Any], stored: CertificatePolicy | None = None) -> CertificatePolicy:
+    """Return the policy of a create request, which replaces the stored one.
+
+    Raises:
+        InvalidField: The policy is invalid.
+    """
+    _check_document(document)
+    return _with_checked_names(certificate_policy.of_document(document), stored)
+
+
+def updated_policy(stored: CertificatePolicy, document: Mapping[str, Any], now_ms: int) -> CertificatePolicy:
+    """Return a policy after a partial update.
+
+    Raises:
+        InvalidField: The update or its result is invalid.
+    """
+    _check_document(document)
+    attributes = policy_attributes(document)
+    if attributes.flag("enabled") is False:
+        raise attributes.refused("a policy cannot be disabled; disable the certificate instead", "enabled")
+    ValidityLimit.parse(attributes).check(now_ms)
+    return _with_checked_names(certificate_policy.changed(stored, document), stored)
+
+
+def imported_policy(
+    derived: CertificatePolicy, document: Mapping[str, Any], stored: CertificatePolicy | None = None
+) -> CertificatePolicy:
+    """Return the policy of an imported certificate.
+
+    The kind of key and the X.509 properties are the certificate's own. The request chooses the rest.
+
+    Args:
+        derived: The policy that describes the imported certificate and key.
+        document: The policy of the request, which may be partial or empty.
+        stored: The policy of an existing certificate. Its key protection stays unless the request changes it.
+
+    Raises:
+        InvalidField: The policy is invalid, or asks for a larger key than the imported one.
+    """
+    _check_document(document)
+    given = JsonFields(document, "policy")
+    base = certificate_policy.as_document(derived)
+    del base["lifetime_actions"]  # the default depends on the issuer
+    base["key_props"] = {}
+    requested = certificate_policy.of_document(certificate_policy.merged(base, document))
+    x509_props = derived.x509_props
+    days = max((action.days_before_expiry for action in requested.lifetime_actions), default=0)
+    if days > certificate_policy.TRIGGER_DAYS_PER_MONTH * x509_props.validity_months:
+        # With the certificate's own validity, each renewed version would be due again at once.
+        x509_props = replace(x509_props, validity_months=requested.x509_props.validity_months)
+    key_props = _imported_key(derived.key_props, requested.key_props, given.members("key_props"), stored)
+    return replace(requested, key_props=key_props, x509_props=x509_props)
+
+
+def _imported_key(
+    actual: KeyProperties, requested: KeyProperties, given: JsonFields, stored: CertificatePolicy | None
+) -> KeyProperties:
+    if requested.key_type is actual.key_type and requested.size_bits > actual.size_bits:
+        name = "crv" if "crv" in given else "key_size"
+        raise given.refused(f"must not exceed the size of the imported key, {actual.size_bits} bits", name)
+    before = stored.key_props if stored else actual
+    hsm = requested.hsm if "kty" in given else before.hsm
+    exportable = requested.exportable if "exportable" in given else before.exportable and not hsm
+    if hsm and exportable:
+        raise given.refused("must be false for an HSM key; set kty to change the key type", "exportable")
+    return replace(actual, hsm=hsm, exportable=exportable, reuse_key=requested.reuse_key)
+
+
+def _with_checked_names(policy: CertificatePolicy, stored: CertificatePolicy | None) -> CertificatePolicy:
+    def sans(of: CertificatePolicy | None) -> Mapping[str, list[str]]:
+        return dict(certificate_policy.as_document(of)["x509_props"].get("sans", {})) if of else {}
+
+    certificate_names.check(sans(policy), sans(stored))
+    return policy
+
+
+def _check_document(document: Mapping[str, Any]) -> None:
+    """Reject JSON that could not be returned, and basic constraints that would not be enforced."""
+    _check_json(document, _DEPTH_MAX)
+    for path in certificate_policy_fields.unknown_fields(document):
+        if path.startswith("x509_props.basic_constraints."):
+            field = f"policy.{path[:_SHOWN_LENGTH_MAX]}"
+            raise InvalidField(f"{field} is not supported; use ca and path_len_constraint", field=field)
+
+
+def _check_json(value: Any, depth: int) -> None:
+    if isinstance(value, str):
+        try:
+            value.encode()
+        except UnicodeEncodeError:
+            raise InvalidField("policy must contain only valid Unicode", field="policy") from None
+    elif isinstance(value, Mapping | list):
+        if not depth:
+            raise InvalidField(f"policy must not be nested more than {_DEPTH_MAX} deep", field="policy")
+        for item in (*value, *value.values()) if isinstance(value, Mapping) else value:
+            _check_json(item, depth - 1)

@@ -1,0 +1,217 @@
+"""Pure logic for vault certificates. Each is three objects with one name: certificate, key and secret.
+
+The three objects share their versions. Deleting, recovering, purging or disabling the certificate does the
+same to its key and secret, which cannot be changed directly. A pending certificate has a version with no key
+or secret. That version is listed only if the certificate has no other.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+
+from hsm_pool.errors import CertificateInProgress, CertificateNotFound, InvalidField, KeyChanged, KeyExists
+from hsm_pool.partition.core.certificates import certificate_issuers
+from hsm_pool.partition.core.cluster import restore
+from hsm_pool.partition.core.commands import CertificateReply, ChangeCertificate, StoreCertificate
+from hsm_pool.partition.core.model import (
+    CertificateRecord,
+    KeyRecord,
+    KeyVersionRecord,
+    Record,
+    RecordName,
+    key_name,
+    version_name,
+)
+from hsm_pool.partition.core.objects import key_names, places, pool_limits, rotation, vaults
+from hsm_pool.partition.core.objects.places import ObjectKind
+from hsm_pool.partition.core.state import Changes, View
+
+IN_PROGRESS = "inProgress"
+COMPLETED = "completed"
+CANCELLED = "cancelled"
+FAILED = "failed"
+"""Statuses of a certificate operation, as Azure spells them."""
+
+
+def linked_records(view: View, key: KeyRecord) -> list[KeyRecord]:
+    """Return the key and secret of a certificate, or an empty list for any other object."""
+    if places.kind_of(key.key_id) is not ObjectKind.CERTIFICATE:
+        return []
+    found = (
+        view.get(key_name(places.linked(key.key_id, kind))) for kind in (ObjectKind.KEY, ObjectKind.SECRET)
+    )
+    return [record for record in found if isinstance(record, KeyRecord)]
+
+
+def linked_versions(view: View, version: KeyVersionRecord) -> list[KeyVersionRecord]:
+    """Return the key and secret versions of a certificate version, or an empty list for other objects."""
+    if places.kind_of(version.key_id) is not ObjectKind.CERTIFICATE:
+        return []
+    ids = (places.linked(version.key_id, kind) for kind in (ObjectKind.KEY, ObjectKind.SECRET))
+    found = (view.get(version_name(key_id, version.version_id)) for key_id in ids)
+    return [record for record in found if isinstance(record, KeyVersionRecord)]
+
+
+def has_come(version: KeyVersionRecord) -> bool:
+    """Return whether the certificate has been issued. Only issued versions have an expiry."""
+    return version.expires_ms != 0
+
+
+def apply(command: StoreCertificate | ChangeCertificate, view: View) -> tuple[CertificateReply, Changes]:
+    """Validate a certificate command and return its reply and record changes.
+
+    Raises:
+        MHSMError: The command is rejected.
+    """
+    restore.refuse_while_restoring(view)
+    if isinstance(command, StoreCertificate):
+        return _store(command, view)
+    return _change(command, view)
+
+
+def _store(command: StoreCertificate, view: View) -> tuple[CertificateReply, Changes]:
+    version, linked = command.versions[0], command.versions[1:]
+    retention = vaults.retention_of(view, version.key_id)
+    key = key_names.find(view, version.key_id)
+    if key is None:
+        if command.replaces or command.completes or command.policy_before:
+            raise KeyChanged(f"{places.called(version.key_id)} no longer exists")
+        for kind in (ObjectKind.KEY, ObjectKind.SECRET):
+            other = key_names.find(view, places.linked(version.key_id, kind))
+            if other is not None:
+                state = "deleted" if other.deleted else "active"
+                raise KeyExists(f"the name is already used by {places.called(other.key_id)}", state=state)
+        pool_limits.check_keys(view, 3, version.key_id)
+        key = KeyRecord(version.key_id, ())
+    _check(command, key, view)
+    _check_basis(command, key, view)
+    changes: dict[RecordName, Record | None] = {}
+    newest = view.get(version_name(key.key_id, key.version_ids[-1])) if key.version_ids else None
+    if isinstance(newest, KeyVersionRecord) and not has_come(newest):
+        changes[version_name(key.key_id, newest.version_id)] = None
+        key = replace(key, version_ids=())
+    if has_come(version) or not key.version_ids:
+        key = replace(key, version_ids=(*key.version_ids, version.version_id))
+    shared = command.certificate
+    if command.keeps_policy and key.certificate:
+        shared = replace(key.certificate, pending=shared.pending)
+    key = replace(key, certificate=shared)
+    changes[key_name(key.key_id)] = key
+    changes[version_name(version.key_id, version.version_id)] = version
+    for part in linked:
+        record = view.get(key_name(part.key_id))
+        record = record if isinstance(record, KeyRecord) else KeyRecord(part.key_id, ())
+        changes[key_name(part.key_id)] = replace(record, version_ids=(*record.version_ids, part.version_id))
+        changes[version_name(part.key_id, part.version_id)] = part
+    pool_limits.check_versions(view, key.key_id, len(key.version_ids))
+    pool_limits.check_bytes(view, changes)
+    return CertificateReply(key, version, retention), changes
+
+
+def _check(command: StoreCertificate, key: KeyRecord, view: View) -> None:
+    """Check that a version may be stored now.
+
+    Raises:
+        KeyExists: The certificate is soft-deleted.
+        KeyChanged: The stored name differs in case, or the request or renewal is no longer current.
+        CertificateInProgress: Another certificate operation is pending.
+    """
+    if key.deleted:
+        raise KeyExists(f"{places.called(key.key_id)} is soft-deleted: recover or purge it", state="deleted")
+    if key.key_id != command.versions[0].key_id:
+        raise KeyChanged(f"the certificate's stored name is {places.name_of(key.key_id)}: try again")
+    pending = key.certificate.pending if key.certificate else None
+    waits = pending is not None and pending.waits
+    if command.completes:
+        if not waits or pending is None or pending.request_id != command.completes:
+            raise KeyChanged("the certificate operation is no longer pending")
+    elif waits:
+        raise CertificateInProgress(
+            "A new key vault certificate can not be created or imported while a pending key vault "
+            "certificate's status is inProgress."
+        )
+    if command.replaces:
+        newest = view.get(version_name(key.key_id, key.version_ids[-1]))
+        if key.version_ids[-1] != command.replaces or not (
+            isinstance(newest, KeyVersionRecord) and rotation.renewal_due(key, newest, command.time_ms)
+        ):
+            raise KeyChanged(f"the renewal of {places.called(key.key_id)} is no longer due")
+
+
+def _check_basis(command: StoreCertificate, key: KeyRecord, view: View) -> None:
+    """Check again what was read before the key was generated, which can take seconds.
+
+    Raises:
+        KeyChanged: The key properties of the policy have changed.
+        InvalidField: The issuer has been disabled or deleted.
+    """
+    stored = key.certificate.policy if key.certificate else ""
+    if command.policy_before and _key_props(command.policy_before) != _key_props(stored):
+        raise KeyChanged(
+            f"the policy of {places.called(key.key_id)} was changed by another request: try again"
+        )
+    if command.certificate.pending and not command.completes:
+        vault = vaults.vault(view, places.vault_of(key.key_id))
+        certificate_issuers.check_issuer(vault, json.loads(command.certificate.policy)["issuer"]["name"])
+
+
+def _key_props(policy: str) -> dict[str, object]:
+    return dict(json.loads(policy)["key_props"])
+
+
+def _check_pending_key(record: CertificateRecord, policy: str) -> None:
+    """Keep a pending key in the vault: a merge exports the key if the policy of that moment allows it.
+
+    Raises:
+        CertificateInProgress: The policy would make a pending non-exportable key exportable.
+    """
+    waits = record.pending is not None and record.pending.waits
+    if waits and _key_props(policy)["exportable"] and not _key_props(record.policy)["exportable"]:
+        raise CertificateInProgress(
+            "policy.key_props.exportable cannot become true while a certificate with a non-exportable key is "
+            "pending; merge or cancel it first"
+        )
+
+
+def _change(command: ChangeCertificate, view: View) -> tuple[CertificateReply, Changes]:
+    key = key_names.find(view, command.key_id)
+    if key is None or key.deleted or key.certificate is None:
+        raise CertificateNotFound(f"{places.called(command.key_id)} does not exist")
+    record, changes = key.certificate, dict[RecordName, Record | None]()
+    if command.policy is not None:
+        if command.policy_before not in {"", record.policy}:
+            raise KeyChanged(
+                f"the policy of {places.called(key.key_id)} was changed by another request: try again"
+            )
+        _check_pending_key(record, command.policy)
+        updated_ms = max(command.time_ms, record.policy_created_ms)
+        record = replace(record, policy=command.policy, policy_updated_ms=updated_ms)
+    if command.operation is not None:
+        pending = record.pending
+        if pending is None or pending.request_id != command.operation.request_id:
+            raise KeyChanged("the certificate operation was replaced or deleted by another request")
+        if not command.forget and not pending.waits:
+            raise InvalidField(
+                "the certificate operation has already finished", field="cancellation_requested"
+            )
+        ended = command.forget or not command.operation.waits
+        if pending.waits and ended and pending.version_id not in key.version_ids:
+            changes[version_name(key.key_id, pending.version_id)] = None
+        record = replace(record, pending=None if command.forget else command.operation)
+    changed = replace(key, certificate=record)
+    changes[key_name(key.key_id)] = changed
+    if command.policy is not None:
+        pool_limits.check_bytes(view, changes)
+    version = view.get(version_name(key.key_id, key.version_ids[-1]))
+    assert isinstance(version, KeyVersionRecord)
+    return CertificateReply(changed, version, vaults.retention_of(view, key.key_id)), changes
+
+
+def shared(record: CertificateRecord | None, policy: str, time_ms: int) -> CertificateRecord:
+    """Return the record that all versions share, with its timestamps updated if the policy changed."""
+    if record is None:
+        return CertificateRecord(policy, time_ms, time_ms)
+    if record.policy == policy:
+        return record
+    return replace(record, policy=policy, policy_updated_ms=max(time_ms, record.policy_created_ms))

@@ -1,0 +1,1 @@
+"""Rules for the pool as a whole: membership, leases, epochs, restores, load and store space."""

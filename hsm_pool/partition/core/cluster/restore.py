@@ -1,0 +1,284 @@
+"""Pure logic for restores. Staged records either replace all keys and roles or are all discarded.
+
+::
+
+    STAGING ──commit──► REMOVING ──► PLACING ──► DONE
+       └─────cancel───► CANCELLING ──► CANCELLED
+
+An etcd transaction holds about a hundred records, and a pool has thousands. The commit or cancel decision is
+therefore one transaction, and the work follows in batches that any partition can continue. No key is served
+until the restore ends. The caller who restores keeps their role assignments in addition to the backup's, and
+the custom roles that those refer to stay unchanged, so the caller is never locked out.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+
+from hsm_pool.errors import KeyExists, RestoreState
+from hsm_pool.partition.core.commands import (
+    AdvanceRestore,
+    CancelRestore,
+    CommitRestore,
+    RestoreKey,
+    StageRecords,
+    StartRestore,
+)
+from hsm_pool.partition.core.model import (
+    RESTORE,
+    KeyRecord,
+    PrincipalRecord,
+    Record,
+    RecordName,
+    Restorable,
+    RestorePhase,
+    RestoreRecord,
+    RoleDefinitionRecord,
+    StagedRecord,
+    bytes_about,
+    key_name,
+    name_of,
+    principal_name,
+    role_definition_name,
+    version_name,
+)
+from hsm_pool.partition.core.objects import key_names, places, pool_limits
+from hsm_pool.partition.core.objects.places import ObjectKind
+from hsm_pool.partition.core.state import Changes, View
+
+BATCH_RECORDS = 50
+"""Records that one command stages, removes or applies. Together with their deletes they fit a transaction."""
+
+BATCH_BYTES = 256 * 1024
+"""Approximate maximum size of one batch."""
+
+_ALL = 2**32
+"""More records than any pool has."""
+
+
+def restore_of(view: View) -> RestoreRecord | None:
+    """Return the restore in progress or the most recent one, or None if there has been none."""
+    record = view.get(RESTORE)
+    return record if isinstance(record, RestoreRecord) else None
+
+
+def refuse_while_restoring(view: View) -> None:
+    """Reject an operation that depends on keys while a full restore is in progress.
+
+    Raises:
+        RestoreState: A restore is in progress.
+    """
+    restore = restore_of(view)
+    if restore and not restore.phase.over:
+        raise RestoreState(
+            "the pool is being restored: requests are rejected until the restore ends",
+            phase=restore.phase.name,
+        )
+
+
+def apply(
+    command: StartRestore | StageRecords | CommitRestore | CancelRestore | AdvanceRestore, view: View
+) -> Changes:
+    """Validate a full-restore command and return its record changes.
+
+    Raises:
+        RestoreState: The restore is not in the phase that the command requires.
+    """
+    match command:
+        case StartRestore():
+            return _start(command, view)
+        case StageRecords():
+            return _stage(command, view)
+        case CommitRestore():
+            return _commit(command, view)
+        case CancelRestore():
+            return _cancel(command, view)
+        case AdvanceRestore():
+            return _advance(command, view)
+
+
+def _start(command: StartRestore, view: View) -> Changes:
+    """Start a restore in the STAGING phase."""
+    refuse_while_restoring(view)
+    return {
+        RESTORE: RestoreRecord(
+            command.restore_id,
+            RestorePhase.STAGING,
+            command.manifest,
+            command.parts,
+            principals=command.principals,
+        )
+    }
+
+
+def _stage(command: StageRecords, view: View) -> Changes:
+    """Stage records. A retry overwrites them with the same values."""
+    restore = _in_phase(view, command.restore_id, RestorePhase.STAGING)
+    changes: dict[RecordName, Record | None] = {}
+    for record in command.records:
+        staged = StagedRecord(record)
+        changes[name_of(staged)] = staged
+    pool_limits.check_staged_bytes(view, changes)
+    if command.last:
+        changes[RESTORE] = replace(restore, staged_parts=restore.staged_parts | {command.part})
+    return changes
+
+
+def _commit(command: CommitRestore, view: View) -> Changes:
+    """Commit to the staged records. Idempotent."""
+    restore = restore_of(view)
+    decided = {RestorePhase.REMOVING, RestorePhase.PLACING, RestorePhase.DONE}
+    if restore and restore.restore_id == command.restore_id and restore.phase in decided:
+        return {}
+    restore = _in_phase(view, command.restore_id, RestorePhase.STAGING)
+    missing = restore.parts - len(restore.staged_parts)
+    if missing:
+        raise RestoreState(f"{missing} of {restore.parts} parts are not staged yet", phase="STAGING")
+    staged = (staged.record for staged in view.staged(_ALL))
+    own = sum(isinstance(record, KeyRecord) and not places.vault_of(record.key_id) for record in staged)
+    pool_limits.check_restored(view, own)
+    return {RESTORE: replace(restore, phase=RestorePhase.REMOVING)}
+
+
+def _cancel(command: CancelRestore, view: View) -> Changes:
+    """Cancel the restore and keep the existing keys. Idempotent."""
+    restore = restore_of(view)
+    decided = {RestorePhase.CANCELLING, RestorePhase.CANCELLED}
+    if restore and restore.restore_id == command.restore_id and restore.phase in decided:
+        return {}
+    restore = _in_phase(view, command.restore_id, RestorePhase.STAGING)
+    return {RESTORE: replace(restore, phase=RestorePhase.CANCELLING)}
+
+
+def _advance(command: AdvanceRestore, view: View) -> Changes:
+    """Process the next batch. Returns no changes if there is no work left."""
+    restore = restore_of(view)
+    if restore is None or restore.restore_id != command.restore_id:
+        return {}
+    match restore.phase:
+        case RestorePhase.REMOVING:
+            changes = removal(view, view.key_ids(BATCH_RECORDS)) or _remove_roles(view, restore)
+            return changes or {RESTORE: replace(restore, phase=RestorePhase.PLACING)}
+        case RestorePhase.PLACING | RestorePhase.CANCELLING:
+            changes = {}
+            size = 0
+            for staged in view.staged(BATCH_RECORDS):
+                size += bytes_about(staged)
+                if changes and size > BATCH_BYTES:
+                    break
+                changes[name_of(staged)] = None
+                if restore.phase is RestorePhase.PLACING:
+                    changes[name_of(staged.record)] = _placed(view, restore, staged)
+            placing = restore.phase is RestorePhase.PLACING
+            over = RestorePhase.DONE if placing else RestorePhase.CANCELLED
+            return changes or {RESTORE: replace(restore, phase=over, manifest=b"")}
+        case _:
+            return {}
+
+
+def restore_key(command: RestoreKey, view: View) -> Changes:
+    """Return the changes that restore one key, secret or certificate with all its versions."""
+    refuse_while_restoring(view)
+    for key in (command.key, *(linked for linked, _ in command.linked)):
+        existing = key_names.spellings(view, key.key_id)
+        if not existing:
+            continue
+        exact = [record for record in existing if record.key_id == key.key_id]
+        found = (exact or existing)[0]
+        same = exact and not found.deleted and set(key.version_ids) <= set(found.version_ids)
+        if command.accept_existing and same:
+            return {}
+        why = "is soft-deleted, recover or purge it" if found.deleted else "already exists"
+        raise KeyExists(
+            f"{places.called(found.key_id)} {why}: a restore never overwrites it",
+            state="deleted" if found.deleted else "active",
+            key=places.name_of(found.key_id),
+        )
+    pool_limits.check_keys(view, key_id=command.key.key_id)
+    pool_limits.check_versions(view, command.key.key_id, len(command.key.version_ids))
+    changes: dict[RecordName, Record | None] = {}
+    for key, versions in ((command.key, command.versions), *command.linked):
+        # A key from a full backup may be soft-deleted, with a purge date that has passed.
+        changes[key_name(key.key_id)] = replace(key, deleted_time_ms=0, scheduled_purge_time_ms=0)
+        for version in versions:
+            changes[version_name(version.key_id, version.version_id)] = version
+    pool_limits.check_bytes(view, changes)
+    _check_name_conflicts(view, command.key.key_id)
+    return changes
+
+
+def _check_name_conflicts(view: View, key_id: str) -> None:
+    """Check that a restore would not give a certificate the same name as an unrelated key or secret.
+
+    Raises:
+        KeyExists: The name is in use. The key or secret would otherwise be deleted with the certificate.
+    """
+    if not places.vault_of(key_id):
+        return
+    is_certificate = places.kind_of(key_id) is ObjectKind.CERTIFICATE
+    for kind in (ObjectKind.KEY, ObjectKind.SECRET) if is_certificate else (ObjectKind.CERTIFICATE,):
+        other = key_names.find(view, places.linked(key_id, kind))
+        if other is not None:
+            raise KeyExists(
+                f"the name is already used by {places.called(other.key_id)}",
+                state="deleted" if other.deleted else "active",
+                key=places.name_of(other.key_id),
+            )
+
+
+def removal(view: View, key_ids: Iterable[str]) -> dict[RecordName, Record | None]:
+    """Return deletes for as many of these keys, with their versions, as fit in one transaction."""
+    changes: dict[RecordName, Record | None] = {}
+    for key_id in key_ids:
+        record = view.get(key_name(key_id))
+        versions = record.stored_version_ids if isinstance(record, KeyRecord) else ()
+        if changes and len(changes) + 1 + len(versions) > 2 * BATCH_RECORDS:
+            break
+        changes[key_name(key_id)] = None
+        for version_id in versions:
+            changes[version_name(key_id, version_id)] = None
+    return changes
+
+
+def _remove_roles(view: View, restore: RestoreRecord) -> dict[RecordName, Record | None]:
+    """Delete a batch of access records, except those that the restoring caller depends on."""
+    retained = set(_retained_roles(view, restore))
+    others = (name for record in view.access_records() if (name := name_of(record)) not in retained)
+    return dict.fromkeys(itertools.islice(others, BATCH_RECORDS))
+
+
+def _retained_roles(view: View, restore: RestoreRecord) -> Iterator[RecordName]:
+    """Yield the names of the restoring caller's assignment records and of the roles that they refer to."""
+    for principal in restore.principals:
+        record = view.get(principal_name(principal))
+        if isinstance(record, PrincipalRecord):
+            yield name_of(record)
+            for assignment in record.assignments:
+                yield role_definition_name(assignment.role_definition_id)
+
+
+def _placed(view: View, restore: RestoreRecord, staged: StagedRecord) -> Restorable:
+    """Return the record to write. The restoring caller's assignments are merged with the backup's."""
+    record = staged.record
+    if isinstance(record, RoleDefinitionRecord):
+        retained_role = view.get(name_of(record))
+        # Only the caller's roles still exist. Keep them: the backup's version might lock the caller out.
+        return retained_role if isinstance(retained_role, RoleDefinitionRecord) else record
+    if not isinstance(record, PrincipalRecord) or record.principal_id not in restore.principals:
+        return record
+    retained = view.get(name_of(record))
+    before = retained.assignments if isinstance(retained, PrincipalRecord) else ()
+    restored = {(entry.role_definition_id, entry.scope) for entry in record.assignments}
+    others = tuple(entry for entry in before if (entry.role_definition_id, entry.scope) not in restored)
+    return PrincipalRecord(record.principal_id, (*record.assignments, *others))
+
+
+def _in_phase(view: View, restore_id: str, phase: RestorePhase) -> RestoreRecord:
+    restore = restore_of(view)
+    if restore is None or restore.restore_id != restore_id:
+        raise RestoreState("no restore with this id is in progress")
+    if restore.phase is not phase:
+        raise RestoreState(f"the restore is {restore.phase.name.lower()}", phase=restore.phase.name)
+    return restore

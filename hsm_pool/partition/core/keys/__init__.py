@@ -1,0 +1,1 @@
+"""Rules for keys: allowed operations, release, import, secure wrap and external keys."""

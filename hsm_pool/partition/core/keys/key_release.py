@@ -1,0 +1,102 @@
+"""Rules for which key versions may be released, and to whom (Azure Key Vault, secure key release).
+
+A version has a release policy from its creation if it is exportable or is a secure wrap key
+(:mod:`hsm_pool.partition.core.keys.secure_wrap`). No other version has one. The exportable flag never
+changes; the policy can be changed until it is marked immutable.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import replace
+from typing import Any
+
+from hsm_pool.errors import InvalidField, KeyReleaseRefused, OperationNotPermitted, ReleasePolicyImmutable
+from hsm_pool.partition.core.keys import key_use, release_policy, secure_wrap
+from hsm_pool.partition.core.keys.release_policy import PolicyNotMet, ReleasePolicy
+from hsm_pool.partition.core.model import KeyOperation, KeyReleasePolicy, KeyType, KeyVersionRecord
+from hsm_pool.partition.core.objects import places
+
+
+def check_new(
+    key_type: KeyType,
+    operations: Collection[KeyOperation],
+    exportable: bool,
+    policy: KeyReleasePolicy | None,
+) -> None:
+    """Validate the exportable flag and release policy of a new version.
+
+    Raises:
+        InvalidField: An exportable or secure wrap key has no release policy, another key has one, the policy
+            is invalid, or an AKP key is exportable (Azure defines no release format for AKP keys).
+    """
+    securely = secure_wrap.wraps_securely(operations)
+    if policy is None:
+        if exportable or securely:
+            kind = "an exportable key" if exportable else "a secure wrap key"
+            raise InvalidField(f"{kind} must have a release policy", field="release_policy")
+        return
+    if not exportable and not securely:
+        raise InvalidField("a key that is not exportable must not have a release policy", field="exportable")
+    if exportable and key_type is KeyType.AKP:
+        raise InvalidField("an AKP key cannot be exportable", field="exportable")
+    release_policy.parse(policy.data)
+
+
+def replaced(version: KeyVersionRecord, policy: KeyReleasePolicy | None) -> KeyReleasePolicy | None:
+    """Return a version's release policy after an update. A ``policy`` of None leaves it unchanged.
+
+    Raises:
+        InvalidField: The version cannot have a release policy, or the new policy is invalid.
+        ReleasePolicyImmutable: The current policy is immutable and differs from the new one.
+    """
+    old = version.release_policy
+    if policy is None or policy == old:
+        return old
+    check_new(version.key_type, version.key_operations, version.exportable, policy)
+    if old is not None and old.immutable:
+        raise ReleasePolicyImmutable(f"the release policy of {places.called(version.key_id)} is immutable")
+    return policy
+
+
+def check_exportable(version: KeyVersionRecord) -> KeyReleasePolicy:
+    """Return an exportable version's release policy. As in Azure, nbf and exp do not prevent release.
+
+    Raises:
+        OperationNotPermitted: The version is not exportable.
+        KeyNotUsable: The version is disabled.
+    """
+    if not version.exportable or version.release_policy is None:
+        raise OperationNotPermitted(f"{places.called(version.key_id)} is not exportable", operation="RELEASE")
+    key_use.check_enabled(version)
+    return version.release_policy
+
+
+def check_target(
+    policy: KeyReleasePolicy,
+    authority: str,
+    claims: Mapping[str, Any],
+    resolve_authority: Callable[[str], str] = str,
+) -> None:
+    """Check the attested claims of the target environment against a key's release policy.
+
+    Args:
+        policy: The key's release policy.
+        authority: The attestation authority that issued the claims.
+        claims: The claims from the attestation token.
+        resolve_authority: Resolves an authority name in the policy to the authority that it refers to.
+
+    Raises:
+        KeyReleaseRefused: The policy does not name the authority, or the claims do not meet it.
+    """
+    try:
+        release_policy.require(_with_authorities(policy, resolve_authority), authority, claims)
+    except PolicyNotMet:
+        raise KeyReleaseRefused from None
+
+
+def _with_authorities(policy: KeyReleasePolicy, resolve_authority: Callable[[str], str]) -> ReleasePolicy:
+    parsed = release_policy.parse(policy.data)
+    return ReleasePolicy(
+        tuple(replace(entry, authority=resolve_authority(entry.authority)) for entry in parsed.authorities)
+    )

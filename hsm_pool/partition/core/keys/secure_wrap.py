@@ -1,0 +1,66 @@
+"""Keys that wrap new keys for attested environments: secureWrapKey and secureUnwrapKey.
+
+Source: Azure Key Vault REST API (secure wrap, secure unwrap) and its clients' samples. A secure wrap key has
+no other operations, is not exportable and has a release policy. A caller who could also unwrap or decrypt
+with it would get the wrapped keys without attestation (guarantee G3).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from hsm_pool.errors import InvalidField, OperationNotPermitted
+from hsm_pool.partition.core.model import KeyOperation, KeyReleasePolicy, KeyVersionRecord
+from hsm_pool.partition.core.objects import places
+
+WRAPPED_KEY_BYTES: Final = 32
+"""The size of the generated key that is wrapped: AES-256, as in Azure."""
+
+OPERATIONS: Final = frozenset({KeyOperation.SECURE_WRAP_KEY, KeyOperation.SECURE_UNWRAP_KEY})
+
+
+def wraps_securely(operations: Collection[KeyOperation]) -> bool:
+    """Return whether the operations include secureWrapKey or secureUnwrapKey."""
+    return not OPERATIONS.isdisjoint(operations)
+
+
+def check_new(operations: Collection[KeyOperation], *, exportable: bool) -> None:
+    """Check that a new secure wrap key has no other operations and cannot leave the pool.
+
+    Raises:
+        InvalidField: The key has another operation or is exportable.
+    """
+    if not wraps_securely(operations):
+        return
+    if not OPERATIONS.issuperset(operations):
+        raise InvalidField("a secure wrap key must have no other operations", field="key_operations")
+    if exportable:
+        raise InvalidField("a secure wrap key cannot be exportable", field="attributes.exportable")
+
+
+def check_changed(old: Collection[KeyOperation], new: Collection[KeyOperation]) -> None:
+    """Validate an update to a version's key operations.
+
+    Raises:
+        InvalidField: The update would turn a secure wrap key into an ordinary key, or the reverse.
+    """
+    if wraps_securely(old) != wraps_securely(new):
+        raise InvalidField(
+            "a key cannot become or stop being a secure wrap key after it is created", field="key_operations"
+        )
+    check_new(new, exportable=False)
+
+
+def policy_of(version: KeyVersionRecord) -> KeyReleasePolicy:
+    """Return the release policy that controls who may receive the keys that a version wraps.
+
+    Raises:
+        OperationNotPermitted: The version has no release policy, so it is not a secure wrap key.
+    """
+    if version.release_policy is None:
+        raise OperationNotPermitted(
+            f"{places.called(version.key_id)} is not a secure wrap key",
+            operation=KeyOperation.SECURE_UNWRAP_KEY.name,
+        )
+    return version.release_policy

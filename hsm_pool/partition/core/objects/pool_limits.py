@@ -1,0 +1,111 @@
+"""Pool capacity limits. They are chosen at pool creation and stored, so all partitions agree on them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from hsm_pool import limits
+from hsm_pool.errors import LimitExceeded
+from hsm_pool.partition.core.model import POOL, PoolRecord, Record, stored_bytes
+from hsm_pool.partition.core.objects import places
+from hsm_pool.partition.core.state import Changes, Overlay, View
+
+
+def check_keys(view: View, added: int = 1, key_id: str = "") -> None:
+    """Check that there is room for ``added`` more objects in the vault or Managed HSM of ``key_id``.
+
+    Raises:
+        LimitExceeded: The object limit would be exceeded.
+    """
+    if vault := places.vault_of(key_id):
+        if view.key_count(vault) + added > limits.VAULT_OBJECTS_MAX:
+            raise LimitExceeded(
+                f"vault {vault} holds at most {limits.VAULT_OBJECTS_MAX} objects", limit="keys"
+            )
+        return
+    maximum = _pool(view).keys_max or limits.KEYS_MAX
+    if view.key_count("") + added > maximum:
+        raise LimitExceeded(
+            f"the pool holds at most {maximum} keys, soft-deleted ones included", limit="keys"
+        )
+
+
+def versions_per_key_max(view: View) -> int:
+    """Return the maximum number of versions of a Managed HSM key in this pool."""
+    return _pool(view).versions_per_key_max or limits.VERSIONS_PER_KEY_MAX
+
+
+def versions_max(view: View, key_id: str) -> int:
+    """Return the maximum number of versions of a Managed HSM key or a vault object."""
+    return limits.VAULT_VERSIONS_MAX if places.vault_of(key_id) else versions_per_key_max(view)
+
+
+def check_versions(view: View, key_id: str, versions: int) -> None:
+    """Check that an object may have this many versions.
+
+    Raises:
+        LimitExceeded: The version limit would be exceeded.
+    """
+    maximum = versions_max(view, key_id)
+    if versions > maximum:
+        another = f"create another {places.kind_of(key_id).word}"
+        raise LimitExceeded(
+            f"{places.called(key_id)} can have at most {maximum} versions, and versions cannot be deleted: "
+            f"{another}",
+            limit="versions",
+        )
+
+
+def check_bytes(view: View, changes: Changes) -> None:
+    """Check changes against the pool's storage limit. Changes that do not add bytes always pass.
+
+    Raises:
+        LimitExceeded: The storage limit would be exceeded.
+    """
+    if _exceeds_limit(view, changes, limits.KEYS_BYTES_MAX, "key", "version"):
+        raise LimitExceeded(
+            f"a pool's objects must not exceed {limits.KEYS_BYTES_MAX >> 20} MiB in total: purge some"
+        )
+
+
+def check_staged_bytes(view: View, changes: Changes) -> None:
+    """Check the records that a full restore stages against the staging limit.
+
+    Raises:
+        LimitExceeded: The staged records would exceed STAGED_BYTES_MAX.
+    """
+    if _exceeds_limit(view, changes, limits.STAGED_BYTES_MAX, "staged"):
+        raise LimitExceeded("the backup exceeds the pool's storage limit")
+
+
+def check_restored(view: View, keys: int) -> None:
+    """Check the number of Managed HSM keys in a full restore, which replaces all existing keys.
+
+    Raises:
+        LimitExceeded: The backup has more keys than this pool allows.
+    """
+    check_keys(view, keys - view.key_count(""))
+
+
+def check_backup(key_id: str, records: Iterable[Record]) -> None:
+    """Check that a single-object backup fits in one transaction, which restoring it requires.
+
+    Raises:
+        LimitExceeded: The object is too large.
+    """
+    if sum(map(stored_bytes, records)) > limits.TRANSACTION_BYTES_MAX - limits.CERTIFICATE_BYTES_MAX:
+        raise LimitExceeded(
+            f"{places.called(key_id)} has too many versions to back up individually: take a full backup"
+        )
+
+
+def _exceeds_limit(view: View, changes: Changes, bytes_max: int, *kinds: str) -> bool:
+    """Return whether the changes grow the records of these kinds to more than ``bytes_max``."""
+    changed = Overlay(view)
+    changed.put(changes)
+    return changed.bytes_held(*kinds) > max(bytes_max, view.bytes_held(*kinds))
+
+
+def _pool(view: View) -> PoolRecord:
+    record = view.get(POOL)
+    return record if isinstance(record, PoolRecord) else PoolRecord()

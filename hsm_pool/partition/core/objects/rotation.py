@@ -1,0 +1,214 @@
+"""Pure logic for scheduled key work: rotation policies, automatic rotation and automatic purge.
+
+Source: Azure Managed HSM, key rotation and soft delete. A policy has at most one trigger: the age of the
+latest version, or a time before it expires. :func:`due_work` finds the work that is due. The resulting
+commands check again at commit, so the work is never done twice, even if two partitions run housekeeping or
+one fails partway (guarantee G1).
+
+Azure does not define the length of a month. Here a year is 365 days and a month is 30.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Final
+
+from hsm_pool import limits
+from hsm_pool.errors import InvalidField
+from hsm_pool.partition.core.certificates import certificate_policy
+from hsm_pool.partition.core.certificates.certificate_policy import CertificatePolicy
+from hsm_pool.partition.core.model import (
+    RESTORE,
+    KeyRecord,
+    KeyVersionRecord,
+    RestoreRecord,
+    RotationPolicy,
+    VaultRecord,
+    key_name,
+    vault_name,
+    version_name,
+)
+from hsm_pool.partition.core.objects import places, pool_limits
+from hsm_pool.partition.core.state import State
+
+DAY_MS: Final = 24 * 3600 * 1000
+_DURATION = re.compile(r"P(?:([0-9]{1,5})Y)?(?:([0-9]{1,5})M)?(?:([0-9]{1,5})W)?(?:([0-9]{1,5})D)?")
+_UNIT_DAYS = (365, 30, 7, 1)
+
+
+@dataclass(frozen=True, slots=True)
+class PurgeDue:
+    """A soft-deleted object whose retention period has ended."""
+
+    key_id: str
+
+
+@dataclass(frozen=True, slots=True)
+class RotationDue:
+    """A key that is due for rotation, or a certificate that is due for renewal."""
+
+    key_id: str
+    newest: KeyVersionRecord
+
+
+DueAction = PurgeDue | RotationDue
+
+
+def duration_days(text: str, field: str) -> int:
+    """Convert an ISO 8601 duration of years, months, weeks and days to a number of days.
+
+    Raises:
+        InvalidField: The duration is malformed, zero or longer than a century.
+    """
+    match = _DURATION.fullmatch(text)
+    numbers = match.groups() if match else ("0",) * len(_UNIT_DAYS)
+    days = sum(int(number or 0) * unit for number, unit in zip(numbers, _UNIT_DAYS, strict=True))
+    if not 0 < days <= limits.ROTATION_DAYS_MAX:
+        raise InvalidField(
+            "a duration must be ISO 8601 in whole days, such as P90D or P2Y, from 1 to "
+            f"{limits.ROTATION_DAYS_MAX} days",
+            field=field,
+        )
+    return days
+
+
+def checked(policy: RotationPolicy, *, in_vault: bool) -> RotationPolicy | None:
+    """Validate a rotation policy against Azure's rules. Return it, or None if it is empty.
+
+    Raises:
+        InvalidField: A duration is invalid or too short, or the policy has two rotation triggers.
+    """
+    age_min = limits.VAULT_ROTATION_DAYS_MIN if in_vault else limits.ROTATION_DAYS_MIN
+    expiry = duration_days(policy.expiry_time, "policy.expiry_time") if policy.expiry_time else 0
+    if expiry and expiry < limits.ROTATION_DAYS_MIN:
+        raise InvalidField(
+            f"expiry_time must be at least {limits.ROTATION_DAYS_MIN} days, got {expiry}",
+            field="policy.expiry_time",
+        )
+    if policy.time_after_create and policy.time_before_expiry:
+        raise InvalidField(
+            "a rotation policy must not set both time_after_create and time_before_expiry",
+            field="policy.lifetime_actions",
+        )
+    if policy.time_after_create:
+        age = duration_days(policy.time_after_create, "policy.lifetime_actions")
+        if age < age_min:
+            raise InvalidField(
+                f"time_after_create must be at least {age_min} days, got {age}",
+                field="policy.lifetime_actions",
+            )
+    if policy.time_before_expiry:
+        before = duration_days(policy.time_before_expiry, "policy.lifetime_actions")
+        if before + age_min > expiry:
+            raise InvalidField(
+                f"expiry_time must be at least {age_min} days longer than time_before_expiry",
+                field="policy.lifetime_actions",
+            )
+    if policy.notify_before_expiry:
+        duration_days(policy.notify_before_expiry, "policy.lifetime_actions")
+    elif not (policy.expiry_time or policy.time_after_create or policy.time_before_expiry):
+        return None
+    return policy
+
+
+def expires_ms(policy: RotationPolicy | None, created_ms: int) -> int:
+    """Return the expiry that a policy gives a new version, in Unix milliseconds; 0 for none."""
+    if policy is None or not policy.expiry_time:
+        return 0
+    return created_ms + duration_days(policy.expiry_time, "policy.expiry_time") * DAY_MS
+
+
+def rotation_due(key: KeyRecord, newest: KeyVersionRecord, now_ms: int, versions_max: int) -> bool:
+    """Return whether a key's rotation policy requires a rotation now.
+
+    A disabled version is never rotated, because its successor would be a usable key that nobody enabled.
+    Neither is a version that is not yet valid, or a key that has reached its version limit.
+    """
+    policy = key.rotation_policy
+    if policy is None or key.deleted or len(key.version_ids) >= versions_max:
+        return False
+    if not newest.enabled or newest.not_before_ms > now_ms:
+        return False
+    if policy.time_after_create:
+        age = duration_days(policy.time_after_create, "policy.lifetime_actions")
+        return now_ms >= newest.created_ms + age * DAY_MS
+    if policy.time_before_expiry and newest.expires_ms:
+        before = duration_days(policy.time_before_expiry, "policy.lifetime_actions")
+        return now_ms >= newest.expires_ms - before * DAY_MS
+    return False
+
+
+def renewal_due(key: KeyRecord, newest: KeyVersionRecord, now_ms: int) -> bool:
+    """Return whether a certificate's policy requires a renewal now."""
+    record = key.certificate
+    if (
+        record is None
+        or key.deleted
+        or not newest.enabled
+        or len(key.version_ids) >= limits.VAULT_VERSIONS_MAX
+    ):
+        return False
+    if record.pending and record.pending.waits:
+        return False
+    due_ms = certificate_policy.renewal_due_ms(
+        _policy(record.policy), newest.not_before_ms, newest.expires_ms
+    )
+    return due_ms is not None and now_ms >= due_ms
+
+
+@lru_cache(maxsize=1_024)
+def _policy(text: str) -> CertificatePolicy:
+    return certificate_policy.of_document(json.loads(text))
+
+
+def purge_due(key: KeyRecord, now_ms: int) -> bool:
+    """Return whether a soft-deleted key's retention period has ended."""
+    return key.deleted and now_ms >= key.scheduled_purge_time_ms
+
+
+def _vault_deleted(state: State, key_id: str) -> bool:
+    """Return whether a key is in a soft-deleted vault, where rotation waits until the vault is recovered."""
+    vault = state.get(vault_name(places.vault_of(key_id)))
+    return isinstance(vault, VaultRecord) and vault.deleted
+
+
+def due_work(state: State, now_ms: int, after: str = "") -> tuple[list[DueAction], str]:
+    """Scan the next batch of keys for purges, rotations and renewals that are due.
+
+    Args:
+        state: The applied state.
+        now_ms: A time that a majority of the partitions agrees on, Unix milliseconds.
+        after: The key id at which the previous pass stopped; "" starts from the beginning.
+
+    Returns:
+        At most DUE_ACTIONS_PER_PASS actions from at most DUE_KEYS_PER_PASS keys, and the key id to continue
+        after, which is "" when there are no more keys.
+    """
+    actions: list[DueAction] = []
+    restore = state.get(RESTORE)
+    if isinstance(restore, RestoreRecord) and not restore.phase.over:
+        return actions, after
+    key_ids = state.key_ids_after(after, limits.DUE_KEYS_PER_PASS)
+    for key_id in key_ids:
+        key = state.get(key_name(key_id))
+        if not isinstance(key, KeyRecord):
+            continue
+        newest = state.get(version_name(key_id, key.version_ids[-1]))
+        if purge_due(key, now_ms):
+            actions.append(PurgeDue(key_id))
+        elif (
+            isinstance(newest, KeyVersionRecord)
+            and (
+                rotation_due(key, newest, now_ms, pool_limits.versions_max(state, key_id))
+                or renewal_due(key, newest, now_ms)
+            )
+            and not _vault_deleted(state, key_id)
+        ):
+            actions.append(RotationDue(key_id, newest))
+        if len(actions) == limits.DUE_ACTIONS_PER_PASS:
+            return actions, key_id
+    more = len(key_ids) == limits.DUE_KEYS_PER_PASS
+    return actions, key_ids[-1] if more else ""

@@ -1,0 +1,232 @@
+"""Pure logic for the vault lifecycle: create, update, soft-delete, recover and purge.
+
+A vault can hold more records than one transaction can delete. A purge therefore starts with one transaction
+that makes the contents inaccessible, and deletes them in batches that any partition can continue.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from hsm_pool import limits
+from hsm_pool.errors import (
+    CertificateNotFound,
+    InvalidField,
+    KeyChanged,
+    LimitExceeded,
+    PurgeProtected,
+    VaultExists,
+    VaultNotFound,
+)
+from hsm_pool.partition.core.access import role_management, roles
+from hsm_pool.partition.core.cluster import restore
+from hsm_pool.partition.core.commands import (
+    AdvanceVaultPurge,
+    CreateRoleAssignment,
+    CreateVault,
+    DeleteVault,
+    PurgeDeletedVault,
+    RecoverDeletedVault,
+    UpdateVault,
+    VaultReply,
+)
+from hsm_pool.partition.core.model import (
+    POOL,
+    AccessPolicy,
+    PoolRecord,
+    Record,
+    RecordName,
+    Retention,
+    VaultRecord,
+    vault_name,
+)
+from hsm_pool.partition.core.objects import places, rotation
+from hsm_pool.partition.core.state import Changes, Overlay, View
+
+VaultCommand = (
+    CreateVault | UpdateVault | DeleteVault | RecoverDeletedVault | PurgeDeletedVault | AdvanceVaultPurge
+)
+
+
+def apply(command: VaultCommand, view: View) -> tuple[VaultReply, Changes]:
+    """Validate a vault command and return its reply and record changes.
+
+    Raises:
+        MHSMError: The command is rejected.
+    """
+    reply, changes = _dispatch(command, view)
+    held = view.key_count(reply.vault.name) if reply.vault else 0
+    return replace(reply, object_count=held), changes
+
+
+def _dispatch(command: VaultCommand, view: View) -> tuple[VaultReply, Changes]:
+    if isinstance(command, AdvanceVaultPurge):
+        return _advance(command, view)
+    restore.refuse_while_restoring(view)
+    match command:
+        case CreateVault():
+            return _create(command, view)
+        case UpdateVault():
+            return _update(command, view)
+        case DeleteVault():
+            found = vault(view, command.name)
+            purge_ms = command.time_ms + found.recoverable_days * rotation.DAY_MS
+            return _changed(replace(found, deleted_time_ms=command.time_ms, scheduled_purge_time_ms=purge_ms))
+        case RecoverDeletedVault():
+            found = deleted_vault(view, command.name)
+            return _changed(replace(found, deleted_time_ms=0, scheduled_purge_time_ms=0))
+        case PurgeDeletedVault():
+            found = deleted_vault(view, command.name)
+            if found.purge_protection and not purge_due(found, command.time_ms):
+                raise PurgeProtected(
+                    f"purge protection is on: vault {found.name} cannot be purged before its scheduled "
+                    "purge date"
+                )
+            return _changed(replace(found, purging=True))
+
+
+def vault(view: View, name: str) -> VaultRecord:
+    """Return a vault that is not deleted.
+
+    Raises:
+        VaultNotFound: The vault does not exist or is soft-deleted.
+    """
+    found = view.get(vault_name(name))
+    if not isinstance(found, VaultRecord):
+        raise VaultNotFound(f"there is no vault {name}")
+    if found.deleted:
+        raise VaultNotFound(f"vault {name} is soft-deleted: recover or purge it")
+    return found
+
+
+def deleted_vault(view: View, name: str) -> VaultRecord:
+    """Return a soft-deleted vault that can still be recovered.
+
+    Raises:
+        VaultNotFound: The vault does not exist, is not deleted or is being purged.
+    """
+    found = view.get(vault_name(name))
+    if not isinstance(found, VaultRecord) or not found.deleted or found.purging:
+        raise VaultNotFound(f"there is no soft-deleted vault {name}")
+    return found
+
+
+def all_vaults(view: View) -> list[VaultRecord]:
+    """Return all vaults by name, soft-deleted ones included."""
+    found = [record for record in view.access_records() if isinstance(record, VaultRecord)]
+    return sorted(found, key=lambda record: record.name)
+
+
+def retention_of(view: View, key_id: str = "") -> Retention:
+    """Return the soft-delete settings for an object: its vault's, or the pool's for a Managed HSM key."""
+    if name := places.vault_of(key_id):
+        return vault(view, name).retention
+    record = view.get(POOL)
+    return (record if isinstance(record, PoolRecord) else PoolRecord()).retention
+
+
+def purge_due(found: VaultRecord, now_ms: int) -> bool:
+    """Return whether a soft-deleted vault's retention period has ended."""
+    return found.deleted and now_ms >= found.scheduled_purge_time_ms
+
+
+def due(view: View, now_ms: int) -> list[PurgeDeletedVault | AdvanceVaultPurge]:
+    """Return the commands that start purging expired vaults and continue purges in progress."""
+    found: list[PurgeDeletedVault | AdvanceVaultPurge] = []
+    for record in all_vaults(view):
+        if record.purging:
+            found.append(AdvanceVaultPurge(record.name))
+        elif purge_due(record, now_ms):
+            found.append(PurgeDeletedVault(now_ms, record.name))
+    return found
+
+
+def check_policies(policies: Sequence[AccessPolicy]) -> None:
+    """Check the number of a vault's access policies.
+
+    Raises:
+        InvalidField: There are more than ACCESS_POLICIES_MAX.
+    """
+    if len(policies) > limits.ACCESS_POLICIES_MAX:
+        raise InvalidField(
+            f"a vault must have at most {limits.ACCESS_POLICIES_MAX} policies, got {len(policies)}",
+            field="policies",
+        )
+
+
+def with_policies(
+    before: Sequence[AccessPolicy], new: Sequence[AccessPolicy], *, keep_empty: bool = False
+) -> tuple[AccessPolicy, ...]:
+    """Return the policies with those of some principals replaced in place; an empty one removes them."""
+    pending = {policy.principal_id: policy for policy in new if policy.permissions or keep_empty}
+    named = {policy.principal_id for policy in new}
+    result = []
+    for policy in before:
+        if policy.principal_id not in named:
+            result.append(policy)
+        elif policy.principal_id in pending:
+            result.append(pending.pop(policy.principal_id))
+    return (*result, *pending.values())
+
+
+def _changed(record: VaultRecord) -> tuple[VaultReply, Changes]:
+    return VaultReply(record), {vault_name(record.name): record}
+
+
+def _create(command: CreateVault, view: View) -> tuple[VaultReply, Changes]:
+    name = command.vault.name
+    existing = view.get(vault_name(name))
+    if isinstance(existing, VaultRecord):
+        if existing.purging:
+            raise VaultExists(f"vault {name} is being purged: try again", state="deleted")
+        if existing.deleted:
+            raise VaultExists(f"vault {name} is soft-deleted: recover or purge it", state="deleted")
+        raise VaultExists(f"vault {name} already exists", state="active")
+    if len(all_vaults(view)) >= limits.VAULTS_MAX:
+        raise LimitExceeded(f"the pool already has the maximum of {limits.VAULTS_MAX} vaults", limit="vaults")
+    changed = Overlay(view)
+    changed.put({vault_name(name): command.vault})
+    for assignment in command.assignments:
+        changed.put(role_management.apply(CreateRoleAssignment(assignment), changed)[1])
+    return VaultReply(command.vault), changed.changes
+
+
+def _update(command: UpdateVault, view: View) -> tuple[VaultReply, Changes]:
+    found = vault(view, command.name)
+    if command.made_from is not None and command.made_from != found:
+        raise KeyChanged(f"vault {found.name} was changed by another request: try again")
+    given = {
+        name: value
+        for name in UpdateVault.__slots__
+        if name not in {"name", "replace_policies", "made_from"}
+        and (value := getattr(command, name)) is not None
+    }
+    if found.purge_protection:
+        given["purge_protection"] = True
+    if "policies" in given:
+        if not command.replace_policies:
+            given["policies"] = with_policies(found.policies, given["policies"])
+        check_policies(given["policies"])
+    if "issuers" in given:
+        for name, text in given["issuers"].items():
+            if not text and name not in found.issuers:
+                raise CertificateNotFound(f"there is no issuer {name}", what="CertificateIssuer")
+        known = {**found.issuers, **given["issuers"]}
+        given["issuers"] = {name: text for name, text in known.items() if text}
+    if "addresses" in given:
+        given["addresses"] = given["addresses"].networks
+    return _changed(replace(found, **given))
+
+
+def _advance(command: AdvanceVaultPurge, view: View) -> tuple[VaultReply, Changes]:
+    """Delete the next batch of a vault's objects, and finally the vault. Does nothing once it is gone."""
+    found = view.get(vault_name(command.name))
+    if not isinstance(found, VaultRecord) or not found.purging:
+        return VaultReply(None), {}
+    held = view.key_ids_of_vault(found.name, restore.BATCH_RECORDS)
+    changes: dict[RecordName, Record | None] = restore.removal(view, held)
+    if not changes:
+        changes = {vault_name(found.name): None}
+        changes.update(role_management.without_scope(view, roles.vault_scope(found.name)))
+    return VaultReply(found), changes

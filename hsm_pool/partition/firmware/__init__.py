@@ -1,0 +1,1 @@
+"""Firmware images: their measurement, download, verification and rollback."""

@@ -1,0 +1,43 @@
+"""The measurement of a partition's code: a single digest over its modules."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator
+from pathlib import Path
+
+PACKAGES = ("hsm_pool", "security_domain", "mhsm")
+"""The packages that contain a partition's own code. Third-party libraries count as part of the machine."""
+INSIDE = frozenset({"partition", "common", "__init__.py", "errors.py", "limits.py"})
+"""The entries of hsm_pool that a partition imports. Only these are measured and packed into firmware."""
+MANIFEST = "firmware.json"
+"""The manifest file next to an image's packages. The installed distribution has none."""
+
+
+def files_of(package: str, root: Path) -> Iterator[Path]:
+    """Yield the files below a package's directory that belong to a partition, in order."""
+    for path in sorted(root.rglob("*")):
+        if package != "hsm_pool" or path.relative_to(root).parts[0] in INSIDE:
+            yield path
+
+
+def measure(roots: dict[str, Path], manifest: bytes = b"") -> bytes:
+    """Return SHA-384 over the sorted (path, SHA-384) of all modules, and the image's manifest.
+
+    All modules of an image are measured, because any of them could be imported.
+
+    Args:
+        roots: Directory of each package, by its name.
+        manifest: The image's manifest; b"" for the installed distribution.
+
+    Returns:
+        48 bytes.
+    """
+    lines: list[str] = [f"{MANIFEST} {hashlib.sha384(manifest).hexdigest()}"] if manifest else []
+    for package in PACKAGES:
+        root = roots[package]
+        for path in sorted(root.rglob("*.py")) if manifest else files_of(package, root):
+            if path.suffix == ".py":
+                digest = hashlib.sha384(path.read_bytes()).hexdigest()
+                lines.append(f"{package}/{path.relative_to(root)} {digest}")
+    return hashlib.sha384("\n".join(lines).encode()).digest()

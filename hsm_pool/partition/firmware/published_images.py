@@ -1,0 +1,44 @@
+"""The firmware images that a repository's TUF targets metadata lists."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from tuf.api.metadata import Targets
+
+from hsm_pool.errors import FirmwareRefused
+from hsm_pool.partition.firmware.image import Manifest
+
+
+@dataclass(frozen=True, slots=True)
+class Published:
+    """A firmware image as described by the targets metadata."""
+
+    manifest: Manifest
+    measurement: bytes
+    length: int
+
+
+def target_path(version: int) -> str:
+    """Return the name of an image in the repository."""
+    return f"firmware-{version}.zip"
+
+
+def images_of(targets: Targets) -> dict[int, Published]:
+    """Return the images that the targets metadata lists, by version.
+
+    Raises:
+        FirmwareRefused: The custom metadata of a target is malformed or does not match its name.
+    """
+    found: dict[int, Published] = {}
+    for name, target in targets.targets.items():
+        try:
+            custom = target.unrecognized_fields["custom"]
+            manifest = Manifest(custom["version"], custom["security_version"], custom["product_id"])
+            measurement = bytes.fromhex(custom["measurement"])
+        except (KeyError, TypeError, ValueError):
+            raise FirmwareRefused("the metadata of an image is malformed") from None
+        if name != target_path(manifest.version) or len(measurement) != 48:
+            raise FirmwareRefused("the metadata of an image is malformed")
+        found[manifest.version] = Published(manifest, measurement, target.length)
+    return found

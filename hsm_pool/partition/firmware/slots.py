@@ -1,0 +1,201 @@
+"""A node's active and previous firmware images, and the rollback after failed starts.
+
+The partition stages and activates images; the node agent starts the active one. If an image is started three
+times without serving, the node rolls back to the previous image, unless that is below the pool's security
+version. A starting partition reports when it is waiting for others. If it neither serves nor reports that,
+the agent considers it hung and terminates it.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+
+import structlog
+
+from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.errors import FirmwareRefused
+from hsm_pool.partition.firmware.image import SECURITY_VERSION, Manifest, examine, unpack
+
+_log = structlog.get_logger()
+STARTS_MAX = 3
+INSTALLED = 0
+"""The version number that stands for the installed distribution instead of an image."""
+
+
+@dataclass(frozen=True, slots=True)
+class Active:
+    """The content of active.json: image versions and the number of unconfirmed starts."""
+
+    version: int = INSTALLED
+    previous: int = INSTALLED
+    """The last version that served before this one; the active version if no rollback is possible."""
+    confirmed: bool = True
+    """Whether the partition has served successfully with the active version."""
+    starts: int = 0
+    failed: int = INSTALLED
+    """The version that was most recently rolled back; 0 for none."""
+    previous_measurement: str = ""
+    """Hex measurement of the previous code, which peers may still run and which may be in no repository."""
+
+
+class Slots:
+    """The firmware images of one node. The agent and its partition never write at the same time."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._file = directory / "active.json"
+        self._waiting = directory / "waiting"
+
+    def active(self) -> Active:
+        """Read the state of the active image.
+
+        Raises:
+            FirmwareRefused: The state file is malformed.
+        """
+        try:
+            return Active(**json.loads(self._file.read_bytes()))
+        except FileNotFoundError:
+            return Active()
+        except (ValueError, TypeError):
+            raise FirmwareRefused("the firmware state file active.json is malformed") from None
+
+    def path(self, version: int) -> Path | None:
+        """Return the directory of an image, or None for the installed distribution."""
+        return None if version == INSTALLED else self._directory / "images" / str(version)
+
+    def staged(self, version: int) -> bool:
+        """Return whether an image is unpacked on this node."""
+        path = self.path(version)
+        return path is not None and path.is_dir()
+
+    def stage(self, content: bytes, manifest: Manifest, measurement: bytes) -> None:
+        """Unpack an image whose content was already verified. Idempotent.
+
+        Raises:
+            FirmwareRefused: The image does not match the manifest or the measurement.
+        """
+        path = self.path(manifest.version)
+        assert path is not None
+        found = examine(path) if path.exists() else unpack(content, path)
+        if found != (manifest, measurement):
+            shutil.rmtree(path)
+            raise FirmwareRefused("the image's manifest or measurement does not match its metadata")
+
+    def activate(self, version: int, measurement: bytes) -> None:
+        """Select a staged image for the next start.
+
+        Args:
+            version: The version of the image.
+            measurement: The measurement of the code that is running now.
+
+        Raises:
+            FirmwareRefused: The image is not staged.
+        """
+        if version != INSTALLED and not self.staged(version):
+            raise FirmwareRefused(f"version {version} is not staged")
+        state = self.active()
+        if state.version == version:
+            return
+        if state.confirmed:
+            new = Active(version, state.version, confirmed=False, previous_measurement=measurement.hex())
+        else:
+            # An unconfirmed version is not a rollback target, so keep the existing one.
+            new = replace(
+                state, version=version, confirmed=version == state.previous, starts=0, failed=INSTALLED
+            )
+        self._write(new)
+
+    def confirm(self, version: int) -> None:
+        """Record that a version has served. Does nothing if another version was activated meanwhile."""
+        state = self.active()
+        if not state.confirmed and state.version == version:
+            self._write(replace(state, confirmed=True, starts=0))
+
+    def doubt(self) -> None:
+        """Mark the active image as unconfirmed again, because its partition was replaced."""
+        state = self.active()
+        if state.version != state.previous:
+            self._write(replace(state, confirmed=False, starts=0))
+
+    def note_waiting(self) -> None:
+        """Record that this start is not hung but is waiting for a quorum, a resume or the store."""
+        if not self._waiting.exists():
+            self._replace(self._waiting, b"")
+
+    def hangs(self) -> bool:
+        """Return whether the active image has neither served nor reported waiting. Call after a timeout."""
+        return not self.active().confirmed and not self._waiting.exists()
+
+    def starting(self) -> Path | None:
+        """Count a start, roll back if the image failed too often, and return the image directory to run.
+
+        Raises:
+            FirmwareRefused: A file is not readable.
+        """
+        state = self.active()
+        self._waiting.unlink(missing_ok=True)
+        if not state.confirmed:
+            rolled_back = state.starts >= STARTS_MAX and self._can_roll_back(state)
+            if rolled_back:
+                state = replace(state, version=state.previous, confirmed=True, starts=0, failed=state.version)
+            else:
+                state = replace(state, starts=state.starts + 1)
+            self._write(state)
+            if rolled_back:
+                _log.error(
+                    "firmware given up", version=state.failed, starts=STARTS_MAX, back_to=state.version
+                )
+        return self.path(state.version)
+
+    def floor(self) -> int:
+        """Return the minimum security version that this node starts; 0 for no minimum.
+
+        Raises:
+            FirmwareRefused: The file is not readable.
+        """
+        try:
+            return int((self._directory / "floor").read_bytes())
+        except FileNotFoundError:
+            return 0
+        except ValueError:
+            raise FirmwareRefused(
+                "the file that stores the minimum security version must contain an integer"
+            ) from None
+
+    def raise_floor(self, floor: int) -> None:
+        """Raise the minimum security version, and stop using older images as rollback targets.
+
+        The partition calls this, because only its user can read the images.
+        """
+        if floor <= self.floor():
+            return
+        state = self.active()
+        if state.previous != INSTALLED and self._security_version(state.previous) < floor:
+            self._write(replace(state, previous=state.version))
+        # Written last, so that all steps are repeated after a crash.
+        self._replace(self._directory / "floor", str(floor).encode())
+
+    def _security_version(self, version: int) -> int:
+        """Return the security version of an image; 0 if the image is missing or damaged."""
+        path = self.path(version)
+        assert path is not None
+        try:
+            return examine(path)[0].security_version
+        except FirmwareRefused:
+            return 0
+
+    def _can_roll_back(self, state: Active) -> bool:
+        """Return whether a rollback target meets the floor. The installed version is the agent's own."""
+        if state.previous == INSTALLED:
+            return self.floor() <= SECURITY_VERSION
+        return state.previous != state.version
+
+    def _write(self, active: Active) -> None:
+        self._replace(self._file, json.dumps(asdict(active)).encode())
+
+    def _replace(self, file: Path, content: bytes) -> None:
+        self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        write_atomically(file, content, 0o666)  # reduced by the umask

@@ -1,0 +1,165 @@
+"""Firmware downloads, which each partition fetches and verifies itself (G5).
+
+The partition takes only a version number from the fabric controller. It trusts the repository only as far as
+the TUF metadata chains to the root that was pinned at provisioning. Content that is unsigned, swapped, rolled
+back, frozen or of the wrong length is rejected.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from io import FileIO
+from pathlib import Path
+from urllib.parse import unquote, urlsplit
+
+from tuf.api.exceptions import DownloadError, DownloadHTTPError, RepositoryError
+from tuf.api.metadata import Metadata, Targets
+from tuf.ngclient import FetcherInterface, Updater, UpdaterConfig
+
+from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.regular_files import open_regular_file
+from hsm_pool.errors import FirmwareRefused
+from hsm_pool.partition.firmware.image import IMAGE_BYTES_MAX
+from hsm_pool.partition.firmware.published_images import Published, images_of, target_path
+
+_METADATA_BYTES_MAX = 512 * 1024
+_CHUNK_BYTES = 64 * 1024
+
+
+class _Files(FetcherInterface):
+    """Reads file URLs below one directory."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory.resolve()
+
+    def _fetch(self, url: str) -> Iterator[bytes]:
+        path = Path(unquote(urlsplit(url).path)).resolve()
+        if urlsplit(url).scheme != "file" or not path.is_relative_to(self._directory):
+            raise DownloadError("the URL must point to a file inside the firmware repository")
+        try:
+            # A hostile repository could contain a pipe or a device, which would block forever.
+            descriptor = open_regular_file(path, os.O_RDONLY)
+        except FileNotFoundError:
+            raise DownloadHTTPError("no such file", 404) from None
+        return self._chunks(FileIO(descriptor))
+
+    @staticmethod
+    def _chunks(stream: FileIO) -> Iterator[bytes]:
+        with stream:
+            while chunk := stream.read(_CHUNK_BYTES):
+                yield chunk
+
+
+@contextmanager
+def _verified() -> Iterator[None]:
+    """Convert any repository error into FirmwareRefused."""
+    try:
+        yield
+    except (RepositoryError, DownloadError, OSError, ValueError, RuntimeError) as error:
+        # A loop of symbolic links is a RuntimeError.
+        raise FirmwareRefused(
+            f"the firmware repository failed verification: {type(error).__name__}"
+        ) from None
+
+
+class _Client(Updater):
+    """A TUF client that never moves files between directories.
+
+    The default client writes root metadata in another directory and then moves it. Landlock ABI 1 (Linux 5.13
+    to 5.18) denies such moves regardless of the rules.
+    """
+
+    def _persist_file(self, filename: str, data: bytes) -> None:
+        write_atomically(Path(filename), data)
+
+
+class FirmwareSource:
+    """A partition's client for a firmware repository.
+
+    Args:
+        repository: Directory of the repository.
+        state: Directory that caches verified metadata, which prevents rollback to older metadata.
+        root: The pinned TUF root metadata.
+    """
+
+    def __init__(self, repository: Path, state: Path, root: bytes) -> None:
+        self._repository = repository
+        self._state = state
+        self._root = root
+
+    def refresh(self) -> None:
+        """Download and verify the newest metadata, which :meth:`known` then returns.
+
+        Raises:
+            FirmwareRefused: The metadata does not verify or has expired.
+        """
+        with _verified():
+            self._updater().get_targetinfo(target_path(1))  # any target name loads the targets metadata
+
+    def fetch(self, version: int) -> tuple[Published, bytes]:
+        """Download an image and verify it against fresh metadata.
+
+        Raises:
+            FirmwareRefused: The version does not exist, or the image or its metadata does not verify.
+        """
+        name = target_path(version)
+        with _verified():
+            updater = self._updater()
+            target = updater.get_targetinfo(name)
+            if target is None:
+                raise FirmwareRefused(f"the repository has no version {version}")
+            published = images_of(Targets(targets={name: target}))[version]
+            if target.length > IMAGE_BYTES_MAX:
+                raise FirmwareRefused(
+                    f"a firmware image must be at most {IMAGE_BYTES_MAX} bytes, got {target.length}"
+                )
+            with tempfile.NamedTemporaryFile(dir=self._state) as file:
+                updater.download_target(target, file.name)
+                return published, Path(file.name).read_bytes()
+
+    def known(self) -> dict[int, Published]:
+        """Return the images in the last verified metadata, by version; {} before the first refresh.
+
+        Expiry is ignored, so running peers are still admitted while the repository is unavailable.
+
+        Raises:
+            FirmwareRefused: The cached metadata is not readable.
+        """
+        path = self._state / "targets.json"
+        if not path.exists():
+            return {}
+        try:
+            targets = Metadata[Targets].from_file(str(path)).signed
+        except (RepositoryError, OSError, ValueError) as error:
+            raise FirmwareRefused(
+                f"the cached firmware metadata is not readable: {type(error).__name__}"
+            ) from None
+        return images_of(targets)
+
+    def _updater(self) -> Updater:
+        """Return an updater with fresh metadata."""
+        self._state.mkdir(mode=0o700, parents=True, exist_ok=True)
+        # The TUF library downloads into temporary files, and Landlock denies access to /tmp.
+        tempfile.tempdir = str(self._state)
+        config = UpdaterConfig(
+            max_root_rotations=32,
+            max_delegations=1,
+            root_max_length=_METADATA_BYTES_MAX,
+            snapshot_max_length=_METADATA_BYTES_MAX,
+            targets_max_length=_METADATA_BYTES_MAX,
+        )
+        base = self._repository.resolve().as_uri()
+        updater = _Client(
+            str(self._state),
+            f"{base}/metadata/",
+            str(self._state),
+            f"{base}/targets/",
+            fetcher=_Files(self._repository),
+            config=config,
+            bootstrap=self._root,
+        )
+        updater.refresh()
+        return updater

@@ -1,0 +1,257 @@
+"""Builds the three encrypted records of a certificate version: the certificate, its key and its secret."""
+
+from __future__ import annotations
+
+import base64
+import os
+import uuid
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from cryptography.hazmat.primitives.serialization import load_der_private_key, load_der_public_key
+
+from hsm_pool.common.secret import SecretBytes
+from hsm_pool.partition.core.certificates import certificate_issuers, certificate_policy, certificates
+from hsm_pool.partition.core.certificates.certificate_policy import PKCS12, SELF, UNKNOWN, CertificatePolicy
+from hsm_pool.partition.core.commands import StoreCertificate
+from hsm_pool.partition.core.model import (
+    Curve,
+    KeyOrigin,
+    KeyRecord,
+    KeyType,
+    KeyVersionRecord,
+    PendingCertificate,
+    VaultRecord,
+)
+from hsm_pool.partition.core.objects import places
+from hsm_pool.partition.core.objects.places import ObjectKind
+from hsm_pool.partition.crypto.key_generation import KeyGenerator, KeyMaterial
+from hsm_pool.partition.pki import certificate_files, certificate_reading, pfx
+from hsm_pool.partition.pki import certificates as x509
+from hsm_pool.partition.pki.certificates import PrivateKey
+from hsm_pool.partition.store import vault_authority
+from hsm_pool.partition.store.sealing import PoolKeys, open_version, seal_material
+from mhsm.record.v1 import record_pb2
+
+_SECRET_KIND: Final = KeyType.OCT, Curve.NONE, 0
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class NewCertificate:
+    """A certificate version that has not been stored yet."""
+
+    key_id: str
+    policy: CertificatePolicy
+    material: KeyMaterial
+    chain: tuple[bytes, ...] = ()
+    """The chain as DER. It is empty while issuance is pending."""
+    request: bytes = b""
+    version_id: str = field(default_factory=lambda: os.urandom(16).hex())
+    enabled: bool = True
+    tags: Mapping[str, str] = field(default_factory=dict)
+    empty_tags: bool = False
+    keep_order: bool = False
+    created_ms: int = 0
+
+
+def private_key(material: SecretBytes) -> PrivateKey:
+    """Parse a certificate's private key from PKCS #8 DER."""
+    # It was validated when it was imported or generated; RSA validation holds the GIL for up to 0.3 s.
+    key = load_der_private_key(material.reveal(), None, unsafe_skip_rsa_key_validation=True)
+    assert isinstance(key, PrivateKey)
+    return key
+
+
+def versions(keys: PoolKeys, new: NewCertificate, now_ms: int) -> tuple[KeyVersionRecord, ...]:
+    """Build the certificate's version record and, if it is issued, those of its key and secret."""
+    material, is_issued = new.material, bool(new.chain)
+    times = (0, 0)
+    if is_issued:
+        leaf = certificate_reading.leaf(new.chain, material.public_key_der)
+        found = certificate_reading.facts(leaf or new.chain[0])
+        times = found.not_before_ms, found.expires_ms
+    content = record_pb2.CertificateContent(
+        private_key=b"" if is_issued else material.material.reveal(),
+        chain=new.chain,
+        request=new.request,
+        disabled=not (is_issued or new.enabled),
+    )
+    kind = material.key_type, material.curve, material.size_bits
+
+    def version(key_id: str, data: bytes, *, secret: bool = False) -> KeyVersionRecord:
+        key_type, curve, size_bits = sealed_as = _SECRET_KIND if secret else kind
+        is_key = places.kind_of(key_id) is ObjectKind.KEY
+        return KeyVersionRecord(
+            key_id=key_id,
+            version_id=new.version_id,
+            key_type=key_type,
+            curve=curve,
+            size_bits=size_bits,
+            public_key_der=b"" if secret else material.public_key_der,
+            key_operations=certificate_policy.key_operations(new.policy) if is_key else (),
+            enabled=new.enabled and is_issued,
+            not_before_ms=times[0],
+            expires_ms=times[1],
+            created_ms=new.created_ms or now_ms,
+            updated_ms=now_ms,
+            exportable=False,
+            tags=new.tags,
+            empty_tags=new.empty_tags,
+            sealed_material=seal_material(keys, key_id, new.version_id, *sealed_as, SecretBytes(data)),
+            origin=KeyOrigin.GENERATED if new.request else KeyOrigin.IMPORTED,
+            content_type=new.policy.content_type if secret else "",
+            software=is_key and not new.policy.key_props.hsm,
+            keep_order=new.keep_order,
+        )
+
+    certificate = version(new.key_id, content.SerializeToString(deterministic=True))
+    if not is_issued:
+        return (certificate,)
+    key = version(places.linked(new.key_id, ObjectKind.KEY), material.material.reveal())
+    value = _secret_value(new)
+    secret = version(places.linked(new.key_id, ObjectKind.SECRET), value.reveal(), secret=True)
+    return certificate, key, secret
+
+
+def _secret_value(new: NewCertificate) -> SecretBytes:
+    """Build the secret's value: the chain as PEM or base64 PFX, with the key if it is exportable."""
+    key = private_key(new.material.material) if new.policy.key_props.exportable else None
+    if new.policy.content_type != PKCS12:
+        return certificate_files.as_pem(key, new.chain)
+    return SecretBytes(base64.b64encode(certificate_files.as_pfx(key, new.chain).reveal()))
+
+
+def content_of(keys: PoolKeys, version: KeyVersionRecord) -> record_pb2.CertificateContent:
+    """Decrypt a certificate version's content: its chain, CSR and any pending private key."""
+    return record_pb2.CertificateContent.FromString(open_version(keys, version).reveal())
+
+
+def material_of(keys: PoolKeys, version: KeyVersionRecord, content: bytes = b"") -> KeyMaterial:
+    """Return a version's key material. For a pending certificate, pass its private key as ``content``."""
+    material = SecretBytes(content) if content else open_version(keys, version)
+    return KeyMaterial(version.key_type, version.curve, version.size_bits, version.public_key_der, material)
+
+
+def new_material(generator: KeyGenerator, policy: CertificatePolicy, timeout_seconds: float) -> KeyMaterial:
+    """Generate the key that a policy describes.
+
+    Raises:
+        Overloaded: Key generation timed out.
+    """
+    props = policy.key_props
+    size_bits = 0 if props.key_type is KeyType.EC else props.size_bits
+    return generator.generate(props.key_type, props.curve, size_bits, timeout_seconds=timeout_seconds)
+
+
+def next_material(
+    keys: PoolKeys,
+    generator: KeyGenerator,
+    policy: CertificatePolicy,
+    before: Sequence[KeyVersionRecord],
+    timeout_seconds: float,
+) -> KeyMaterial:
+    """Return the key for the next version: the previous key if the policy reuses it, or a new one.
+
+    The policy may have changed. The previous key is not reused if its type or size differs, if it was not
+    exportable and now would be, or if it is a software key and the policy requires an HSM key.
+
+    Args:
+        keys: The pool's encryption keys.
+        generator: Generates a new key if needed.
+        policy: The policy of the next version.
+        before: The key and secret records of the previous version, if there is one.
+        timeout_seconds: The timeout for key generation.
+
+    Raises:
+        Overloaded: Key generation timed out.
+    """
+    props = policy.key_props
+    if props.reuse_key and len(before) == 2:
+        key, secret = before
+        same_kind = (key.key_type, key.curve, key.size_bits) == (
+            props.key_type,
+            props.curve,
+            props.size_bits,
+        )
+        weaker = props.hsm and key.software
+        if same_kind and not weaker and (not props.exportable or _includes_private_key(keys, secret)):
+            return material_of(keys, key)
+    return new_material(generator, policy, timeout_seconds)
+
+
+def _includes_private_key(keys: PoolKeys, secret: KeyVersionRecord) -> bool:
+    """Return whether a certificate's secret includes its private key."""
+    value = open_version(keys, secret).reveal()
+    if secret.content_type != PKCS12:
+        return b"PRIVATE KEY" in value
+    return bool(pfx.opened(base64.b64decode(value), "").keys)
+
+
+def issued(
+    keys: PoolKeys, vault: VaultRecord, policy: CertificatePolicy, material: KeyMaterial, now_ms: int
+) -> tuple[bytes, ...]:
+    """Issue a certificate from the policy's issuer and return its chain; () if it must be merged later.
+
+    Raises:
+        InvalidField: A name in the policy cannot be encoded in a certificate.
+    """
+    name, key = policy.issuer.name, private_key(material.material)
+    if name == UNKNOWN:
+        return ()
+    if name == SELF:
+        return (x509.self_signed(policy, key, now_ms),)
+    authority_key = vault_authority.key_of(keys, vault, name.lower())
+    authority = x509.authority(f"CN={vault.name} {name.lower()}", authority_key, vault.created_ms)
+    public = load_der_public_key(material.public_key_der)
+    assert isinstance(public, x509.PublicKey)
+    return x509.issued(policy, public, authority, authority_key, now_ms), authority
+
+
+def renewal(
+    keys: PoolKeys,
+    generator: KeyGenerator,
+    vault: VaultRecord,
+    key: KeyRecord,
+    newest: KeyVersionRecord,
+    before: Sequence[KeyVersionRecord],
+    now_ms: int,
+    timeout_seconds: float,
+) -> StoreCertificate:
+    """Build the command that renews a certificate with a new version.
+
+    Args:
+        keys: The pool's encryption keys.
+        generator: Generates the new key, unless the policy reuses the old one.
+        vault: The vault that holds the certificate.
+        key: The certificate's record.
+        newest: The certificate's latest version.
+        before: The key and secret records of that version.
+        now_ms: The current time in Unix milliseconds.
+        timeout_seconds: The timeout for key generation.
+
+    Raises:
+        Overloaded: Key generation timed out.
+        InvalidField: The issuer no longer exists, or the policy cannot be encoded in a certificate.
+    """
+    assert key.certificate is not None
+    policy = certificate_policy.of_json(key.certificate.policy)
+    certificate_issuers.check_issuer(vault, policy.issuer.name)
+    x509.check(policy)
+    material = next_material(keys, generator, policy, before, timeout_seconds)
+    new = NewCertificate(
+        key.key_id,
+        policy,
+        material,
+        issued(keys, vault, policy, material, now_ms),
+        x509.signing_request(policy, private_key(material.material)),
+        tags=newest.tags,
+        empty_tags=newest.empty_tags,
+        keep_order=newest.keep_order,
+    )
+    operation = PendingCertificate(uuid.uuid4().hex, new.version_id, certificates.COMPLETED)
+    shared = replace(key.certificate, pending=operation)
+    records = versions(keys, new, now_ms)
+    return StoreCertificate(
+        now_ms, records, shared, replaces=newest.version_id, keeps_policy=True, policy_before=shared.policy
+    )

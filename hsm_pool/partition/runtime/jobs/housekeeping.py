@@ -1,0 +1,146 @@
+"""The background tasks that every partition runs.
+
+They continue a committed or cancelled restore, fetch the key of a proposed epoch, and record the audit log's
+latest checkpoint and retention point on the chain (G7).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Protocol
+
+from hsm_pool import limits
+from hsm_pool.partition.audit import retention
+from hsm_pool.partition.audit.checkpoint import Note
+from hsm_pool.partition.audit.lost_logs import log_id_of
+from hsm_pool.partition.audit.record import Operation
+from hsm_pool.partition.audit.retention import KeptFrom
+from hsm_pool.partition.audit.trail import AuditTrail
+from hsm_pool.partition.core.cluster import epochs, membership
+from hsm_pool.partition.core.commands import AdvanceRestore, Command, HoldEpoch, NoteCheckpoint
+from hsm_pool.partition.core.model import (
+    RESTORE,
+    CheckpointRecord,
+    PoolRecord,
+    RestorePhase,
+    RestoreRecord,
+    checkpoint_name,
+)
+from hsm_pool.partition.deadline import Deadline, boot_time
+from hsm_pool.partition.runtime.jobs.periodic_job import PeriodicJob
+from hsm_pool.partition.store.committer import Committer, Mutation
+from hsm_pool.partition.store.replica import Replica
+
+_POLL_SECONDS = 0.25
+_DECIDED = {RestorePhase.REMOVING, RestorePhase.PLACING, RestorePhase.CANCELLING}
+
+
+class ReportFirmware(Protocol):
+    """A callback that tracks the running firmware and decides what to report about it."""
+
+    def __call__(self, pool: PoolRecord, *, serves: bool) -> Command | None:
+        """Return a command to submit, or None. ``serves`` is whether the partition holds a lease."""
+
+
+@dataclass(frozen=True, slots=True)
+class _RecordedLog:
+    """The size and retention point of one audit log, as recorded on the chain."""
+
+    size: int
+    kept: KeptFrom
+
+
+class Housekeeper(PeriodicJob):
+    """Runs the periodic tasks. Only the partition with the housekeeping role advances a restore."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        committer: Committer,
+        hold_epoch: Callable[[int], bool],
+        report_firmware: ReportFirmware,
+        trail: AuditTrail,
+    ) -> None:
+        super().__init__("housekeeper", _POLL_SECONDS)
+        self._trail = trail
+        self._note_at = boot_time() + limits.AUDIT_NOTE_SECONDS
+        self._hold_epoch = hold_epoch
+        self._asked = epochs.Asked()
+        self._report_firmware = report_firmware
+        self._replica = replica
+        self._committer = committer
+
+    def _pass(self) -> None:
+        self._report()
+        self._hold()
+        self._note_checkpoint()
+        while not self._stopping.is_set() and self._advance():
+            pass
+
+    def _report(self) -> None:
+        """Report the running firmware's security version if the pool has not recorded it."""
+        serves = self._replica.lease_remaining() > 0
+        command = self._report_firmware(self._replica.state.pool(), serves=serves)
+        if command is not None:
+            self._submit(command)
+
+    def _hold(self) -> None:
+        """Fetch the key of a proposed epoch and acknowledge it on the chain."""
+        pool, index = self._replica.state.pool(), self._replica.index
+        holds = self._replica.keys.holds(pool.next_epoch)
+        self._asked = epochs.asked(self._asked, pool, boot_time())
+        if not epochs.must_ask(self._asked, pool, index, boot_time(), holds=holds):
+            return
+        if self._hold_epoch(pool.next_epoch) and index not in pool.holders:
+            self._submit(HoldEpoch(pool.next_epoch, index))
+
+    def _note_checkpoint(self) -> None:
+        """Record this partition's audit log state on the chain, at intervals and only if it has changed.
+
+        The state is the latest checkpoint and, if old records are to be removed, the first one retained.
+        """
+        replica = self._replica
+        if boot_time() < self._note_at or replica.withdrawn:
+            return
+        self._note_at = boot_time() + limits.AUDIT_NOTE_SECONDS
+        with replica.condition:
+            sequence, known = replica.head.sequence, self._recorded_logs()
+            peers = replica.tracker.peers().values()
+        recorded = known.get(self._trail.log.log_id)
+        elsewhere = max((peer.applied_sequence for peer in peers), default=0)
+        removal = self._trail.removals.step(recorded.kept if recorded else None, sequence, elsewhere)
+        note = self._trail.worth_noting(recorded.size if recorded else 0)
+        note = note or (self._trail.history.newest_cosigned if removal else None)
+        if note is None:
+            return
+        operation = Operation("NoteCheckpoint", self._trail.identity, partition=replica.index)
+        operation.kept_from = retention.stated((log.kept for log in known.values()), removal)
+        first = (removal.first_record, removal.first_checkpoint) if removal else (0, 0)
+        self._submit(NoteCheckpoint(replica.index, note.checkpoint.number, note.text, *first), operation)
+
+    def _recorded_logs(self) -> dict[str, _RecordedLog]:
+        """Return the audit log states recorded on the chain, keyed by log ID."""
+        found = {}
+        for index in range(membership.PARTITIONS):
+            record = self._replica.state.get(checkpoint_name(index))
+            if isinstance(record, CheckpointRecord):
+                checkpoint = Note.parse(record.checkpoint).checkpoint
+                log_id = log_id_of(checkpoint)
+                kept = KeptFrom(log_id, record.first_record, record.first_checkpoint)
+                found[log_id] = _RecordedLog(checkpoint.size, kept)
+        return found
+
+    def _advance(self) -> bool:
+        """Apply one batch of the current restore, and return whether there may be more."""
+        record = self._replica.state.get(RESTORE)
+        if not isinstance(record, RestoreRecord) or record.phase not in _DECIDED:
+            return False
+        if not self._replica.is_housekeeper():
+            return False
+        self._submit(AdvanceRestore(record.restore_id))
+        return True
+
+    def _submit(self, command: Command, operation: Operation | None = None) -> None:
+        mutation = Mutation(command, operation=operation)
+        self._committer.submit(mutation, Deadline.after(limits.MUTATION_SECONDS_MAX))

@@ -1,0 +1,169 @@
+"""etcd maintenance: keeps the store from filling up, and recovers it if it does.
+
+Every partition polls the store's usage and passes it to its committer. The housekeeper partition compacts at
+intervals, and sooner after heavy writes. It defragments a member whose file approaches the quota, and disarms
+the alarm of one that reached it. None of this needs a write, so it also recovers a pool in which no lease can
+be renewed. While no partition is serving, all of them do this work: it is idempotent, and a partition whose
+next revision was compacted reloads the table.
+
+If the members' data differs, the store and its alarm are left untouched. The partition cannot tell which
+member is correct, and accepting writes again would hide what was lost.
+"""
+
+from __future__ import annotations
+
+import structlog
+
+from hsm_pool.common import etcd_versions
+from hsm_pool.common.settings import StoreSettings
+from hsm_pool.partition.core.cluster.store_space import StoreRoom
+from hsm_pool.partition.deadline import boot_time
+from hsm_pool.partition.runtime.jobs.periodic_job import PeriodicJob
+from hsm_pool.partition.store.committer import Committer
+from hsm_pool.partition.store.etcd_client import Ambiguous, EtcdClient, MemberStatus
+from hsm_pool.partition.store.replica import Replica, Stopped
+
+_log = structlog.get_logger()
+_POLL_SECONDS = 1.0
+_COMPACT_SECONDS = 60.0
+"""The compaction interval, and the minimum age of the revisions that a scheduled compaction removes.
+
+A starting partition reads everything at one revision, which takes 20 s for a full pool, and must start over
+if that revision is compacted.
+"""
+_COMPACT_FULL_SECONDS = 5.0
+"""The compaction interval for a full store. Each compaction scans all of its data."""
+_DEFRAGMENT_PAUSE_SECONDS = 30.0
+"""A member is defragmented this often at most, and all members are checked this often at least."""
+
+
+class StoreUpkeep(PeriodicJob):
+    """Compacts and defragments the store while the partition holds the pool's keys."""
+
+    def __init__(
+        self, store: EtcdClient, settings: StoreSettings, replica: Replica, committer: Committer
+    ) -> None:
+        super().__init__("store-upkeep", _POLL_SECONDS)
+        self._store = store
+        self._quota_bytes = settings.quota_bytes
+        self._own_members = bool(settings.member_peer_urls)
+        self._replica = replica
+        self._committer = committer
+        self._compacted_at = boot_time()
+        self._previous_revision = 0
+        """The highest revision that could have been compacted at the last compaction."""
+        self._least_in_use_bytes = 0
+        """The lowest usage since the last compaction, which may free its space slowly."""
+        self._defragmented_at: dict[int, float] = {}
+        self._members_checked_at = boot_time()
+        self._corrupt = False
+
+    def _pass(self) -> None:
+        if self._replica.stopped:
+            raise Stopped  # preserve a tampered store as evidence
+        try:
+            status = self._first_status()
+            if self._is_corrupt(status):
+                return
+            room = self._room(status)
+            self._committer.room = room
+            if self._replica.is_housekeeper() or not self._replica.serving():
+                self._compact(room, alarm=status.alarm)
+                if self._own_members and (status.alarm or room.defragmentation_helps or self._check_due()):
+                    self._make_room()
+        except Ambiguous as error:
+            _log.debug("store maintenance postponed", cause=str(error))
+
+    def _check_due(self) -> bool:
+        """Return whether it is time to check all members: their files can differ in size."""
+        return boot_time() >= self._members_checked_at + _DEFRAGMENT_PAUSE_SECONDS
+
+    def _is_corrupt(self, status: MemberStatus) -> bool:
+        """Return whether the members' data differs, and log it the first time."""
+        if status.corrupt and not self._corrupt:
+            _log.error("the store is corrupt", see="mhsm help trouble")
+        self._corrupt = status.corrupt
+        return status.corrupt
+
+    def _room(self, status: MemberStatus) -> StoreRoom:
+        return StoreRoom(status.size_bytes, status.in_use_bytes, self._quota_bytes)
+
+    def _first_status(self) -> MemberStatus:
+        """Return the status of the first member that responds.
+
+        Raises:
+            Ambiguous: No member responds.
+        """
+        for number in range(self._store.endpoint_count - 1):
+            try:
+                return self._store.member_status(number)
+            except Ambiguous:
+                continue
+        return self._store.member_status(self._store.endpoint_count - 1)
+
+    def _compact(self, room: StoreRoom, *, alarm: bool) -> None:
+        """Compact below what every live partition has applied, if it is time."""
+        self._least_in_use_bytes = min(self._least_in_use_bytes or room.in_use_bytes, room.in_use_bytes)
+        seconds = _COMPACT_FULL_SECONDS if alarm or room.full else _COMPACT_SECONDS
+        due = boot_time() >= self._compacted_at + seconds
+        grown = room.compaction_due(self._least_in_use_bytes)
+        if not (due or grown):
+            return
+        newest = self._replica.compaction_revision()
+        revision = (newest if alarm or room.full or grown else self._previous_revision) - 1
+        self._compacted_at, self._previous_revision = boot_time(), newest
+        self._least_in_use_bytes = 0
+        if revision > 0:
+            self._store.compact(revision)
+
+    def _make_room(self) -> None:
+        """Defragment the members that would shrink, and disarm the alarm once no member's file is full."""
+        self._members_checked_at = boot_time()
+        alarm = False
+        for number in self._store.common_order:
+            try:
+                status = self._store.member_status(number)
+            except Ambiguous as error:
+                _log.info("a store member is not responding", cause=str(error))
+                continue
+            if self._room(status).defragmentation_helps and self._may_defragment(number, status):
+                _log.warning("defragmenting a store member", size_bytes=status.size_bytes)
+                self._store.defragment(number, self._stopping)
+                status = self._store.member_status(number)
+            if self._room(status).file_full:
+                return
+            alarm = alarm or status.alarm
+        if alarm:
+            self._store.disarm()
+            _log.warning("the store accepts writes again")
+
+    def _may_defragment(self, number: int, status: MemberStatus) -> bool:
+        now = boot_time()
+        if now < self._defragmented_at.get(number, 0.0) + _DEFRAGMENT_PAUSE_SECONDS:
+            return False
+        if not all(
+            self._allows_defragmentation(other, status)
+            for other in self._store.common_order
+            if other != number
+        ):
+            return False
+        self._defragmented_at[number] = now
+        fault = etcd_versions.fault(etcd_versions.parsed(status.version))
+        if fault and fault.defragmenting:
+            _log.error("skipped defragmenting a store member", version=status.version, cause=fault.what)
+            return False
+        return True
+
+    def _allows_defragmentation(self, other: int, status: MemberStatus) -> bool:
+        """Return whether the state of member ``other`` allows this member to be defragmented.
+
+        It does not if ``other`` is defragmenting, even for a requester that has stopped waiting: two at once
+        would block the store. If ``other`` is down, it does only while the alarm already blocks writes.
+        """
+        if self._store.reads(other):
+            return True
+        try:
+            self._store.member_status(other)
+        except Ambiguous:
+            return status.alarm
+        return False

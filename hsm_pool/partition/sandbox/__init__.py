@@ -1,0 +1,1 @@
+"""Process isolation with Landlock, seccomp and related Linux features (G3)."""

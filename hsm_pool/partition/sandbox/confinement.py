@@ -1,0 +1,218 @@
+"""Landlock sandboxes for a partition and its node agent (G3).
+
+Both start child processes: the agent starts its partition and etcd member, and the partition starts its
+ceremony child. Children inherit the sandbox, so the agent keeps the access that all of them need, and each
+restricts itself further.
+
+A rule applies to the file that is at its path when the sandbox is created. Where the system may replace files
+(an upgrade, a new virtual environment), the rule covers the directory if that contains no secrets.
+:class:`HeldFiles` detects replacement of the remaining files.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import importlib.util
+import os
+import shutil
+import sys
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Final
+
+from hsm_pool.common import cloud_identity
+from hsm_pool.common.settings import Identity, NodeSettings, PartitionSettings
+from hsm_pool.partition.core.keys import host_names
+from hsm_pool.partition.sandbox import landlock
+from hsm_pool.partition.sandbox.landlock import LandlockUnavailable
+
+PACKAGES: Final = ("hsm_pool", "security_domain", "mhsm")
+
+_SYSTEM_FILES: Final = (
+    "/dev/urandom",
+    "/proc",  # access to other processes is still limited by their owner and Landlock domain
+    "/usr/share/zoneinfo",
+)
+_SYSTEM_PROGRAMS: Final = ("/lib", "/lib64", "/usr/lib")
+"""Library directories. They must be executable because they contain the dynamic loader."""
+_PROGRAM_DIRECTORIES: Final = ("bin", "sbin", ".etcd")
+"""Names of directories that contain only executables. scripts/setup creates the last one."""
+
+
+class HeldFiles:
+    """Remembers which files and directories the rules apply to, in order to detect their replacement."""
+
+    def __init__(self, paths: Iterable[Path]) -> None:
+        self._held = {path: _identity(path) for path in paths}
+
+    def replaced(self) -> list[Path]:
+        """Return the paths whose file was replaced or removed, so that the rules no longer apply to it."""
+        return [path for path, held in self._held.items() if _identity(path) != held]
+
+
+_held: HeldFiles | None = None
+"""The files that this process's rules apply to. The rules cannot be removed."""
+
+
+def _identity(path: Path) -> tuple[int, int, bool] | None:
+    """Return a file's unique identity. The kernel does not reuse the inode while a rule refers to it."""
+    try:
+        found = path.stat()
+    except OSError:
+        return None
+    # A mounted directory stays reachable by its path after it is removed, so check the link count too.
+    return found.st_dev, found.st_ino, found.st_nlink == 0
+
+
+def programs_at(program: Path) -> Path:
+    """Return the program's directory if it contains only executables (no secrets), else the program.
+
+    A rule for the directory stays valid when an upgrade replaces the program.
+    """
+    directory = program.resolve().parent
+    return directory if directory.name in _PROGRAM_DIRECTORIES else program
+
+
+def confine_partition(settings: PartitionSettings) -> bool:
+    """Sandbox this partition and its children; return whether it worked. Call before starting threads."""
+    firmware = [Path(settings.firmware.directory)] if settings.firmware else []
+    tokens = settings.tokens
+    endpoints = [settings.client_endpoint, settings.peer_endpoint]
+    endpoints += [settings.enclave_endpoint, settings.node_endpoint, settings.metrics_endpoint]
+    endpoints += [settings.rest.endpoint] if settings.rest else []
+    held = _confine(
+        readable=_read_by_partition(settings),
+        executable=[],
+        writable=[Path(settings.data_directory), Path(settings.audit_directory), *firmware],
+        connect_ports=_partition_connects_to(settings),
+        bind_ports=map(_port, [*endpoints, *([tokens.endpoint] if tokens else [])]),
+    )
+    return held is not None
+
+
+def confine_agent(settings: NodeSettings, partition: PartitionSettings) -> HeldFiles | None:
+    """Sandbox this node agent and its children. Call it before starting threads.
+
+    Returns:
+        The files that the rules apply to, or None if Landlock is unavailable.
+    """
+    member = settings.store_member
+    members = (
+        [url for pair in member.initial_cluster.split(",") for url in pair.split("=")[1:]] if member else []
+    )
+    node = Path(settings.data_directory)
+    bound = [partition.client_endpoint, partition.peer_endpoint]
+    bound += [partition.enclave_endpoint, partition.node_endpoint, partition.metrics_endpoint]
+    bound += [partition.tokens.endpoint] if partition.tokens else []
+    bound += [partition.rest.endpoint] if partition.rest else []
+    bound += [member.client_url, member.peer_url] if member else []
+    return _confine(
+        # Skip paths in the node's directory: the agent cannot open all of them to create rules.
+        readable=[path for path in _read_by_partition(partition) if not path.is_relative_to(node)],
+        executable=[Path(found) for name in ("setpriv", "env") if (found := shutil.which(name))]
+        + ([Path(member.binary)] if member else []),
+        writable=[node],
+        connect_ports=[
+            *_partition_connects_to(partition),
+            *map(_port, settings.peer_node_endpoints),
+            *map(_port, members),
+            *([_port(member.client_url)] if member else []),
+        ],
+        bind_ports=map(_port, bound),
+    )
+
+
+def _confine(
+    *,
+    readable: Iterable[Path],
+    executable: Iterable[Path],
+    writable: Iterable[Path],
+    connect_ports: Iterable[int],
+    bind_ports: Iterable[int],
+) -> HeldFiles | None:
+    global _held
+    # A non-system Python needs its own library directory, or it would load the system's library.
+    python = [Path(sys.prefix, "pyvenv.cfg"), Path(sys.prefix, "lib"), Path(sys.base_prefix, "lib")]
+    python += landlock.python_directories(*PACKAGES)
+    # Child processes search the PYTHONPATH that the pool was started with.
+    python += map(Path, filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep)))
+    programs = {programs_at(path) for path in (Path(sys.executable), *executable)}
+    executable = [*sorted(programs), *map(Path, _SYSTEM_PROGRAMS)]
+    readable = [*python, *map(Path, _SYSTEM_FILES), *landlock.system_configuration(), *readable]
+    listable = list(_package_parents())
+    writable = [Path("/dev/null"), *writable]
+    held = HeldFiles([*readable, *listable, *executable, *writable])
+    try:
+        landlock.restrict(
+            readable=readable,
+            listable=listable,
+            executable=executable,
+            writable=writable,
+            connect_ports=connect_ports,
+            bind_ports=bind_ports,
+        )
+    except LandlockUnavailable:
+        return None
+    _held = held
+    return held
+
+
+def replaced() -> list[Path]:
+    """Return the paths that this process's rules no longer apply to, because the file was replaced."""
+    return _held.replaced() if _held else []
+
+
+def in_force() -> bool:
+    """Return whether Landlock is active. Only Landlock would deny listing the root directory."""
+    try:
+        os.scandir("/").close()
+    except PermissionError:
+        return True
+    return False
+
+
+def _read_by_partition(settings: PartitionSettings) -> Iterator[Path]:
+    for field in dataclasses.fields(settings):
+        value = getattr(settings, field.name)
+        if isinstance(value, Identity):
+            yield from _files_of(value)
+    yield from _files_of(settings.store.identity)
+    yield from cloud_identity.files(settings)
+    yield from map(Path, dataclasses.astuple(settings.platform))
+    yield from map(Path, dataclasses.astuple(settings.owner))
+    yield Path(settings.admission_policy_file).parent  # the owner may add a policy at any time
+    if settings.firmware:
+        yield from (Path(settings.firmware.repository), Path(settings.firmware.root_file))
+    for issuer in settings.issuers:
+        if "://" not in issuer.keys:
+            yield Path(issuer.keys).parent  # the file may be replaced
+        if issuer.keys_ca_file:
+            yield Path(issuer.keys_ca_file)
+
+
+def _files_of(identity: Identity) -> Iterator[Path]:
+    yield from map(Path, (identity.certificate_file, identity.key_file, identity.ca_file))
+
+
+def _partition_connects_to(settings: PartitionSettings) -> list[int]:
+    ports = [_port(peer.peer_endpoint) for peer in settings.peers]
+    ports += map(_port, settings.store.endpoints)
+    ports += [_port(settings.traces.endpoint)] if settings.traces else []
+    ports += [_port(issuer.keys) for issuer in settings.issuers if "://" in issuer.keys]
+    if settings.external_key_manager:
+        ports.append(host_names.endpoint(settings.external_key_manager).port)
+    return ports
+
+
+def _package_parents() -> Iterator[Path]:
+    """Yield the parent directories of the packages, which Python lists when it imports them."""
+    for package in PACKAGES:
+        spec = importlib.util.find_spec(package)
+        yield from (Path(location).parent for location in (spec and spec.submodule_search_locations) or ())
+
+
+def _port(endpoint: str) -> int:
+    """Return the port of host:port, or of a URL."""
+    _, _, rest = endpoint.rpartition("://")
+    _, _, port = rest.partition("/")[0].rpartition(":")
+    return int(port) if port.isdigit() else 443

@@ -1,0 +1,111 @@
+"""Full backup and restore jobs that use Azure Blob Storage, as Azure's clients request them.
+
+A partition has no outbound network access. It needs none, because backups are encrypted to the security
+domain. The backup courier, a service in the token issuer's process outside the trust boundary, transfers them
+using the caller's token. The courier tracks all of the pool's jobs, so any partition can report on any job.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import urllib.error
+from dataclasses import asdict, dataclass, field
+from typing import Any, Final, Literal
+
+from hsm_pool.common import issuer_server
+from hsm_pool.common.settings import PartitionSettings
+from hsm_pool.errors import BackupJobNotFound, CourierMissing, CourierUnavailable, Overloaded
+
+JOBS_PATH: Final = "/backup-jobs"
+_SECONDS: Final = 5.0
+_BYTES_MAX: Final = 64 * 1024
+_JOB_ID: Final = re.compile(r"[0-9a-f]{32}")
+
+Kind = Literal["check_backup", "backup", "check_restore", "restore", "restore_key"]
+Status = Literal["InProgress", "Succeeded", "Failed"]
+
+
+@dataclass(frozen=True, slots=True)
+class Storage:
+    """An Azure Blob Storage container and the credential for it."""
+
+    url: str
+    shared_access_signature: str = field(repr=False)
+    managed_identity: bool
+    """Whether to authenticate with the pool's managed identity."""
+
+
+@dataclass(frozen=True, slots=True)
+class BackupJob:
+    """The current status of a backup or restore job."""
+
+    job_id: str
+    status: Status
+    started_at: int
+    """Unix seconds, as is ``ended_at``."""
+    ended_at: int | None
+    folder_url: str
+    """The URL of the backup's folder; empty until the backup is complete."""
+    error_reason: str
+    """Empty unless the job failed; then the reason of an error in :mod:`hsm_pool.errors`."""
+    error_message: str
+
+
+class BackupJobs:
+    """Submits jobs to the backup courier and polls their status. Thread-safe."""
+
+    def __init__(self, settings: PartitionSettings) -> None:
+        tokens = settings.tokens
+        self._url = tokens.issuer + JOBS_PATH if tokens and settings.has_development_issuer else ""
+        self._identity = settings.client_plane
+
+    def begin(self, kind: Kind, token: str, storage: Storage, folder: str = "", key: str = "") -> BackupJob:
+        """Submit a job to the backup courier.
+
+        Args:
+            kind: The type of job.
+            token: The caller's bearer token, which the courier uses to call the pool.
+            storage: The container that holds the backups.
+            folder: The backup to restore or to check.
+            key: The key to restore, for a selective restore.
+
+        Raises:
+            CourierMissing: The pool does not run the development issuer, which hosts the courier.
+            CourierUnavailable: The courier is unreachable or rejected the request.
+            Overloaded: The courier has reached its job limit.
+        """
+        request = {"kind": kind, "token": token, "storage": asdict(storage), "folder": folder, "key": key}
+        return self._request(self._url, json.dumps(request).encode())
+
+    def get(self, job_id: str) -> BackupJob:
+        """Fetch a job's current status from the backup courier.
+
+        Raises:
+            BackupJobNotFound: The job id is unknown.
+            CourierMissing: The pool has no courier.
+            CourierUnavailable: The courier is unreachable or rejected the request.
+        """
+        if not _JOB_ID.fullmatch(job_id):
+            raise BackupJobNotFound("no such job")
+        return self._request(f"{self._url}/{job_id}", None)
+
+    def _request(self, url: str, content: bytes | None) -> BackupJob:
+        if not self._url:
+            raise CourierMissing(
+                "a pool without the development issuer cannot access Blob Storage: use mhsm backup create "
+                "and restore"
+            )
+        opener = issuer_server.opener(self._identity.ca_file, self._identity)
+        try:
+            with opener.open(url, content, timeout=_SECONDS) as response:
+                fields: dict[str, Any] = json.loads(response.read(_BYTES_MAX))
+                return BackupJob(**fields)
+        except urllib.error.HTTPError as error:
+            if error.code == 404:
+                raise BackupJobNotFound("no such job: it may have been lost in a pool restart") from None
+            if error.code == 429:
+                raise Overloaded("the backup courier has reached its job limit") from None
+            raise CourierUnavailable(f"the backup courier rejected the request (HTTP {error.code})") from None
+        except (OSError, ValueError, TypeError):
+            raise CourierUnavailable("the backup courier is not responding") from None

@@ -1,0 +1,455 @@
+"""Backup and restore. Backups read an in-memory snapshot; restores are committed to the store (G1, G3)."""
+
+from __future__ import annotations
+
+import hashlib
+import threading
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TypeVar
+
+from hsm_pool import limits
+from hsm_pool.common.secret import SecretBytes
+from hsm_pool.errors import BackupRefused, InvalidField, RestoreState
+from hsm_pool.partition.backup import bundle, contents
+from hsm_pool.partition.backup.bundle import Domain, Manifest, Sealer, Snapshot
+from hsm_pool.partition.backup.contents import Stored, StoredAccess, StoredKey
+from hsm_pool.partition.core.access import roles
+from hsm_pool.partition.core.access.roles import Access
+from hsm_pool.partition.core.certificates import certificates
+from hsm_pool.partition.core.cluster import restore
+from hsm_pool.partition.core.commands import (
+    CancelRestore,
+    Command,
+    CommitRestore,
+    RestoreKey,
+    StageRecords,
+    StartRestore,
+)
+from hsm_pool.partition.core.keys import external_keys
+from hsm_pool.partition.core.model import KeyRecord, RestorePhase, RestoreRecord, folded, key_name
+from hsm_pool.partition.core.objects import lifecycle, places, pool_limits
+from hsm_pool.partition.core.state import State, View
+from hsm_pool.partition.deadline import boot_time
+from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.runtime.serving import Serving
+from hsm_pool.partition.services.keys import named_keys
+from hsm_pool.partition.services.pipeline import mutations, values
+from hsm_pool.partition.services.pipeline.call import Call, KeyReference
+from hsm_pool.partition.services.pipeline.mutations import Request
+from hsm_pool.partition.store.chain import Head
+from hsm_pool.partition.store.committer import Mutation
+from hsm_pool.partition.store.replica import Replica
+from security_domain import container
+from security_domain.encoding import canonical
+
+A = TypeVar("A")
+_SNAPSHOT_SECONDS = 600.0
+_DECRYPT_BATCH_KEYS = 50
+"""Keys to decrypt per batch. Each version takes about 0.1 ms."""
+_PAUSE_SECONDS = 0.001
+
+
+@dataclass(slots=True)
+class _Backup:
+    sealer: Sealer
+    snapshot: Snapshot
+    parts: list[tuple[Stored, ...]]
+    digests: dict[int, bytes] = field(default_factory=dict)
+    used_at: float = 0.0
+    finished: bool = False
+
+    @property
+    def started(self) -> StartedBackup:
+        return StartedBackup(self.sealer.backup_id, len(self.parts), self.snapshot.keys)
+
+
+@dataclass(frozen=True, slots=True)
+class StartedBackup:
+    """A backup snapshot whose parts are ready to be read."""
+
+    backup_id: str
+    parts: int
+    keys: int
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreStatus:
+    """A restore's state, and the number of records left to remove, apply or discard."""
+
+    record: RestoreRecord
+    records_left: int
+    backup_id: str
+
+
+class Backups:
+    """Runs full and single-object backups and restores, one full backup or restore at a time. Thread-safe."""
+
+    def __init__(self, partition: Partition) -> None:
+        self._partition = partition
+        self._backup: _Backup | None = None
+        self._lock = threading.Lock()
+
+    # -- taking --------------------------------------------------------------------------
+
+    def start(self, call: Call, backup_id: str) -> StartedBackup:
+        """Take a snapshot of all keys and roles. A retry with the same id returns the same snapshot.
+
+        Raises:
+            RestoreState: Another backup or a restore is in progress.
+            NotFresh: This partition cannot confirm that its state is current.
+        """
+        serving = self._partition.serving()
+        backup_id = values.backup_id(backup_id, "backup_id")
+        with self._lock:
+            if self._backup and self._backup.sealer.backup_id == backup_id:
+                return self._backup.started
+            if self._live():
+                raise RestoreState(
+                    "another backup is being taken from this partition; finish it, or use another partition"
+                )
+
+            access = call.access()
+            serving.replica.consult(partial(roles.check, access=access), call.deadline)
+            open_all(serving.replica)
+
+            def decide(state: State) -> tuple[Head, list[StoredKey], list[StoredAccess]]:
+                restore.refuse_while_restoring(state)
+                assigned = [StoredAccess(record) for record in state.access_records()]
+                return serving.replica.head, all_keys(state), assigned
+
+            head, keys, assigned = serving.replica.consult_all(roles.permitted(access, decide), call.deadline)
+            partition = self._partition
+            checkpoints = (*partition.audit.newest_checkpoints(), *partition.noted_checkpoints())
+            snapshot = Snapshot(
+                partition.settings.pool_id, head.sequence, head.digest, len(keys), checkpoints
+            )
+            domain = self._domain()
+            sealer = Sealer(backup_id, domain, _backup_key(serving, domain))
+            self._backup = _Backup(
+                sealer, snapshot, contents.into_parts([*keys, *assigned]), used_at=boot_time()
+            )
+            return self._backup.started
+
+    def read_part(self, backup_id: str, index: int) -> bytes:
+        """Return one encrypted part of the backup. A retry returns the same bytes.
+
+        Raises:
+            RestoreState: This partition has no snapshot with that id.
+            InvalidField: The index is out of range.
+        """
+        serving = self._partition.serving()
+        with self._lock:
+            backup = self._named(backup_id)
+            if index >= len(backup.parts):
+                raise InvalidField(
+                    f"index must be less than the backup's {len(backup.parts)} parts, got {index}",
+                    field="index",
+                )
+            backup.used_at = boot_time()
+        content = backup.sealer.content_key.seal(
+            index, contents.take(serving.keys, backup.parts[index]).reveal()
+        )
+        with self._lock:
+            backup.digests[index] = bundle.part_digest(content)
+        return content
+
+    def finish(self, backup_id: str) -> bytes:
+        """Return the manifest; the snapshot may then be replaced by another one.
+
+        Raises:
+            RestoreState: This partition has no snapshot with that id, or some parts have not been read.
+        """
+        self._partition.serving()
+        with self._lock:
+            backup = self._named(backup_id)
+            missing = len(backup.parts) - len(backup.digests)
+            if missing:
+                raise RestoreState(f"{missing} of {len(backup.parts)} parts were not read yet")
+            backup.finished = True
+            digests = [backup.digests[index] for index in range(len(backup.parts))]
+            return canonical(backup.sealer.manifest(backup.snapshot, digests))
+
+    def _live(self) -> _Backup | None:
+        backup = self._backup
+        if backup is None or backup.finished or backup.used_at + _SNAPSHOT_SECONDS < boot_time():
+            return None
+        return backup
+
+    def _named(self, backup_id: str) -> _Backup:
+        backup_id = values.backup_id(backup_id, "backup_id")
+        if self._backup is None or self._backup.sealer.backup_id != backup_id:
+            raise RestoreState("no such backup is being taken from this partition; start one")
+        return self._backup
+
+    # -- restoring -----------------------------------------------------------------------
+
+    def check(self, call: Call, manifest: bytes) -> tuple[int, int]:
+        """Return (keys in the backup, keys that a full restore would destroy).
+
+        Raises:
+            BackupRefused: The manifest is invalid or cannot be decrypted by this pool.
+        """
+        serving = self._partition.serving()
+        opened = self._open(serving, _manifest(manifest))
+        return opened.snapshot.keys, serving.replica.consult_all(
+            roles.permitted(call.access(), State.key_count), call.deadline
+        )
+
+    def start_restore(self, call: Call, manifest: bytes, request_key: bytes) -> RestoreStatus:
+        """Put the pool in restore mode. A retry returns the same restore.
+
+        Args:
+            call: The request context.
+            manifest: The backup's manifest.
+            request_key: A hash of the caller's identity and the request id.
+
+        Raises:
+            BackupRefused: The manifest is invalid or cannot be decrypted by this pool.
+            RestoreState: Another restore is in progress.
+        """
+        self.check(call, manifest)
+        serving, access = self._partition.serving(), call.access()
+        restore_id = hashlib.sha256(b"mhsm/restore/v1\x00" + request_key).hexdigest()[:32]
+        parts = len(self._open(serving, manifest).part_digests)
+        command = StartRestore(restore_id, manifest, parts, access.principals)
+        digest = hashlib.sha256(manifest).digest()
+        self._commit(serving, call, access, command, request_key, digest)
+        return self._status_of(call, access, restore_id)
+
+    def stage(self, call: Call, restore_id: str, index: int, content: bytes) -> RestoreStatus:
+        """Decrypt one part of the backup and stage its records. Idempotent.
+
+        Raises:
+            RestoreState: No restore with this id is in the staging phase.
+            BackupRefused: The content does not match that part of the manifest.
+        """
+        # Check token expiry only once, so that expiry during staging does not fail a completed call.
+        serving, access = self._partition.serving(), call.access()
+        restore_id, content = values.backup_id(restore_id, "restore_id"), _part(content)
+        status = self._status_of(call, access, restore_id)
+        if status.record.phase is not RestorePhase.STAGING:
+            raise RestoreState(
+                "the restore is no longer in the staging phase", phase=status.record.phase.name
+            )
+        if index in status.record.staged_parts:
+            return status
+        manifest = self._open(serving, status.record.manifest)
+        stored = contents.put_back(serving.keys, bundle.open_part(manifest, index, content))
+        batches = contents.into_batches(stored)
+        for number, batch in enumerate(batches, start=1):
+            command = StageRecords(restore_id, index, batch, last=number == len(batches))
+            self._commit(serving, call, access, command)
+        return self._status_of(call, access, restore_id)
+
+    def commit(self, call: Call, restore_id: str) -> RestoreStatus:
+        """Commit the restore. The partitions then apply the staged records in the background.
+
+        Raises:
+            RestoreState: Some parts are not staged, or no restore with this id is in progress.
+            LimitExceeded: The backup has more keys than this pool allows.
+        """
+        serving, access = self._partition.serving(), call.access()
+        restore_id = values.backup_id(restore_id, "restore_id")
+        self._commit(serving, call, access, CommitRestore(restore_id))
+        return self._status_of(call, access, restore_id)
+
+    def cancel(self, call: Call, restore_id: str) -> RestoreStatus:
+        """Cancel the restore and keep the existing keys.
+
+        Raises:
+            RestoreState: The restore is already committed, or no restore with this id is in progress.
+        """
+        serving, access = self._partition.serving(), call.access()
+        restore_id = values.backup_id(restore_id, "restore_id")
+        self._commit(serving, call, access, CancelRestore(restore_id))
+        return self._status_of(call, access, restore_id)
+
+    def status(self, call: Call) -> RestoreStatus | None:
+        """Return the restore in progress or the most recent one, or None if there has been none."""
+        return self._status(call, call.access())
+
+    def _status(self, call: Call, access: Access) -> RestoreStatus | None:
+        serving = self._partition.serving()
+
+        def decide(state: State) -> RestoreStatus | None:
+            record = restore.restore_of(state)
+            if record is None:
+                return None
+            left = 0
+            if not record.phase.over:
+                removing = record.phase is RestorePhase.REMOVING
+                left = state.staged_count() + (state.key_count() if removing else 0)
+            backup_id = self._open(serving, record.manifest).backup_id if record.manifest else ""
+            return RestoreStatus(record, left, backup_id)
+
+        return serving.replica.consult_all(roles.permitted(access, decide), call.deadline)
+
+    # -- single keys ---------------------------------------------------------------------
+
+    def backup_key(self, call: Call, key: KeyReference) -> bytes:
+        """Return a key with all its versions, encrypted to the security domain.
+
+        Raises:
+            ManagedByCertificate: The object belongs to a certificate and must be backed up with it.
+            KeyNotFound: No such key.
+            KeySoftDeleted: The key is soft-deleted.
+            OperationNotPermitted: An external key manager has its material.
+            LimitExceeded: The backup would be too large to restore. Only certificates can be that large.
+            NotFresh: The freshness lease ran out.
+        """
+        serving = self._partition.serving()
+
+        def decide(view: View) -> list[StoredKey]:
+            found = named_keys.active_key(call, view, key)
+            lifecycle.refuse_managed(view, found.key_id)
+            external_keys.check_held(lifecycle.version_of(view, found), "back up")
+            linked = certificates.linked_records(view, found)
+            stored = [_stored(view, entry.key_id) for entry in (found, *linked)]
+            pool_limits.check_backup(found.key_id, (record for entry in stored for record in entry.records))
+            return stored
+
+        def sealed(stored: list[StoredKey]) -> bytes:
+            head = serving.replica.head
+            snapshot = Snapshot(self._partition.settings.pool_id, head.sequence, head.digest, 1)
+            plaintext, domain = contents.take(serving.keys, stored), self._domain()
+            return bundle.seal_key_backup(domain, _backup_key(serving, domain), snapshot, plaintext.reveal())
+
+        decision = roles.permitted(call.access_to_key(key), decide)
+        conflict_message = (
+            f"{places.called(key.key_id)} or the caller's roles kept changing during the backup"
+        )
+        return serving.replica.answer(decision, sealed, call.deadline, conflict_message)
+
+    def open_key_backup(self, backup: bytes, vault: str) -> RestoreKey:
+        """Return the command that restores a single object's backup.
+
+        An object of any vault is addressed to ``vault``, if one is given. Nothing moves between the Managed
+        HSM and a vault: the caller must check where the command restores to.
+
+        Raises:
+            BackupRefused: The backup is invalid, empty or cannot be decrypted by this pool.
+        """
+        serving = self._partition.serving()
+        plaintext = bundle.open_key_backup(backup, self._domain().pool_id, serving.keys.backup_private_key)
+        found = [
+            entry for entry in contents.put_back(serving.keys, plaintext) if isinstance(entry, StoredKey)
+        ]
+        if not found:
+            raise BackupRefused("the backup is empty")
+        if vault and places.vault_of(found[0].key.key_id):
+            found = [contents.move_to_vault(serving.keys, entry, vault) for entry in found]
+        linked = tuple((entry.key, entry.versions) for entry in found[1:])
+        return RestoreKey(found[0].key, found[0].versions, linked=linked)
+
+    def restore_key(
+        self,
+        call: Call,
+        manifest: bytes,
+        index: int,
+        content: bytes,
+        key: KeyReference,
+        request: Request[A],
+        *,
+        accept_existing: bool = False,
+    ) -> A | list[str]:
+        """Restore one key from a part of a full backup.
+
+        Returns:
+            The response. If the part has no key with this exact name, the ids of its keys that differ only in
+            case; the caller, which sees all parts, chooses among them. With ``accept_existing``, a key that
+            already has all the backup's versions is left unchanged.
+
+        Raises:
+            BackupRefused: The backup cannot be restored here.
+            MHSMError: The restore is rejected, for example because the key exists.
+        """
+        serving, access = self._partition.serving(), call.access_to_key(key)
+        manifest, content = _manifest(manifest), _part(content)
+        serving.replica.consult(lambda view: roles.check(view, access), call.deadline)
+        opened = self._open(serving, manifest)
+        part = contents.put_back(serving.keys, bundle.open_part(opened, index, content))
+        named = [
+            stored
+            for stored in part
+            if isinstance(stored, StoredKey) and folded(stored.key.key_id) == folded(key.key_id)
+        ]
+        for stored in named:
+            if stored.key.key_id == key.key_id:
+                command = RestoreKey(stored.key, stored.versions, accept_existing)
+                return mutations.commit(serving, call, access, command, request)
+        return [stored.key.key_id for stored in named]
+
+    # -- shared --------------------------------------------------------------------------
+
+    def _domain(self) -> Domain:
+        header = self._partition.header
+        assert header is not None
+        domain = container.parse(header.security_domain_file)
+        return Domain(domain.pool_id, domain.generation)
+
+    def _open(self, serving: Serving, manifest: bytes) -> Manifest:
+        return bundle.open_manifest(manifest, self._domain().pool_id, serving.keys.backup_private_key)
+
+    def _status_of(self, call: Call, access: Access, restore_id: str) -> RestoreStatus:
+        status = self._status(call, access)
+        if status is None or status.record.restore_id != restore_id:
+            raise RestoreState("no restore with this id is in progress")
+        return status
+
+    @staticmethod
+    def _commit(
+        serving: Serving,
+        call: Call,
+        access: Access,
+        command: Command,
+        request_key: bytes | None = None,
+        digest: bytes = b"",
+    ) -> None:
+        mutation = Mutation(
+            command,
+            access,
+            call.record,
+            request_key=request_key,
+            request_digest=digest,
+            time_ms=serving.now_ms(),
+        )
+        serving.committer.submit(mutation, call.deadline)
+
+
+def _manifest(data: bytes) -> bytes:
+    return values.octets(data, limits.BACKUP_MANIFEST_BYTES_MAX, "manifest", "manifest")
+
+
+def _part(data: bytes) -> bytes:
+    return values.octets(data, limits.BACKUP_PART_BYTES_MAX, "part", "content")
+
+
+def open_all(replica: Replica) -> None:
+    """Decrypt all lazily loaded records in batches. Doing a large pool at once would let the lease expire."""
+    position = ""
+    with replica.condition:
+        while key_ids := replica.state.key_ids_after(position, _DECRYPT_BATCH_KEYS):
+            for key_id in key_ids:
+                _stored(replica.state, key_id)
+            position = key_ids[-1]
+            replica.condition.wait(_PAUSE_SECONDS)  # release the lock for other threads
+
+
+def all_keys(state: State) -> list[StoredKey]:
+    """Return every Managed HSM key and vault object, each with all its stored versions."""
+    return [_stored(state, key_id) for key_id in state.key_ids(state.key_count())]
+
+
+def _stored(view: View, key_id: str) -> StoredKey:
+    record = view.get(key_name(key_id))
+    if not isinstance(record, KeyRecord):
+        raise BackupRefused("a key disappeared while the backup was taken")
+    versions = (lifecycle.version_of(view, record, version) for version in record.stored_version_ids)
+    return StoredKey(record, tuple(versions))
+
+
+def _backup_key(serving: Serving, domain: Domain) -> SecretBytes:
+    key = serving.keys.backup_private_key(domain.generation)
+    assert key is not None, "the backup key of the current generation must be available"
+    return key

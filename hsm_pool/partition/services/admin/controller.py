@@ -1,0 +1,192 @@
+"""The commands that the fabric controller may send. The partition validates each one (guarantee G5)."""
+
+from __future__ import annotations
+
+import os
+import signal
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+import structlog
+
+from hsm_pool.errors import InvalidField, Overloaded, PartitionReplaced, PartitionStarting
+from hsm_pool.partition.core.commands import (
+    ActivateFirmware,
+    Command,
+    DrainPartition,
+    RelinquishHousekeeping,
+    RestartPartition,
+    ResumePartition,
+)
+from hsm_pool.partition.firmware.running import running
+from hsm_pool.partition.runtime.admissions import admit
+from hsm_pool.partition.runtime.command_counter import CommandCounter
+from hsm_pool.partition.runtime.partition import Partition, PartitionState
+from hsm_pool.partition.runtime.serving import Serving
+from hsm_pool.partition.services.pipeline.call import Call
+from hsm_pool.partition.store.committer import Mutation
+
+_log = structlog.get_logger()
+
+
+@dataclass(frozen=True, slots=True)
+class Stamp:
+    """Replay protection for a command: the controller's counter, and an expiry in Unix milliseconds."""
+
+    counter: int
+    expires_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class ControllerView:
+    """The partition status that is visible to the fabric controller."""
+
+    state: PartitionState
+    incarnation: int
+    firmware_version: int
+    fresh: bool = False
+    applied_sequence: int = 0
+    serving_count: int = 0
+    housekeeper: bool = False
+    replaced: bool = False
+
+
+class Commands:
+    """Executes controller commands one at a time, and rejects them once a restart has begun.
+
+    Otherwise a partition could be resumed, and counted as serving, while it is shutting down.
+
+    Args:
+        partition: The partition that the commands apply to.
+        counter: Rejects repeated and expired commands.
+        announce_drain: Tells clients about a committed drain; the partition serves until it returns.
+    """
+
+    def __init__(
+        self, partition: Partition, counter: CommandCounter, announce_drain: Callable[[], None] = lambda: None
+    ) -> None:
+        self._announce_drain = announce_drain
+        self._partition = partition
+        self._counter = counter
+        self._index = partition.settings.index
+        self._command = threading.Lock()
+        self._ending = False
+
+    def state(self) -> PartitionState:
+        """Return the partition's state, which is the response to every command."""
+        return self._partition.state
+
+    def view(self) -> ControllerView:
+        """Return the partition status that the controller is allowed to see."""
+        partition, serving = self._partition, self._partition.holding_keys()
+        known = partition.state, partition.state_directory.incarnation, running().version
+        if serving is None:
+            return ControllerView(*known)
+        replica = serving.replica
+        fresh = replica.lease_remaining() > 0
+        return ControllerView(
+            *known,
+            fresh=fresh,
+            applied_sequence=replica.head.sequence,
+            serving_count=len(replica.serving()),
+            housekeeper=fresh and replica.is_housekeeper(),
+            replaced=self._index in replica.half_replaced(),
+        )
+
+    def drain(self, call: Call, stamp: Stamp) -> None:
+        """Take the partition out of service.
+
+        Clients are told only after the pool has accepted the drain. Otherwise rejected drains could make
+        all partitions report NOT_SERVING at once (G5).
+        """
+        with self._accepted("Drain", stamp) as serving:
+            if not serving.replica.drained:
+                with serving.replica.deferred_drain():
+                    _commit(serving, DrainPartition(self._index, serving.replica.await_serving()), call)
+                    self._announce_drain()
+
+    def resume(self, call: Call, stamp: Stamp) -> None:
+        """Put the partition back into service."""
+        with self._accepted("Resume", stamp) as serving:
+            if self._index in serving.replica.half_replaced():
+                # A replaced partition may no longer follow the chain, so reject locally. An admission is
+                # never undone.
+                raise PartitionReplaced("this partition has been replaced by a new one")
+            if serving.replica.drained:
+                incarnation = self._partition.state_directory.incarnation
+                _commit(serving, ResumePartition(self._index, incarnation), call)
+
+    def relinquish(self, call: Call, stamp: Stamp) -> None:
+        """Hand the housekeeping role to the next partition."""
+        with self._accepted("Relinquish", stamp) as serving:
+            _commit(serving, RelinquishHousekeeping(self._index, serving.replica.await_serving()), call)
+
+    def restart(self, call: Call, stamp: Stamp) -> PartitionState:
+        """Shut the process down gracefully. The node agent starts a new one."""
+        with self._accepted("Restart", stamp) as serving:
+            _commit(serving, RestartPartition(self._index, serving.replica.await_serving()), call)
+            self._ending = True
+            state = self._partition.state
+            # The servers send this response before they stop.
+            os.kill(os.getpid(), signal.SIGTERM)
+            return state
+
+    def heal(self, call: Call, stamp: Stamp, index: int) -> None:
+        """Admit a new partition to replace a dead one."""
+        with self._accepted("Heal", stamp):
+            serving = self._partition.serving()
+            if index == self._index:
+                raise InvalidField(
+                    "index must name another partition: a partition cannot replace itself", field="index"
+                )
+            urls = self._partition.settings.store.member_peer_urls
+            admit(serving, self._partition.store, urls, index, call.record, call.deadline)
+
+    def stage_firmware(self, call: Call, stamp: Stamp, version: int) -> None:
+        """Download and verify a firmware image."""
+        call.record.firmware_version = version
+        with self._accepted("StageFirmware", stamp) as serving:
+            floor = serving.replica.state.pool().security_version_floor
+            self._partition.firmware.stage(version, floor)
+
+    def activate_firmware(self, call: Call, stamp: Stamp, version: int) -> None:
+        """Select a staged firmware image for the partition's next start."""
+        call.record.firmware_version = version
+        with self._accepted("ActivateFirmware", stamp) as serving:
+            firmware = self._partition.firmware
+            security_version = firmware.security_version_of(version)
+            _commit(serving, ActivateFirmware(self._index, security_version), call)
+            firmware.activate(version)
+
+    @contextmanager
+    def _accepted(self, verb: str, stamp: Stamp) -> Iterator[Serving]:
+        """Consume a command's counter, take the command lock and yield the runtime, even if drained.
+
+        Raises:
+            CommandStale: The command is a replay, is out of order or has expired.
+            Overloaded: Another command is in progress.
+            MHSMError: This partition does not hold the pool's keys, or is shutting down.
+        """
+        serving = self._partition.holding_keys()
+        # Do not use pool time: it stays ahead after a fast clock is corrected.
+        agreed_ms = serving.replica.agreed_time_ms() if serving else None
+        now_ms = time.time_ns() // 1_000_000 if agreed_ms is None else agreed_ms
+        self._counter.accept(stamp.counter, stamp.expires_ms, now_ms)
+        _log.info("command", verb=verb, counter=stamp.counter)
+        if not self._command.acquire(blocking=False):
+            raise Overloaded("another command is in progress")
+        try:
+            if self._ending:
+                raise PartitionStarting("this partition is restarting")
+            if serving is None:
+                raise self._partition.refusal()
+            yield serving
+        finally:
+            self._command.release()
+
+
+def _commit(serving: Serving, command: Command, call: Call) -> None:
+    serving.committer.submit(Mutation(command, operation=call.record), call.deadline)

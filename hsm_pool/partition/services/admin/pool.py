@@ -1,0 +1,142 @@
+"""Reports a partition's status, health and attestation evidence."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, field
+
+from hsm_pool import limits
+from hsm_pool.errors import Cause, InvalidField
+from hsm_pool.partition.attestation.evidence import client_report_data
+from hsm_pool.partition.ceremony.ceremonies import Ceremonies
+from hsm_pool.partition.core.model import CheckpointRecord, checkpoint_name
+from hsm_pool.partition.runtime.partition import Partition, PartitionState
+from hsm_pool.partition.runtime.serving import Serving
+from hsm_pool.partition.sandbox import hardening
+from mhsm.evidence.v1 import evidence_pb2
+from security_domain import container
+
+
+@dataclass(frozen=True, slots=True)
+class ServingStatus:
+    """The status fields that are available only while a partition holds the pool's keys."""
+
+    lease_remaining_ms: int
+    applied_sequence: int
+    audit_notes: int
+    """The number of transactions on the chain that only record an audit checkpoint."""
+    head_digest_prefix: str
+    secret_memory: str
+    key_count: int
+    half_replaced: Collection[int]
+    """The partitions whose replacement has been admitted but not yet observed."""
+    store_full: bool
+
+
+@dataclass(frozen=True, slots=True)
+class PartitionStatus:
+    """A snapshot of one partition's state, audit log status and hardening."""
+
+    state: PartitionState
+    reason: str
+    """A human-readable explanation of the state."""
+    cause: Cause | None
+    """The machine-readable cause, where it determines what an operator should do."""
+    incarnation: int
+    sealing: str
+    store_version: str
+    recovery_path: str
+    required: int
+    """The quorum of the current security domain; 0 before activation."""
+    accepted_shares: int
+    audit_records: int
+    audit_lost_records: int
+    audit_failure: str
+    audit_cosignatures: int
+    hardening: Sequence[int]
+    """Values of the mhsm.pool.v1.HardeningMeasure enum."""
+    ceremony_child_hardening: Sequence[int]
+    serving: ServingStatus | None = field(default=None)
+
+
+class PoolStatus:
+    """Status and health queries for monitoring. None of them needs a role."""
+
+    def __init__(self, partition: Partition, ceremonies: Ceremonies) -> None:
+        self._partition = partition
+        self._ceremonies = ceremonies
+
+    def answers_for_pool(self) -> bool:
+        """Return whether this partition should accept requests addressed to the pool as a whole.
+
+        Serving partitions do. While none can serve, partition 0 does, so a ceremony stays on one partition.
+        """
+        partition = self._partition
+        if partition.state is PartitionState.SERVING:
+            return partition.serving().replica.lease_remaining() > 0
+        nobody = partition.state is PartitionState.PROVISIONED or partition.cause is Cause.NOBODY_HOLDS_KEYS
+        return nobody and partition.settings.index == 0
+
+    def status(self) -> PartitionStatus:
+        """Return the partition's current status."""
+        partition, audit = self._partition, self._partition.audit
+        store = partition.store.nearest_status()
+        cause = Cause.STORE_CORRUPT if store and store.corrupt else partition.cause
+        cosigned = audit.history.newest_cosigned
+        header, serving = partition.header, partition.holding_keys()
+        return PartitionStatus(
+            state=partition.state,
+            reason=cause.value if cause else partition.reason,
+            cause=cause,
+            incarnation=partition.state_directory.incarnation,
+            sealing=partition.settings.sealing,
+            store_version=store.version if store else "",
+            recovery_path=partition.recovery_path,
+            required=container.parse(header.security_domain_file).required if header is not None else 0,
+            accepted_shares=self._ceremonies.accepted_shares,
+            audit_records=audit.log.size,
+            audit_lost_records=audit.log.lost,
+            audit_failure=audit.failure(),
+            audit_cosignatures=len(cosigned.signatures) - 1 if cosigned else 0,
+            hardening=[measure.value for measure in hardening.in_force()],
+            ceremony_child_hardening=self._ceremonies.child_hardening,
+            serving=self._serving(serving) if serving else None,
+        )
+
+    def _serving(self, serving: Serving) -> ServingStatus:
+        replica, room = serving.replica, serving.committer.room
+        head = replica.head  # read once, because it can advance
+        noted = (
+            replica.state.get(checkpoint_name(index))
+            for index in range(self._partition.settings.partition_count)
+        )
+        return ServingStatus(
+            lease_remaining_ms=int(1000 * replica.lease_remaining()),
+            applied_sequence=head.sequence,
+            audit_notes=sum(record.notes for record in noted if isinstance(record, CheckpointRecord)),
+            head_digest_prefix=head.digest[:8].hex(),
+            secret_memory=serving.keys.memory_kind,
+            key_count=replica.state.key_count(),
+            half_replaced=sorted(replica.half_replaced()),
+            store_full=room is not None and room.full,
+        )
+
+    def evidence(self, nonce: bytes) -> evidence_pb2.Evidence:
+        """Return fresh attestation evidence for this partition, bound to the caller's nonce.
+
+        Raises:
+            InvalidField: The nonce is too short or too long.
+        """
+        minimum, maximum = limits.EVIDENCE_NONCE_BYTES_MIN, limits.EVIDENCE_NONCE_BYTES_MAX
+        if not minimum <= len(nonce) <= maximum:
+            raise InvalidField(
+                f"nonce must be {minimum} to {maximum} bytes long, got {len(nonce)}", field="nonce"
+            )
+        return self._partition.attester.attest(nonce, client_report_data(nonce))
+
+    def is_healthy(self) -> bool:
+        """Return whether this partition holds the keys and a lease, and is not about to drain."""
+        serving = self._partition.holding_keys()
+        if serving is None or self._partition.state is not PartitionState.SERVING:
+            return False
+        return serving.replica.lease_remaining() > 0 and not serving.replica.leaving

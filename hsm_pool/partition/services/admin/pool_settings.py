@@ -1,0 +1,72 @@
+"""The settings of a pool that Azure's clients read and write."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from hsm_pool.errors import InvalidField
+from hsm_pool.partition.core.access import roles
+from hsm_pool.partition.core.commands import Reply, UpdateSettings
+from hsm_pool.partition.core.objects import lifecycle
+from hsm_pool.partition.core.state import View
+from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.services.pipeline import mutations
+from hsm_pool.partition.services.pipeline.call import Call
+
+THROUGH_ARM: Final = "AllowKeyManagementOperationsThroughARM"
+"""Azure's only setting. It is stored but has no effect: keys cannot be managed through Resource Manager."""
+
+
+@dataclass(frozen=True, slots=True)
+class Setting:
+    """A pool setting. All settings are boolean."""
+
+    name: str
+    value: bool
+
+
+class PoolSettings:
+    """Reads and changes settings."""
+
+    def __init__(self, partition: Partition) -> None:
+        self._partition = partition
+
+    def all(self, call: Call) -> list[Setting]:
+        """Return all settings."""
+
+        def decide(view: View) -> bool:
+            return lifecycle.pool_record(view).key_management_through_arm
+
+        replica = self._partition.serving().replica
+        found = replica.consult(roles.permitted(call.access(), decide), call.deadline)
+        return [Setting(THROUGH_ARM, found.value)]
+
+    def get(self, call: Call, name: str) -> Setting:
+        """Return a setting.
+
+        Raises:
+            InvalidField: The setting name is unknown.
+        """
+        _check(name)
+        return self.all(call)[0]
+
+    def update(self, call: Call, name: str, *, value: bool) -> Setting:
+        """Change a setting.
+
+        Raises:
+            InvalidField: The setting name is unknown.
+        """
+        _check(name)
+
+        def ignore_reply(reply: Reply) -> None:
+            del reply
+
+        request = mutations.Request(lambda: None, b"", ignore_reply, lambda _: b"", lambda _: None)
+        mutations.commit(self._partition.serving(), call, call.access(), UpdateSettings(value), request)
+        return Setting(THROUGH_ARM, value)
+
+
+def _check(name: str) -> None:
+    if name.lower() != THROUGH_ARM.lower():
+        raise InvalidField(f"the only setting is {THROUGH_ARM}", field="name")

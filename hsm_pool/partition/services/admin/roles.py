@@ -1,0 +1,259 @@
+"""Local RBAC operations on role definitions and role assignments."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, replace
+from typing import TypeVar
+
+from hsm_pool import limits
+from hsm_pool.errors import InvalidField
+from hsm_pool.partition.audit.record import RoleChange
+from hsm_pool.partition.core.access import role_management, roles
+from hsm_pool.partition.core.access.vault_access import VAULT_ROLES
+from hsm_pool.partition.core.commands import (
+    CreateRoleAssignment,
+    CreateRoleDefinition,
+    DeleteRoleAssignment,
+    DeleteRoleDefinition,
+)
+from hsm_pool.partition.core.model import RoleAssignment, RoleDefinitionRecord, VaultRecord
+from hsm_pool.partition.core.objects import vaults
+from hsm_pool.partition.core.state import State, View
+from hsm_pool.partition.runtime.activation import initial_roles
+from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.services.pipeline import mutations, values
+from hsm_pool.partition.services.pipeline.call import Call
+from hsm_pool.partition.services.pipeline.mutations import Request
+from hsm_pool.partition.services.pipeline.pages import Page
+
+A = TypeVar("A")
+T = TypeVar("T", RoleAssignment, RoleDefinitionRecord)
+
+_ALL_SCOPES = ""
+
+VaultAssignment = tuple[RoleAssignment, VaultRecord | None]
+"""An assignment of a vault role, and its vault; None if it applies to all vaults."""
+
+
+@dataclass(frozen=True, slots=True)
+class NewDefinition:
+    """A request to create a custom role, or to replace the one with the same id."""
+
+    role_definition_id: str
+    """Empty to generate a new id."""
+    role_name: str
+    description: str
+    data_actions: Iterable[str]
+    """Data actions by their Azure names."""
+    not_data_actions: Iterable[str]
+
+
+@dataclass(frozen=True, slots=True)
+class NewAssignment:
+    """A request to assign a role to a principal."""
+
+    name: str
+    """Empty to generate a new name."""
+    scope: str
+    principal_id: str
+    role_definition_id: str
+    description: str = ""
+    principal_type: str = ""
+    upsert: bool = False
+    """Whether repeating the request succeeds and updates the description, as for a PUT."""
+
+
+class Roles:
+    """Role definition and role assignment operations on one partition."""
+
+    def __init__(self, partition: Partition) -> None:
+        self._partition = partition
+
+    def define(self, call: Call, new: NewDefinition, request: Request[A]) -> A:
+        """Create or replace a custom role definition.
+
+        Raises:
+            InvalidField: The id, name, description or data actions are invalid.
+            MHSMError: The command is rejected.
+        """
+        record = RoleDefinitionRecord(
+            values.new_guid(new.role_definition_id, "role_definition_id"),
+            values.text(new.role_name, "role_name", 1, limits.ROLE_NAME_LENGTH_MAX),
+            values.text(new.description, "description", 0, limits.ROLE_DESCRIPTION_LENGTH_MAX),
+            roles.parse_data_actions(new.data_actions, "data_actions"),
+            roles.parse_data_actions(new.not_data_actions, "not_data_actions"),
+        )
+        if not record.data_actions and not record.not_data_actions:
+            raise InvalidField("a role must have at least one data action", field="data_actions")
+        call.record.role = RoleChange(record.role_definition_id)
+        serving = self._partition.serving()
+        return mutations.commit(serving, call, call.access(), CreateRoleDefinition(record), request)
+
+    def definition(self, call: Call, role_definition_id: str) -> RoleDefinitionRecord:
+        """Return a built-in or custom role definition.
+
+        Raises:
+            RoleDefinitionNotFound: No role has that id.
+        """
+        wanted = values.guid(role_definition_id, "role_definition_id")
+
+        def decide(view: View) -> RoleDefinitionRecord:
+            return role_management.definition(view, wanted)
+
+        replica = self._partition.serving().replica
+        return replica.consult(roles.permitted(call.access(), decide), call.deadline).value
+
+    def definitions(self, call: Call, size: int, after: str) -> Page[RoleDefinitionRecord]:
+        """Return a page of all roles, the built-in ones first."""
+        size = values.page_size(size)
+
+        def decide(state: State) -> Page[RoleDefinitionRecord]:
+            built_in = [role_management.built_in_record(role) for role in roles.BUILT_IN_ROLES.values()]
+            found = [*built_in, *role_management.custom_definitions(state)]
+            return _page(found, [record.role_definition_id for record in found], size, after)
+
+        replica = self._partition.serving().replica
+        return replica.consult_all(roles.permitted(call.access(), decide), call.deadline)
+
+    def delete_definition(self, call: Call, role_definition_id: str, request: Request[A]) -> A:
+        """Delete a custom role.
+
+        Raises:
+            MHSMError: The command is rejected.
+        """
+        command = DeleteRoleDefinition(values.guid(role_definition_id, "role_definition_id"))
+        call.record.role = RoleChange(command.role_definition_id)
+        return mutations.commit(self._partition.serving(), call, call.access(), command, request)
+
+    def assign(self, call: Call, new: NewAssignment, request: Request[A]) -> A:
+        """Assign a role to a principal at a scope.
+
+        Raises:
+            InvalidField: The name, scope, principal or role id is malformed.
+            MHSMError: The command is rejected.
+        """
+        scope = roles.parse_scope(new.scope)
+        assignment = RoleAssignment(
+            values.new_guid(new.name, "name"),
+            values.principal_id(new.principal_id),
+            values.guid(new.role_definition_id, "role_definition_id"),
+            scope,
+        )
+        call.record.role = RoleChange(
+            assignment.role_definition_id, assignment.name, assignment.principal_id, assignment.scope
+        )
+        serving = self._partition.serving()
+        if mutations.stores_client_details(serving):
+            assignment = replace(
+                assignment, description=new.description, principal_type=new.principal_type, implicit=False
+            )
+        command = CreateRoleAssignment(
+            assignment, new.upsert, frozenset(initial_roles(self._partition.settings))
+        )
+        return mutations.commit(serving, call, call.access(scope), command, request)
+
+    def assignment(self, call: Call, scope: str, name: str) -> RoleAssignment:
+        """Return a role assignment.
+
+        Raises:
+            RoleAssignmentNotFound: No assignment has that name at that scope.
+        """
+        scope, name = roles.parse_scope(scope), values.guid(name, "name")
+
+        def decide(view: View) -> RoleAssignment:
+            return role_management.assignment(view, scope, name)
+
+        replica = self._partition.serving().replica
+        return replica.consult(roles.permitted(call.access(scope), decide), call.deadline).value
+
+    def assignments(
+        self, call: Call, scope: str, principal_id: str, size: int, after: str
+    ) -> Page[RoleAssignment]:
+        """Return a page of role assignments.
+
+        Args:
+            call: The request context.
+            scope: The scope to list; "" for all scopes.
+            principal_id: The principal to list; "" for all principals.
+            size: The maximum page size.
+            after: The position at which the previous page ended.
+        """
+        scope = roles.parse_scope(scope) if scope else _ALL_SCOPES
+        size = values.page_size(size)
+        principal_id = values.principal_id(principal_id) if principal_id else ""
+
+        def decide(state: State) -> Page[RoleAssignment]:
+            found = [
+                assignment
+                for assignment in role_management.assignments(state)
+                if _listed_at(state, assignment.scope, scope)
+                and principal_id in {"", assignment.principal_id}
+            ]
+            positions = [f"{assignment.scope} {assignment.name}" for assignment in found]
+            return _page(found, positions, size, after)
+
+        access = call.access(scope or roles.WHOLE_POOL)
+        replica = self._partition.serving().replica
+        return replica.consult_all(roles.permitted(access, decide), call.deadline)
+
+    def vault_assignments(
+        self, call: Call, scope: str, wanted: Callable[[VaultAssignment], bool], after: str
+    ) -> Page[VaultAssignment]:
+        """Return a page of the assignments of vault roles, without those in soft-deleted vaults.
+
+        Args:
+            call: The request context.
+            scope: Where the caller must be allowed to read role assignments.
+            wanted: Selects the assignments.
+            after: Where the page begins. It stays valid if assignments are deleted between pages.
+        """
+
+        def position(assignment: RoleAssignment) -> str:
+            return f"{assignment.scope} {assignment.name}"
+
+        def decide(state: State) -> Page[VaultAssignment]:
+            by_name = {vault.name: vault for vault in vaults.all_vaults(state)}
+            found: list[VaultAssignment] = []
+            for assignment in role_management.assignments(state):
+                if assignment.role_definition_id not in VAULT_ROLES or position(assignment) <= after:
+                    continue
+                vault = by_name.get(roles.vault_of_scope(assignment.scope))
+                exists = not vault.deleted if vault else assignment.scope == roles.WHOLE_POOL
+                if exists and wanted((assignment, vault)):
+                    if len(found) == limits.PAGE_SIZE_MAX:
+                        return Page(found, position(found[-1][0]))
+                    found.append((assignment, vault))
+            return Page(found, "")
+
+        decision = roles.permitted(call.access(roles.parse_scope(scope)), decide)
+        return self._partition.serving().replica.consult_all(decision, call.deadline)
+
+    def delete_assignment(self, call: Call, scope: str, name: str, request: Request[A]) -> A:
+        """Delete a role assignment.
+
+        Raises:
+            MHSMError: The command is rejected.
+        """
+        scope = roles.parse_scope(scope)
+        command = DeleteRoleAssignment(scope, values.guid(name, "name"))
+        call.record.role = RoleChange(assignment=command.name, scope=scope)
+        return mutations.commit(self._partition.serving(), call, call.access(scope), command, request)
+
+
+def _listed_at(state: State, assigned: str, listed: str) -> bool:
+    """Azure lists the assignments of the whole pool together, and not those of keys."""
+    if listed == _ALL_SCOPES or (roles.is_whole_pool(assigned) and roles.is_whole_pool(listed)):
+        return True
+    return roles.same_scope(state, assigned, listed)
+
+
+def _page(found: list[T], positions: list[str], size: int, after: str) -> Page[T]:
+    """Return the page that follows ``after``, the last position of the previous page."""
+    start = 0
+    if after:
+        start = next((i + 1 for i, position in enumerate(positions) if position == after), -1)
+        if start < 0:
+            raise InvalidField("the page token is not valid", field="page_token")
+    end = start + size
+    return Page(found[start:end], positions[end - 1] if end < len(found) else "")

@@ -1,0 +1,116 @@
+"""Validates security domain ceremony requests. The ceremonies themselves run in ``runtime/``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from hsm_pool.errors import CeremonyState, InvalidField
+from hsm_pool.partition.ceremony.ceremonies import Ceremonies
+from hsm_pool.partition.ceremony.ceremony_attempts import Ceremony, Purpose
+from hsm_pool.partition.ceremony.unverified_download import UnprovedDownload
+from hsm_pool.partition.runtime.partition import Partition, PartitionState
+from hsm_pool.partition.services.pipeline import values
+from hsm_pool.partition.services.pipeline.call import Call
+from security_domain.azure.items import DOCUMENT_BYTES_MAX
+from security_domain.officers import CERTIFICATE_BYTES_MAX
+from security_domain.submission import SUBMISSION_BYTES_MAX
+
+
+@dataclass(frozen=True, slots=True)
+class Downloaded:
+    """A security domain file in the format that Azure's clients save, and its generation."""
+
+    azure_file: bytes
+    generation: int
+
+
+class SecurityDomain:
+    """The operations that start security domain ceremonies and submit input to them."""
+
+    def __init__(self, partition: Partition, ceremonies: Ceremonies) -> None:
+        self._partition = partition
+        self._ceremonies = ceremonies
+        self._at_once = UnprovedDownload(partition, ceremonies)
+        self.current = ceremonies.current
+        self.init_recovery = ceremonies.init_recovery
+        self.verify = ceremonies.verify
+        self.cancel = ceremonies.cancel
+
+    def download(self, certificates: Iterable[bytes], required: int, request_id: str) -> Ceremony:
+        """Create the security domain; see :meth:`Ceremonies.download`."""
+        return self._ceremonies.download(
+            officer_certificates(certificates), required, values.request_id(request_id)
+        )
+
+    def rotate_shares(self, certificates: Iterable[bytes], required: int) -> Ceremony:
+        """Start splitting the secret among new officers; see :meth:`Ceremonies.rotate_shares`."""
+        return self._ceremonies.rotate_shares(officer_certificates(certificates), required)
+
+    def new_generation(self, certificates: Iterable[bytes], required: int) -> Ceremony:
+        """Start to replace the security domain; see :meth:`Ceremonies.new_generation`."""
+        return self._ceremonies.new_generation(officer_certificates(certificates), required)
+
+    def rotate_key_encryption_key(self, call: Call) -> int:
+        """Replace the key-encryption key; see :meth:`Ceremonies.rotate_key_encryption_key`."""
+        return self._ceremonies.rotate_key_encryption_key(call.requester())
+
+    def submit_share(self, call: Call, attempt_id: bytes, submission: bytes) -> Ceremony:
+        """Submit an officer's share; see :meth:`Ceremonies.submit_share`."""
+        if len(submission) > SUBMISSION_BYTES_MAX:
+            raise InvalidField(
+                f"the submission is too large: it must be at most {SUBMISSION_BYTES_MAX} bytes",
+                field="submission",
+            )
+        return self._ceremonies.submit_share(attempt_id, submission, call.requester())
+
+    def upload_restore_blob(
+        self, call: Call, attempt_id: bytes, restore_blob: bytes, field: str = "restore_blob"
+    ) -> Ceremony:
+        """Submit a restore blob instead of shares; see :meth:`Ceremonies.upload_restore_blob`."""
+        if len(restore_blob) > DOCUMENT_BYTES_MAX:
+            raise InvalidField(
+                f"the restore blob is too large: it must be at most {DOCUMENT_BYTES_MAX} bytes", field=field
+            )
+        return self._ceremonies.upload_restore_blob(attempt_id, restore_blob, call.requester())
+
+    # -- Azure-compatible download and upload --------------------------------------------
+
+    def download_at_once(self, call: Call, certificates: Iterable[bytes], required: int) -> Downloaded:
+        """Create the security domain without proofs of shares; see :class:`UnprovedDownload`."""
+        officers = officer_certificates(certificates)
+        header = self._at_once.download(officers, required, call.requester(), call.deadline)
+        return Downloaded(header.azure_security_domain_file, header.generation)
+
+    def confirm_download(self, call: Call, generation: int | None) -> bool:
+        """Activate the pool when its download status is polled. Return whether it was already active."""
+        return self._at_once.confirm(generation, call.requester(), call.deadline)
+
+    def uploadable(self) -> Ceremony | None:
+        """Return the recovery in progress on this partition if it accepts a restore blob, otherwise None."""
+        found = self._ceremonies.current()
+        return found if found and found.purpose is Purpose.RECOVERY and found.transfer_key else None
+
+    def is_restored(self) -> bool:
+        """Return whether the partition has the pool's keys.
+
+        Raises:
+            CeremonyState: The partition has no keys, and no upload, startup or healing is in progress.
+        """
+        state = self._partition.state
+        if state in {PartitionState.SERVING, PartitionState.DRAINED}:
+            return True
+        if state in {PartitionState.STARTING, PartitionState.HEALING} or self.uploadable():
+            return False
+        raise CeremonyState("no upload is in progress at this partition")
+
+
+def officer_certificates(certificates: Iterable[bytes]) -> list[bytes]:
+    """Return the officers' DER certificates as a list, after checking the size of each."""
+    found = [bytes(certificate) for certificate in certificates]
+    if any(len(certificate) > CERTIFICATE_BYTES_MAX for certificate in found):
+        raise InvalidField(
+            f"a certificate is too large: each must be at most {CERTIFICATE_BYTES_MAX} bytes",
+            field="officer_certificates_der",
+        )
+    return found

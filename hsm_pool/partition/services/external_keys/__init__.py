@@ -1,0 +1,1 @@
+"""Operations on keys that an external key manager holds."""

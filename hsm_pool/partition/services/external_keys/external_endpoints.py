@@ -1,0 +1,74 @@
+"""Operations on private endpoints to the external key manager, as used by Azure's clients."""
+
+from __future__ import annotations
+
+import uuid
+
+from hsm_pool.errors import ExternalKeyManagerMissing
+from hsm_pool.partition.core.access import roles
+from hsm_pool.partition.core.commands import ChangeExternalEndpoint, ExternalEndpointReply
+from hsm_pool.partition.core.keys import external_endpoints
+from hsm_pool.partition.core.model import ExternalEndpoint, ExternalEndpointChange, ExternalEndpointsRecord
+from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.services.external_keys.external_keys import check_reachable, committed
+from hsm_pool.partition.services.pipeline.call import Call
+
+
+class ExternalEndpoints:
+    """Creates, reads and deletes the pool's private endpoints."""
+
+    def __init__(self, partition: Partition) -> None:
+        self._partition = partition
+
+    def all(self, call: Call) -> tuple[ExternalEndpoint, ...]:
+        """Return all of the pool's private endpoints."""
+        return self._record(call).endpoints
+
+    def get(self, call: Call, name: str) -> ExternalEndpoint:
+        """Return a private endpoint by name.
+
+        Raises:
+            ExternalKeyManagerMissing: No private endpoint has that name.
+        """
+        decision = roles.permitted(call.access(), lambda view: external_endpoints.endpoint(view, name))
+        return self._partition.serving().replica.consult(decision, call.deadline).value
+
+    def change_of(self, call: Call, job_id: str) -> ExternalEndpointChange:
+        """Return a recent create or delete operation by its job id.
+
+        Raises:
+            ExternalKeyManagerMissing: The job id is unknown or no longer retained.
+        """
+        for change in self._record(call).changes:
+            if change.job_id == job_id:
+                return change
+        raise ExternalKeyManagerMissing("no such operation: only the most recent ones are retained")
+
+    def create(self, call: Call, name: str, private_link_service_id: str) -> ExternalEndpointChange:
+        """Create a private endpoint.
+
+        Raises:
+            InvalidField: The private link service is not a host that partitions are allowed to reach.
+            MHSMError: The command is rejected.
+        """
+        check_reachable(self._partition.settings, private_link_service_id, "privateLinkServiceId")
+        return self._change(call, ExternalEndpoint(name, private_link_service_id), deletes=False)
+
+    def delete(self, call: Call, name: str) -> ExternalEndpointChange:
+        """Delete a private endpoint.
+
+        Raises:
+            MHSMError: The command is rejected.
+        """
+        return self._change(call, ExternalEndpoint(name, ""), deletes=True)
+
+    def _change(self, call: Call, endpoint: ExternalEndpoint, *, deletes: bool) -> ExternalEndpointChange:
+        now_ms = self._partition.serving().now_ms()
+        change = ExternalEndpointChange(uuid.uuid4().hex, endpoint, deletes, now_ms)
+        reply = committed(self._partition, call, ChangeExternalEndpoint(change))
+        assert isinstance(reply, ExternalEndpointReply)
+        return reply.change
+
+    def _record(self, call: Call) -> ExternalEndpointsRecord:
+        decision = roles.permitted(call.access(), external_endpoints.endpoints)
+        return self._partition.serving().replica.consult(decision, call.deadline).value

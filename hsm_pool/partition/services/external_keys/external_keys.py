@@ -1,0 +1,448 @@
+"""Keys of an external key manager (EKM), and the pool's connection to it.
+
+The key material never enters the pool: wrap and unwrap requests are forwarded to the external key manager.
+Roles, key and connection are checked again before the response is sent (G2), and the call is audited like any
+other (G7).
+"""
+
+from __future__ import annotations
+
+import re
+import threading
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Any, Final, TypeVar
+
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import rsa
+
+from hsm_pool import limits
+from hsm_pool.common.algorithms import RSA_SIZES_BITS
+from hsm_pool.common.secret import SecretBytes
+from hsm_pool.common.settings import PartitionSettings
+from hsm_pool.errors import (
+    AlgorithmNotSupported,
+    DecryptionFailed,
+    ExternalKeyManagerMissing,
+    ExternalKeyManagerRefused,
+    ExternalKeyManagerUnavailable,
+    InvalidField,
+    NotFresh,
+    Overloaded,
+    PayloadTooLarge,
+)
+from hsm_pool.partition.core.access import roles
+from hsm_pool.partition.core.commands import (
+    ChangeExternalKeyManager,
+    Command,
+    ExternalKeyManagerReply,
+    Reply,
+)
+from hsm_pool.partition.core.keys import external_endpoints, external_keys, host_names
+from hsm_pool.partition.core.model import (
+    EXTERNAL_KEY_MANAGER,
+    Curve,
+    ExternalKeyManagerRecord,
+    KeyOperation,
+    KeyOrigin,
+    KeyType,
+    KeyVersionRecord,
+)
+from hsm_pool.partition.core.state import View
+from hsm_pool.partition.crypto.key_generation import KeyMaterial
+from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.runtime.serving import Serving
+from hsm_pool.partition.services.external_keys import external_key_identity
+from hsm_pool.partition.services.external_keys.external_key_proxy import Proxy, client_context
+from hsm_pool.partition.services.keys import key_creation
+from hsm_pool.partition.services.keys.key_creation import NewVersion
+from hsm_pool.partition.services.pipeline import mutations
+from hsm_pool.partition.services.pipeline.call import Call
+from hsm_pool.partition.services.pipeline.mutations import Request
+from security_domain import key_loading
+from security_domain.encoding import decode, encode
+from security_domain.errors import InvalidFile
+
+A = TypeVar("A")
+
+_ALGORITHMS: Final = {KeyType.RSA: ("RSA-OAEP-256", "RSA-OAEP"), KeyType.OCT: ("A256KW", "A256KWP")}
+_PATHS: Final = {KeyOperation.WRAP_KEY: "wrapkey", KeyOperation.UNWRAP_KEY: "unwrapkey"}
+_KINDS: Final = {"RSA": (KeyType.RSA, RSA_SIZES_BITS), "oct": (KeyType.OCT, (256,))}
+_PATH_PREFIX: Final = re.compile(r"(/[0-9a-zA-Z-]+)*")
+_PATH_PREFIX_LENGTH_MAX: Final = 64
+_COMMON_NAME: Final = re.compile(r"[!-~]([ -~]{0,62}[!-~])?")
+_INFORMATION: Final = ("api_version", "proxy_vendor", "proxy_name", "ekm_vendor", "ekm_product")
+_INFORMATION_LENGTH_MAX: Final = 256
+
+
+@dataclass(frozen=True, slots=True)
+class Connection:
+    """The connection settings from a request. Omitted strings are empty."""
+
+    host: str
+    server_ca_certificates: Sequence[bytes]
+    """DER-encoded certificates."""
+    path_prefix: str = ""
+    server_subject_common_name: str = ""
+    private_endpoint: bool = False
+    """Whether ``host`` is the name of a private endpoint."""
+
+
+@dataclass(frozen=True, slots=True)
+class ClientCertificate:
+    """The CA and subject name that an external key manager uses to authenticate this pool."""
+
+    ca_certificates: Sequence[bytes]
+    """DER-encoded certificates."""
+    subject_common_name: str
+
+
+class ExternalKeys:
+    """Operations on external keys and the external key manager connection. Thread-safe."""
+
+    def __init__(self, partition: Partition) -> None:
+        self._partition = partition
+        self._calls = threading.BoundedSemaphore(limits.EXTERNAL_KEY_CALLS_MAX)
+        self._reached: tuple[ExternalKeyManagerRecord, Proxy] | None = None
+        """The cached client, and the connection record that it was built from."""
+
+    # -- the connection ------------------------------------------------------------------
+
+    def connection(self, call: Call) -> ExternalKeyManagerRecord:
+        """Return the pool's external key manager connection.
+
+        Raises:
+            ExternalKeyManagerMissing: No connection is configured.
+        """
+        decision = roles.permitted(call.access(), external_keys.connection)
+        return self._partition.serving().replica.consult(decision, call.deadline).value
+
+    def connect(
+        self,
+        call: Call,
+        connection: Connection,
+        *,
+        anew: bool,
+        made_from: ExternalKeyManagerRecord | None = None,
+    ) -> ExternalKeyManagerRecord:
+        """Create the connection if ``anew`` is set; otherwise replace the existing one.
+
+        Raises:
+            InvalidField: A setting is invalid, or partitions are not allowed to reach the host.
+            ExternalKeyManagerExists: The call creates a connection, but one already exists.
+            ExternalKeyManagerMissing: The call replaces the connection, but none exists.
+            KeyChanged: The stored connection is no longer ``made_from``.
+            VersionsDiffer: A partition runs a version that does not support external keys.
+        """
+        serving = self._partition.serving()
+        mutations.check_known(serving, "external keys")
+        record = ExternalKeyManagerRecord(
+            connection.host,
+            _path_prefix(connection.path_prefix),
+            _certificates(connection.server_ca_certificates),
+            _common_name(connection.server_subject_common_name),
+            serving.keys.epoch,
+            connection.private_endpoint,
+        )
+        if not record.private_endpoint:
+            check_reachable(self._partition.settings, record.host, "host")
+        return self._change(call, ChangeExternalKeyManager(record, must_exist=not anew, made_from=made_from))
+
+    def disconnect(self, call: Call) -> ExternalKeyManagerRecord:
+        """Delete the connection and return it. External keys remain but cannot be used.
+
+        Raises:
+            ExternalKeyManagerMissing: No connection is configured.
+        """
+        return self._change(call, ChangeExternalKeyManager(None, must_exist=True))
+
+    def client_certificate(self, call: Call) -> ClientCertificate:
+        """Return the pool's client CA and subject name. This works even before a connection exists."""
+
+        def decide(view: View) -> ExternalKeyManagerRecord | None:
+            record = view.get(EXTERNAL_KEY_MANAGER)
+            return record if isinstance(record, ExternalKeyManagerRecord) else None
+
+        serving = self._partition.serving()
+        found = serving.replica.consult(roles.permitted(call.access(), decide), call.deadline).value
+        epoch = found.authority_epoch if found else serving.keys.epoch
+        authority = external_key_identity.authority(serving.keys, epoch)
+        return ClientCertificate(
+            [authority.public_bytes(serialization.Encoding.DER)],
+            external_key_identity.common_name(serving.keys),
+        )
+
+    def check(self, call: Call) -> Mapping[str, str]:
+        """Test the connection, and return the external key manager's vendor and product information.
+
+        Raises:
+            ExternalKeyManagerMissing: There is no connection.
+            ExternalKeyManagerRefused: The external key manager rejected the request.
+            ExternalKeyManagerUnavailable: It is unreachable or its response is invalid.
+        """
+        with self._reach(call) as proxy:
+            response = proxy.ask("/info", {"request_context": self._context(call)})
+        found = {name: response.get(name) for name in _INFORMATION}
+        if not all(isinstance(text, str) and len(text) <= _INFORMATION_LENGTH_MAX for text in found.values()):
+            raise _invalid_response()
+        return {name: str(text) for name, text in found.items()}
+
+    def _change(self, call: Call, command: ChangeExternalKeyManager) -> ExternalKeyManagerRecord:
+        reply = committed(self._partition, call, command)
+        assert isinstance(reply, ExternalKeyManagerReply)
+        return reply.connection
+
+    # -- keys ----------------------------------------------------------------------------
+
+    def create(self, call: Call, new: NewVersion, request: Request[A]) -> A:
+        """Create a key, or a new key version, whose material is in the external key manager.
+
+        Raises:
+            InvalidField: The external key id is malformed, or an option is not supported for external keys.
+            ExternalKeyManagerMissing: There is no connection.
+            ExternalKeyManagerRefused: The external key manager has no such key or denies this pool access.
+            ExternalKeyManagerUnavailable: It is unreachable or its response is invalid.
+            MHSMError: The command is rejected.
+        """
+        if call.vault:
+            # Otherwise a vault could unwrap keys that were wrapped for the Managed HSM.
+            raise InvalidField("external keys are not supported in a vault", field="attributes.external_key")
+        external_keys.check_key_id(new.external_key_id, "attributes.external_key.id")
+        if new.exportable or new.release_policy:
+            raise InvalidField("an external key cannot be released", field="attributes.exportable")
+        if new.key_operations and set(new.key_operations) != set(external_keys.OPERATIONS):
+            raise InvalidField(
+                "an external key must have exactly the wrap and unwrap operations", field="key_operations"
+            )
+        serving = self._partition.serving()
+        access = call.access_to_key(new.key)
+        serving.replica.consult(lambda view: roles.check(view, access), call.deadline)
+        with self._reach(call) as proxy:
+            response = proxy.ask(f"/{new.external_key_id}/metadata", {"request_context": self._context(call)})
+        material, operations = _public_part(response), external_keys.OPERATIONS
+        return key_creation.commit(serving, call, new, material, operations, KeyOrigin.UNKNOWN, request)
+
+    def use(
+        self, call: Call, version: KeyVersionRecord, algorithm: str, operation: KeyOperation, items: Any
+    ) -> list[Any]:
+        """Wrap or unwrap a batch by forwarding each item to the external key manager.
+
+        Raises:
+            AlgorithmNotSupported: The algorithm is not supported for this type of external key.
+            DecryptionFailed: The external key manager could not unwrap an item.
+            ExternalKeyManagerMissing: There is no connection.
+            ExternalKeyManagerRefused: The external key manager denies this pool access to the key.
+            ExternalKeyManagerUnavailable: It is unreachable or its response is invalid.
+            NotFresh: The connection changed during the call, or the deadline passed.
+        """
+        call.deadline.may_block()
+        if algorithm not in _ALGORITHMS[version.key_type]:
+            supported = " and ".join(_ALGORITHMS[version.key_type])
+            raise AlgorithmNotSupported(f"this external key supports only {supported}", field="algorithm")
+        if len(items) > limits.EXTERNAL_KEY_ITEMS_MAX:
+            raise PayloadTooLarge(
+                f"a batch with an external key must have at most {limits.EXTERNAL_KEY_ITEMS_MAX} items, got "
+                f"{len(items)}",
+                field="items",
+            )
+        record = call.record
+        record.key_version, record.algorithm, record.items = version.version_id, algorithm, len(items)
+        results = []
+        with self._reach(call) as proxy:
+            for item in items:
+                if not call.deadline.remaining():
+                    raise NotFresh("the deadline ran out within the batch")
+                results.append(self._forward_item(call, proxy, version, algorithm, operation, item))
+        return results
+
+    def _forward_item(
+        self,
+        call: Call,
+        proxy: Proxy,
+        version: KeyVersionRecord,
+        algorithm: str,
+        operation: KeyOperation,
+        item: bytes,
+    ) -> bytes:
+        if not 1 <= len(item) <= limits.WRAPPED_KEY_BYTES_MAX:
+            raise PayloadTooLarge(
+                f"a key to wrap or unwrap must be 1 to {limits.WRAPPED_KEY_BYTES_MAX} bytes long",
+                field="value",
+            )
+        payload = {"request_context": self._context(call), "alg": algorithm, "value": encode(item)}
+        try:
+            response = proxy.ask(f"/{version.external_key_id}/{_PATHS[operation]}", payload)
+        except ExternalKeyManagerRefused as refused:
+            # As with the pool's own keys, do not reveal why an unwrap failed.
+            if operation is KeyOperation.UNWRAP_KEY and refused.metadata["status"] == "400":
+                raise DecryptionFailed from None
+            raise
+        value = _decode_field(response, "value")
+        if not 1 <= len(value) <= limits.WRAPPED_KEY_BYTES_MAX:
+            raise _invalid_response()
+        return value
+
+    # -- sending requests ----------------------------------------------------------------
+
+    @contextmanager
+    def _reach(self, call: Call) -> Iterator[Proxy]:
+        """Yield a client while the call's slot is released. Fail if the connection changes during use."""
+        serving = self._partition.serving()
+
+        def decide(view: View) -> tuple[ExternalKeyManagerRecord, str]:
+            connection = external_keys.connection(view)
+            return connection, external_endpoints.host_of(view, connection)
+
+        consulted = serving.replica.consult(decide, call.deadline)
+        reason = _unreachable(self._partition.settings, consulted.value[1])
+        if reason:
+            raise ExternalKeyManagerMissing(reason)
+        if not self._calls.acquire(blocking=False):
+            raise Overloaded("too many calls are waiting for the external key manager")
+        try:
+            with call.deadline.idle():
+                yield self._proxy(serving, *consulted.value)
+        finally:
+            self._calls.release()
+        if not serving.replica.unchanged(consulted):
+            raise NotFresh("the connection to the external key manager changed while it was used")
+
+    def _proxy(self, serving: Serving, record: ExternalKeyManagerRecord, host: str) -> Proxy:
+        reached, endpoint = self._reached, host_names.endpoint(host)
+        if reached is None or reached[0] is not record or reached[1].endpoint != endpoint:
+            context = client_context(record.server_ca_certificates)
+            external_key_identity.present(context, serving.keys, record.authority_epoch)
+            name = record.server_subject_common_name
+            reached = record, Proxy(endpoint, record.path_prefix, context, name)
+            self._reached = reached
+        return reached[1]
+
+    def _context(self, call: Call) -> dict[str, str]:
+        """Return the ids that correlate the external key manager's log with the audit log."""
+        settings = self._partition.settings
+        return {"correlation_id": call.record.correlation_id, "pool_name": settings.pool_id}
+
+
+def committed(partition: Partition, call: Call, command: Command) -> Reply:
+    """Commit a command that has no request id, as sent by Azure's clients, and return the core's reply."""
+    replies: list[Reply] = []
+
+    def collect(reply: Reply) -> None:
+        replies.append(reply)
+
+    request = Request(lambda: None, b"", collect, lambda _: b"", lambda _: None)
+    mutations.commit(partition.serving(), call, call.access(), command, request)
+    return replies[-1]
+
+
+def check_reachable(settings: PartitionSettings, host: str, field: str) -> None:
+    """Check that partitions may reach a host.
+
+    Raises:
+        InvalidField: The host is malformed, or is not the one that the operator allowed.
+    """
+    host_names.endpoint(host)
+    reason = _unreachable(settings, host)
+    if reason:
+        raise InvalidField(reason, field=field)
+
+
+def _unreachable(settings: PartitionSettings, host: str) -> str:
+    """Return why partitions may not reach a host, "" when they may."""
+    allowed = settings.external_key_manager
+    if allowed is None:
+        return "this pool is not allowed to reach an external key manager: see mhsm up --external-key-manager"
+    if host_names.endpoint(host) != host_names.endpoint(allowed):
+        return f"the only external key manager that this pool may reach is {allowed}"
+    return ""
+
+
+def _path_prefix(text: str) -> str:
+    found = text.strip("/")
+    prefix = f"/{found}" if found else ""
+    if not _PATH_PREFIX.fullmatch(prefix) or len(prefix) > _PATH_PREFIX_LENGTH_MAX:
+        raise InvalidField(
+            "path_prefix must have the form /NAME/NAME and at most 64 characters", field="path_prefix"
+        )
+    return prefix
+
+
+def _common_name(text: str) -> str:
+    if text and not _COMMON_NAME.fullmatch(text):
+        raise InvalidField(
+            "server_subject_common_name must be 1-64 printable ASCII characters, with no space at either end",
+            field="server_subject_common_name",
+        )
+    return text
+
+
+def _certificates(given: Sequence[bytes]) -> tuple[bytes, ...]:
+    field = "server_ca_certificates"
+    if not 1 <= len(given) <= limits.EXTERNAL_KEY_CERTIFICATES_MAX:
+        raise InvalidField(
+            f"{field} must have 1 to {limits.EXTERNAL_KEY_CERTIFICATES_MAX} CA certificates, got "
+            f"{len(given)}",
+            field=field,
+        )
+    for der in given:
+        try:
+            if len(der) > limits.EXTERNAL_KEY_CERTIFICATE_BYTES_MAX:
+                raise ValueError
+            key_loading.certificate_key(x509.load_der_x509_certificate(der))
+            client_context([der])
+        except Exception:  # noqa: BLE001 - the libraries raise many exception types
+            raise InvalidField(
+                "each CA certificate must be valid DER in base64, of at most "
+                f"{limits.EXTERNAL_KEY_CERTIFICATE_BYTES_MAX} bytes",
+                field=field,
+            ) from None
+    return tuple(given)
+
+
+def _public_part(response: Mapping[str, Any]) -> KeyMaterial:
+    """Parse an external key's metadata into its type, size and public key, with empty private material."""
+    kind, size_bits, operations = (response.get(name) for name in ("key_type", "key_size", "key_ops"))
+    key_type, sizes = _KINDS.get(kind, (None, ())) if isinstance(kind, str) else (None, ())
+    wanted = [operation.azure_name for operation in external_keys.OPERATIONS]
+    if (
+        key_type is None
+        or type(size_bits) is not int
+        or size_bits not in sizes
+        or type(operations) is not list
+    ):
+        raise _invalid_response()
+    if any(name not in operations for name in wanted):
+        raise InvalidField(
+            "the external key must support both wrapKey and unwrapKey", field="attributes.external_key.id"
+        )
+    public = _rsa_public_key(response, size_bits) if key_type is KeyType.RSA else b""
+    return KeyMaterial(key_type, Curve.NONE, size_bits, public, SecretBytes(b""))
+
+
+def _rsa_public_key(response: Mapping[str, Any], size_bits: int) -> bytes:
+    n, e = (int.from_bytes(_decode_field(response, name), "big") for name in ("n", "e"))
+    try:
+        if n.bit_length() != size_bits:
+            raise ValueError
+        key = rsa.RSAPublicNumbers(e, n).public_key()
+    except ValueError:
+        raise _invalid_response() from None
+    return key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
+
+
+def _decode_field(response: Mapping[str, Any], name: str) -> bytes:
+    text = response.get(name)
+    try:
+        if not isinstance(text, str):
+            raise _invalid_response()
+        return decode(text.rstrip("="))
+    except InvalidFile:
+        raise _invalid_response() from None
+
+
+def _invalid_response() -> ExternalKeyManagerUnavailable:
+    return ExternalKeyManagerUnavailable(
+        "the external key manager's response does not follow the EKM proxy API"
+    )

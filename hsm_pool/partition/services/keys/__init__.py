@@ -1,0 +1,1 @@
+"""Operations on keys: management, cryptography, release and secure wrap."""

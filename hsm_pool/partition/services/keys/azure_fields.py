@@ -1,0 +1,94 @@
+"""Renders keys in Azure's JSON format, for REST responses and signed key releases."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+
+from hsm_pool import limits
+from hsm_pool.common.algorithms import ALGORITHMS
+from hsm_pool.errors import InvalidField
+from hsm_pool.partition.core.model import KeyReleasePolicy, KeyType, KeyVersionRecord, Retention
+from hsm_pool.partition.crypto.key_transport import ENCRYPTION_ALGORITHMS
+from security_domain.encoding import encode
+
+ALGORITHM_NAMES: Final = frozenset(algorithm.name for algorithm in ALGORITHMS)
+"""The values of ``alg``."""
+KEY_TRANSPORT_NAMES: Final = ENCRYPTION_ALGORITHMS
+"""The values of ``enc``."""
+RELEASE_POLICY_CONTENT_TYPE: Final = "application/json; charset=utf-8"
+
+
+def recovery_level(retention: Retention) -> str:
+    """Return Azure's ``recoveryLevel`` for the given soft-delete settings."""
+    customized = "Customized" if retention.recoverable_days < limits.RECOVERABLE_DAYS_MAX else ""
+    return f"{customized}Recoverable" + ("" if retention.purge_protection else "+Purgeable")
+
+
+def attributes(version: KeyVersionRecord, retention: Retention) -> dict[str, Any]:
+    """Return the attributes of a version; times are Unix seconds."""
+    return {**common_attributes(version, retention), "exportable": version.exportable}
+
+
+def common_attributes(version: KeyVersionRecord, retention: Retention) -> dict[str, Any]:
+    """Return the attributes that keys, secrets and certificates share; times are Unix seconds."""
+    fields: dict[str, Any] = {
+        "created": version.created_ms // 1000,
+        "enabled": version.enabled,
+        "recoverableDays": retention.recoverable_days,
+        "recoveryLevel": recovery_level(retention),
+        "updated": version.updated_ms // 1000,
+    }
+    if version.expires_ms:
+        fields["exp"] = version.expires_ms // 1000
+    if version.not_before_ms:
+        fields["nbf"] = version.not_before_ms // 1000
+    return fields
+
+
+def release_policy(policy: KeyReleasePolicy) -> dict[str, Any]:
+    """Render a release policy in Azure's JSON format."""
+    return {
+        "contentType": RELEASE_POLICY_CONTENT_TYPE,
+        "data": encode(policy.data),
+        "immutable": policy.immutable,
+    }
+
+
+def public_key(version: KeyVersionRecord) -> dict[str, str]:
+    """Return the key's public fields as a JWK (RFC 7518; AKP as in Azure's preview)."""
+    if not version.public_key_der:
+        return {"kty": version.key_type.azure_name}
+    key = serialization.load_der_public_key(version.public_key_der)
+    if isinstance(key, rsa.RSAPublicKey):
+        numbers = key.public_numbers()
+        return {"kty": "RSA", "n": _number(numbers.n), "e": _number(numbers.e)}
+    if isinstance(key, ec.EllipticCurvePublicKey):
+        width, point = (key.key_size + 7) // 8, key.public_numbers()
+        return {
+            "kty": "EC",
+            "crv": version.curve.azure_name,
+            "x": encode(point.x.to_bytes(width, "big")),
+            "y": encode(point.y.to_bytes(width, "big")),
+        }
+    (algorithm,) = (a for a in ALGORITHMS if a.key_type is KeyType.AKP and a.size_bits == version.size_bits)
+    raw = key.public_bytes(serialization.Encoding.Raw, serialization.PublicFormat.Raw)
+    return {"kty": "AKP", "alg": algorithm.name, "pub": encode(raw)}
+
+
+def akp_size_bits(name: str) -> int:
+    """Return the key size for an AKP algorithm. Each AKP key works with exactly one algorithm.
+
+    Raises:
+        InvalidField: The name is not an AKP algorithm.
+    """
+    sizes = {a.name: a.size_bits for a in ALGORITHMS if a.key_type is KeyType.AKP}
+    if name not in sizes:
+        raise InvalidField(f"alg of an AKP key must be one of {', '.join(sizes)}", field="alg")
+    return sizes[name]
+
+
+def _number(value: int) -> str:
+    return encode(value.to_bytes((value.bit_length() + 7) // 8, "big"))

@@ -1,0 +1,236 @@
+"""Batched cryptographic operations. Results are returned only if key and roles are still current (G2)."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from typing import Generic, NamedTuple, Protocol, TypeVar
+
+from hsm_pool import limits
+from hsm_pool.common import algorithms
+from hsm_pool.common.algorithms import Algorithm
+from hsm_pool.errors import InvalidField, NotFresh, PayloadTooLarge
+from hsm_pool.partition.core.access import roles
+from hsm_pool.partition.core.keys import key_use
+from hsm_pool.partition.core.model import KeyOperation, KeyType, KeyVersionRecord
+from hsm_pool.partition.core.state import View
+from hsm_pool.partition.crypto import operations
+from hsm_pool.partition.crypto.loaded_keys import LoadedKey
+from hsm_pool.partition.crypto.operations import EncryptedData as EncryptedData  # noqa: PLC0414 - exported
+from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.services.external_keys.external_keys import ExternalKeys
+from hsm_pool.partition.services.keys import named_keys
+from hsm_pool.partition.services.pipeline.call import Call, KeyReference
+
+_PRIVATE = frozenset({KeyOperation.SIGN, KeyOperation.DECRYPT, KeyOperation.UNWRAP_KEY})
+_SLOW = frozenset({KeyType.RSA, KeyType.AKP})
+"""Key types whose private-key operations take longer than offloading the call to a worker thread."""
+_SHORT_BITS = 2048
+"""The largest RSA key size whose operations take less than a millisecond."""
+
+I = TypeVar("I")  # noqa: E741 - an item
+O = TypeVar("O")  # noqa: E741 - its result
+I_co = TypeVar("I_co", covariant=True)
+
+
+class Batch(Protocol[I_co]):
+    """A lazy sequence of items. Only its length is read until the request has passed its checks."""
+
+    def __len__(self) -> int:
+        """Return the number of items."""
+
+    def __iter__(self) -> Iterator[I_co]:
+        """Yield the items in request order."""
+
+
+class Use(NamedTuple):
+    """The key and algorithm for a batch of operations."""
+
+    key: KeyReference
+    algorithm: str
+    """The algorithm's Azure name, such as RS256."""
+
+
+class Done(NamedTuple, Generic[O]):
+    """The results of a batch, in the order of its items."""
+
+    version: KeyVersionRecord
+    """The version that was used."""
+    results: list[O]
+
+
+@dataclass(slots=True)
+class _Usable:
+    """A cached authorization result: a key version that the caller may use for an operation."""
+
+    version: KeyVersionRecord
+    algorithms: dict[str, Algorithm] = field(default_factory=dict)
+    """The algorithms already validated for this version and operation, by name."""
+
+
+@dataclass(frozen=True, slots=True)
+class Plaintext:
+    """The input to one encrypt operation."""
+
+    plaintext: bytes
+    additional_data: bytes = b""
+    initialization_vector: bytes = b""
+    """Empty to have the partition generate one."""
+
+
+@dataclass(frozen=True, slots=True)
+class Ciphertext:
+    """The input to one decrypt operation."""
+
+    data: EncryptedData
+    additional_data: bytes = b""
+
+
+class Crypto:
+    """Cryptographic operations with the keys of one partition."""
+
+    def __init__(self, partition: Partition, external_keys: ExternalKeys | None = None) -> None:
+        self._partition = partition
+        self._external_keys = external_keys or ExternalKeys(partition)
+
+    def sign(self, call: Call, use: Use, digests: Batch[bytes]) -> Done[bytes]:
+        """Sign digests."""
+        return self._run(call, use, KeyOperation.SIGN, digests, operations.sign)
+
+    def verify(self, call: Call, use: Use, items: Batch[tuple[bytes, bytes]]) -> Done[bool]:
+        """Verify (digest, signature) pairs. An invalid signature gives False instead of an error."""
+
+        def verify(key: LoadedKey, algorithm: Algorithm, item: tuple[bytes, bytes]) -> bool:
+            try:
+                operations.verify(key, algorithm, *item)
+            except operations.InvalidSignature:
+                return False
+            return True
+
+        return self._run(call, use, KeyOperation.VERIFY, items, verify)
+
+    def encrypt(self, call: Call, use: Use, items: Batch[Plaintext]) -> Done[EncryptedData]:
+        """Encrypt each plaintext in a batch."""
+
+        def encrypt(key: LoadedKey, algorithm: Algorithm, item: Plaintext) -> EncryptedData:
+            return operations.encrypt(
+                key, algorithm, item.plaintext, item.additional_data, item.initialization_vector
+            )
+
+        return self._run(call, use, KeyOperation.ENCRYPT, items, encrypt)
+
+    def encrypt_with_iv(self, call: Call, use: Use, items: Batch[Plaintext]) -> Done[EncryptedData]:
+        """Encrypt with AES-GCM and the caller's IVs, as PKCS #11 requires."""
+
+        def encrypt(key: LoadedKey, algorithm: Algorithm, item: Plaintext) -> EncryptedData:
+            return operations.encrypt_with_iv(
+                key, algorithm, item.plaintext, item.additional_data, item.initialization_vector
+            )
+
+        return self._run(call, use, KeyOperation.ENCRYPT, items, encrypt)
+
+    def decrypt(self, call: Call, use: Use, items: Batch[Ciphertext]) -> Done[bytes]:
+        """Decrypt each ciphertext in a batch."""
+
+        def decrypt(key: LoadedKey, algorithm: Algorithm, item: Ciphertext) -> bytes:
+            return operations.decrypt(key, algorithm, item.data, item.additional_data)
+
+        return self._run(call, use, KeyOperation.DECRYPT, items, decrypt)
+
+    def decrypt_with_iv(self, call: Call, use: Use, items: Batch[Ciphertext]) -> Done[bytes]:
+        """Decrypt with AES-GCM and IVs of any length that :meth:`encrypt_with_iv` takes."""
+
+        def decrypt(key: LoadedKey, algorithm: Algorithm, item: Ciphertext) -> bytes:
+            return operations.decrypt_with_iv(key, algorithm, item.data, item.additional_data)
+
+        return self._run(call, use, KeyOperation.DECRYPT, items, decrypt)
+
+    def wrap_key(self, call: Call, use: Use, keys: Batch[bytes]) -> Done[bytes]:
+        """Wrap other keys."""
+        return self._run(call, use, KeyOperation.WRAP_KEY, keys, operations.wrap_key)
+
+    def unwrap_key(self, call: Call, use: Use, wrapped_keys: Batch[bytes]) -> Done[bytes]:
+        """Unwrap other keys."""
+        return self._run(call, use, KeyOperation.UNWRAP_KEY, wrapped_keys, operations.unwrap_key)
+
+    def random_bytes(self, call: Call, count: int) -> bytes:
+        """Return ``count`` cryptographically secure random bytes.
+
+        Raises:
+            InvalidField: ``count`` is less than 1 or greater than RANDOM_BYTES_MAX.
+        """
+        replica = self._partition.serving().replica
+        if not 1 <= count <= limits.RANDOM_BYTES_MAX:
+            raise InvalidField(f"count must be from 1 to {limits.RANDOM_BYTES_MAX}", field="count")
+        access = call.access()
+        conflict_message = "the caller's roles kept changing"
+        return replica.answer(
+            lambda view: roles.check(view, access),
+            lambda _: os.urandom(count),
+            call.deadline,
+            conflict_message,
+        )
+
+    def _run(
+        self,
+        call: Call,
+        use: Use,
+        operation: KeyOperation,
+        items: Batch[I],
+        operate: Callable[[LoadedKey, Algorithm, I], O],
+    ) -> Done[O]:
+        """Authorize and run a batch. Return results only if the key and roles have not changed (G2)."""
+        serving = self._partition.serving()
+        replica = serving.replica
+        if not items:
+            raise InvalidField("the batch is empty", field="items")
+        address = call.record.address if call.vault else ""
+        cache_key = call.caller.principals, operation, use.key, address
+
+        def decide(view: View) -> _Usable:
+            roles.check(view, call.access_to_key(use.key, operation))
+            return _Usable(named_keys.active_version(call, view, use.key))
+
+        def compute(usable: _Usable) -> Done[O]:
+            record, version = call.record, usable.version
+            record.key_name = version.key_id
+            if version.external_key_id:
+                key_use.check_use(version, operation, replica.pool_time_ms)
+                return Done(version, self._external_keys.use(call, version, use.algorithm, operation, items))
+            algorithm = usable.algorithms.get(use.algorithm)
+            if algorithm is None or version.not_before_ms or version.expires_ms:
+                key_use.check_use(version, operation, replica.pool_time_ms)
+                algorithm = algorithms.find(
+                    use.algorithm, version.key_type, version.curve, version.size_bits, operation
+                )
+                if algorithm.name == use.algorithm:
+                    usable.algorithms[use.algorithm] = algorithm
+            _check_batch(version, len(items))
+            record.key_version, record.algorithm = version.version_id, algorithm.name
+            record.items = len(items)
+            if operation in _PRIVATE and version.key_type in _SLOW and not _is_short(call, version):
+                call.deadline.may_block()
+            key = serving.load_key(version)
+            results: list[O] = []
+            for item in items:
+                # A batch can outlast the lease under which it was authorized, so check between items.
+                if results and not (call.deadline.remaining() and replica.lease_remaining()):
+                    raise NotFresh("the freshness lease or the deadline ran out within the batch")
+                results.append(operate(key, algorithm, item))
+            return Done(version, results)
+
+        conflict_message = "the key or the caller's roles kept changing while it was used"
+        return replica.answer(decide, compute, call.deadline, conflict_message, cache_key)
+
+
+def _is_short(call: Call, version: KeyVersionRecord) -> bool:
+    return call.deadline.alone and version.key_type is KeyType.RSA and version.size_bits <= _SHORT_BITS
+
+
+def _check_batch(version: KeyVersionRecord, count: int) -> None:
+    allowed = limits.BATCH_ITEMS_RSA_MAX if version.key_type is KeyType.RSA else limits.BATCH_ITEMS_MAX
+    if count > allowed:
+        raise PayloadTooLarge(
+            f"a batch with this key must have at most {allowed} items, got {count}", field="items"
+        )

@@ -1,0 +1,302 @@
+"""Creates key versions from generated or imported key material."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from typing import Any, TypeVar
+
+from hsm_pool.common import algorithms, jwk
+from hsm_pool.common.secret import SecretBytes
+from hsm_pool.errors import InvalidField, NotFresh, PayloadTooLarge
+from hsm_pool.limits import IMPORT_BYTES_MAX
+from hsm_pool.partition.core.access import roles
+from hsm_pool.partition.core.access.roles import key_scope
+from hsm_pool.partition.core.commands import CreateKeyVersion
+from hsm_pool.partition.core.keys import key_transfer, key_use, secure_wrap
+from hsm_pool.partition.core.model import (
+    Curve,
+    KeyOperation,
+    KeyOrigin,
+    KeyReleasePolicy,
+    KeyType,
+    KeyVersionRecord,
+)
+from hsm_pool.partition.core.objects import key_names, lifecycle
+from hsm_pool.partition.core.objects.places import ObjectKind, in_vault
+from hsm_pool.partition.core.state import View
+from hsm_pool.partition.crypto import key_transport
+from hsm_pool.partition.crypto.key_generation import KeyMaterial, import_octets, import_pkcs8
+from hsm_pool.partition.crypto.loaded_keys import RSAKey
+from hsm_pool.partition.runtime.jobs import scheduled_work
+from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.runtime.serving import Serving
+from hsm_pool.partition.services.pipeline import mutations
+from hsm_pool.partition.services.pipeline.admission import CallQueues
+from hsm_pool.partition.services.pipeline.call import Call, KeyReference
+from hsm_pool.partition.services.pipeline.mutations import Request
+from hsm_pool.partition.services.pipeline.operations import Load
+from hsm_pool.partition.store.replica import Replica
+from hsm_pool.partition.store.sealing import seal_material
+
+A = TypeVar("A")
+_GENERATED_KEYS_ONLY = frozenset({KeyOperation.IMPORT, *secure_wrap.OPERATIONS})
+"""Operations not allowed on imported keys: anyone with a copy could decrypt data meant only for the pool or
+an attested environment."""
+
+
+@dataclass(frozen=True, slots=True)
+class NewVersion:
+    """The caller's options for a new version, apart from its key material."""
+
+    key: KeyReference
+    key_operations: tuple[KeyOperation, ...] = ()
+    """Empty to use the default operations for the key type."""
+    enabled: bool = True
+    not_before_ms: int = 0
+    expires_ms: int = 0
+    exportable: bool = False
+    tags: Mapping[str, str] = field(default_factory=dict)
+    must_not_exist: bool = False
+    release_policy: KeyReleasePolicy | None = None
+    external_key_id: str = ""
+    """The key's id in the external key manager; "" if the pool stores the material."""
+    content_type: str = ""
+    """A secret's content type."""
+    software: bool = False
+    """Whether a vault key was requested without -HSM."""
+    empty_tags: bool = False
+    """Whether a request to a vault set the tags to {}."""
+
+
+@dataclass(frozen=True, slots=True)
+class KeyKind:
+    """The type and size of a key to generate. A size or exponent of 0 selects the default."""
+
+    key_type: KeyType
+    curve: Curve
+    size_bits: int = 0
+    public_exponent: int = 0
+
+
+class Form(Enum):
+    """The format of imported key material."""
+
+    PKCS8_DER = auto()
+    OCTETS = auto()
+    KEY_TRANSFER_BLOB = auto()
+
+
+def material_of_jwk(members: Mapping[str, Any]) -> tuple[Form, bytes]:
+    """Return the format and key material of a private or symmetric JSON Web Key.
+
+    Raises:
+        InvalidField: The JWK is not a valid private or symmetric key.
+    """
+    found = jwk.material(members)
+    if "octets" in found:
+        return Form.OCTETS, found["octets"]
+    return Form.PKCS8_DER, found["pkcs8_der"]
+
+
+class KeyMaking:
+    """Creates, imports and rotates keys on one partition."""
+
+    def __init__(self, partition: Partition, queues: CallQueues) -> None:
+        self._partition = partition
+        self._queues = queues
+
+    def create(self, call: Call, new: NewVersion, kind: KeyKind, request: Request[A]) -> A:
+        """Generate a key, or a new version of an existing key.
+
+        Raises:
+            InvalidField: The key type, size or operations are not supported.
+            MHSMError: The command is rejected.
+        """
+        serving = self._partition.serving()
+        algorithms.check_key_size(kind.key_type, kind.curve, kind.size_bits)
+        algorithms.check_public_exponent(kind.key_type, kind.public_exponent)
+        defaults = algorithms.default_key_operations(kind.key_type, kind.size_bits)
+        algorithms.check_key_operations(kind.key_type, kind.size_bits, new.key_operations or defaults)
+        access = call.access_to_key(new.key)
+        previous = mutations.answered(serving, call, access, request)
+        if previous is not None:
+            return previous
+        with self._generation_slot(call, kind.key_type):
+            material = self._partition.key_generator.generate(
+                kind.key_type,
+                kind.curve,
+                kind.size_bits,
+                timeout_seconds=max(0.1, call.deadline.remaining()),
+                public_exponent=kind.public_exponent,
+            )
+        operations = new.key_operations or defaults
+        return commit(serving, call, new, material, operations, KeyOrigin.GENERATED, request)
+
+    def import_key(self, call: Call, new: NewVersion, form: Form, data: bytes, request: Request[A]) -> A:
+        """Import key material as a new key, or as a new version of an existing key.
+
+        Raises:
+            InvalidField: The material is invalid, or an operation is allowed only for generated keys.
+            DecryptionFailed: The key transfer blob cannot be decrypted, for any reason.
+            MHSMError: The command is rejected.
+        """
+        serving = self._partition.serving()
+        previous = mutations.answered(serving, call, call.access_to_key(new.key), request)
+        if previous is not None:
+            return previous
+        material = imported_material(serving, call, form, data)
+        kind = material.key_type, material.size_bits
+        operations = new.key_operations or algorithms.default_key_operations(*kind)
+        algorithms.check_key_operations(*kind, operations)
+        if not _GENERATED_KEYS_ONLY.isdisjoint(operations):
+            raise InvalidField(
+                "a key for import or secure wrap must be generated in the pool, not imported",
+                field="key_operations",
+            )
+        return commit(serving, call, new, material, operations, KeyOrigin.IMPORTED, request)
+
+    def rotate(self, call: Call, key: KeyReference, request: Request[A]) -> A:
+        """Add a key version with new material and the same type and size as the latest version.
+
+        Raises:
+            MHSMError: The command is rejected.
+        """
+        serving, access = self._partition.serving(), call.access_to_key(key)
+        previous = mutations.answered(serving, call, access, request)
+        if previous is not None:
+            return previous
+
+        def find(view: View) -> KeyVersionRecord:
+            return lifecycle.rotatable_version(view, key.key_id)
+
+        newest = serving.replica.consult(roles.permitted(access, find), call.deadline).value
+        with self._generation_slot(call, newest.key_type):
+            seconds, generator = max(0.1, call.deadline.remaining()), self._partition.key_generator
+            command = scheduled_work.rotation(serving.keys, generator, newest, serving.now_ms(), seconds)
+        call.record.key_version = command.version_id
+        return mutations.commit(serving, call, access, command, request)
+
+    @contextmanager
+    def _generation_slot(self, call: Call, key_type: KeyType) -> Iterator[None]:
+        """Hold a slot in the RSA key generation queue. Other key types are fast and need no slot."""
+        if key_type is not KeyType.RSA:
+            yield
+            return
+        with self._queues.call(call.caller.uri, Load.RSA_KEY, call.deadline):
+            yield
+
+
+def commit(
+    serving: Serving,
+    call: Call,
+    new: NewVersion,
+    material: KeyMaterial,
+    operations: tuple[KeyOperation, ...],
+    origin: KeyOrigin,
+    request: Request[A],
+) -> A:
+    """Seal the material, commit the new version and return the response.
+
+    The material is bound to the key's stored name, which may differ in case from the requested name. If
+    another request creates the key concurrently, the core reports a conflict and the material is sealed
+    again.
+    """
+    version_id = os.urandom(16).hex()
+    call.record.key_version = version_id
+    access = call.access_to_key(new.key)
+
+    def attempt() -> A:
+        command = _command(serving, new, material, operations, version_id, origin)
+        return mutations.commit(serving, call, access, command, request)
+
+    return mutations.retry_on_conflict(attempt)
+
+
+def _command(
+    serving: Serving,
+    new: NewVersion,
+    material: KeyMaterial,
+    operations: tuple[KeyOperation, ...],
+    version_id: str,
+    origin: KeyOrigin,
+) -> CreateKeyVersion:
+    key_id = _stored_name(serving.replica, new.key.key_id)
+    kind = material.key_type, material.curve, material.size_bits
+    return CreateKeyVersion(
+        time_ms=serving.now_ms(),
+        key_id=key_id,
+        version_id=version_id,
+        key_type=material.key_type,
+        curve=material.curve,
+        size_bits=material.size_bits,
+        public_key_der=material.public_key_der,
+        sealed_material=seal_material(serving.keys, key_id, version_id, *kind, material.material),
+        key_operations=operations,
+        enabled=new.enabled,
+        not_before_ms=new.not_before_ms,
+        expires_ms=new.expires_ms,
+        exportable=new.exportable,
+        tags=new.tags,
+        must_not_exist=new.must_not_exist,
+        release_policy=new.release_policy,
+        origin=origin,
+        external_key_id=new.external_key_id,
+        content_type=new.content_type,
+        software=new.software,
+        empty_tags=new.empty_tags,
+    )
+
+
+def _stored_name(replica: Replica, key_id: str) -> str:
+    """Return the key's currently stored spelling. The core checks it again at commit."""
+    with replica.condition:
+        found = key_names.spellings(replica.state, key_id)
+    names = [record.key_id for record in found]
+    return names[0] if len(names) == 1 else key_id
+
+
+def imported_material(serving: Serving, call: Call, form: Form, data: bytes) -> KeyMaterial:
+    """Parse imported key material, decrypting it first if it is a key transfer blob.
+
+    Raises:
+        InvalidField: The material is invalid or of an unsupported type.
+        DecryptionFailed: The key transfer blob cannot be decrypted, for any reason.
+    """
+    if len(data) > IMPORT_BYTES_MAX:
+        raise PayloadTooLarge(f"key material must be at most {IMPORT_BYTES_MAX} bytes", field="material")
+    match form:
+        case Form.PKCS8_DER:
+            return import_pkcs8(SecretBytes(data))
+        case Form.OCTETS:
+            return import_octets(SecretBytes(data))
+        case Form.KEY_TRANSFER_BLOB:
+            return _transferred(serving, call, data)
+
+
+def _transferred(serving: Serving, call: Call, document: bytes) -> KeyMaterial:
+    """Decrypt a key transfer blob. Its key exchange key must be in the same vault or HSM as the new key.
+
+    The caller also needs import permission on the key exchange key. Otherwise a caller could import another
+    user's blob under any name.
+    """
+    blob = key_transfer.parse(document)
+    key_id = in_vault(call.vault, ObjectKind.KEY, blob.key_id)
+
+    def decide(view: View) -> KeyVersionRecord:
+        version = lifecycle.version_of(view, lifecycle.active_key(view, key_id), blob.version_id)
+        key_use.check_use(version, KeyOperation.IMPORT, serving.replica.pool_time_ms)
+        return version
+
+    decision = roles.permitted(call.access(key_scope(key_id)), decide)
+    consulted = serving.replica.consult(decision, call.deadline)
+    key = serving.load_key(consulted.value)
+    assert isinstance(key, RSAKey)
+    material = key_transport.unwrap(key.private, blob.ciphertext)
+    if not serving.replica.unchanged(consulted):
+        raise NotFresh("the key exchange key or the caller's roles changed while it was used")
+    is_symmetric = len(material) * 8 in algorithms.OCT_SIZES_BITS
+    return import_octets(material) if is_symmetric else import_pkcs8(material)

@@ -1,0 +1,78 @@
+"""Secure key release: exports a key, encrypted to an environment that meets its release policy (G2, G3)."""
+
+from __future__ import annotations
+
+from hsm_pool import limits
+from hsm_pool.errors import InvalidField
+from hsm_pool.partition.core.access import roles
+from hsm_pool.partition.core.keys import key_release
+from hsm_pool.partition.core.model import KeyReleasePolicy, KeyVersionRecord, Retention
+from hsm_pool.partition.core.objects import lifecycle
+from hsm_pool.partition.core.state import View
+from hsm_pool.partition.crypto import key_transport
+from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.services.keys import named_keys
+from hsm_pool.partition.services.keys.release_payload import Dialect, encrypted_key, released_key
+from hsm_pool.partition.services.pipeline.call import Call, KeyReference
+from hsm_pool.partition.tokens.attestation import AttestationVerifier
+from security_domain.encoding import canonical
+
+
+class KeyReleases:
+    """Releases keys of one partition."""
+
+    def __init__(self, partition: Partition, verifier: AttestationVerifier) -> None:
+        self._partition = partition
+        self._verifier = verifier
+
+    def release(
+        self,
+        call: Call,
+        key: KeyReference,
+        target_attestation_token: str,
+        dialect: Dialect,
+        *,
+        encryption_algorithm: str = "",
+        nonce: str = "",
+    ) -> str:
+        """Return a version, encrypted to the attested environment, as a JWS.
+
+        Roles and the key are checked first, so an unauthorized caller learns nothing about the policy.
+
+        Raises:
+            OperationNotPermitted: The version is not exportable.
+            KeyReleaseRefused: The attestation is not acceptable, or does not meet the version's policy.
+            NotFresh: The freshness lease ran out.
+        """
+        serving = self._partition.serving()
+        algorithm = encryption_algorithm or key_transport.CKM_RSA_AES_KEY_WRAP
+        key_transport.check_encryption_algorithm(algorithm)
+        if len(nonce) > limits.RELEASE_NONCE_LENGTH_MAX:
+            raise InvalidField(
+                f"nonce must be at most {limits.RELEASE_NONCE_LENGTH_MAX} characters, got {len(nonce)}",
+                field="nonce",
+            )
+
+        def decide(view: View) -> tuple[KeyVersionRecord, KeyReleasePolicy, Retention]:
+            version = named_keys.active_version(call, view, key)
+            policy = key_release.check_exportable(version)
+            return version, policy, lifecycle.pool_record(view).retention
+
+        def released(decided: tuple[KeyVersionRecord, KeyReleasePolicy, Retention]) -> str:
+            version, policy, retention = decided
+            call.record.key_version, call.record.algorithm = version.version_id, algorithm
+            target = self._verifier.verify(target_attestation_token)
+            key_release.check_target(policy, target.authority, target.claims, self._verifier.meant)
+            encrypted = encrypted_key(algorithm, target, serving.open_material(version))
+            name = dialect.key_name(version)
+            request = {"api-version": dialect.api_version, "enc": algorithm, "kid": name}
+            if nonce:
+                request["nonce"] = nonce
+            response = {"key": released_key(version, policy, retention, name, encrypted)}
+            return self._partition.attester.certify_release(
+                canonical({"request": request, "response": response})
+            )
+
+        decision = roles.permitted(call.access_to_key(key), decide)
+        conflict_message = "the key or the caller's roles kept changing while it was released"
+        return serving.replica.answer(decision, released, call.deadline, conflict_message)

@@ -1,0 +1,310 @@
+"""Reads, lists, updates, deletes and restores keys. Secrets and certificates share these operations."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import TypeVar
+
+from hsm_pool.common import algorithms
+from hsm_pool.errors import BackupRefused, InvalidField
+from hsm_pool.partition.attestation import key_attestation
+from hsm_pool.partition.attestation.key_attestation import KeyAttestation
+from hsm_pool.partition.core.access import roles
+from hsm_pool.partition.core.cluster import restore
+from hsm_pool.partition.core.commands import (
+    DeletedKeyReply,
+    DeleteKey,
+    PurgeDeletedKey,
+    RecoverDeletedKey,
+    UpdateKeyVersion,
+    UpdateRotationPolicy,
+    VersionReply,
+)
+from hsm_pool.partition.core.keys import external_keys
+from hsm_pool.partition.core.model import (
+    KeyOperation,
+    KeyRecord,
+    KeyReleasePolicy,
+    KeyVersionRecord,
+    RotationPolicy,
+    key_name,
+)
+from hsm_pool.partition.core.objects import lifecycle, places, vaults
+from hsm_pool.partition.core.objects.places import ObjectKind
+from hsm_pool.partition.core.state import State, View
+from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.services.admin.backups import Backups
+from hsm_pool.partition.services.keys import named_keys
+from hsm_pool.partition.services.pipeline import mutations, values
+from hsm_pool.partition.services.pipeline.call import Call, KeyReference
+from hsm_pool.partition.services.pipeline.mutations import Request
+from hsm_pool.partition.services.pipeline.pages import Page
+
+A = TypeVar("A")
+
+_READ_AT_ONCE = 100
+
+
+@dataclass(frozen=True, slots=True)
+class KeyChange:
+    """The fields to update; None leaves one unchanged. The audit log records field names, not values."""
+
+    enabled: bool | None = None
+    not_before_ms: int | None = None
+    """0 clears the not-before time."""
+    expires_ms: int | None = None
+    """0 clears the expiry."""
+    key_operations: tuple[KeyOperation, ...] | None = None
+    tags: Mapping[str, str] | None = None
+    release_policy: KeyReleasePolicy | None = None
+    content_type: str | None = None
+    """A secret's content type."""
+
+
+class Keys:
+    """Key management operations on one partition."""
+
+    def __init__(self, partition: Partition, backups: Backups) -> None:
+        self._partition = partition
+        self._backups = backups
+
+    # -- reading -------------------------------------------------------------------------
+
+    def get(self, call: Call, key: KeyReference) -> VersionReply:
+        """Return a version of a key.
+
+        Raises:
+            KeyNotFound: The key or version does not exist.
+        """
+
+        def decide(view: View) -> VersionReply:
+            return named_keys.version_reply(view, named_keys.active_version(call, view, key))
+
+        decision = roles.permitted(call.access_to_key(key), decide)
+        return self._partition.serving().replica.consult(decision, call.deadline).value
+
+    def list_versions(self, call: Call, key: KeyReference, size: int, after: str) -> Page[VersionReply]:
+        """Return a page of the versions of a key, oldest first.
+
+        Raises:
+            InvalidField: The page token is invalid.
+            KeyNotFound: There is no such key.
+        """
+        size, after = values.page_size(size), _position(after)
+
+        def decide(view: View) -> Page[VersionReply]:
+            found = named_keys.active_key(call, view, key)
+            if after and after not in found.version_ids:
+                raise InvalidField("the page token is not valid", field="page_token")
+            start = found.version_ids.index(after) + 1 if after else 0
+            page = found.version_ids[start : start + size]
+            versions = [named_keys.version_reply(view, lifecycle.version_of(view, found, v)) for v in page]
+            more = start + size < len(found.version_ids)
+            return Page(versions, page[-1] if more else "")
+
+        decision = roles.permitted(call.access_to_key(key), decide)
+        return self._partition.serving().replica.consult(decision, call.deadline).value
+
+    def list_keys(
+        self, call: Call, size: int, after: str, kind: ObjectKind = ObjectKind.KEY
+    ) -> Page[VersionReply]:
+        """Return a page of keys, or of vault objects of another kind, each as its latest version."""
+        page = self._page(call, size, after, kind, deleted=False)
+        items = [VersionReply(entry.version, entry.retention, entry.managed) for entry in page.items]
+        return Page(items, page.last)
+
+    def get_deleted(self, call: Call, key: KeyReference) -> DeletedKeyReply:
+        """Return a soft-deleted key.
+
+        Raises:
+            DeletedKeyNotFound: No soft-deleted key has that name.
+        """
+
+        def decide(view: View) -> DeletedKeyReply:
+            found = named_keys.deleted_key(call, view, key)
+            retention = vaults.retention_of(view, found.key_id)
+            managed = lifecycle.managed(view, found.key_id)
+            return DeletedKeyReply(found, lifecycle.version_of(view, found), retention, managed)
+
+        decision = roles.permitted(call.access_to_key(key), decide)
+        return self._partition.serving().replica.consult(decision, call.deadline).value
+
+    def list_deleted(
+        self, call: Call, size: int, after: str, kind: ObjectKind = ObjectKind.KEY
+    ) -> Page[DeletedKeyReply]:
+        """Return a page of soft-deleted keys, or of soft-deleted vault objects of another kind.
+
+        Keys and secrets that belong to a certificate are omitted; only the certificate is listed.
+        """
+        return self._page(call, size, after, kind, deleted=True)
+
+    def rotation_policy(self, call: Call, key: KeyReference) -> RotationPolicy | None:
+        """Return the rotation policy of a key, None if it has none.
+
+        Raises:
+            KeyNotFound: There is no such key.
+        """
+
+        def decide(view: View) -> RotationPolicy | None:
+            return named_keys.active_key(call, view, key).rotation_policy
+
+        decision = roles.permitted(call.access_to_key(key), decide)
+        return self._partition.serving().replica.consult(decision, call.deadline).value
+
+    def attestation(self, call: Call, key: KeyReference) -> tuple[VersionReply, KeyAttestation]:
+        """Return a key version and its attestation, which proves that it is held in an HSM.
+
+        The attested properties never change, so signing them needs no further lease check.
+
+        Raises:
+            KeyNotFound: The key or version does not exist.
+            OperationNotPermitted: An external key manager has its material.
+        """
+        found = self.get(call, key)
+        external_keys.check_held(found.version, "attest")
+        return found, key_attestation.attest(found.version, self._partition.attester)
+
+    # -- changing ------------------------------------------------------------------------
+
+    def update(
+        self,
+        call: Call,
+        key: KeyReference,
+        change: KeyChange,
+        request: Request[A],
+        *,
+        exportable: bool = False,
+    ) -> A:
+        """Update a version's attributes, operations, tags or release policy.
+
+        ``exportable`` cannot change: a request may repeat it for a version that is exportable.
+
+        Raises:
+            MHSMError: The command is rejected.
+        """
+        serving, access = self._partition.serving(), call.access_to_key(key)
+        previous = mutations.answered(serving, call, access, request)
+        if previous is not None:
+            return previous
+        if exportable and not self.get(call, key).version.exportable:
+            raise InvalidField(
+                "exportable cannot be changed after a key is created", field="attributes.exportable"
+            )
+        if change.key_operations:
+
+            def find(view: View) -> KeyVersionRecord:
+                return named_keys.active_version(call, view, key)
+
+            version = serving.replica.consult(roles.permitted(access, find), call.deadline).value
+            algorithms.check_key_operations(version.key_type, version.size_bits, change.key_operations)
+        fields = {name: getattr(change, name) for name in KeyChange.__slots__}
+        command = UpdateKeyVersion(serving.now_ms(), key.key_id, key.version_id, **fields)
+        call.record.changed = tuple(name for name, value in fields.items() if value is not None)
+        return mutations.commit(serving, call, access, command, request)
+
+    def delete(self, call: Call, key: KeyReference, request: Request[A]) -> A:
+        """Soft-delete a key.
+
+        Raises:
+            MHSMError: The command is rejected.
+        """
+        serving = self._partition.serving()
+        command = DeleteKey(serving.now_ms(), key.key_id)
+        return mutations.commit(serving, call, call.access_to_key(key), command, request)
+
+    def recover(self, call: Call, key: KeyReference, request: Request[A]) -> A:
+        """Make a soft-deleted key usable again.
+
+        Raises:
+            MHSMError: The command is rejected.
+        """
+        serving = self._partition.serving()
+        command = RecoverDeletedKey(serving.now_ms(), key.key_id)
+        return mutations.commit(serving, call, call.access_to_key(key), command, request)
+
+    def purge(self, call: Call, key: KeyReference, request: Request[A]) -> A:
+        """Destroy a soft-deleted key.
+
+        Raises:
+            MHSMError: The command is rejected.
+        """
+        serving = self._partition.serving()
+        # Without a time that a majority agrees on, pass 0, so the purge date counts as not reached.
+        command = PurgeDeletedKey(serving.replica.agreed_time_ms() or 0, key.key_id)
+        return mutations.commit(serving, call, call.access_to_key(key), command, request)
+
+    def update_rotation_policy(
+        self, call: Call, key: KeyReference, policy: RotationPolicy, request: Request[A]
+    ) -> A:
+        """Replace a key's rotation policy.
+
+        Raises:
+            MHSMError: The command is rejected.
+        """
+        serving = self._partition.serving()
+        if not mutations.stores_client_details(serving):
+            policy = replace(policy, notify_first=False)
+        command = UpdateRotationPolicy(serving.now_ms(), key.key_id, policy)
+        return mutations.commit(serving, call, call.access_to_key(key), command, request)
+
+    def restore(self, call: Call, backup: bytes, request: Request[A], kind: ObjectKind = ObjectKind.KEY) -> A:
+        """Restore one object: a key of the Managed HSM into the HSM, an object of a vault into any vault.
+
+        Raises:
+            BackupRefused: The backup is invalid, cannot be decrypted by this pool, or is of the wrong kind.
+            MHSMError: The command is rejected.
+        """
+        serving, access = self._partition.serving(), call.access()
+        # The object's name is inside the backup, so check the restore permission before decrypting it.
+        serving.replica.consult(partial(roles.check, access=access), call.deadline)
+        previous = mutations.answered(serving, call, access, request)
+        if previous is not None:
+            return previous
+        command = self._backups.open_key_backup(backup, call.vault)
+        call.record.key_name = command.key.key_id
+        if places.place_of(command.key.key_id) != places.place_of(places.in_vault(call.vault, kind, "a")):
+            source = "a vault" if call.vault else "the Managed HSM"
+            raise BackupRefused(f"the backup must be of a {kind.word} from {source}")
+        return mutations.commit(serving, call, access, command, request)
+
+    # -- shared --------------------------------------------------------------------------
+
+    def _page(
+        self, call: Call, size: int, after: str, kind: ObjectKind, *, deleted: bool
+    ) -> Page[DeletedKeyReply]:
+        size, after = values.page_size(size), _position(after)
+        place = places.place_of(places.in_vault(call.vault, kind, "a"))
+
+        def decide(state: State) -> Page[DeletedKeyReply]:
+            restore.refuse_while_restoring(state)
+            page: list[DeletedKeyReply] = []
+            retention = vaults.retention_of(state, places.in_vault(call.vault, kind, "a"))
+            position = places.in_vault(call.vault, kind, after) if after else ""
+            while ids := state.key_ids_in(place, position, _READ_AT_ONCE):
+                for position in ids:
+                    key = state.get(key_name(position))
+                    if not isinstance(key, KeyRecord) or key.deleted != deleted:
+                        continue
+                    managed = bool(call.vault) and lifecycle.managed(state, position)
+                    if deleted and managed:
+                        continue
+                    if len(page) == size:
+                        return Page(page, places.name_of(page[-1].key.key_id))
+                    version = lifecycle.version_of(state, key)
+                    page.append(DeletedKeyReply(key, version, retention, managed))
+            return Page(page)
+
+        decision = roles.permitted(call.access(), decide)
+        return self._partition.serving().replica.consult_all(decision, call.deadline)
+
+
+def _position(after: str) -> str:
+    """Validate a page position, which is the last key id or version id of the previous page."""
+    if not after:
+        return ""
+    try:
+        return values.key_id(after)
+    except InvalidField:
+        raise InvalidField("the page token is not valid", field="page_token") from None

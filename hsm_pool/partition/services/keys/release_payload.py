@@ -1,0 +1,50 @@
+"""Builds the payload, in Azure's format, that a pool signs when it releases a key."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Final
+
+from hsm_pool.common.secret import SecretBytes
+from hsm_pool.partition.core.model import KeyReleasePolicy, KeyVersionRecord, Retention
+from hsm_pool.partition.crypto import key_transport
+from hsm_pool.partition.services.keys import azure_fields
+from hsm_pool.partition.tokens.attestation import Target
+from security_domain.encoding import canonical, encode
+
+_SCHEMA_VERSION: Final = "1.0"
+
+
+@dataclass(frozen=True, slots=True)
+class Dialect:
+    """The API-specific values in a signed release: the API version and the format of key ids."""
+
+    api_version: str
+    key_name: Callable[[KeyVersionRecord], str]
+
+
+def encrypted_key(algorithm: str, target: Target, material: SecretBytes) -> str:
+    """Encrypt a key to an attested environment. The ``key_hsm`` result has the BYOK transfer blob format."""
+    wrapped = key_transport.wrap(algorithm, target.public_key, material)
+    header = {"alg": "dir", "enc": algorithm, "kid": target.key_id}
+    return encode(
+        canonical({"ciphertext": encode(wrapped), "header": header, "schema_version": _SCHEMA_VERSION})
+    )
+
+
+def released_key(
+    version: KeyVersionRecord, policy: KeyReleasePolicy, retention: Retention, name: str, key_hsm: str
+) -> dict[str, Any]:
+    """Return the JSON of a released key, with its attributes and release policy."""
+    key = {
+        **azure_fields.public_key(version),
+        "key_hsm": key_hsm,
+        "key_ops": [operation.azure_name for operation in version.key_operations],
+        "kid": name,
+    }
+    return {
+        "attributes": azure_fields.attributes(version, retention),
+        "key": key,
+        "release_policy": azure_fields.release_policy(policy),
+    }

@@ -1,0 +1,121 @@
+"""Secure wrap: generates a wrapped key that can be unwrapped only for an attested environment (G2, G3)."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+from hsm_pool.common import algorithms
+from hsm_pool.common.algorithms import Algorithm
+from hsm_pool.common.secret import SecretBytes
+from hsm_pool.errors import DecryptionFailed
+from hsm_pool.partition.core.access import roles
+from hsm_pool.partition.core.keys import key_release, key_use, secure_wrap
+from hsm_pool.partition.core.model import KeyOperation, KeyVersionRecord
+from hsm_pool.partition.core.state import View
+from hsm_pool.partition.crypto import operations
+from hsm_pool.partition.crypto.loaded_keys import LoadedKey
+from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.services.keys import named_keys
+from hsm_pool.partition.services.keys.crypto import Use
+from hsm_pool.partition.services.keys.release_payload import Dialect, encrypted_key
+from hsm_pool.partition.services.pipeline.call import Call
+from hsm_pool.partition.tokens.attestation import AttestationVerifier
+from security_domain.encoding import canonical, encode
+
+T = TypeVar("T")
+
+ENCRYPTION_ALGORITHM: Final = "RSA_AES_KEY_WRAP_256"
+"""The algorithm that encrypts an unwrapped key to the environment. Azure's request cannot choose it."""
+
+
+class SecureWraps:
+    """The secureWrapKey and secureUnwrapKey operations on one partition."""
+
+    def __init__(self, partition: Partition, verifier: AttestationVerifier) -> None:
+        self._partition = partition
+        self._verifier = verifier
+
+    def wrap(self, call: Call, use: Use) -> tuple[KeyVersionRecord, bytes]:
+        """Generate a key and return it wrapped. The plaintext key is neither stored nor returned.
+
+        Raises:
+            OperationNotPermitted: The version does not have the secureWrapKey operation.
+            KeyNotUsable: The version is disabled, not yet valid or expired.
+            AlgorithmNotSupported: The algorithm does not support secure wrap with this key.
+            NotFresh: The freshness lease ran out.
+        """
+
+        def wrapped(
+            key: LoadedKey, version: KeyVersionRecord, algorithm: Algorithm
+        ) -> tuple[KeyVersionRecord, bytes]:
+            new = SecretBytes(os.urandom(secure_wrap.WRAPPED_KEY_BYTES))
+            return version, operations.wrap_key(key, algorithm, new.reveal())
+
+        return self._run(call, use, KeyOperation.SECURE_WRAP_KEY, wrapped)
+
+    def unwrap(
+        self, call: Call, use: Use, wrapped_key: bytes, target_attestation_token: str, dialect: Dialect
+    ) -> tuple[KeyVersionRecord, str]:
+        """Unwrap a key and return it as a JWS, encrypted to the attested environment.
+
+        The attestation is checked before unwrapping, so a caller who does not meet the policy learns nothing
+        about the ciphertext.
+
+        Raises:
+            OperationNotPermitted: The version does not have the secureUnwrapKey operation.
+            AlgorithmNotSupported: The algorithm does not support secure wrap with this key.
+            KeyReleaseRefused: The attestation is not acceptable, or does not meet the version's policy.
+            DecryptionFailed: The key cannot be unwrapped, for any reason.
+            NotFresh: The freshness lease ran out.
+        """
+
+        def unwrapped(
+            key: LoadedKey, version: KeyVersionRecord, algorithm: Algorithm
+        ) -> tuple[KeyVersionRecord, str]:
+            policy = secure_wrap.policy_of(version)
+            target = self._verifier.verify(target_attestation_token)
+            key_release.check_target(policy, target.authority, target.claims, self._verifier.meant)
+            material = SecretBytes(operations.unwrap_key(key, algorithm, wrapped_key))
+            if len(material) != secure_wrap.WRAPPED_KEY_BYTES:
+                raise DecryptionFailed
+            payload = {
+                "request": {
+                    "alg": algorithm.name,
+                    "api-version": dialect.api_version,
+                    "kid": dialect.key_name(version),
+                    "value": encode(wrapped_key),
+                },
+                "response": {"key_hsm": encrypted_key(ENCRYPTION_ALGORITHM, target, material)},
+            }
+            return version, self._partition.attester.certify_release(canonical(payload))
+
+        return self._run(call, use, KeyOperation.SECURE_UNWRAP_KEY, unwrapped)
+
+    def _run(
+        self,
+        call: Call,
+        use: Use,
+        operation: KeyOperation,
+        compute: Callable[[LoadedKey, KeyVersionRecord, Algorithm], T],
+    ) -> T:
+        """Authorize and run an operation. Return its result only if key and roles have not changed (G2)."""
+        serving = self._partition.serving()
+        replica = serving.replica
+
+        def decide(view: View) -> KeyVersionRecord:
+            version = named_keys.active_version(call, view, use.key)
+            key_use.check_use(version, operation, replica.pool_time_ms)
+            return version
+
+        def run(version: KeyVersionRecord) -> T:
+            algorithm = algorithms.find(
+                use.algorithm, version.key_type, version.curve, version.size_bits, operation
+            )
+            call.record.key_version, call.record.algorithm = version.version_id, algorithm.name
+            return compute(serving.load_key(version), version, algorithm)
+
+        decision = roles.permitted(call.access_to_key(use.key), decide)
+        conflict_message = "the key or the caller's roles kept changing while it was used"
+        return replica.answer(decision, run, call.deadline, conflict_message)

@@ -1,0 +1,1 @@
+"""The steps that all requests share: authentication, authorization, admission, transactions and audit."""

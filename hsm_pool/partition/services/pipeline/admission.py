@@ -1,0 +1,233 @@
+"""Admission control for one partition: three classes of calls with separate limits, across all listeners.
+
+Computation, store writes and operator calls have separate queues, so a flood in one class does not starve the
+others. :mod:`hsm_pool.partition.core.cluster.fair_queue` does the scheduling.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from hsm_pool import limits
+from hsm_pool.errors import Overloaded
+from hsm_pool.partition.core.cluster.fair_queue import Bounds, FairQueue, Standing, Ticket
+from hsm_pool.partition.deadline import Deadline, WouldBlock, boot_time
+from hsm_pool.partition.services.pipeline.operations import Load
+
+
+def _three_quarters(running: int, waiting: int, paused: int = 0) -> Bounds:
+    return Bounds(running, running * 3 // 4, waiting, paused)
+
+
+BOUNDS: dict[Load, Bounds] = {
+    Load.CONTROL: _three_quarters(limits.CONTROL_RUNNING_MAX, limits.CONTROL_WAITING_MAX),
+    Load.MUTATION: _three_quarters(limits.MUTATIONS_RUNNING_MAX, limits.MUTATIONS_WAITING_MAX),
+    Load.OPERATION: _three_quarters(
+        limits.OPERATIONS_RUNNING_MAX, limits.OPERATIONS_WAITING_MAX, limits.OPERATIONS_PAUSED_MAX
+    ),
+    # One principal may use both threads, because others then wait only about a second.
+    Load.RSA_KEY: Bounds(
+        limits.RSA_KEYS_RUNNING_MAX, limits.RSA_KEYS_RUNNING_MAX, limits.RSA_KEYS_WAITING_MAX
+    ),
+}
+_DECIDING_THREADS = 8
+THREADS = (
+    sum(
+        bounds.running + bounds.waiting + bounds.paused
+        for load, bounds in BOUNDS.items()
+        if load is not Load.RSA_KEY
+    )
+    + limits.STREAMS_MAX
+    + limits.CONTROL_STREAMS_MAX
+    + limits.REQUESTS_READ_MAX
+    + _DECIDING_THREADS
+)
+"""Threads for a client-plane listener: one per running or waiting call, plus a few to admit and reject."""
+
+
+def _longest(load: Load, patient: bool) -> float:
+    if patient:
+        return limits.STREAM_WAIT_SECONDS
+    return limits.RSA_KEY_WAIT_SECONDS if load is Load.RSA_KEY else limits.QUEUE_SECONDS_MAX
+
+
+class Turn:
+    """A call's running slot. It is held within a ``with`` block and released while the call is blocked."""
+
+    __slots__ = ("_calls", "_deadline", "_load", "_patient", "_principal", "_queue", "_ticket")
+
+    def __init__(
+        self, calls: CallQueues, principal: str, load: Load, deadline: Deadline, *, patient: bool
+    ) -> None:
+        self._calls = calls
+        self._principal = principal
+        self._load = load
+        self._deadline = deadline
+        self._patient = patient
+
+    def __enter__(self) -> Deadline:
+        """Wait for a slot, and return the call's deadline with the slot attached.
+
+        Raises:
+            Overloaded: No slot became free in time. The error includes a retry delay.
+        """
+        self._queue, self._ticket, event = self._calls.arrive(self._principal, self._load, self._patient)
+        deadline = self._deadline
+        try:
+            if event is not None:
+                deadline.may_block()
+                # Wait for at most half the remaining time, so that a rejection still arrives before the
+                # deadline.
+                event.wait(max(0.0, min(_longest(self._load, self._patient), deadline.remaining() / 2)))
+            # Do not run a call whose deadline has passed: it would only delay others.
+            if self._ticket.standing is not Standing.RUNNING or not deadline.remaining():
+                raise self._calls.overloaded(self._queue)
+        except BaseException:
+            self._calls.leave(self._queue, self._ticket)
+            raise
+        return Deadline(deadline.at, self, deadline.inline)
+
+    def __exit__(self, *_: object) -> None:
+        """Release the slot."""
+        self._calls.leave(self._queue, self._ticket)
+
+    def pause(self) -> None:
+        """Lend the slot to another call while this one is blocked."""
+        self._calls.pause(self._queue, self._ticket)
+
+    def resume(self) -> None:
+        """Take the slot back after :meth:`pause`."""
+        self._calls.resume(self._queue, self._ticket)
+
+
+class CallQueues:
+    """The admission queues of one partition, one per load class. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._queues = {load: FairQueue(bounds) for load, bounds in BOUNDS.items()}
+        # Streams that need no role have their own limit, so they cannot displace authorized callers.
+        self._streams = {
+            Load.OPERATION: FairQueue(_three_quarters(limits.STREAMS_MAX, 0)),
+            Load.CONTROL: FairQueue(_three_quarters(limits.CONTROL_STREAMS_MAX, 0)),
+        }
+        self._waiting: dict[Ticket, threading.Event] = {}
+
+    def check(self, principal: str, load: Load) -> None:
+        """Reject a call before its request is read if the queue would reject it anyway.
+
+        Args:
+            principal: The caller's identity.
+            load: The call's load class.
+
+        Raises:
+            Overloaded: The queue has no room for this caller.
+        """
+        queue = self._queues[load]
+        with self._lock:
+            if not queue.refuses(principal):
+                return
+            queue.refused += 1
+        raise self.overloaded(queue)
+
+    def call(self, principal: str, load: Load, deadline: Deadline, *, patient: bool = False) -> Turn:
+        """Return a context manager that holds a slot while the call runs.
+
+        Args:
+            principal: The caller's identity.
+            load: The call's load class.
+            deadline: Limits the wait for a slot, as does the queue's own maximum wait.
+            patient: Exempts the call from the queue's length limit. Used for stream messages.
+        """
+        return Turn(self, principal, load, deadline, patient=patient)
+
+    def arrive(
+        self, principal: str, load: Load, patient: bool
+    ) -> tuple[FairQueue, Ticket, threading.Event | None]:
+        """Enqueue a call. Return its queue, its ticket and, if it must wait, the event to wait on."""
+        queue = self._queues[load]
+        with self._lock:
+            ticket, changed = queue.arrive(principal, boot_time(), patient=patient)
+            if changed:
+                self._wake(changed)
+            event = None
+            if ticket.standing is Standing.WAITING:
+                event = self._waiting[ticket] = threading.Event()
+        return queue, ticket, event
+
+    def begin_inline(self, principal: str, load: Load) -> None:
+        """Admit a non-blocking call that runs inline, on a thread that handles one call at a time.
+
+        Raises:
+            WouldBlock: No slot is free immediately.
+        """
+        if not self._queues[load].has_room(principal):
+            raise WouldBlock
+
+    def end_inline(self, principal: str, load: Load, seconds: float) -> None:
+        """Charge a principal for the duration of an inline call."""
+        with self._lock:
+            self._queues[load].charge(principal, seconds)
+
+    def pause(self, queue: FairQueue, ticket: Ticket) -> None:
+        """Lend a blocked call's slot to another call."""
+        with self._lock:
+            self._wake(queue.pause(ticket, boot_time()))
+
+    def resume(self, queue: FairQueue, ticket: Ticket) -> None:
+        """Let a paused call run again."""
+        with self._lock:
+            queue.resume(ticket, boot_time())
+
+    @contextmanager
+    def stream(self, principal: str, load: Load = Load.OPERATION) -> Iterator[None]:
+        """Hold a stream slot. Streams are limited because each occupies a thread until its client closes it.
+
+        Args:
+            principal: The caller's identity.
+            load: The method's load class: OPERATION or CONTROL.
+
+        Raises:
+            Overloaded: Too many streams are open.
+        """
+        with self._lock:
+            streams = self._streams[load]
+            ticket, _ = streams.arrive(principal, boot_time())
+        if ticket.standing is not Standing.RUNNING:
+            raise Overloaded("too many streams are open at this partition").retry_after(
+                limits.RETRY_SECONDS_MAX
+            )
+        try:
+            yield
+        finally:
+            self.leave(streams, ticket)
+
+    def counts(self, load: Load) -> tuple[int, int, int]:
+        """Return (running, waiting, refused since the start)."""
+        queue = self._queues[load]
+        with self._lock:
+            return queue.running, queue.waiting, queue.refused
+
+    def open_streams(self) -> int:
+        """Return how many streams are open."""
+        return sum(streams.running for streams in self._streams.values())
+
+    def leave(self, queue: FairQueue, ticket: Ticket) -> None:
+        """Remove a call from its queue, and wake the calls that start as a result."""
+        with self._lock:
+            self._waiting.pop(ticket, None)
+            self._wake(queue.leave(ticket, boot_time()))
+
+    def _wake(self, changed: list[Ticket]) -> None:
+        for ticket in changed:
+            event = self._waiting.pop(ticket, None)
+            if event:
+                event.set()
+
+    def overloaded(self, queue: FairQueue) -> Overloaded:
+        """Build the Overloaded error for a rejected call, with an estimated retry delay."""
+        with self._lock:
+            seconds = queue.retry_seconds()
+        return Overloaded("too many calls are in progress at this partition").retry_after(seconds)

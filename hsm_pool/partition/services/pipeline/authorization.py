@@ -1,0 +1,64 @@
+"""Identifies callers by their SPIFFE-style names, and checks which methods each kind of caller may use.
+
+Each plane has its own CA, so a certificate from one plane fails the TLS handshake of another. Only clients
+have roles; no other kind of identity can access data.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from hsm_pool.errors import PermissionDenied, Unauthenticated
+from hsm_pool.partition.services.pipeline.operations import OPERATIONS, Kind, Rule
+
+
+@dataclass(frozen=True, slots=True)
+class Caller:
+    """An authenticated caller."""
+
+    uri: str
+    kind: Kind
+    index: int | None = None
+    """Index of the partition or node, for those kinds."""
+    principals: tuple[str, ...] = ()
+    """The principal ids that a client's roles may be assigned to: its own and its groups'."""
+    expires_at: float | None = None
+    """When the caller's token expires, in Unix seconds; None without a token."""
+    groups_omitted: bool = False
+    """Whether the token's issuer left the caller's groups out (group overage)."""
+
+
+def identify(uris: list[str], pool_id: str) -> Caller:
+    """Identify a caller from the URI SANs of its client certificate.
+
+    Raises:
+        Unauthenticated: There is not exactly one URI, or it is not an identity in this pool.
+    """
+    if len(uris) != 1:
+        raise Unauthenticated("the client certificate must hold exactly one URI name")
+    prefix = f"spiffe://{pool_id}/"
+    if not uris[0].startswith(prefix):
+        raise Unauthenticated("the client certificate does not belong to this pool")
+    path = uris[0].removeprefix(prefix)
+    kind, _, name = path.partition("/")
+    match kind, name:
+        case "client", client if client:
+            return Caller(uris[0], Kind.CLIENT, principals=(path,))
+        case "fabric", "":
+            return Caller(uris[0], Kind.FABRIC)
+        case "partition" | "node", index if index.isascii() and index.isdigit() and len(index) <= 3:
+            found = Kind.PARTITION if kind == "partition" else Kind.NODE_AGENT
+            return Caller(uris[0], found, int(index))
+    raise Unauthenticated("the client certificate's URI has an unknown identity type")
+
+
+def authorize(caller: Caller, method: str) -> Rule:
+    """Return a method's rule from the operations table, if this kind of caller may call it.
+
+    Raises:
+        PermissionDenied: The method is unknown or not allowed for this kind of caller.
+    """
+    rule = OPERATIONS.get(method)
+    if rule is None or caller.kind not in rule.callers:
+        raise PermissionDenied("this identity may not call this method")
+    return rule

@@ -1,0 +1,111 @@
+"""The context of one call: its caller, method, deadline and audit record."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass, field
+from functools import lru_cache
+from typing import NamedTuple
+
+from hsm_pool.errors import Unauthenticated
+from hsm_pool.partition.audit.record import Operation
+from hsm_pool.partition.core.access.roles import (
+    ACTION_OF_OPERATION,
+    WHOLE_POOL,
+    Access,
+    Action,
+    key_scope,
+    vault_scope,
+)
+from hsm_pool.partition.core.model import KeyOperation
+from hsm_pool.partition.core.objects.places import ObjectKind, in_vault
+from hsm_pool.partition.deadline import Deadline
+from hsm_pool.partition.services.pipeline import operations, values
+from hsm_pool.partition.services.pipeline.authorization import Caller
+from hsm_pool.partition.services.pipeline.operations import Rule
+from hsm_pool.partition.store.committer import Requester
+
+
+class KeyReference(NamedTuple):
+    """A reference to a key or key version, as the caller named it. Names are case-insensitive.
+
+    A secret and a certificate of a vault are referred to in the same way (core/objects/places.py).
+    """
+
+    key_id: str
+    version_id: str = ""
+    """Empty for the latest version."""
+
+
+@dataclass(slots=True, eq=False)
+class Call:
+    """The request context. The API layer creates it and passes it explicitly to every operation."""
+
+    identity: Caller
+    rule: Rule
+    record: Operation
+    """The call's audit record. Operations add their target to it, using only validated values."""
+    deadline: Deadline
+    vault: str = field(default="", kw_only=True)
+    """The target vault; "" for the Managed HSM, or until the request has been parsed."""
+
+    @property
+    def caller(self) -> Caller:
+        """The authenticated caller, after checking that its token is still valid.
+
+        Raises:
+            Unauthenticated: The token has expired since the call began, such as during a long stream.
+        """
+        expires_at = self.identity.expires_at
+        if expires_at is not None and expires_at <= time.time():
+            raise Unauthenticated("the token has expired")
+        return self.identity
+
+    def access(self, scope: str = WHOLE_POOL) -> Access:
+        """Return the access that this call needs, to be checked together with the operation."""
+        (action,) = self.rule.actions
+        return self._access(action, scope)
+
+    def _access(self, action: Action, scope: str) -> Access:
+        if not self.vault:
+            return Access(self.caller.principals, action, scope)
+        action = operations.in_vault(self.rule.method, action)
+        scope = vault_scope(self.vault) if scope == WHOLE_POOL else scope
+        listing = "/List" in self.rule.method
+        return Access(self.caller.principals, action, scope, self.record.address, listing)
+
+    def requester(self) -> Requester:
+        """Return the access and audit record for a change that affects the whole pool."""
+        return Requester(self.access(), self.record)
+
+    def access_to_key(self, key: KeyReference, operation: KeyOperation | None = None) -> Access:
+        """Return the access that this call needs on a key. Stream messages pass their own ``operation``."""
+        scope = key_scope(key.key_id)
+        if operation is None:
+            return self.access(scope)
+        return self._access(ACTION_OF_OPERATION[operation], scope)
+
+    def key(
+        self, key_id: str, version_id: str = "", field: str = "name", kind: ObjectKind = ObjectKind.KEY
+    ) -> KeyReference:
+        """Validate the object name and version in a request, and add them to the audit record.
+
+        Args:
+            key_id: The name from the request.
+            version_id: The version from the request; "" for the latest.
+            field: The request field to name in an error.
+            kind: The kind of object.
+
+        Raises:
+            InvalidField: The name or version id is malformed.
+        """
+        found = _reference(key_id, version_id, field, self.vault, kind)
+        self.record.key_name, self.record.key_version = found
+        return found
+
+
+@lru_cache(maxsize=4_096)
+def _reference(key_id: str, version_id: str, field: str, vault: str, kind: ObjectKind) -> KeyReference:
+    # An error reports only one problem, and the version takes precedence.
+    checked = values.version_id(version_id, field) if version_id else ""
+    return KeyReference(in_vault(vault, kind, values.key_id(key_id, field)), checked)

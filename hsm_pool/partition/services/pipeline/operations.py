@@ -1,0 +1,377 @@
+"""The operations table: for each method, its allowed callers, required permissions and audit name.
+
+Access is denied by default: a method without a row cannot be called. Rows are named after gRPC methods. Other
+APIs refer to the row of the operation that they offer, and share its permissions, load class and audit name.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
+from enum import Enum
+from typing import Final
+
+from hsm_pool import limits
+from hsm_pool.partition.core.access.roles import ACTION_OF_OPERATION, Action, DataAction
+from hsm_pool.partition.core.access.vault_access import VaultAction
+
+
+class Kind(Enum):
+    """Kinds of callers."""
+
+    CLIENT = "client/*"
+    PARTITION = "partition/*"
+    FABRIC = "fabric"
+    NODE_AGENT = "node/*"
+
+
+class Load(Enum):
+    """A call's load class, by the resource it needs most. Each has its own limits and metric label value."""
+
+    CONTROL = "control"
+    """Health, status, evidence and ceremonies."""
+    MUTATION = "mutation"
+    """Writes, which wait for the store."""
+    OPERATION = "operation"
+    """CPU-bound work: cryptography, reads and listings."""
+    RSA_KEY = "rsa_key"
+    """RSA key generation, which happens within a write."""
+
+
+@dataclass(frozen=True, slots=True)
+class Rule:
+    """The authorization, load and audit settings of one method: a row of the operations table."""
+
+    method: str
+    """The full gRPC method name: /package.Service/Method."""
+    audit_name: str
+    """Azure's operationName where Azure documents one, else the method's own name."""
+    load: Load = Load.OPERATION
+    actions: tuple[Action, ...] = ()
+    """The required data action. A stream has several, and each message needs one of them."""
+    scoped: bool = False
+    """Whether the request names a scope, at which the service then checks access."""
+    seconds_max: float = limits.MUTATION_SECONDS_MAX
+    """The maximum duration, regardless of the caller's deadline."""
+    by_request_id: bool = False
+    """Whether retries are deduplicated by request id. All other methods are safe to repeat."""
+    callers: frozenset[Kind] = frozenset({Kind.CLIENT})
+    polled: bool = False
+    """Whether clients poll this method, which affects no key. It is audited only when access is denied, and
+    is served even while the audit log is unavailable, so that the status can report why."""
+
+
+def _read(method: str, action: Action, audit_name: str = "", *, scoped: bool = False) -> Rule:
+    return Rule(method, audit_name or method, actions=(action,), scoped=scoped)
+
+
+def _change(
+    method: str,
+    action: Action,
+    audit_name: str = "",
+    *,
+    scoped: bool = False,
+    by_request_id: bool = True,
+) -> Rule:
+    rule = _read(method, action, audit_name, scoped=scoped)
+    return replace(rule, load=Load.MUTATION, by_request_id=by_request_id)
+
+
+def _crypto(method: str, *actions: DataAction, audit_name: str = "") -> Rule:
+    seconds = limits.CRYPTO_SECONDS_MAX
+    return Rule(method, audit_name or method, actions=actions, scoped=True, seconds_max=seconds)
+
+
+def _ceremony(method: str, action: DataAction, audit_name: str = "", *, by_request_id: bool = False) -> Rule:
+    rule = _read(method, action, audit_name)
+    return replace(rule, load=Load.CONTROL, by_request_id=by_request_id)
+
+
+def _free(method: str, *callers: Kind, polled: bool = False) -> Rule:
+    """Return the row of a call that needs no role."""
+    return Rule(method, method, Load.CONTROL, callers=frozenset(callers or {Kind.CLIENT}), polled=polled)
+
+
+def _of(service: str, *rules: Rule) -> Iterable[Rule]:
+    return (replace(rule, method=f"/{service}/{rule.method}") for rule in rules)
+
+
+_A = DataAction
+_V = VaultAction
+CEREMONY_SERVICE: Final = "/mhsm.security_domain.v1.SecurityDomainService/"
+"""Called before a pool is active and while it is locked, when no role can be read."""
+
+_ROWS: tuple[Rule, ...] = (
+    *_of(
+        "mhsm.keys.v1.KeyService",
+        _change("CreateKey", _A.KEYS_CREATE, "KeyCreate", scoped=True),
+        _change("ImportKey", _A.KEYS_IMPORT, "KeyImport", scoped=True),
+        _read("GetKey", _A.KEYS_READ, "KeyGet", scoped=True),
+        _read("ListKeys", _A.KEYS_READ, "KeyList"),
+        _read("ListKeyVersions", _A.KEYS_READ, "KeyListVersions", scoped=True),
+        _change("UpdateKey", _A.KEYS_WRITE, "KeyUpdate", scoped=True),
+        _change("DeleteKey", _A.KEYS_DELETE, "KeyDelete", scoped=True),
+        _read("GetDeletedKey", _A.DELETED_KEYS_READ, "KeyGetDeleted", scoped=True),
+        _read("ListDeletedKeys", _A.DELETED_KEYS_READ, "KeyListDeleted"),
+        _change("RecoverDeletedKey", _A.DELETED_KEYS_RECOVER, "KeyRecover", scoped=True),
+        _change("PurgeDeletedKey", _A.DELETED_KEYS_DELETE, "KeyPurge", scoped=True),
+        _change("RotateKey", _A.KEYS_ROTATE, "KeyRotate", scoped=True),
+        _read("GetKeyRotationPolicy", _A.KEYS_READ, "KeyRotationPolicyGet", scoped=True),
+        _change("UpdateKeyRotationPolicy", _A.KEYS_WRITE, "KeyRotationPolicySet", scoped=True),
+        _read("ReleaseKey", _A.KEYS_RELEASE, "KeyRelease", scoped=True),
+        _read("GetKeyAttestation", _A.KEYS_READ, scoped=True),
+        _read("BackupKey", _A.KEYS_BACKUP, "KeyBackup", scoped=True),
+        _change("RestoreKey", _A.KEYS_RESTORE, "KeyRestore"),
+    ),
+    *_of(
+        "mhsm.crypto.v1.CryptoService",
+        _crypto("Sign", _A.KEYS_SIGN, audit_name="KeySign"),
+        _crypto("Verify", _A.KEYS_VERIFY, audit_name="KeyVerify"),
+        _crypto("Encrypt", _A.KEYS_ENCRYPT, audit_name="KeyEncrypt"),
+        _crypto("EncryptWithIv", _A.KEYS_ENCRYPT),
+        _crypto("Decrypt", _A.KEYS_DECRYPT, audit_name="KeyDecrypt"),
+        _crypto("DecryptWithIv", _A.KEYS_DECRYPT),
+        _crypto("WrapKey", _A.KEYS_WRAP, audit_name="KeyWrap"),
+        _crypto("UnwrapKey", _A.KEYS_UNWRAP, audit_name="KeyUnwrap"),
+        _crypto("SecureWrapKey", _A.KEYS_WRAP),
+        _crypto("SecureUnwrapKey", _A.KEYS_UNWRAP),
+        replace(_crypto("GetRandomBytes", _A.RANDOM), scoped=False),
+        _crypto("StreamOperations", *ACTION_OF_OPERATION.values()),
+    ),
+    *_of(
+        "mhsm.roles.v1.RoleService",
+        _change("CreateRoleDefinition", _A.ROLE_DEFINITIONS_WRITE),
+        _read("GetRoleDefinition", _A.ROLE_DEFINITIONS_READ),
+        _read("ListRoleDefinitions", _A.ROLE_DEFINITIONS_READ),
+        _change("DeleteRoleDefinition", _A.ROLE_DEFINITIONS_DELETE),
+        _change("CreateRoleAssignment", _A.ROLE_ASSIGNMENTS_WRITE, scoped=True),
+        _read("GetRoleAssignment", _A.ROLE_ASSIGNMENTS_READ, scoped=True),
+        _read("ListRoleAssignments", _A.ROLE_ASSIGNMENTS_READ, scoped=True),
+        _change("DeleteRoleAssignment", _A.ROLE_ASSIGNMENTS_DELETE, scoped=True),
+    ),
+    *_of(
+        # Azure has fewer calls, so each step of a backup or ceremony needs the permission that starts it.
+        "mhsm.backup.v1.BackupService",
+        _change("StartBackup", _A.BACKUP_START, "BackupCreate", by_request_id=False),
+        _read("ReadBackupPart", _A.BACKUP_START),
+        _change("FinishBackup", _A.BACKUP_START, by_request_id=False),
+        _read("CheckRestore", _A.RESTORE_START),
+        _change("StartRestore", _A.RESTORE_START),
+        replace(
+            _change("StageRestorePart", _A.RESTORE_START, by_request_id=False),
+            seconds_max=limits.STAGE_SECONDS_MAX,
+        ),
+        _change("CommitRestore", _A.RESTORE_START, by_request_id=False),
+        _change("CancelRestore", _A.RESTORE_START, by_request_id=False),
+        _read("GetRestore", _A.RESTORE_STATUS),
+        _change("RestoreKeyFromPart", _A.RESTORE_START, scoped=True),
+    ),
+    *_of(
+        # REST only. Azure's clients call these, and the backup courier then calls the methods above.
+        "mhsm.backup.v1.BackupJobs",
+        _read("BeginBackup", _A.BACKUP_START),
+        _read("BeginRestore", _A.RESTORE_START),
+        replace(_read("GetBackupJob", _A.BACKUP_STATUS), polled=True),
+        replace(_read("GetRestoreJob", _A.RESTORE_STATUS), polled=True),
+    ),
+    *_of(
+        CEREMONY_SERVICE.strip("/"),
+        _ceremony(
+            "DownloadSecurityDomain", _A.SECURITY_DOMAIN_DOWNLOAD, "SecurityDomainBackup", by_request_id=True
+        ),
+        _ceremony("InitRecovery", _A.SECURITY_DOMAIN_TRANSFER_KEY_READ),
+        _ceremony("VerifySecurityDomain", _A.SECURITY_DOMAIN_TRANSFER_KEY_READ),
+        _ceremony("RotateShares", _A.SECURITY_DOMAIN_DOWNLOAD),
+        _ceremony("NewGeneration", _A.SECURITY_DOMAIN_DOWNLOAD),
+        _ceremony("RotateKeyEncryptionKey", _A.SECURITY_DOMAIN_DOWNLOAD),
+        _ceremony("SubmitShare", _A.SECURITY_DOMAIN_UPLOAD),
+        _ceremony("UploadRestoreBlob", _A.SECURITY_DOMAIN_UPLOAD),
+        _ceremony("GetCeremony", _A.SECURITY_DOMAIN_UPLOAD_READ, "SecurityDomainBackupStatusGet"),
+        _ceremony("CancelCeremony", _A.SECURITY_DOMAIN_UPLOAD),
+    ),
+    *_of(
+        # Azure has no data action for logs, which it exports by other means. Use one that only the
+        # Administrator role has.
+        "mhsm.audit.v1.AuditService",
+        _read("QueryRecords", _A.SECURITY_DOMAIN_UPLOAD_READ),
+        replace(_read("GetCheckpoint", _A.SECURITY_DOMAIN_UPLOAD_READ), polled=True),
+        _read("GetInclusionProof", _A.SECURITY_DOMAIN_UPLOAD_READ),
+        _read("GetConsistencyProof", _A.SECURITY_DOMAIN_UPLOAD_READ),
+        _read("ExportRecords", _A.SECURITY_DOMAIN_UPLOAD_READ),
+    ),
+    *_of(
+        # REST only, for Azure's clients.
+        "mhsm.settings.v1.SettingsService",
+        _read("ListSettings", _A.SETTINGS_READ, "ManagedHsmSettingsGet"),
+        _read("GetSetting", _A.SETTINGS_READ, "ManagedHsmSettingsGet"),
+        _change("UpdateSetting", _A.SETTINGS_WRITE, "ManagedHsmSettingsUpdate", by_request_id=False),
+    ),
+    *_of(
+        # REST only. They are audited under their own names: Azure's log names only the calls that it forwards
+        # to the external key manager.
+        "mhsm.external_keys.v1.ExternalKeyManagerService",
+        _read("GetEkmConnection", _A.EKM_READ),
+        _change("CreateEkmConnection", _A.EKM_WRITE, by_request_id=False),
+        _change("UpdateEkmConnection", _A.EKM_WRITE, by_request_id=False),
+        _change("DeleteEkmConnection", _A.EKM_DELETE, by_request_id=False),
+        _read("GetEkmCertificate", _A.EKM_READ),
+        _read("CheckEkmConnection", _A.EKM_READ),
+        _read("ListEkmPrivateEndpoints", _A.EKM_READ),
+        _read("GetEkmPrivateEndpoint", _A.EKM_READ),
+        _change("CreateEkmPrivateEndpoint", _A.EKM_WRITE, by_request_id=False),
+        _change("DeleteEkmPrivateEndpoint", _A.EKM_DELETE, by_request_id=False),
+        replace(_read("GetEkmPrivateEndpointOperation", _A.EKM_READ), polled=True),
+    ),
+    *_of(
+        # Managing vaults requires permission to change the pool's settings.
+        "mhsm.vaults.v1.VaultService",
+        _change("CreateVault", _A.SETTINGS_WRITE, "VaultPut"),
+        _read("GetVault", _A.SETTINGS_READ, "VaultGet"),
+        _read("ListVaults", _A.SETTINGS_READ),
+        _change("UpdateVault", _A.SETTINGS_WRITE, "VaultPatch"),
+        _change("DeleteVault", _A.SETTINGS_WRITE, "VaultDelete"),
+        _change("RecoverDeletedVault", _A.SETTINGS_WRITE, "VaultRecover"),
+        _change("PurgeDeletedVault", _A.SETTINGS_WRITE, "VaultPurge"),
+    ),
+    *_of(
+        "mhsm.secrets.v1.SecretService",
+        _change("SetSecret", _V.SECRETS_SET, "SecretSet", scoped=True),
+        _read("GetSecret", _V.SECRETS_GET, "SecretGet", scoped=True),
+        _read("ListSecrets", _V.SECRETS_READ_METADATA, "SecretList", scoped=True),
+        _read("ListSecretVersions", _V.SECRETS_READ_METADATA, "SecretListVersions", scoped=True),
+        _change("UpdateSecret", _V.SECRETS_UPDATE, "SecretUpdate", scoped=True),
+        _change("DeleteSecret", _V.SECRETS_DELETE, "SecretDelete", scoped=True),
+        _read("GetDeletedSecret", _V.SECRETS_READ_METADATA, "SecretGetDeleted", scoped=True),
+        _read("ListDeletedSecrets", _V.SECRETS_READ_METADATA, "SecretListDeleted", scoped=True),
+        _change("RecoverDeletedSecret", _V.SECRETS_RECOVER, "SecretRecover", scoped=True),
+        _change("PurgeDeletedSecret", _V.SECRETS_PURGE, "SecretPurge", scoped=True),
+        _read("BackupSecret", _V.SECRETS_BACKUP, "SecretBackup", scoped=True),
+        _change("RestoreSecret", _V.SECRETS_RESTORE, "SecretRestore", scoped=True),
+    ),
+    *_of(
+        "mhsm.certificates.v1.CertificateService",
+        _change("CreateCertificate", _V.CERTIFICATES_CREATE, "CertificateCreate", scoped=True),
+        _change("ImportCertificate", _V.CERTIFICATES_IMPORT, "CertificateImport", scoped=True),
+        _change("MergeCertificate", _V.CERTIFICATES_CREATE, "CertificatePendingMerge", scoped=True),
+        _read("GetCertificate", _V.CERTIFICATES_READ, "CertificateGet", scoped=True),
+        _read("ListCertificates", _V.CERTIFICATES_READ, "CertificateList", scoped=True),
+        _read("ListCertificateVersions", _V.CERTIFICATES_READ, "CertificateListVersions", scoped=True),
+        _change("UpdateCertificate", _V.CERTIFICATES_UPDATE, "CertificateUpdate", scoped=True),
+        _read("GetCertificatePolicy", _V.CERTIFICATES_READ, "CertificatePolicyGet", scoped=True),
+        _change("UpdateCertificatePolicy", _V.CERTIFICATES_UPDATE, "CertificatePolicyUpdate", scoped=True),
+        _read("GetCertificateOperation", _V.CERTIFICATES_READ, "CertificatePendingGet", scoped=True),
+        _change(
+            "UpdateCertificateOperation", _V.CERTIFICATES_UPDATE, "CertificatePendingUpdate", scoped=True
+        ),
+        _change(
+            "DeleteCertificateOperation", _V.CERTIFICATES_DELETE, "CertificatePendingDelete", scoped=True
+        ),
+        _change("DeleteCertificate", _V.CERTIFICATES_DELETE, "CertificateDelete", scoped=True),
+        _read("GetDeletedCertificate", _V.CERTIFICATES_READ, "CertificateGetDeleted", scoped=True),
+        _read("ListDeletedCertificates", _V.CERTIFICATES_READ, "CertificateListDeleted", scoped=True),
+        _change("RecoverDeletedCertificate", _V.CERTIFICATES_RECOVER, "CertificateRecover", scoped=True),
+        _change("PurgeDeletedCertificate", _V.CERTIFICATES_PURGE, "CertificatePurge", scoped=True),
+        _read("BackupCertificate", _V.CERTIFICATES_BACKUP, "CertificateBackup", scoped=True),
+        _change("RestoreCertificate", _V.CERTIFICATES_RESTORE, "CertificateRestore", scoped=True),
+        _read("GetContacts", _V.CERTIFICATES_READ, "CertificateContactsGet", scoped=True),
+        _change("SetContacts", _V.CONTACTS_WRITE, "CertificateContactsSet", scoped=True),
+        _change("DeleteContacts", _V.CONTACTS_WRITE, "CertificateContactsDelete", scoped=True),
+        _read("ListIssuers", _V.ISSUERS_READ, "CertificateIssuersList", scoped=True),
+        _read("GetIssuer", _V.ISSUERS_READ, "CertificateIssuerGet", scoped=True),
+        _change("SetIssuer", _V.ISSUERS_WRITE, "CertificateIssuerSet", scoped=True),
+        _change("UpdateIssuer", _V.ISSUERS_WRITE, "CertificateIssuerUpdate", scoped=True),
+        _change("DeleteIssuer", _V.ISSUERS_DELETE, "CertificateIssuerDelete", scoped=True),
+    ),
+    # Methods that any client of the pool may call without a role.
+    *_of(
+        # Azure's clients call this at login, whatever state the pool is in.
+        "mhsm.resources.v1.ResourceManager",
+        _free("ListSubscriptions", polled=True),
+    ),
+    *_of(
+        "mhsm.pool.v1.PoolService",
+        _free("GetPartitionStatus", polled=True),
+        _free("GetEvidence"),
+    ),
+    *_of(
+        "grpc.health.v1.Health",
+        _free("Check", Kind.CLIENT, Kind.FABRIC, polled=True),
+        _free("List", polled=True),
+        _free("Watch", polled=True),
+    ),
+    # Describes the client plane; the descriptors are public.
+    *_of("grpc.reflection.v1.ServerReflection", _free("ServerReflectionInfo")),
+    *_of("grpc.reflection.v1alpha.ServerReflection", _free("ServerReflectionInfo")),
+    # Internal planes. Cosign is not audited, or two partitions' logs would make each other grow forever.
+    *_of(
+        "mhsm.peer.v1.PeerService",
+        _free("BeginHeal", Kind.PARTITION, polled=True),
+        _free("Heal", Kind.PARTITION),
+        _free("Cosign", Kind.PARTITION, polled=True),
+    ),
+    *_of(
+        "mhsm.enclave.v1.EnclaveService",
+        _free("GetStatus", Kind.FABRIC, polled=True),
+        _free("Drain", Kind.FABRIC),
+        _free("Resume", Kind.FABRIC),
+        _free("Relinquish", Kind.FABRIC),
+        _free("Restart", Kind.FABRIC),
+        _free("Heal", Kind.FABRIC),
+        _free("StageFirmware", Kind.FABRIC),
+        _free("ActivateFirmware", Kind.FABRIC),
+    ),
+    *_of(
+        "mhsm.node.v1.NodeService",
+        _free("NotifyExit", Kind.NODE_AGENT),
+        _free("GetAdmission", Kind.NODE_AGENT, polled=True),
+    ),
+)
+
+OPERATIONS: Final = {rule.method: rule for rule in _ROWS}
+"""The rule for every method, by full method name."""
+
+
+_IN_VAULTS: Final[Mapping[DataAction, Action]] = {
+    _A.KEYS_READ: _V.KEYS_READ,
+    _A.KEYS_WRITE: _V.KEYS_UPDATE,
+    _A.KEYS_ROTATE: _V.KEYS_ROTATE,
+    _A.KEYS_CREATE: _V.KEYS_CREATE,
+    _A.KEYS_DELETE: _V.KEYS_DELETE,
+    _A.KEYS_IMPORT: _V.KEYS_IMPORT,
+    _A.KEYS_RELEASE: _V.KEYS_RELEASE,
+    _A.KEYS_BACKUP: _V.KEYS_BACKUP,
+    _A.KEYS_RESTORE: _V.KEYS_RESTORE,
+    _A.KEYS_ENCRYPT: _V.KEYS_ENCRYPT,
+    _A.KEYS_DECRYPT: _V.KEYS_DECRYPT,
+    _A.KEYS_WRAP: _V.KEYS_WRAP,
+    _A.KEYS_UNWRAP: _V.KEYS_UNWRAP,
+    _A.KEYS_SIGN: _V.KEYS_SIGN,
+    _A.KEYS_VERIFY: _V.KEYS_VERIFY,
+    _A.DELETED_KEYS_READ: _V.KEYS_READ,
+    _A.DELETED_KEYS_RECOVER: _V.KEYS_RECOVER,
+    _A.DELETED_KEYS_DELETE: _V.KEYS_PURGE,
+}
+"""Maps each Managed HSM key action to the equivalent vault action."""
+_ROTATION_POLICIES: Final[Mapping[str, Action]] = {
+    "/mhsm.keys.v1.KeyService/GetKeyRotationPolicy": _V.ROTATION_POLICIES_READ,
+    "/mhsm.keys.v1.KeyService/UpdateKeyRotationPolicy": _V.ROTATION_POLICIES_WRITE,
+}
+
+
+def in_vault(method: str, action: Action) -> Action:
+    """Return the vault data action that corresponds to a method's Managed HSM data action."""
+    if isinstance(action, VaultAction):
+        return action
+    return _ROTATION_POLICIES.get(method, _IN_VAULTS.get(action, action))
+
+
+def audit_name(method: str) -> str:
+    """Return a method's audit operationName. An unknown method is audited under its own name."""
+    rule = OPERATIONS.get(method)
+    return rule.audit_name if rule else method.rpartition("/")[2]
+
+
+def is_polled(method: str) -> bool:
+    """Return whether a method is polled, and therefore audited only when access is denied."""
+    rule = OPERATIONS.get(method)
+    return rule is not None and rule.polled

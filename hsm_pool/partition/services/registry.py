@@ -1,0 +1,55 @@
+"""Creates a partition's services, which the gRPC and REST APIs share."""
+
+from __future__ import annotations
+
+from hsm_pool.partition.ceremony.ceremonies import Ceremonies
+from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.services.admin.audit_log import AuditRecords
+from hsm_pool.partition.services.admin.backup_jobs import BackupJobs
+from hsm_pool.partition.services.admin.backups import Backups
+from hsm_pool.partition.services.admin.pool import PoolStatus
+from hsm_pool.partition.services.admin.pool_settings import PoolSettings
+from hsm_pool.partition.services.admin.roles import Roles
+from hsm_pool.partition.services.admin.security_domain import SecurityDomain
+from hsm_pool.partition.services.external_keys.external_endpoints import ExternalEndpoints
+from hsm_pool.partition.services.external_keys.external_keys import ExternalKeys
+from hsm_pool.partition.services.keys.crypto import Crypto
+from hsm_pool.partition.services.keys.key_creation import KeyMaking
+from hsm_pool.partition.services.keys.key_release import KeyReleases
+from hsm_pool.partition.services.keys.keys import Keys
+from hsm_pool.partition.services.keys.secure_wrap import SecureWraps
+from hsm_pool.partition.services.pipeline.admission import CallQueues
+from hsm_pool.partition.services.pipeline.pipeline import RoleGate, Translator
+from hsm_pool.partition.services.vaults.certificates import Certificates
+from hsm_pool.partition.services.vaults.secrets import Secrets
+from hsm_pool.partition.services.vaults.vaults import Vaults
+from hsm_pool.partition.tokens.attestation import AttestationVerifier
+
+
+class Services:
+    """The services that implement the client operations in :data:`.operations.OPERATIONS`."""
+
+    def __init__(self, partition: Partition, ceremonies: Ceremonies) -> None:
+        settings = partition.settings
+        token_issuer = settings.tokens.issuer if settings.tokens and settings.has_development_issuer else ""
+        attestations = AttestationVerifier(settings.attestation_authorities, token_issuer=token_issuer)
+        self.queues = CallQueues()
+        self.role_gate = RoleGate(partition)
+        self.translate = Translator(partition)
+        self.backups = Backups(partition)
+        self.backup_jobs = BackupJobs(settings)
+        self.keys = Keys(partition, self.backups)
+        self.key_creation = KeyMaking(partition, self.queues)
+        self.key_releases = KeyReleases(partition, attestations)
+        self.external_keys = ExternalKeys(partition)
+        self.external_endpoints = ExternalEndpoints(partition)
+        self.crypto = Crypto(partition, self.external_keys)
+        self.secure_wraps = SecureWraps(partition, attestations)
+        self.roles = Roles(partition)
+        self.settings = PoolSettings(partition)
+        self.vaults = Vaults(partition)
+        self.secrets = Secrets(partition)
+        self.certificates = Certificates(partition)
+        self.security_domain = SecurityDomain(partition, ceremonies)
+        self.audit_records = AuditRecords(partition)
+        self.pool_status = PoolStatus(partition, ceremonies)

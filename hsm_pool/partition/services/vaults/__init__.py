@@ -1,0 +1,1 @@
+"""Operations on vaults and their secrets and certificates."""

@@ -1,0 +1,333 @@
+"""Vault management operations. Changing a vault requires permission to change the pool's settings."""
+
+from __future__ import annotations
+
+import os
+import re
+import uuid
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from ipaddress import ip_network
+from typing import Final, TypeVar
+
+from hsm_pool import limits
+from hsm_pool.common.secret import SecretBytes
+from hsm_pool.errors import InvalidField, MHSMError
+from hsm_pool.partition.core.access import roles
+from hsm_pool.partition.core.access.vault_access import PERMISSIONS, STORAGE_PERMISSIONS, VAULT_ADMINISTRATOR
+from hsm_pool.partition.core.commands import (
+    AdvanceVaultPurge,
+    CreateVault,
+    DeleteVault,
+    Networks,
+    PurgeDeletedVault,
+    RecoverDeletedVault,
+    UpdateVault,
+)
+from hsm_pool.partition.core.model import AccessPolicy, RoleAssignment, VaultRecord, bytes_about, vault_name
+from hsm_pool.partition.core.objects import vaults
+from hsm_pool.partition.core.state import State
+from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.runtime.serving import Serving
+from hsm_pool.partition.services.pipeline import mutations, values
+from hsm_pool.partition.services.pipeline.call import Call
+from hsm_pool.partition.services.pipeline.mutations import Request
+from hsm_pool.partition.services.pipeline.pages import Page
+from hsm_pool.partition.store import vault_authority
+from hsm_pool.partition.store.committer import Mutation
+from hsm_pool.partition.store.replica import Stopped
+from hsm_pool.partition.store.sealing import KEY_BYTES
+
+A = TypeVar("A")
+_NAME: Final = re.compile(r"[a-z](-?[0-9a-z]){2,23}")
+_NAME_LENGTH_MAX: Final = 24
+_EVERYTHING: Final = ("keys/all", "secrets/all", "certificates/all")
+_AUTHORITIES: Final = 2
+"""The minimum record level at which a partition preserves a vault's CA secret when it updates the vault."""
+
+
+@dataclass(frozen=True, slots=True)
+class NewVault:
+    """A request to create a vault."""
+
+    name: str
+    recoverable_days: int = 0
+    """The soft-delete retention period; 0 selects the maximum."""
+    purge_protection: bool = False
+    role_based: bool = True
+    administrators: Sequence[str] = ()
+    """The principals that get full access to the vault."""
+    policies: Sequence[AccessPolicy] = ()
+    addresses: tuple[str, ...] | None = None
+    resource: str = ""
+    verbatim_policies: bool = False
+    """Whether to store the policies as they are written, for a Resource Manager client to read back."""
+
+
+@dataclass(frozen=True, slots=True)
+class VaultChange:
+    """The vault properties to update. None leaves a property unchanged."""
+
+    role_based: bool | None = None
+    policies: Sequence[AccessPolicy] | None = None
+    """Replace the policies of the same principals. A policy with no permissions is removed."""
+    replace_policies: bool = False
+    """Whether to remove all other policies. The new policies are then stored exactly as written."""
+    purge_protection: bool | None = None
+    addresses: Networks | None = None
+    resource: str | None = None
+    made_from: VaultRecord | None = None
+    """The record that this update was based on. The update is rejected if it has changed since."""
+
+
+@dataclass(frozen=True, slots=True)
+class FoundVault:
+    """A vault, and how many keys, secrets and certificates it holds."""
+
+    vault: VaultRecord
+    object_count: int
+
+
+class Vaults:
+    """Vault management operations on one partition."""
+
+    def __init__(self, partition: Partition) -> None:
+        self._partition = partition
+        self.tenant_id = str(uuid.UUID(partition.settings.pool_id))
+        """The pool id as a GUID, which also serves as the tenant id and subscription id."""
+
+    def create(self, call: Call, new: NewVault, request: Request[A]) -> A:
+        """Create a vault and grant its administrators access.
+
+        Raises:
+            VersionsDiffer: A partition runs a version that does not support vaults.
+            MHSMError: The command is rejected.
+        """
+        name = call.record.vault = checked_name(new.name)
+        days = new.recoverable_days or limits.RECOVERABLE_DAYS_MAX
+        if not limits.RECOVERABLE_DAYS_MIN <= days <= limits.RECOVERABLE_DAYS_MAX:
+            span = f"{limits.RECOVERABLE_DAYS_MIN}-{limits.RECOVERABLE_DAYS_MAX}"
+            raise InvalidField(f"recoverable_days must be {span}", field="recoverable_days")
+        administrators = list(dict.fromkeys(values.principal_id(entry) for entry in new.administrators))
+        policies = [*new.policies]
+        if not new.role_based:
+            policies += [AccessPolicy(entry, _EVERYTHING) for entry in administrators]
+        serving = self._partition.serving()
+        mutations.check_known(serving, "vaults")
+        vault = VaultRecord(
+            name,
+            serving.now_ms(),
+            days,
+            new.purge_protection,
+            new.role_based,
+            _verbatim(serving, policies)
+            if new.verbatim_policies
+            else tuple(entry for entry in checked_policies(policies) if entry.permissions),
+            checked_networks(new.addresses),
+            resource=_checked_resource(new.resource),
+        )
+        if serving.replica.record_level() >= _AUTHORITIES:
+            vault = vault_authority.with_secret(serving.keys, vault, SecretBytes(os.urandom(KEY_BYTES)))
+        role, scope = VAULT_ADMINISTRATOR.role_definition_id, roles.vault_scope(name)
+        implicit = mutations.stores_client_details(serving) or None
+        assignments = tuple(
+            RoleAssignment(str(uuid.uuid4()), entry, role, scope, implicit=implicit)
+            for entry in (administrators if new.role_based else ())
+        )
+        return mutations.commit(serving, call, call.access(), CreateVault(vault, assignments), request)
+
+    def get(self, call: Call, name: str) -> FoundVault:
+        """Return a vault, even if it is soft-deleted.
+
+        Raises:
+            VaultNotFound: The vault does not exist.
+        """
+        name = call.record.vault = checked_name(name)
+
+        def decide(state: State) -> FoundVault:
+            record = state.get(vault_name(name))
+            if not isinstance(record, VaultRecord):
+                vaults.vault(state, name)  # raises VaultNotFound
+            assert isinstance(record, VaultRecord)
+            return FoundVault(record, state.key_count(name))
+
+        replica = self._partition.serving().replica
+        return replica.consult_all(roles.permitted(call.access(), decide), call.deadline)
+
+    def list_vaults(self, call: Call, size: int, after: str, *, deleted: bool = False) -> Page[FoundVault]:
+        """Return a page of all vaults, or of all soft-deleted ones, by name."""
+        size = values.page_size(size)
+
+        def decide(state: State) -> Page[FoundVault]:
+            found = [
+                vault for vault in vaults.all_vaults(state) if vault.deleted == deleted and vault.name > after
+            ]
+            page = [FoundVault(vault, state.key_count(vault.name)) for vault in found[:size]]
+            return Page(page, page[-1].vault.name if len(found) > size else "")
+
+        replica = self._partition.serving().replica
+        return replica.consult_all(roles.permitted(call.access(), decide), call.deadline)
+
+    def update(self, call: Call, name: str, change: VaultChange, request: Request[A]) -> A:
+        """Update a vault's access model, policies, networks, purge protection or resource properties.
+
+        Raises:
+            MHSMError: The command is rejected.
+        """
+        name = call.record.vault = checked_name(name)
+        serving = self._partition.serving()
+        policies = None
+        if change.policies is not None:
+            verbatim = change.replace_policies
+            policies = _verbatim(serving, change.policies) if verbatim else checked_policies(change.policies)
+        networks = change.addresses and Networks(checked_networks(change.addresses.networks))
+        resource = None if change.resource is None else _checked_resource(change.resource)
+        command = UpdateVault(
+            name,
+            change.role_based,
+            policies,
+            networks,
+            change.purge_protection,
+            resource,
+            replace_policies=change.replace_policies,
+            made_from=change.made_from,
+        )
+        return mutations.commit(serving, call, call.access(), command, request)
+
+    def delete(self, call: Call, name: str, request: Request[A]) -> A:
+        """Soft-delete a vault.
+
+        Raises:
+            MHSMError: The command is rejected.
+        """
+        name = call.record.vault = checked_name(name)
+        serving = self._partition.serving()
+        return mutations.commit(serving, call, call.access(), DeleteVault(serving.now_ms(), name), request)
+
+    def recover(self, call: Call, name: str, request: Request[A]) -> A:
+        """Recover a soft-deleted vault.
+
+        Raises:
+            MHSMError: The command is rejected.
+        """
+        name = call.record.vault = checked_name(name)
+        return mutations.commit(
+            self._partition.serving(), call, call.access(), RecoverDeletedVault(name), request
+        )
+
+    def purge(self, call: Call, name: str, request: Request[A]) -> A:
+        """Destroy a soft-deleted vault and all it holds.
+
+        The purge is committed immediately. Records left at the call's deadline are deleted in the background.
+
+        Raises:
+            MHSMError: The command is rejected.
+        """
+        name = call.record.vault = checked_name(name)
+        serving = self._partition.serving()
+        command = PurgeDeletedVault(serving.replica.agreed_time_ms() or 0, name)
+        response = mutations.commit(serving, call, call.access(), command, request)
+
+        def is_purging() -> bool:
+            left = serving.replica.state.get(vault_name(name))
+            return isinstance(left, VaultRecord) and left.purging  # False for a new vault of the same name
+
+        with suppress(MHSMError, Stopped):  # the purge is already committed
+            while call.deadline.remaining() > 1 and is_purging():
+                serving.committer.submit(Mutation(AdvanceVaultPurge(name)), call.deadline)
+        return response
+
+
+def checked_name(name: str) -> str:
+    """Validate a vault name and return it in lowercase.
+
+    Raises:
+        InvalidField: The name does not follow Azure's naming rules.
+    """
+    found = name.lower()
+    if not _NAME.fullmatch(found) or len(found) > _NAME_LENGTH_MAX:
+        raise InvalidField(
+            "a vault name must be 3-24 letters, digits and single hyphens, start with a letter and not end "
+            "with a hyphen",
+            field="name",
+        )
+    return found
+
+
+def checked_policies(given: Iterable[AccessPolicy]) -> tuple[AccessPolicy, ...]:
+    """Validate access policies and normalize them to one per principal, with lowercase permissions.
+
+    Raises:
+        InvalidField: A principal or permission is invalid, or there are too many policies.
+    """
+    found: dict[str, tuple[str, ...]] = {}
+    for policy in given:
+        permissions = tuple(dict.fromkeys(name.lower() for name in policy.permissions))
+        for name in permissions:
+            if name not in PERMISSIONS:
+                raise InvalidField(
+                    "a permission must be a known access policy permission, such as keys/get or secrets/all",
+                    field="permissions",
+                )
+        found[values.principal_id(policy.principal_id)] = permissions
+    policies = tuple(AccessPolicy(principal, permissions) for principal, permissions in found.items())
+    vaults.check_policies(policies)
+    return policies
+
+
+def effective_policies(given: Iterable[AccessPolicy]) -> tuple[AccessPolicy, ...]:
+    """Return what policies allow: one policy for each principal that has access, in lower case."""
+    found: dict[str, dict[str, None]] = {}
+    for policy in given:
+        for name in map(str.lower, policy.permissions):
+            if name not in STORAGE_PERMISSIONS:
+                found.setdefault(policy.principal_id, {})[name] = None
+    return tuple(AccessPolicy(principal, tuple(names)) for principal, names in found.items())
+
+
+def _verbatim(serving: Serving, given: Sequence[AccessPolicy]) -> tuple[AccessPolicy, ...]:
+    """Return checked policies as they are written, or the effective ones if those cannot be stored.
+
+    Raises:
+        InvalidField: A principal or a permission is not valid, or there are too many policies.
+    """
+    written = tuple(
+        AccessPolicy(values.principal_id(policy.principal_id), policy.permissions) for policy in given
+    )
+    effective = checked_policies(effective_policies(written))
+    fits = (
+        len(written) <= limits.ACCESS_POLICIES_MAX
+        and bytes_about(VaultRecord("", 0, policies=written)) <= limits.VERBATIM_POLICIES_BYTES_MAX
+    )
+    return written if fits and mutations.stores_client_details(serving) else effective
+
+
+def checked_networks(given: tuple[str, ...] | None) -> tuple[str, ...] | None:
+    """Validate and normalize a vault's allowed networks. None, which allows all, is passed through.
+
+    Raises:
+        InvalidField: There are too many networks, or one is not an IP address or CIDR block.
+    """
+    if given is None:
+        return None
+    if len(given) > limits.VAULT_NETWORKS_MAX:
+        raise InvalidField(
+            f"a vault must have at most {limits.VAULT_NETWORKS_MAX} networks, got {len(given)}",
+            field="networks",
+        )
+    try:
+        return tuple(str(ip_network(network)) for network in given)
+    except ValueError:
+        raise InvalidField(
+            "a network must be an IP address or a CIDR block, such as 10.0.0.0/8", field="networks"
+        ) from None
+
+
+def _checked_resource(resource: str) -> str:
+    if len(resource.encode()) > limits.VAULT_RESOURCE_BYTES_MAX:
+        raise InvalidField(
+            f"the vault's properties must not exceed {limits.VAULT_RESOURCE_BYTES_MAX} bytes",
+            field="properties",
+        )
+    return resource

@@ -1,0 +1,155 @@
+"""Development officers stored with the pool, so that one command can activate or unlock it.
+
+Their keys are all in the data directory and provide no protection: anyone who can read that directory can
+decrypt the security domain.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from hsm_pool.client.pool import Pool
+from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.errors import MHSMError
+from mhsm.enclave.v1 import enclave_pb2
+from mhsm.security_domain.v1 import security_domain_pb2
+from security_domain import officers, submission
+
+DIRECTORY: Final = "own-officers"
+"""Subdirectory of the data directory that holds the officers' files."""
+_DOMAIN_FILE: Final = "security-domain.json"
+_OFFICERS: Final = 3
+_REQUIRED: Final = 2
+_SERVING_SECONDS: Final = 60.0
+_POLL_SECONDS: Final = 0.1
+
+
+def have_domain(data_directory: Path) -> bool:
+    """Return whether the pool was activated with development officers."""
+    return (data_directory / DIRECTORY / _DOMAIN_FILE).is_file()
+
+
+def activate(data_directory: Path) -> None:
+    """Create the development officers if they do not exist, and use them to activate the pool.
+
+    Raises:
+        MHSMError: The pool rejected the activation.
+    """
+    directory = data_directory / DIRECTORY
+    directory.mkdir(mode=0o700, exist_ok=True)
+    with _lock_officers(directory), Pool.connect(data_directory, "administrator") as pool:
+        if _is_done(pool):
+            return
+        for number in range(_OFFICERS):
+            if not _key_file(directory, number).is_file():
+                certificate_pem, key = officers.make_officer(f"own-officer-{number + 1}")
+                _certificate_file(directory, number).write_bytes(certificate_pem)
+                write_atomically(_key_file(directory, number), officers.save_private_key(key))
+        _cancel_unfinished_ceremony(pool)
+        certificates = [_certificate(directory, number) for number in range(_OFFICERS)]
+        started = pool.download_security_domain(certificates, _REQUIRED)
+        write_atomically(directory / _DOMAIN_FILE, started.security_domain_file)
+        _submit(pool, started, directory, _OFFICERS)
+        _await_serving(pool)
+
+
+def unlock(data_directory: Path) -> None:
+    """Unlock the pool with a quorum of the development officers.
+
+    Raises:
+        MHSMError: The pool rejected the recovery.
+    """
+    directory = data_directory / DIRECTORY
+    with _lock_officers(directory), Pool.connect(data_directory, "administrator") as pool:
+        if _is_done(pool):
+            return
+        _cancel_unfinished_ceremony(pool)
+        _submit(pool, pool.init_recovery(0), directory, _REQUIRED)
+        _await_serving(pool)
+
+
+def verify(data_directory: Path, partition: int) -> None:
+    """Verify at one partition that a quorum of the development officers can decrypt the security domain.
+
+    Raises:
+        MHSMError: The pool rejected the verification, or the partition did not respond.
+    """
+    with Pool.connect(data_directory, "administrator") as pool:
+        _cancel_unfinished_ceremony(pool, partition)
+        _submit(pool, pool.verify_security_domain(partition), data_directory / DIRECTORY, _REQUIRED)
+
+
+@contextmanager
+def _lock_officers(directory: Path) -> Iterator[None]:
+    """Allow only one ceremony at a time with these officers. The holder's calls all have timeouts."""
+    descriptor = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def _is_done(pool: Pool) -> bool:
+    """Return whether another command already finished the ceremony, and if so wait for all partitions."""
+    if not any(_serves(pool, index) for index in range(3)):
+        return False
+    _await_serving(pool)
+    return True
+
+
+def _cancel_unfinished_ceremony(pool: Pool, partition: int = 0) -> None:
+    """Cancel a ceremony left unfinished by an interrupted command."""
+    left = pool.get_ceremony(partition)
+    if left is not None and not left.complete:
+        pool.cancel_ceremony(partition, left.attempt_id)
+
+
+def _submit(pool: Pool, started: security_domain_pb2.Ceremony, directory: Path, count: int) -> None:
+    name = security_domain_pb2.CeremonyPurpose.Name(started.purpose)
+    for number in range(count):
+        share = submission.make_submission(
+            started.security_domain_file,
+            officers.load_private_key(_key_file(directory, number).read_bytes()),
+            started.attempt_id,
+            started.exchange_public_key,
+            name.removeprefix("CEREMONY_PURPOSE_").lower(),
+        )
+        pool.submit_share(started.partition_index, started.attempt_id, share)
+
+
+def _await_serving(pool: Pool) -> None:
+    """Wait until all partitions serve. A timeout is not an error: clients use those that are serving."""
+    until = time.monotonic() + _SERVING_SECONDS
+    while time.monotonic() < until and not all(_serves(pool, index) for index in range(3)):
+        time.sleep(_POLL_SECONDS)
+
+
+def _serves(pool: Pool, index: int) -> bool:
+    try:
+        status = pool.partition_status(index)
+    except MHSMError:
+        return False
+    return status.state == enclave_pb2.PARTITION_STATE_SERVING and status.fresh
+
+
+def _key_file(directory: Path, number: int) -> Path:
+    return directory / f"officer-{number + 1}.key"
+
+
+def _certificate_file(directory: Path, number: int) -> Path:
+    return directory / f"officer-{number + 1}.crt"
+
+
+def _certificate(directory: Path, number: int) -> bytes:
+    pem = _certificate_file(directory, number).read_bytes()
+    return x509.load_pem_x509_certificate(pem).public_bytes(Encoding.DER)

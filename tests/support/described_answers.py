@@ -1,0 +1,47 @@
+"""Compares answers of the REST face with the OpenAPI document, wherever tests get one."""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import Any, cast
+
+from hsm_pool.partition.api.http.messages import HttpRequest
+from hsm_pool.partition.api.rest.router import NoSuchMethod, NoSuchPath, Router
+from hsm_pool.partition.api.rest.server import all_routes
+from hsm_pool.partition.services.registry import Services
+from hsm_pool.tools.openapi.document import Nobody, openapi_document
+
+
+def check_answer(method: str, target: str, status: int, value: Any) -> None:
+    """Fail if the document does not describe an answer; value is its JSON, None if it has no body.
+
+    Without jsonschema-rs, which comes with ``scripts/setup object-store``, only the status is compared.
+    """
+    router, document = _described()
+    refusal = document["components"]["responses"]["Refusal"]
+    try:
+        route, _ = router.find(method, HttpRequest(method, target).parts)
+    except (NoSuchMethod, NoSuchPath):
+        answer = refusal
+    else:
+        path = route.path.replace("<", "{").replace(">", "}")
+        answers = document["paths"][path][method.lower()]["responses"]
+        assert str(status) in answers, f"{method} {path} does not answer {status}: {value}"
+        answer = refusal if "$ref" in answers[str(status)] else answers[str(status)]
+    assert ("content" in answer) == (value is not None), value
+    if value is not None:
+        schema = answer["content"]["application/json"]["schema"]
+        _validate({**schema, "components": document["components"]}, value)
+
+
+@cache
+def _described() -> tuple[Router[Any], dict[str, Any]]:
+    return Router(all_routes(cast("Services", Nobody()))), openapi_document()
+
+
+def _validate(schema: dict[str, Any], value: Any) -> None:
+    try:
+        import jsonschema_rs
+    except ImportError:
+        return
+    jsonschema_rs.validate(schema, value)

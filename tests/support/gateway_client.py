@@ -1,0 +1,66 @@
+"""Calls Azure's production host names through a pool's gateway, configured by environment variables only."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import ssl
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlencode, urlsplit
+
+from tests.support.rest_client import Reply
+from tests.support.running_pool import SECONDS_MIN, mhsm
+
+MANAGEMENT = "https://management.azure.com"
+
+
+def proxy_variables(directory: Path, *options: str) -> dict[str, str]:
+    """Return what ``mhsm env --proxy`` exports."""
+    return json.loads(mhsm("env", "--proxy", "--json", "--data-dir", str(directory), *options).stdout)
+
+
+class GatewayClient:
+    """A program that signs in with its client secret."""
+
+    def __init__(self, directory: Path, *options: str) -> None:
+        self.variables = proxy_variables(directory, *options)
+        self.client_id = self.variables["AZURE_CLIENT_ID"]
+        self.subscription = f"{MANAGEMENT}/subscriptions/{self.variables['AZURE_SUBSCRIPTION_ID']}"
+        self._context = ssl.create_default_context(cafile=self.variables["SSL_CERT_FILE"])
+        self._tokens: dict[str, str] = {}
+
+    def token(self, resource: str) -> str:
+        if resource not in self._tokens:
+            form = {
+                "grant_type": "client_credentials",
+                "client_id": self.client_id,
+                "client_secret": self.variables["AZURE_CLIENT_SECRET"],
+                "scope": f"{resource}/.default",
+            }
+            url = "{AZURE_AUTHORITY_HOST}{AZURE_TENANT_ID}/oauth2/v2.0/token".format_map(self.variables)
+            self._tokens[resource] = self.send("POST", url, urlencode(form).encode()).value["access_token"]
+        return self._tokens[resource]
+
+    def call(self, method: str, url: str, body: Any = None) -> Reply:
+        """Send an authenticated request. Raises OSError if the gateway rejects the host."""
+        management = url.startswith(MANAGEMENT)
+        resource = MANAGEMENT if management else "https://" + urlsplit(url).netloc.partition(".")[2]
+        if "?" not in url:
+            url += f"?api-version={'2023-07-01' if management else '7.5'}"
+        headers = {"Authorization": f"Bearer {self.token(resource)}", "Content-Type": "application/json"}
+        return self.send(method, url, None if body is None else json.dumps(body).encode(), headers)
+
+    def send(self, method: str, url: str, body: bytes | None = None, headers: Any = ()) -> Reply:
+        """Send a request as it is."""
+        target, proxy = urlsplit(url), urlsplit(self.variables["HTTPS_PROXY"])
+        connection = http.client.HTTPSConnection(proxy.netloc, timeout=SECONDS_MIN, context=self._context)
+        connection.set_tunnel(target.netloc, 443)
+        try:
+            connection.request(method, f"{target.path}?{target.query}", body, dict(headers))
+            response = connection.getresponse()
+            content = response.read()
+            names = {name.lower(): value for name, value in response.getheaders()}
+            return Reply(response.status, names, json.loads(content) if content else None)
+        finally:
+            connection.close()

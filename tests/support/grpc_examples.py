@@ -1,0 +1,140 @@
+"""Builds and runs the programs in examples/grpc with the commands of docs/grpc.md."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+
+from tests.support.fabric_access import Fabric
+from tests.support.running_pool import ROOT, PoolAccess, RunningPool, until
+
+SOURCES = ROOT / "examples" / "grpc"
+COMMANDS = {
+    "python": [sys.executable, "python/client.py"],
+    "node": ["node", "node/client.js"],
+    "go": ["go/client"],
+}
+ENVIRONMENT = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "GRPC_GO_RETRY": "on"}
+CALLS_PER_STEP = 100
+"""More than one key with its signatures for each worker of an example."""
+
+
+def documented(heading: str) -> list[str]:
+    """Return the shell blocks of one section of the page."""
+    section = (ROOT / "docs" / "grpc.md").read_text().split(f"# {heading}\n")[1].split("\n##")[0]
+    return re.findall(r"^```sh\n(.*?)^```", section, re.DOTALL | re.MULTILINE)
+
+
+def shell(script: str, directory: Path, **variables: str) -> str:
+    """Run a script that must succeed, and return its output."""
+    completed = subprocess.run(
+        ["bash", "-euc", script],
+        cwd=directory,
+        env=os.environ | {"PATH": ENVIRONMENT["PATH"]} | variables,
+        capture_output=True,
+        text=True,
+        timeout=600,
+        check=False,
+    )
+    assert completed.returncode == 0, completed.stdout + completed.stderr
+    return completed.stdout
+
+
+def build(directory: Path, languages: list[str]) -> Path:
+    """Copy the examples to a directory, generate their stubs and compile them."""
+    shutil.copytree(SOURCES, directory, dirs_exist_ok=True, ignore=shutil.ignore_patterns("node_modules"))
+    shell(documented("Export the contract")[-1], directory)
+    for language in languages:
+        if language == "node":  # instead of the page's npm install, which needs the network
+            assert (SOURCES / "node/node_modules").is_dir(), "run scripts/setup grpc"
+            (directory / "node/node_modules").symlink_to(SOURCES / "node/node_modules")
+        else:
+            shell(documented(language.title())[-2], directory)
+    return directory
+
+
+def sign_and_verify(pool: PoolAccess, directory: Path, language: str) -> None:
+    """Check that an example signs, that OpenSSL accepts the signature, and that the typed error is read."""
+    key = f"{language}-key"
+    printed = shell(documented(language.title())[-1], directory, data=str(pool.directory))
+    assert re.fullmatch(
+        rf"signed with keys/{key}/versions/\w{{32}}\nexpected error: NOT_FOUND: KEY_NOT_FOUND\n", printed
+    ), printed
+    verify = documented("Verify with OpenSSL")[0].replace("python-key", key)
+    assert shell(verify, directory) == "Verified OK\n"
+
+
+def _succeeded(language: str, line: str, when: str) -> int:
+    """Return the number of calls in a line of counts, which must contain no error."""
+    assert line, f"the {language} example printed no counts during {when}"
+    counts = json.loads(line)
+    assert counts.keys() == {"keys", "signatures"}, f"{language} lost calls during {when}: {counts}"
+    return sum(counts.values())
+
+
+@contextmanager
+def traffic(pool: PoolAccess, directory: Path, languages: list[str]) -> Iterator[Callable[[str], None]]:
+    """Run examples in load mode; afterwards check that each key that they created has one version.
+
+    The block gets a function that waits for more calls of every example and fails if one was lost.
+    """
+
+    def calls(language: str, when: str) -> int:
+        assert running[language].poll() is None, f"the {language} example exited during {when}"
+        print(file=running[language].stdin, flush=True)
+        return _succeeded(language, running[language].stdout.readline(), when)
+
+    def go_on(when: str) -> None:
+        wanted = {language: calls(language, when) + CALLS_PER_STEP for language in languages}
+        until(lambda: all(calls(name, when) >= wanted[name] for name in languages), 120, "more calls")
+
+    pool.await_states(["SERVING"] * 3)
+    with pool.client() as client:
+        earlier = {key.name for key in client.list_keys()}
+    running, final = {}, {}
+    with ExitStack() as stack:
+        for language in languages:
+            process = subprocess.Popen(
+                [*COMMANDS[language], str(pool.directory), "load"],
+                cwd=directory,
+                env=os.environ | ENVIRONMENT,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                text=True,
+            )
+            running[language] = stack.enter_context(process)
+            stack.callback(process.kill)
+        go_on("the start")
+        yield go_on
+        for language, process in running.items():
+            final[language] = process.communicate(timeout=120)[0]
+    with pool.client() as client:
+        created = [
+            key.name.partition("/versions/")[0] for key in client.list_keys() if key.name not in earlier
+        ]
+        for language, line in final.items():
+            print(language, line, end="")
+            _succeeded(language, line, "the last calls")
+            own = [name for name in created if name.startswith(f"keys/load-{language}-")]
+            assert len(own) == json.loads(line)["keys"]
+            # The examples do not set must_not_exist, so a create that ran twice would add a version.
+            assert {len(list(client.list_key_versions(name))) for name in own} == {1}
+
+
+def drain_and_kill(pool: RunningPool, go_on: Callable[[str], None]) -> None:
+    """Drain and resume one partition, then kill another one."""
+    with closing(Fabric(pool)) as fabric:
+        fabric.drain_now(0)
+        go_on("a drain")
+        fabric.resume(0)
+    go_on("a resume")
+    assert pool.signal(1, "partition", signal.SIGKILL)
+    go_on("a kill -9")

@@ -1,0 +1,67 @@
+"""An environment that the package was installed in from its wheel, as users have it: no checkout is near."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+import sysconfig
+from pathlib import Path
+
+from tests.support.running_pool import ROOT
+
+_SECONDS = 300.0
+
+
+class InstalledPackage:
+    """A virtual environment in a directory of its own, with a home for its user."""
+
+    def __init__(self, directory: Path) -> None:
+        self.home = directory / "home"
+        self.home.mkdir()
+        self.programs = directory / "environment" / "bin"
+        pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "--quiet"]
+        build = ["wheel", "--no-deps", "--no-index", "--no-build-isolation", "--wheel-dir", str(directory)]
+        subprocess.run([*pip, *build, str(ROOT)], check=True)
+        (wheel,) = directory.glob("*.whl")
+        venv = self.programs.parent
+        subprocess.run([sys.executable, "-m", "venv", "--without-pip", str(venv)], check=True)
+        (site,) = venv.glob("lib/python*/site-packages")
+        _share_packages(Path(sysconfig.get_path("purelib")), site)
+        python = str(self.programs / "python")
+        subprocess.run(
+            [*pip, "--python", python, "install", "--no-deps", "--no-index", str(wheel)], check=True
+        )
+        kept = {name: os.environ[name] for name in ("LANG",) if name in os.environ}
+        self.environment = {
+            **kept,
+            "HOME": str(self.home),
+            "PATH": f"{self.programs}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+        }
+
+    def run(self, *command: str, seconds: float = _SECONDS) -> subprocess.CompletedProcess[str]:
+        """Run a command of this environment at the user's home."""
+        return subprocess.run(
+            command,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            env=self.environment,
+            cwd=self.home,
+            timeout=seconds,
+            check=False,
+        )
+
+
+def _share_packages(source: Path, target: Path) -> None:
+    """Give an environment the packages of another one but the project, in a second and without a network."""
+
+    def link(path: str, new: str) -> None:
+        try:
+            os.link(path, new)
+        except OSError:  # another file system
+            shutil.copy2(path, new)
+
+    without_project = shutil.ignore_patterns("*mhsm_pool_simulator*", "__editable__*")
+    shutil.copytree(source, target, ignore=without_project, copy_function=link, dirs_exist_ok=True)

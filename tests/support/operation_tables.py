@@ -1,0 +1,19 @@
+"""The table of operations, as tests look at it."""
+
+from __future__ import annotations
+
+from hsm_pool.partition.services.pipeline.operations import OPERATIONS, Kind
+
+_OVER_REST_ONLY = (
+    "/mhsm.settings.v1.",
+    "/mhsm.backup.v1.BackupJobs/",
+    "/mhsm.external_keys.v1.",
+    "/mhsm.resources.v1.",
+)
+_OVER_GRPC = {m: rule for m, rule in OPERATIONS.items() if not m.startswith(_OVER_REST_ONLY)}
+"""All but what Azure's clients alone have."""
+PERMISSIONS = {method: rule.callers for method, rule in _OVER_GRPC.items()}
+DATA_ACTIONS = {method: rule for method, rule in _OVER_GRPC.items() if rule.actions}
+FREE_OF_DATA = {m for m, rule in _OVER_GRPC.items() if Kind.CLIENT in rule.callers and not rule.actions}
+"""What every client of the pool may ask, without any role."""
+REFLECTION = {f"/grpc.reflection.{v}.ServerReflection/ServerReflectionInfo" for v in ("v1", "v1alpha")}

@@ -1,0 +1,385 @@
+"""A real pool for tests: started by the mhsm command, activated by officers, broken by signals.
+
+Nothing here is mocked: three partitions, three etcd members, node agents, the fabric
+controller and the supervisor run as processes of this machine.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import json
+import os
+import shutil
+import signal
+import subprocess
+import time
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, TypeVar
+
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import rsa
+
+from hsm_pool.cli.common.exit_codes import UNKNOWN, UNREACHABLE
+from hsm_pool.client.calls import Call
+from hsm_pool.client.channels import OPTIONS
+from hsm_pool.client.connection import Connection, NoConnection, load_connection
+from hsm_pool.client.errors import CallIndefinite, PoolUnreachable
+from hsm_pool.client.pool import Pool
+from hsm_pool.errors import CommitUnknown, MHSMError, NotFresh, PartitionStarting, StoreUnavailable
+from mhsm.crypto.v1 import crypto_pb2
+from mhsm.enclave.v1 import enclave_pb2
+from mhsm.security_domain.v1 import security_domain_pb2
+from security_domain import submission
+from security_domain.officers import make_officer
+from tests.support import forked_cli
+from tests.support.retries import report_retry
+
+T = TypeVar("T")
+ROOT = Path(__file__).resolve().parents[2]
+SECONDS_MIN = 60.0
+"""Nothing is given up earlier: a busy machine is slow, and stands still for some seconds now and then."""
+CHANNEL_OPTIONS = tuple(
+    {
+        **dict(OPTIONS),
+        "grpc.min_reconnect_backoff_ms": 60_000,
+        "grpc.keepalive_timeout_ms": 60_000,
+    }.items()
+)
+"""Of the product's clients, but a handshake or a ping may take long."""
+TRANSIENT = (NotFresh, StoreUnavailable, PoolUnreachable, CommitUnknown, CallIndefinite)
+"""Errors that a healthy partition may return briefly on a busy machine."""
+
+
+@dataclass(frozen=True, slots=True)
+class TestOfficer:
+    """An officer made for this test run."""
+
+    __test__ = False
+    certificate_der: bytes
+    key: rsa.RSAPrivateKey
+
+
+def make_officers(count: int) -> list[TestOfficer]:
+    """Make officers with real keys."""
+    made = [make_officer(f"officer-{index}") for index in range(1, count + 1)]
+    return [
+        TestOfficer(x509.load_pem_x509_certificate(pem).public_bytes(serialization.Encoding.DER), key)
+        for pem, key in made
+    ]
+
+
+def mhsm(*arguments: str, check: bool = True, cwd: Path | None = None) -> subprocess.CompletedProcess[str]:
+    """Run the mhsm command; if it reached no pool, run it once more and report that retry.
+
+    Without ``check``, that may be the expected result of ``up`` and ``status``, so they run only once.
+    Read-only commands that query every partition are also retried when one partition responded too late.
+    """
+    late = {UNREACHABLE, UNKNOWN} if arguments[0] in {"attest", "audit"} else {UNREACHABLE}
+    run = functools.partial(forked_cli.run, arguments, cwd, timeout=150)
+    completed = run()
+    if completed.returncode in late and (check or arguments[0] not in {"up", "status"}):
+        report_retry(f"mhsm {arguments[0]} after exit code {completed.returncode}")
+        completed = run()
+    if check and completed.returncode:
+        raise AssertionError(
+            f"mhsm {' '.join(arguments)} ended with {completed.returncode}:\n"
+            f"{completed.stdout}{completed.stderr}"
+        )
+    return completed
+
+
+def until(condition: Callable[[], T | None], seconds: float, what: str | Callable[[], str]) -> T:
+    """Poll until the condition returns a true value, and return that value.
+
+    A wait longer than ``seconds`` is reported as an extra retry; it fails after SECONDS_MIN at the earliest.
+    """
+    started, limit = time.monotonic(), max(seconds, SECONDS_MIN)
+    while True:
+        waited = time.monotonic() - started  # read first: one check follows the limit even after a stall
+        if (value := condition()) or waited > limit:
+            break
+        time.sleep(0.05)
+    if not value:
+        raise AssertionError(f"not within {limit} s: {what if isinstance(what, str) else what()}")
+    if waited > seconds:
+        report_retry(f"wait longer than {seconds} s for {what if isinstance(what, str) else 'a condition'}")
+    return value
+
+
+def logs(directory: Path, name: str) -> list[str]:
+    """Return what a process and those before it have logged; each start gives the files other names."""
+    found = []
+    for file in directory.glob(f"{name}*.log"):
+        with contextlib.suppress(FileNotFoundError):
+            found.append(file.read_text())
+    return found
+
+
+def changes(status: Any) -> int:
+    """Return how many changes the chain holds; every now and then it also takes note of an audit log."""
+    return int(status.applied_sequence - status.audit_notes)
+
+
+def without_lease(answers: Iterable[crypto_pb2.StreamOperationsResponse]) -> bool:
+    """Return whether a stream must be sent again because the partition had no lease, and report that."""
+    lapsed = any(NotFresh.reason.encode() in answer.error.SerializeToString() for answer in answers)
+    if lapsed:
+        report_retry("stream after NotFresh")
+    return lapsed
+
+
+class RetryingPool(Pool):
+    """The shipped client, with extra retries only for calls that address one partition.
+
+    Those calls cannot fail over, and on a busy machine a lease may lapse or a handshake may time out. Every
+    such retry is reported (:mod:`tests.support.retries`). All other calls use the shipped retry policy
+    unchanged.
+    """
+
+    def _run(self, call: Call[T]) -> T:
+        if self._pinned is None:
+            return super()._run(call)
+        # A partition also reports that it is starting until it has fetched the token issuer's keys.
+        return self._retry(super()._run, call, (*TRANSIENT, PartitionStarting))
+
+    def _at(self, call: Call[T], index: int | None) -> T:
+        return self._retry(functools.partial(super()._at, index=index), call, TRANSIENT)
+
+    def _retry(self, send: Callable[[Call[T]], T], call: Call[T], errors: tuple[type[MHSMError], ...]) -> T:
+        idempotent = call.kind in {"read", "crypto"} or getattr(call.request, "request_id", "")
+        deadline = time.monotonic() + (self._timeout_seconds or SECONDS_MIN)
+        while True:
+            try:
+                return send(call)
+            except errors as error:
+                if time.monotonic() > deadline or not (error.definite or idempotent):
+                    raise
+                report_retry(f"{call.method} at one partition after {type(error).__name__}")
+            time.sleep(0.1)
+
+
+class PoolSetupError(Exception):
+    """A pool did not start or activate. This says nothing about the behavior under test."""
+
+
+@contextlib.contextmanager
+def _setting_up() -> Iterator[None]:
+    try:
+        yield
+    except (AssertionError, MHSMError) as error:
+        raise PoolSetupError(str(error)) from error
+
+
+class PoolAccess:
+    """What a client and the officers can do with a pool, however it runs."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.officers: list[TestOfficer] = []
+        self.file = b""
+
+    @_setting_up()
+    def activate(self, officers: list[TestOfficer], required: int) -> None:
+        """Download the security domain, prove every share and wait until all three partitions serve."""
+        self.officers = officers
+        with self.client("administrator") as pool:
+            begun = pool.download_security_domain([o.certificate_der for o in officers], required)
+            self.file = begun.security_domain_file
+            for officer in officers:
+                pool.submit_share(begun.partition_index, begun.attempt_id, self.submission(officer, begun))
+        self.await_states(["SERVING"] * 3)
+
+    def unlock(self, officers: list[TestOfficer], partition: int = 0) -> None:
+        """Unlock a locked pool with these officers' shares and wait until all serve."""
+        with self.client("administrator") as pool:
+            begun = pool.init_recovery(partition)
+            for officer in officers:
+                pool.submit_share(partition, begun.attempt_id, self.submission(officer, begun))
+        self.await_states(["SERVING"] * 3)
+
+    def submission(self, officer: TestOfficer, begun: Any) -> bytes:
+        """Return an officer's submission for a ceremony."""
+        name = security_domain_pb2.CeremonyPurpose.Name(begun.purpose)
+        purpose = name.removeprefix("CEREMONY_PURPOSE_").lower()
+        detail = b""
+        if purpose in submission.WITH_OFFICERS:
+            detail = submission.officers_digest(begun.new_officers, begun.new_required)
+        return submission.make_submission(
+            begun.security_domain_file,
+            officer.key,
+            begun.attempt_id,
+            begun.exchange_public_key,
+            purpose,
+            detail,
+        )
+
+    def clear(self) -> None:
+        """End ceremonies that are under way, and purge all keys."""
+        with self.client("administrator") as administrator:
+            for index in range(3):
+                if (ceremony := administrator.get_ceremony(index)) is not None and not ceremony.complete:
+                    administrator.cancel_ceremony(index, ceremony.attempt_id)
+        with self.client() as user:
+            for key in list(user.list_keys()):
+                user.delete_key(key.name.rpartition("/versions/")[0])
+            for deleted in list(user.list_deleted_keys()):
+                user.purge_deleted_key(deleted.key.name.rpartition("/versions/")[0])
+
+    # -- looking -------------------------------------------------------------------------
+
+    @property
+    def connection(self) -> Connection:
+        """The connection file, read anew."""
+        return load_connection(self.directory)
+
+    def client(self, name: str = "application", **options: Any) -> Pool:
+        """Connect as one of the clients."""
+        return RetryingPool(self.connection, name, **{"timeout_seconds": SECONDS_MIN, **options})
+
+    def status(self, index: int) -> Any:
+        """Return a partition's status, None while it does not answer."""
+        for _ in range(3):  # on a busy machine a handshake may take too long
+            try:
+                with Pool(self.connection, "administrator", timeout_seconds=20.0) as pool:
+                    return pool.partition_status(index)
+            except PoolUnreachable:
+                continue
+            except (MHSMError, NoConnection):
+                break
+        return None
+
+    def states(self) -> list[str]:
+        """Return the state of each partition, "" while it does not answer."""
+        names = []
+        for index in range(3):
+            status = self.status(index)
+            name = enclave_pb2.PartitionState.Name(status.state) if status else ""
+            names.append(name.removeprefix("PARTITION_STATE_"))
+        return names
+
+    def await_states(self, wanted: list[str], seconds: float = 120.0) -> None:
+        """Wait until the partitions are in these states, and fresh where they serve."""
+
+        def reached() -> bool:
+            statuses = [self.status(index) for index in range(3)]
+            return all(
+                status is not None
+                and enclave_pb2.PartitionState.Name(status.state) == f"PARTITION_STATE_{name}"
+                and (status.fresh or name != "SERVING")
+                for status, name in zip(statuses, wanted, strict=True)
+            )
+
+        until(reached, seconds, lambda: f"partitions {wanted}, now {self.states()}")
+
+
+class RunningPool(PoolAccess):
+    """A pool of real processes."""
+
+    def __init__(self, directory: Path, *, attended: bool = True, options: tuple[str, ...] = ()) -> None:
+        super().__init__(directory)
+        self.attended = attended
+        self._options = options
+        try:
+            with _setting_up():
+                self.up()
+        except BaseException:
+            self.down()  # one that is late goes on starting, and nobody else knows of it
+            raise
+
+    # -- life ----------------------------------------------------------------------------
+
+    def up(self) -> dict[str, Any]:
+        """Start it; made new at the first time."""
+        attended = ("--attended",) if self.attended else ()
+        output = mhsm("up", *attended, *self._options, "--data-dir", str(self.directory), "--json").stdout
+        result: dict[str, Any] = json.loads(output)
+        return result
+
+    def down(self) -> None:
+        """Stop it, if it runs."""
+        if (self.directory / "connection.json").exists():
+            mhsm("down", "--data-dir", str(self.directory))
+
+    def process_id(self, index: int, what: str) -> int | None:
+        """Return the process id of a partition's part: partition, store_member or node_agent."""
+        return self.connection.partitions[index].process_ids.get(what)
+
+    def all_process_ids(self) -> list[int]:
+        """Return the ids of all processes of the pool."""
+        connection = self.connection
+        found = [connection.supervisor_process_id, connection.fabric_controller["process_id"]]
+        for entry in connection.partitions:
+            found.extend(value for value in entry.process_ids.values())
+        return [value for value in found if value]
+
+    # -- breaking ------------------------------------------------------------------------
+
+    def signal(self, index: int, what: str, number: signal.Signals) -> int | None:
+        """Send a signal to one process of a partition; returns its id, None if it was gone."""
+        process_id = self.process_id(index, what)
+        if process_id is None:
+            return None
+        try:
+            os.kill(process_id, number)
+        except ProcessLookupError:
+            return None
+        return process_id
+
+    @contextlib.contextmanager
+    def paused(self, index: int, *parts: str) -> Iterator[None]:
+        """Stop processes of a partition for a while (SIGSTOP)."""
+        stopped = [
+            process_id
+            for part in parts
+            if (process_id := self.signal(index, part, signal.SIGSTOP)) is not None
+        ]
+        try:
+            yield
+        finally:
+            for process_id in stopped:
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(process_id, signal.SIGCONT)
+
+    def lose_disk(self, index: int) -> None:
+        """Take away what a partition and its store member have on disk, and kill both.
+
+        They are stopped before, so that no file comes or goes meanwhile.
+        """
+        node = Path(self.connection.partitions[index].data_directory)
+        with self.paused(index, "partition", "store_member"):
+            (node / "partition" / "head").unlink()
+            shutil.rmtree(node / "store" / "member")
+            for part in ("store_member", "partition"):
+                self.signal(index, part, signal.SIGKILL)
+
+    def kill_everything(self) -> None:
+        """Kill all three partitions and agents at once; the supervisor starts them again."""
+        victims = [self.process_id(index, "node_agent") for index in range(3)]
+        partitions = [self.process_id(index, "partition") for index in range(3)]
+        for process_id in [*partitions, *victims]:
+            if process_id:
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(process_id, signal.SIGKILL)
+
+    def ceremony_child(self, index: int) -> int | None:
+        """Return the process id of a partition's ceremony child, None while it has none."""
+        process_id = self.process_id(index, "partition")
+        return next(iter(ceremony_children(process_id)), None) if process_id else None
+
+
+def ceremony_children(process_id: int) -> list[int]:
+    """Return the children of a partition's process that run a ceremony."""
+    found = []
+    for task in Path(f"/proc/{process_id}/task").glob("*"):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # a thread that has just ended
+            children = map(int, (task / "children").read_text().split())
+            found.extend(child for child in children if _runs_a_ceremony(child))
+    return found
+
+
+def _runs_a_ceremony(process_id: int) -> bool:
+    return b"hsm_pool.partition.ceremony.child" in Path(f"/proc/{process_id}/cmdline").read_bytes()

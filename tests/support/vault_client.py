@@ -1,0 +1,40 @@
+"""What a program asks a vault of a real pool, on machines that know no names of vaults."""
+
+from __future__ import annotations
+
+import http
+from typing import Any
+
+from tests.support.rest_client import Reply, RestClient
+from tests.support.retries import report_retry
+from tests.support.running_pool import until
+
+
+class VaultClient:
+    """A caller of one vault; names resolve to this machine."""
+
+    def __init__(self, client: RestClient, vault: str) -> None:
+        self.client, self.vault = client, vault
+
+    def __call__(self, method: str, path: str, body: Any = None) -> Reply:
+        """Send a request; retry it after a 429 or 503, and report that."""
+        host = f"{self.vault}.vault.localhost:{self.client.port}"
+
+        def answered() -> Reply | None:
+            reply = self.client.call(method, path, body, version="2026-04-01", Host=host)
+            if reply.status != http.HTTPStatus.TOO_MANY_REQUESTS:
+                return reply
+            report_retry(f"REST {method} after 429")
+            return None
+
+        return until(answered, 60, "an answer")
+
+    def at(self, partition: int) -> VaultClient:
+        """Return the same caller at another partition."""
+        return VaultClient(self.client.at(partition), self.vault)
+
+
+def made(reply: Reply) -> Any:
+    """Return what a call that has to succeed answers."""
+    assert reply.status in {200, 201, 202}, reply.value
+    return reply.value

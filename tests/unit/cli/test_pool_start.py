@@ -1,0 +1,165 @@
+"""mhsm up and mhsm down at the same time as others: each does its own part, and says so."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from hsm_pool.cli.pool import pool_start, up_command
+from hsm_pool.cli.pool.pool_start import NotStarted, PoolStart
+from hsm_pool.node.provisioning import layout
+from hsm_pool.node.provisioning.layout import NewPool, provision
+from hsm_pool.node.provisioning.ports import endpoints_in
+
+NEW = NewPool(attended=False, recoverable_days=7, etcd_binary="/etcd")
+_SUPERVISOR = """
+import fcntl, os, signal, sys
+lock = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT, 0o600)
+print("waits", flush=True)
+fcntl.flock(lock, fcntl.LOCK_EX)
+os.ftruncate(lock, 0)
+os.write(lock, str(os.getpid()).encode())
+print("holds", flush=True)
+signal.pause()
+"""
+_LISTENER = """
+import signal, socket, sys
+listener = socket.create_server(("127.0.0.1", int(sys.argv[1])))
+print("listens", flush=True)
+signal.pause()
+"""
+
+
+@pytest.fixture(scope="module")
+def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The data directory of a stored pool."""
+    made = tmp_path_factory.mktemp("start") / "pool"
+    provision(made, NEW)
+    return made
+
+
+@pytest.fixture
+def started(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
+    """Supervisors that were started; each ends at once."""
+    commands: list[Any] = []
+
+    class Ended:
+        def __init__(self, command: Any, **_: Any) -> None:
+            commands.append(command)
+
+        def poll(self) -> int:
+            return 1
+
+    monkeypatch.setattr(subprocess, "Popen", Ended)
+    return commands
+
+
+@contextmanager
+def supervised(directory: Path) -> Iterator[None]:
+    """Be the pool's supervisor."""
+    lock = os.open(directory / "supervisor.lock", os.O_RDWR | os.O_CREAT, 0o600)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        os.write(lock, str(os.getpid()).encode())
+        yield
+    finally:
+        os.close(lock)
+
+
+def test_a_pool_that_was_just_being_stopped_is_started(directory: Path, started: list[Any]) -> None:
+    """After an interrupted mhsm down, say, whose supervisor still ends its processes."""
+    with ExitStack() as stopping:
+        stopping.enter_context(supervised(directory))
+        start = PoolStart(directory, lambda _: stopping.close())
+        start.begin()
+        assert not started
+        with pytest.raises(NotStarted, match="the supervisor exited immediately"):
+            start.await_ready()
+    assert len(started) == 1
+
+
+@pytest.mark.parametrize("listens", [False, True])
+def test_of_two_that_start_a_pool_the_second_waits_for_the_first(
+    directory: Path, started: list[Any], listens: bool
+) -> None:
+    start = PoolStart(directory, print)
+    with supervised(directory), ExitStack() as stack:
+        (directory / "connection.json").write_text("{}")
+        if listens:
+            host, _, port = endpoints_in(directory)[0].rpartition(":")
+            stack.enter_context(socket.create_server((host, int(port))))
+        start.begin()
+        assert start.joined
+        assert not started
+        assert (directory / "connection.json").exists(), "nobody would write it again"
+
+
+def test_what_is_left_of_a_killed_pool_is_waited_for(
+    directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """However long: a killed store member ends when the disk has written what it waits for."""
+    endpoint = endpoints_in(directory)[0]
+    command = [sys.executable, "-c", _LISTENER, endpoint.rpartition(":")[2], str(directory / "nodes")]
+    monkeypatch.setattr(pool_start, "_PORT_SECONDS", 0.0)
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as left:
+        assert left.stdout
+        assert left.stdout.readline() == "listens\n"
+        said: list[str] = []
+
+        def say(what: str) -> None:
+            said.append(what)
+            left.kill()
+
+        try:
+            PoolStart(directory, say)._await_ports()
+        finally:
+            left.kill()
+    assert said[0] == f"waiting for port {endpoint}"
+
+
+@pytest.mark.parametrize("begins_later", [False, True])
+def test_of_two_that_make_a_pool_the_second_takes_that_of_the_first(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, begins_later: bool
+) -> None:
+    """Whether the first has it made before the second begins, or while that makes another one."""
+    building, made = layout._Builder.build, tmp_path / "pool"
+
+    def build(builder: Any) -> str:
+        monkeypatch.undo()
+        provision(made, NEW)
+        return building(builder)
+
+    monkeypatch.setattr(up_command, "new_pool", lambda *_: NEW)
+    if begins_later:
+        provision(made, NEW)
+    else:
+        monkeypatch.setattr(layout._Builder, "build", build)
+    assert not up_command._make(made, {})
+    assert list(tmp_path.iterdir()) == [made]
+
+
+def test_down_does_not_wait_for_the_supervisor_that_comes_next(tmp_path: Path) -> None:
+    command = [sys.executable, "-c", _SUPERVISOR, str(tmp_path / "supervisor.lock")]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as first:
+        assert first.stdout
+        assert [first.stdout.readline() for _ in range(2)] == ["waits\n", "holds\n"]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as following:
+            try:
+                assert following.stdout
+                assert following.stdout.readline() == "waits\n"
+                down = [sys.executable, "-m", "hsm_pool.cli", "down", "--data-dir", str(tmp_path)]
+                done = subprocess.run(down, capture_output=True, text=True, timeout=100, check=False)
+                assert done.returncode == 0, done.stderr
+                assert following.poll() is None
+            finally:
+                first.kill()
+                following.kill()

@@ -1,0 +1,116 @@
+"""Why a pool does not start: said by whoever knows it, in a line."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import subprocess
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from hsm_pool.cli.pool import pool_start, start_failures
+from hsm_pool.cli.pool.pool_start import NotStarted
+from hsm_pool.client.connection import load_connection
+from hsm_pool.node.provisioning import ports
+from tests.unit.client.protocol_server import Servers
+
+_LISTENS = """
+import socket, sys
+listener = socket.create_server(("127.0.0.1", 0))
+print(listener.getsockname()[1], flush=True)
+sys.stdin.read()
+"""
+
+
+def test_who_has_taken_a_port_is_named() -> None:
+    (free,) = ports.free_ports(1)
+    with subprocess.Popen(
+        [sys.executable, "-c", _LISTENS, "x" * 200], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as other:
+        assert other.stdout
+        port = int(other.stdout.readline())
+        found = ports.first_taken([f"127.0.0.1:{free}", f"127.0.0.1:{port}"])
+        assert found
+        assert (found.endpoint, found.process_id) == (f"127.0.0.1:{port}", other.pid)
+        text, _ = start_failures.taken(found)
+        assert text.startswith(f"port 127.0.0.1:{port} is taken by process {other.pid} ({sys.executable}")
+        assert len(text) < 200
+        other.communicate()
+
+
+def test_a_port_whose_connections_are_only_being_forgotten_is_free() -> None:
+    """A pool that was stopped starts again at once."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        endpoint = f"127.0.0.1:{listener.getsockname()[1]}"
+        with socket.create_connection(listener.getsockname()) as client:
+            served, _ = listener.accept()
+            served.close()  # first: it keeps the port in TIME_WAIT
+            client.recv(1)
+    assert ports.first_taken([endpoint]) is None
+
+
+@pytest.mark.parametrize(
+    ("lines", "said"),
+    [
+        (['{"event": "started", "level": "info"}'], ""),
+        (
+            [
+                '{"event": "the port is taken", "endpoint": "127.0.0.1:9", "level": "critical"}',
+                '{"event": "stopping", "level": "info"}',
+            ],
+            "the port is taken: 127.0.0.1:9",
+        ),
+        (
+            ['{"level":"fatal","msg":"discovery failed","error":"bind: address already in use"}'],
+            "discovery failed: bind: address already in use",
+        ),
+        (["Traceback (most recent call last):", "OSError: No space left", ""], "OSError: No space left"),
+        (["\x1b[31mred"], "[31mred"),
+        (["x" * 5000], "x" * 300),
+        (["[" * 50_000], "[" * 300),
+    ],
+    ids=range(7),
+)
+def test_the_last_words_of_a_log(tmp_path: Path, lines: list[str], said: str) -> None:
+    log = tmp_path / "a.log"
+    log.write_text("\n".join(lines))
+    assert start_failures.last_error(log) == said
+    assert start_failures.last_error(log, begin=log.stat().st_size) == ""
+
+
+def test_a_log_that_is_something_else_says_nothing(tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "a.log")
+    (tmp_path / "b.log").symlink_to("/etc/passwd")
+    assert [start_failures.last_error(tmp_path / name) for name in ("a.log", "b.log", "c.log")] == [""] * 3
+
+
+def test_a_process_that_does_not_stay_up_is_named_with_its_reason(tmp_path: Path) -> None:
+    """The store before those that wait for it; an older log, if the newest says nothing."""
+    servers = Servers(tmp_path)
+    try:
+        (tmp_path / "store.log").write_text("")
+        (tmp_path / "store.1.log").write_text(json.dumps({"level": "fatal", "msg": "no room"}))
+        entries = [
+            replace(
+                entry, log_directory=str(tmp_path), failures={"partition": 5, "store_member": entry.index * 3}
+            )
+            for entry in servers.connection.partitions
+        ]
+        connection = replace(servers.connection, partitions=tuple(entries))
+        assert start_failures.process_failure(connection) == (
+            f"partition 2: its store member does not stay up: no room ({tmp_path}/store.log)"
+        )
+        servers.write_connection_file()
+        assert start_failures.process_failure(load_connection(tmp_path)) is None
+    finally:
+        servers.stop()
+
+
+def test_a_full_disk_is_named_before_anything_is_started(tmp_path: Path) -> None:
+    pool_start.check_room(tmp_path / "not" / "there", 1)
+    with pytest.raises(NotStarted, match=r"the disk of .* is full: \d+ MiB are left"):
+        pool_start.check_room(tmp_path / "not" / "there", 2**62)

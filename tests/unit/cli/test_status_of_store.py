@@ -1,0 +1,13 @@
+"""mhsm status says which etcd runs, and when it may lose data or is mended no more."""
+
+from __future__ import annotations
+
+from hsm_pool.cli.pool.status_command import store_lines
+
+
+def test_each_version_that_runs_is_named_once_with_what_is_known_of_it() -> None:
+    versions = ["3.6.10", "3.4.23", "3.4.23", "3.5.4", None, ""]
+    past, losing, supported = store_lines([{"store_version": version} for version in versions])
+    assert "3.4.23 is no longer supported" in past
+    assert "3.5.4 may lose data" in losing
+    assert supported == "store: etcd 3.6.10"

@@ -1,0 +1,119 @@
+"""A data directory that was moved or copied: settings lead to where it lies now, and nowhere else."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from fabric_controller.settings import load as load_fabric
+from hsm_pool.common import settings
+from hsm_pool.common.settings import NodeSettings, PartitionSettings, TokenIssuerSettings
+from hsm_pool.node.etcd import etcd_binary
+from hsm_pool.node.provisioning.layout import ExternalStore, NewPool, provision
+
+FILES: dict[str, Any] = {
+    "nodes/2/node.json": NodeSettings,
+    "nodes/2/partition.json": PartitionSettings,
+    "token-issuer/token-issuer.json": TokenIssuerSettings,
+}
+
+
+@pytest.fixture(scope="module")
+def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return a pool's data directory, at the place it was made for."""
+    directory = tmp_path_factory.mktemp("made") / "data"
+    provision(directory, NewPool(attended=True, recoverable_days=7, etcd_binary="/usr/bin/etcd"))
+    return directory
+
+
+def texts(value: Any) -> Iterator[str]:
+    """Give all texts within settings."""
+    if dataclasses.is_dataclass(value) and not isinstance(value, type):
+        for field in dataclasses.fields(value):
+            yield from texts(getattr(value, field.name))
+    elif isinstance(value, tuple):
+        for inner in value:
+            yield from texts(inner)
+    elif isinstance(value, str):
+        yield value
+
+
+def loaded(directory: Path) -> dict[str, Any]:
+    found = {name: settings.load(kind, directory / name) for name, kind in FILES.items()}
+    return {**found, "fabric/fabric.json": load_fabric(directory / "fabric/fabric.json")}
+
+
+@pytest.mark.parametrize("original_stays", [True, False], ids=["copied", "moved"])
+def test_settings_lead_to_where_the_directory_lies_now(
+    made: Path, tmp_path: Path, original_stays: bool
+) -> None:
+    """A pool that was moved starts, and a copy never writes into its original."""
+    before = loaded(made)
+    new = tmp_path / "elsewhere"
+    shutil.copytree(made, new)
+    hidden = made.with_name("hidden")
+    if not original_stays:
+        made.rename(hidden)
+    try:
+        after = loaded(new)
+    finally:
+        if not original_stays:
+            hidden.rename(made)
+    for name, found in after.items():
+        was, now = list(texts(before[name])), list(texts(found))
+        assert [text.replace(str(made), str(new)) for text in was] == now, name
+        assert any(text.startswith(str(new)) for text in now), name
+
+
+def test_a_directory_that_is_reached_by_a_link_was_not_moved(made: Path, tmp_path: Path) -> None:
+    (tmp_path / "link").symlink_to(made)
+    assert loaded(tmp_path / "link") == loaded(made)
+
+
+def test_what_lies_elsewhere_stays_there(tmp_path: Path) -> None:
+    """Certificates of somebody else's store; and the names in a store look like paths, and are none."""
+    outside = ExternalStore(("127.0.0.1:2379",), "/mhsm-ca", "/mhsm-certificate", "/mhsm-key")
+    old, new = tmp_path / "old", tmp_path / "new"
+    provision(old, NewPool(attended=True, recoverable_days=7, etcd_binary="", external_store=outside))
+    old.rename(new)
+    file = new / "nodes/0/partition.json"
+    store = settings.load(PartitionSettings, file).store
+    assert dataclasses.astuple(store.identity) == ("/mhsm-certificate", "/mhsm-key", "/mhsm-ca")
+    file.write_text(file.read_text().replace(str(old), "/mhsm"))
+    read = settings.load(PartitionSettings, file)
+    assert read.data_directory == str(new / "nodes/0/partition")
+    assert read.store.prefix.startswith("/mhsm/")
+
+
+def test_a_file_that_was_put_elsewhere_by_hand_means_what_it_says(made: Path, tmp_path: Path) -> None:
+    shutil.copy(made / "nodes/2/partition.json", tmp_path)
+    shutil.copy(made / "fabric/fabric.json", tmp_path)
+    found = settings.load(PartitionSettings, tmp_path / "partition.json")
+    assert found == loaded(made)["nodes/2/partition.json"]
+    assert load_fabric(tmp_path / "fabric.json") == loaded(made)["fabric/fabric.json"]
+
+
+def test_a_store_member_starts_with_the_etcd_that_is_there_now(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The checkout that brought it may be gone."""
+    found = tmp_path / "etcd"
+    found.write_text("#!/bin/sh\necho 'etcd Version: 3.4.23'\n")
+    found.chmod(0o700)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert etcd_binary.present("/gone/etcd") == str(found)
+    assert etcd_binary.present("/bin/sh") == "/bin/sh", "the configured one is there"
+
+
+def test_the_files_themselves_are_not_changed(made: Path, tmp_path: Path) -> None:
+    """So that an older program still opens the directory at its old place."""
+    new = tmp_path / "data"
+    shutil.copytree(made, new)
+    for name in loaded(new):
+        assert json.loads((new / name).read_text()) == json.loads((made / name).read_text())

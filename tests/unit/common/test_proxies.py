@@ -1,0 +1,203 @@
+"""A company's shell names a proxy: this machine and the pool's own processes are reached past it.
+
+Each client is shown a port that only listens; who comes there directly begins with a TLS handshake or,
+without TLS, with the preface of HTTP/2, and whoever goes by the proxy never comes.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+
+import grpc
+import pytest
+
+from fabric_controller import enclave_client
+from fabric_controller.enclave_client import EnclaveClient
+from fabric_controller.settings import load as load_fabric_settings
+from hsm_pool import limits
+from hsm_pool.client import channels, tokens
+from hsm_pool.client.connection import ClientIdentity, Connection
+from hsm_pool.common import settings
+from hsm_pool.common.settings import NodeSettings, PartitionSettings, Peer, TraceSettings
+from hsm_pool.errors import MHSMError
+from hsm_pool.node.provisioning.layout import NewPool, provision
+from hsm_pool.node.supervision import exit_notice, partition_admission
+from hsm_pool.node.supervision.exit_notice import ExitNotices
+from hsm_pool.node.supervision.partition_admission import AdmissionWatch
+from hsm_pool.partition.api.grpc import peer_client
+from hsm_pool.partition.api.grpc.peer_client import PeerCosigning
+from hsm_pool.partition.observability.traces import Tracing
+from hsm_pool.partition.store import etcd_client
+from hsm_pool.partition.store.etcd_client import Ambiguous, EtcdClient
+from hsm_pool.partition.tokens.issuer_keys import IssuerKeys
+from mhsm.peer.v1 import peer_pb2
+
+SECONDS_MAX = 20
+BOUNDS = (
+    (enclave_client, "CALL_SECONDS"),
+    (exit_notice, "_CALL_SECONDS"),
+    (partition_admission, "_CALL_SECONDS"),
+    (peer_client, "_CALL_SECONDS"),
+    (etcd_client, "CALL_SECONDS"),
+    (limits, "TOKEN_KEYS_FETCH_SECONDS"),
+    (tokens, "_SECONDS"),
+)
+"""Of the first TLS handshake of each client: a busy machine may take longer."""
+_TLS, _HTTP_2 = b"\x16", b"P"
+
+
+@pytest.fixture(scope="module")
+def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Make the data directory of a pool that never runs: its certificates and settings."""
+    directory = tmp_path_factory.mktemp("pool") / "data"
+    provision(directory, NewPool(attended=True, recoverable_days=7, etcd_binary="/etcd"))
+    return directory
+
+
+@pytest.fixture
+def port(monkeypatch: pytest.MonkeyPatch) -> Iterator[socket.socket]:
+    """Listen somewhere, and have a proxy named where nobody listens."""
+    with socket.create_server(("127.0.0.1", 0)) as listening, socket.socket() as closed:
+        listening.settimeout(SECONDS_MAX)
+        closed.bind(("127.0.0.1", 0))
+        for name in ("http_proxy", "https_proxy", "grpc_proxy", "all_proxy"):
+            for variable in (name, name.upper()):
+                monkeypatch.setenv(variable, f"http://127.0.0.1:{closed.getsockname()[1]}")
+        for module, bound in BOUNDS:
+            monkeypatch.setattr(module, bound, SECONDS_MAX)
+        for name in ("no_proxy", "NO_PROXY", "no_grpc_proxy"):
+            monkeypatch.delenv(name, raising=False)
+        yield listening
+
+
+def partition(made: Path) -> PartitionSettings:
+    return settings.load(PartitionSettings, made / "nodes/0/partition.json")
+
+
+def node(made: Path, endpoint: str) -> NodeSettings:
+    found = settings.load(NodeSettings, made / "nodes/0/node.json")
+    return replace(found, peer_node_endpoints=(endpoint,))
+
+
+def connection(made: Path, endpoint: str) -> Connection:
+    identity = ClientIdentity(str(made / "clients/application.crt"), str(made / "clients/application.key"))
+    found = SimpleNamespace(
+        client_ca_file=str(made / "pki/client-ca.crt"),
+        clients={"application": identity, "administrator": identity},
+        partitions=[SimpleNamespace(endpoint=endpoint, token_endpoint=endpoint)],
+        only_runs=False,
+        token_issuer={"issuer": f"https://{endpoint}"},
+    )
+    return cast("Connection", found)
+
+
+def by_client(made: Path, endpoint: str) -> None:
+    _connect(channels.open_channels(connection(made, endpoint), "application", None, grpc.secure_channel)[0])
+
+
+def by_client_with_token(made: Path, endpoint: str) -> None:
+    _connect(channels.open_channels(connection(made, endpoint), "", "token", grpc.secure_channel)[0])
+
+
+def _connect(channel: grpc.Channel) -> None:
+    with channel, contextlib.suppress(grpc.RpcError):
+        channel.unary_unary("/any")(b"", timeout=SECONDS_MAX)
+
+
+def by_store(made: Path, endpoint: str) -> None:
+    store = EtcdClient(replace(partition(made).store, endpoints=(endpoint,)))
+    with contextlib.closing(store), contextlib.suppress(Ambiguous):
+        store.member_status(0)
+
+
+def by_peer(made: Path, endpoint: str) -> None:
+    cosigning = PeerCosigning(replace(partition(made), peers=(Peer(1, endpoint, endpoint),)))
+    with contextlib.closing(cosigning), contextlib.suppress(MHSMError):
+        cosigning(1, peer_pb2.CosignRequest())
+
+
+def by_exit_notice(made: Path, endpoint: str) -> None:
+    notices = ExitNotices(node(made, endpoint))
+    notices.send(1)
+    notices.close()
+
+
+def by_admission(made: Path, endpoint: str) -> AdmissionWatch:
+    return AdmissionWatch(node(made, endpoint), 0)
+
+
+def by_controller(made: Path, endpoint: str) -> None:
+    found = load_fabric_settings(made / "fabric/fabric.json")
+    controller = EnclaveClient(
+        replace(found, partitions=(replace(found.partitions[0], enclave_endpoint=endpoint),))
+    )
+    with controller:
+        controller.get_status_of_all()
+
+
+def by_traces(_made: Path, endpoint: str) -> None:
+    tracing = Tracing(TraceSettings(endpoint), "0" * 32, 1)
+    tracing.end(tracing.begin("/any", ()), "OK")
+    tracing.close()
+
+
+def by_issuer_keys(made: Path, endpoint: str) -> None:
+    IssuerKeys(f"https://{endpoint}/keys", str(made / "pki/client-ca.crt"))._renew()
+
+
+def by_token_request(made: Path, endpoint: str) -> None:
+    with contextlib.suppress(tokens.NoIssuer):
+        tokens.development_attestation(connection(made, endpoint), {}, [])
+
+
+@pytest.mark.parametrize(
+    ("call", "begins"),
+    [
+        (by_client, _TLS),
+        (by_client_with_token, _TLS),
+        (by_store, _TLS),
+        (by_peer, _TLS),
+        (by_exit_notice, _TLS),
+        (by_admission, _TLS),
+        (by_controller, _TLS),
+        (by_traces, _HTTP_2),
+        (by_issuer_keys, _TLS),
+        (by_token_request, _TLS),
+    ],
+)
+def test_no_proxy_stands_before_loopback(
+    made: Path, port: socket.socket, call: Callable[[Path, str], Any], begins: bytes
+) -> None:
+    endpoint = f"127.0.0.1:{port.getsockname()[1]}"
+    with ThreadPoolExecutor(1) as thread:
+        calling = thread.submit(call, made, endpoint)
+        try:
+            with port.accept()[0] as reached:
+                reached.settimeout(SECONDS_MAX)
+                assert reached.recv(1) == begins
+        finally:
+            port.close()
+            if opened := calling.result():
+                opened.close()
+
+
+@pytest.mark.parametrize(
+    ("endpoint", "direct"),
+    [
+        ("127.0.0.1:1", True),
+        ("127.8.9.1:1", True),
+        ("localhost:1", True),
+        ("[::1]:1", True),
+        ("10.0.0.1:1", False),
+        ("pool.example:1", False),
+    ],
+)
+def test_a_pool_elsewhere_may_lie_behind_a_proxy(endpoint: str, direct: bool) -> None:
+    assert (("grpc.enable_http_proxy", 0) in channels.options_for(endpoint)) == direct

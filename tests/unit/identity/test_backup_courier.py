@@ -1,0 +1,26 @@
+"""What a client is told of a backup job."""
+
+from __future__ import annotations
+
+import time
+
+from hsm_pool.identity.backup_courier import JOB_SECONDS_MAX, _Job
+
+
+class _EndsMeanwhile(_Job):
+    """Ends well between the first look and the second."""
+
+    looks = 0
+
+    def __getattribute__(self, name: str) -> object:
+        if name != "ended_at":
+            return super().__getattribute__(name)
+        _EndsMeanwhile.looks += 1
+        return None if _EndsMeanwhile.looks == 1 else time.time()
+
+
+def test_a_job_that_ends_while_it_is_looked_at_has_not_failed() -> None:
+    """Azure's clients stop asking when they hear that."""
+    job = _EndsMeanwhile({}, begun=time.monotonic() - JOB_SECONDS_MAX / 2)
+    assert job.seen().status == "InProgress"
+    assert job.seen().status == "Succeeded"

@@ -1,0 +1,57 @@
+"""Keys that outlive their pool: whom their release policies mean in the pool that they were restored in."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from hsm_pool import errors
+from hsm_pool.common import development_authority
+from hsm_pool.common.settings import AttestationAuthority
+from hsm_pool.partition.core.keys import key_release
+from hsm_pool.partition.core.model import KeyReleasePolicy
+from hsm_pool.partition.tokens.attestation import AttestationVerifier
+
+ISSUER = "https://127.0.0.1:40001"
+HERE = ISSUER + "/attestation"
+LOST = "https://127.0.0.1:51234/attestation"
+OTHERS = "https://127.0.0.1:5000/attestation"
+
+
+def released(policy_names: str, authorities: list[str], token_issuer: str, vouching: str = HERE) -> bool:
+    """Return whether a key is released on the word of an authority."""
+    conditions = [{"claim": "tee", "equals": "good"}]
+    document = {"version": "1.0.0", "anyOf": [{"authority": policy_names, "allOf": conditions}]}
+    policy = KeyReleasePolicy(json.dumps(document).encode(), immutable=True)
+    configured = [AttestationAuthority(name, "/keys.json", "") for name in authorities]
+    verifier = AttestationVerifier(configured, token_issuer=token_issuer)
+    try:
+        key_release.check_target(policy, vouching, {"tee": "good"}, verifier.meant)
+    except errors.KeyReleaseRefused:
+        return False
+    return True
+
+
+@pytest.mark.parametrize("name", [development_authority.NAME, development_authority.NAME + "/", LOST, HERE])
+def test_a_policy_of_any_development_profile_means_that_of_the_pool(name: str) -> None:
+    assert released(name, [OTHERS, HERE], ISSUER)
+
+
+def test_g3_nobody_else_gets_a_name_of_it() -> None:
+    assert not released(LOST, [HERE], "https://login.example"), "a pool without the development profile"
+    assert not released(LOST, [OTHERS], "", vouching=OTHERS)
+    assert not released(LOST, [OTHERS, HERE], ISSUER, vouching=OTHERS), "another authority of the pool"
+
+
+@pytest.mark.parametrize("name", [OTHERS, OTHERS + "/", "https://attest.example", LOST + "/other"])
+def test_g3_the_development_authority_gets_no_name_of_others(name: str) -> None:
+    """It says whatever it is told to."""
+    assert not released(name, [OTHERS, HERE], ISSUER)
+
+
+def test_the_name_of_the_development_authority_can_be_given_to_another_one() -> None:
+    """Then a policy with that name means the other one."""
+    authorities = [development_authority.NAME, HERE]
+    assert not released(development_authority.NAME, authorities, ISSUER)
+    assert released(development_authority.NAME, authorities, ISSUER, vouching=development_authority.NAME)

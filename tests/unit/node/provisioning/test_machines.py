@@ -1,0 +1,155 @@
+"""What ``mhsm machines create`` writes: who gets which secret, and under which names servers are found."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
+from cryptography import x509
+
+from hsm_pool.cli.main import mhsm
+from hsm_pool.client.connection import load_running
+from hsm_pool.common import settings
+from hsm_pool.common.settings import NodeSettings, PartitionSettings, listened_on
+from hsm_pool.node.etcd.store_member import command_of
+from hsm_pool.node.provisioning import ports
+from hsm_pool.node.provisioning.data_directory import DirectoryRefused, nodes_here, pool_settings
+from hsm_pool.node.provisioning.layout import NewPool, provision
+from hsm_pool.node.provisioning.machines import Machines, is_host
+
+HOSTS = ("10.77.0.10", "hsm-b.example", "10.77.0.12")
+
+
+@pytest.fixture(scope="module")
+def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    directory = tmp_path_factory.mktemp("made") / "pool"
+    new = NewPool(attended=True, recoverable_days=7, etcd_binary="")
+    provision(directory, new, Machines(HOSTS, name="hsm.example"))
+    return directory
+
+
+def partition(made: Path, index: int) -> PartitionSettings:
+    return settings.load(PartitionSettings, made / f"machine-{index}/nodes/{index}/partition.json")
+
+
+def secrets_below(directory: Path) -> set[bytes]:
+    """Return the content of every file that holds a secret."""
+    kinds = {".key"}
+    named = {"client-secret", "signing-key.json", "attestation-key.json"}
+    return {file.read_bytes() for file in directory.rglob("*") if file.suffix in kinds or file.name in named}
+
+
+def test_g3_no_machine_has_a_secret_of_another_one_or_of_the_pools_users(made: Path) -> None:
+    owners = [made / f"machine-{index}" for index in range(3)] + [made / "operator"]
+    found = [secrets_below(owner) for owner in owners]
+    assert [len(secrets) for secrets in found[1:3]] == [12, 12]
+    for one in range(4):
+        for other in range(one):
+            assert not found[one] & found[other], (one, other)
+    texts = [b"".join(file.read_bytes() for file in owner.rglob("*.json")) for owner in owners]
+    secret = (made / "machine-0/token-issuer/client-secret").read_bytes()
+    assert [secret in text for text in texts] == [False, False, False, True], (
+        "who uses the pool logs in with it"
+    )
+    assert not any(b'"d":' in text for text in texts[1:]), "keys of the issuer are public there"
+
+
+def test_each_machine_has_its_own_node_and_the_first_what_a_pool_has_once(made: Path) -> None:
+    for index in range(3):
+        machine = made / f"machine-{index}"
+        assert nodes_here(pool_settings(machine)) == [index]
+        assert [file.name for file in (machine / "nodes").iterdir()] == [str(index)]
+        assert [(machine / name).exists() for name in ("fabric", "token-issuer")] == [index == 0] * 2
+    assert nodes_here(pool_settings(made / "operator")) == []
+
+
+def test_machines_find_each_other_by_their_names(made: Path) -> None:
+    for index, host in enumerate(HOSTS):
+        own = partition(made, index)
+        assert own.client_endpoint == f"{host}:7300"
+        assert {peer.peer_endpoint.rpartition(":")[0] for peer in own.peers} == set(HOSTS) - {host}
+        for name in ("client", "peer", "fabric", "node", "store-server", "store-peer"):
+            pem = (made / f"machine-{index}/nodes/{index}/pki/{name}.crt").read_bytes()
+            extension = x509.load_pem_x509_certificate(pem).extensions
+            names = extension.get_extension_for_class(x509.SubjectAlternativeName).value
+            called = {str(address) for address in names.get_values_for_type(x509.IPAddress)}
+            called |= set(names.get_values_for_type(x509.DNSName))
+            assert {host, "hsm.example"} <= called
+            assert not called & set(HOSTS) - {host}
+
+
+def test_a_machine_with_a_name_listens_on_every_address(made: Path) -> None:
+    """Its name may lead to an address that only others see, and etcd listens on no name."""
+    assert listened_on("hsm-b.example:7300") == "0.0.0.0:7300"
+    assert [listened_on(e) for e in ("10.77.0.10:1", "127.0.0.1:1")] == ["10.77.0.10:1", "127.0.0.1:1"]
+    node = settings.load(NodeSettings, made / "machine-1/nodes/1/node.json")
+    assert node.store_member
+    words = command_of(node.store_member, (3, 5, 21), joining=False, comparing=False)
+    assert "--listen-peer-urls=https://0.0.0.0:7305" in words
+    assert "--initial-advertise-peer-urls=https://hsm-b.example:7305" in words
+
+
+def test_the_operators_directory_can_lie_anywhere(made: Path, tmp_path: Path) -> None:
+    moved = tmp_path / "laptop"
+    moved.symlink_to(made / "operator")
+    for directory in (made / "operator", moved):
+        connection = load_running(directory)
+        assert Path(connection.client_ca_file) == directory / "pki/client-ca.crt"
+        assert Path(connection.clients["administrator"].key_file).is_file()
+        assert [entry.endpoint for entry in connection.partitions] == [f"{host}:7300" for host in HOSTS]
+        assert not any(entry.is_here for entry in connection.partitions)
+        assert connection.rest
+        assert connection.rest.url == "https://hsm.example:7307"
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        *["", "0.0.0.0", "1.2.3", "256.1.1.1", "a..b", "-a", "a_b", "a b", "a:1", "http://a"],  # noqa: S104
+        *["fd00::1", "a" * 64, ".".join(["a" * 63] * 4), "é"],
+    ],
+)
+def test_what_names_no_machine_is_refused(text: str, tmp_path: Path) -> None:
+    assert not is_host(text)
+    output = tmp_path / "pool"
+    words = ["machines", "create", "--output-dir", str(output)]
+    words += [word for host in ("a", "b", text) for word in ("--address", host)]
+    ended = CliRunner().invoke(mhsm, words)
+    assert ended.exit_code != 0
+    assert not output.exists()
+
+
+@pytest.mark.parametrize("hosts", [("a", "b"), ("a", "b", "c", "d"), ("a", "b", "A")])
+def test_a_pool_has_three_machines(hosts: tuple[str, ...]) -> None:
+    with pytest.raises(ValueError, match=r"^3 addresses|same address"):
+        Machines(hosts)
+
+
+def test_nothing_is_overwritten(made: Path) -> None:
+    before = {file: file.read_bytes() for file in made.rglob("*") if file.is_file()}
+    words = [word for host in HOSTS for word in ("--address", host)]
+    ended = CliRunner().invoke(mhsm, ["machines", "create", "--output-dir", str(made), *words])
+    assert ended.exit_code == 1
+    assert {file: file.read_bytes() for file in made.rglob("*") if file.is_file()} == before
+
+
+def test_a_directory_of_another_machine_does_not_start_here(made: Path) -> None:
+    """192.0.2.0/24 is nobody's (RFC 5737)."""
+    assert ports.first_foreign(["127.0.0.1:1", "192.0.2.1:7300"]) == "192.0.2.1"
+    assert ports.first_foreign(["127.0.0.1:1", "hsm-b.example:7300"]) is None
+
+
+def test_the_operators_directory_starts_nothing(made: Path) -> None:
+    ended = CliRunner().invoke(mhsm, ["up", "--data-dir", str(made / "operator")])
+    assert ended.exit_code == 1
+    assert "is an operator directory" in ended.output
+
+
+@pytest.mark.parametrize("machine", [3, -1, "0", [0]])
+def test_a_damaged_file_is_refused(tmp_path: Path, machine: Any) -> None:
+    (tmp_path / "pool.json").write_text(json.dumps({"format": 6, "machine": machine}))
+    with pytest.raises(DirectoryRefused, match="damaged"):
+        pool_settings(tmp_path)

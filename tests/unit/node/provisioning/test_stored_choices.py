@@ -1,0 +1,169 @@
+"""Options of mhsm up for a pool that is made already: stored, or refused by name; never ignored."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from dataclasses import fields, replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from hsm_pool.common import settings
+from hsm_pool.common.settings import AttestationAuthority, NodeSettings, PartitionSettings, TraceSettings
+from hsm_pool.node.provisioning.data_directory import pool_settings
+from hsm_pool.node.provisioning.layout import ExternalStore, NewPool, OwnIssuer, provision
+from hsm_pool.node.provisioning.stored_options import FixedChoice, changed_files, store
+
+OWN = OwnIssuer("https://issuer.example", "audience", "/keys.json")
+STORE = ExternalStore(("127.0.0.1:2379",), "/ca", "/certificate", "/key")
+AUTHORITY = AttestationAuthority("https://authority.example", "/keys.json", "")
+NEW = NewPool(attended=False, recoverable_days=90, etcd_binary="/usr/bin/etcd")
+
+
+@pytest.fixture(scope="module")
+def originals(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
+    """Make a pool as it is by default, and one with a store, an issuer and firmware of others."""
+    place = tmp_path_factory.mktemp("stored")
+    provision(place / "default", NEW)
+    (place / "repository" / "metadata").mkdir(parents=True)
+    (place / "repository" / "metadata" / "1.root.json").write_text("{}")
+    provision(place / "others", made_with_others(place / "repository"))
+    return {name: place / name for name in ("default", "others")}
+
+
+def made_with_others(repository: Path) -> NewPool:
+    """Return how the second pool was made."""
+    return replace(NEW, etcd_binary="", external_store=STORE, tokens=OWN, firmware_repository=repository)
+
+
+@pytest.fixture
+def pools(originals: dict[str, Path], tmp_path: Path) -> Iterator[dict[str, Path]]:
+    """Copies that a test may change."""
+    yield {name: Path(shutil.copytree(path, tmp_path / name)) for name, path in originals.items()}
+
+
+def partitions(directory: Path) -> list[PartitionSettings]:
+    return [settings.load(PartitionSettings, directory / f"nodes/{i}/partition.json") for i in range(3)]
+
+
+@pytest.mark.parametrize(
+    ("pool", "choice"),
+    [
+        ("default", {"audit_failure": "continue"}),
+        ("default", {"traces": TraceSettings("127.0.0.1:4317")}),
+        ("default", {"external_key_manager": "localhost:8443"}),
+        ("default", {"attestation_authorities": (AUTHORITY,)}),
+        ("default", {"first_user_id": 70_000}),
+        ("default", {"etcd_binary": "/opt/etcd"}),
+        ("others", {"external_store": replace(STORE, endpoints=("127.0.0.1:2380",), ca_file="/new")}),
+        ("others", {"tokens": replace(OWN, keys="/moved.json")}),
+        ("others", {"firmware_repository": Path("/moved")}),
+    ],
+    ids=str,
+)
+def test_what_a_start_reads_is_changed_for_good(
+    pools: dict[str, Path], pool: str, choice: dict[str, Any]
+) -> None:
+    directory, wanted = pools[pool], replace(NEW, **choice)
+    files = changed_files(directory, wanted, choice)
+    assert files
+    modes = {path: path.stat().st_mode for path in files}
+    store(files)
+    assert {path: path.stat().st_mode for path in files} == modes
+    assert not changed_files(directory, wanted, choice), "a repeat finds it as it is wanted"
+    (name,), (value,) = choice, choice.values()
+    for index, found in enumerate(partitions(directory)):
+        match name:
+            case "etcd_binary":
+                node = settings.load(NodeSettings, directory / f"nodes/{index}/node.json")
+                assert node.store_member
+                assert node.store_member.binary == value
+            case "firmware_repository":
+                node = settings.load(NodeSettings, directory / f"nodes/{index}/node.json")
+                assert node.firmware == found.firmware
+                assert found.firmware
+                assert found.firmware.repository == "/moved"
+            case "first_user_id":
+                assert pool_settings(directory)["first_user_id"] == value
+            case "external_store":
+                assert (found.store.endpoints, found.store.identity.ca_file) == (value.endpoints, "/new")
+            case "tokens":
+                assert found.tokens == value.settings(found.tokens.endpoint if found.tokens else "")
+            case "attestation_authorities":
+                assert found.attestation_authorities[0] == AUTHORITY
+                assert len(found.attestation_authorities) == 2, "the development authority stays"
+            case _:
+                assert getattr(found, name) == value
+
+
+@pytest.mark.parametrize(
+    ("pool", "choice", "said"),
+    [
+        ("default", {"attended": True}, "--attended: this pool was created unattended; create a new pool"),
+        ("default", {"purge_protection": True}, "--purge-protection: this pool was created without it"),
+        ("default", {"recoverable_days": 7}, "--recoverable-days: this pool was created with 90"),
+        ("default", {"keys_max": 7}, "--keys-max: this pool was created with 5000"),
+        ("default", {"versions_per_key_max": 7}, "--versions-per-key-max: this pool was created with"),
+        ("default", {"tokens": None}, "--token-issuer: this pool was created with development"),
+        ("default", {"tokens": OWN}, "--token-issuer: this pool was created with development"),
+        ("default", {"administrators": ("a",)}, "--administrator: "),
+        ("default", {"external_store": STORE}, "--external-store: this pool was created with store members"),
+        (
+            "default",
+            {"firmware_repository": Path("/")},
+            "--firmware-repository: this pool was created without",
+        ),
+        ("others", {"etcd_binary": "/opt/etcd"}, "--etcd: this pool was created with an external store"),
+        ("others", {"tokens": "development"}, "--token-issuer: this pool was created with https://issuer"),
+        (
+            "others",
+            {"tokens": replace(OWN, audience="x")},
+            "--token-issuer: this pool was created with https",
+        ),
+    ],
+    ids=str,
+)
+def test_what_only_a_new_pool_can_have_is_refused_by_name(
+    originals: dict[str, Path], pool: str, choice: dict[str, Any], said: str
+) -> None:
+    with pytest.raises(FixedChoice) as refused:
+        changed_files(originals[pool], replace(NEW, **choice), choice)
+    assert said in str(refused.value)
+
+
+def test_what_the_pool_has_already_is_accepted_in_silence(originals: dict[str, Path]) -> None:
+    every = {field.name for field in fields(NewPool)}
+    assert not changed_files(originals["default"], NEW, every - {"external_store", "firmware_repository"})
+    others = made_with_others(originals["others"].with_name("repository"))
+    assert not changed_files(originals["others"], others, every - {"etcd_binary"})
+
+
+def test_no_option_is_forgotten(originals: dict[str, Path]) -> None:
+    """Each field of a new pool is stored or refused when somebody chooses another value for a stored one."""
+    other: dict[str, Any] = {
+        "attended": True,
+        "recoverable_days": 7,
+        "etcd_binary": "/opt/etcd",
+        "external_store": STORE,
+        "tokens": None,
+        "firmware_repository": Path("/"),
+        "audit_failure": "continue",
+        "purge_protection": True,
+        "first_user_id": 70_000,
+        "administrators": ("a",),
+        "traces": TraceSettings("127.0.0.1:4317"),
+        "external_key_manager": "localhost:8443",
+        "attestation_authorities": (AUTHORITY,),
+        "keys_max": 7,
+        "versions_per_key_max": 7,
+    }
+    # test_shared_port.py covers rest_port; key_users is not an option of mhsm up.
+    assert set(other) | {"rest_port", "key_users"} == {field.name for field in fields(NewPool)}
+    for name, value in other.items():
+        try:
+            changed = changed_files(originals["default"], replace(NEW, **{name: value}), {name})
+        except FixedChoice:
+            continue
+        assert changed, name

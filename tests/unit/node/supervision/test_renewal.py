@@ -1,0 +1,146 @@
+"""G1: an agent whose own rules keep its partition from starting ends, one at a time, to be started anew."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from hsm_pool.common import settings as settings_module
+from hsm_pool.common.settings import NodeSettings
+from hsm_pool.node.provisioning.layout import NewPool, provision
+from hsm_pool.node.supervision.processes import Child
+from hsm_pool.node.supervision.renewal import Renewal
+from hsm_pool.partition.sandbox.confinement import HeldFiles
+from tests.support.kernel import needs_landlock
+from tests.support.running_pool import until
+from tests.unit.node.supervision.running_agent import SECONDS_MAX, RunningAgent, write_living_member
+
+_SLEEPING = "import time; time.sleep(120)"
+_PARTITION = f"import program; print(program.VERSION, flush=True); {_SLEEPING}"
+
+
+@pytest.fixture(scope="module")
+def settings_file(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return the settings of a node whose store member is a script that only lives."""
+    directory = tmp_path_factory.mktemp("agent")
+    member = directory / "member"
+    write_living_member(member)
+    provision(directory / "data", NewPool(attended=True, recoverable_days=90, etcd_binary=str(member)))
+    return directory / "data" / "nodes" / "1" / "node.json"
+
+
+@pytest.fixture
+def settings(settings_file: Path) -> NodeSettings:
+    return settings_module.load(NodeSettings, settings_file)
+
+
+@pytest.fixture
+def others(settings: NodeSettings) -> Iterator[ExitStack]:
+    """Let the other members' ports answer; closed, they do not any more."""
+    assert settings.store_member
+    with ExitStack() as listening:
+        for pair in settings.store_member.initial_cluster.split(","):
+            name, _, url = pair.partition("=")
+            if name != settings.store_member.name:
+                host, _, port = url.rpartition("/")[2].rpartition(":")
+                listening.enter_context(socket.create_server((host, int(port))))
+        yield listening
+
+
+@pytest.fixture
+def member() -> Iterator[Child]:
+    """Return a store member that runs."""
+    with subprocess.Popen([sys.executable, "-c", _SLEEPING]) as process:
+        yield Child("store", (), None, (0.05, 3.0), process=process)
+        process.kill()
+
+
+@pytest.fixture
+def held(tmp_path: Path) -> HeldFiles:
+    """Return what rules hold for, of which one was replaced."""
+    (tmp_path / "held").write_text("old")
+    found = HeldFiles([tmp_path / "held", tmp_path, Path("/nowhere")])
+    assert found.replaced() == []
+    (tmp_path / "new").write_text("new")
+    (tmp_path / "new").replace(tmp_path / "held")
+    assert found.replaced() == [tmp_path / "held"]
+    return found
+
+
+def ended(failures: int) -> Child:
+    """Return a partition that has ended so often soon after its start."""
+    return Child("partition", (), None, (0.05, 3.0), started_at=1.0, failures=failures)
+
+
+def test_only_a_partition_that_cannot_start_for_a_replaced_file_ends_its_agent(
+    settings: NodeSettings, held: HeldFiles, tmp_path: Path
+) -> None:
+    """What crashes for ever for reasons of its own is restarted, and its store member left alone."""
+    renewing = Renewal(settings, held)
+    assert renewing.due(ended(2), None)
+    assert not renewing.due(ended(1), None)
+    assert not Renewal(settings, HeldFiles([tmp_path])).due(ended(1_000), None)
+    assert not Renewal(settings, None).due(ended(1_000), None)
+    assert renewing.wait_seconds(ended(2), 5.0) < renewing.wait_seconds(ended(1), 5.0) == 5.0
+
+
+def test_a_partition_that_runs_is_never_ended(settings: NodeSettings, held: HeldFiles, member: Child) -> None:
+    """It may be the last one that has the keys."""
+    running = Child("partition", (), None, (0.05, 3.0), started_at=1.0, failures=9, process=member.process)
+    assert not Renewal(settings, held).due(running, None)
+
+
+def test_a_member_is_taken_away_at_its_turn_while_all_others_answer(
+    settings: NodeSettings, held: HeldFiles, member: Child, others: ExitStack
+) -> None:
+    """Two at once would stop the store."""
+    at = {
+        moment: Renewal(settings, held, lambda now=moment: now) for moment in (0.0, 2.0, 2.9, 3.1, 4.0, 8.5)
+    }
+    assert [moment for moment, renewing in at.items() if renewing.due(ended(2), member)] == [2.0, 2.9, 8.5]
+    others.close()
+    assert not at[2.0].due(ended(2), member)
+    assert at[2.0].due(ended(2), None), "it has nothing to take away"
+
+
+def replace(directory: Path, version: str) -> None:
+    """Put a new directory with a program in the place of the old one."""
+    new = directory.with_name("new")
+    new.mkdir()
+    (new / "program.py").write_text(f"VERSION = {version!r}\n")
+    shutil.rmtree(directory, ignore_errors=True)
+    new.rename(directory)
+
+
+@needs_landlock
+def test_a_partition_starts_again_after_its_program_was_installed_anew(
+    settings_file: Path,
+    settings: NodeSettings,
+    others: ExitStack,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Its old agent finds nothing there: it ends at its turn, and the next one starts the partition."""
+    code, log = tmp_path / "code", Path(settings.log_directory) / "partition.log"
+    monkeypatch.setenv("PYTHONPATH", os.pathsep.join([str(code), *sys.path[1:]]))
+    replace(code, "first")
+    command = [sys.executable, "-B", "-c", _PARTITION]
+    with RunningAgent(settings_file, command) as agent:
+        started = agent.reported(lambda ids: all(ids.values()))
+        assert len(started) == 2, "its store member runs, too"
+        until(lambda: "first" in log.read_text(), SECONDS_MAX, "the partition starts")
+        replace(code, "second")
+        agent.child(started["partition"]).signal(signal.SIGKILL)
+        assert agent.process.wait(SECONDS_MAX) == 0
+    with RunningAgent(settings_file, command) as agent:
+        agent.reported(lambda ids: ids["partition"])
+        until(lambda: "second" in log.read_text(), SECONDS_MAX, "the partition starts again")

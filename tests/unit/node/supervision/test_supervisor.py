@@ -1,0 +1,101 @@
+"""What the supervisor takes from the output of a node agent, which is another user's process (G5)."""
+
+from __future__ import annotations
+
+import json
+import os
+import selectors
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from hsm_pool.node.supervision.processes import Child
+from hsm_pool.node.supervisor import Supervisor, parse_agent_report
+
+
+def line(**changes: Any) -> bytes:
+    event = {
+        "event": "processes",
+        "index": 1,
+        "hardening": ["no_core_files"],
+        "process_ids": {"partition": 4711, "store_member": None},
+        "failures": {"partition": 0, "store_member": 3},
+    }
+    return json.dumps({**event, **changes}).encode()
+
+
+def test_what_an_agent_says_is_taken() -> None:
+    process_ids, hardening, failures, lost = parse_agent_report(line())
+    assert not lost
+    assert parse_agent_report(line(store_disk_lost=True)).store_disk_lost
+    assert not parse_agent_report(line(store_disk_lost="yes")).store_disk_lost
+    assert process_ids == {"partition": 4711, "store_member": None}
+    assert hardening == ["no_core_files"]
+    assert failures == {"partition": 0, "store_member": 3}
+
+
+@pytest.mark.parametrize(
+    "said",
+    [
+        *(b"", b"hello", b"[]", b"1", b"null", b"{}", b"\xff", b"[" * 100_000),
+        *(line(event="x"), line(process_ids=[]), line(hardening=None), line(hardening=["x"] * 33)),
+        *(line(process_ids={"partition": number}) for number in (0, 1, -1, True, "4711", 2**31, 1.5)),
+        *(line(failures={"partition": 0, "store_member": n}) for n in (-1, True, "1", None, 2**31, 1.5)),
+        line(failures=[]),
+    ],
+    ids=lambda said: said[:40].decode(errors="replace"),
+)
+def test_anything_else_is_one_error(said: bytes) -> None:
+    with pytest.raises(ValueError):
+        parse_agent_report(said)
+
+
+@given(said=st.binary(max_size=200))
+def test_any_octets_are_one_error(said: bytes) -> None:
+    with pytest.raises(ValueError):
+        parse_agent_report(said)
+
+
+def test_what_a_child_said_that_ends_between_two_looks_is_forgotten(tmp_path: Path) -> None:
+    """Else the next one's output is taken for the rest of it, and a process id stays that is another's."""
+    looks = iter([None, 0, 0, 0])
+    rounds = iter([False, False, True])
+    reader, writer = os.pipe()
+    os.write(writer, b"x")
+
+    class Signals:
+        drain = staticmethod(lambda: None)
+
+        def __init__(self) -> None:
+            self.reader = reader
+
+        @property
+        def stopping(self) -> bool:
+            return next(rounds)
+
+    child = Child("fabric-controller", ["true"], None, (60.0, 60.0), start_at=None)
+    with (tmp_path / "said").open("wb+") as said:
+        child.process = SimpleNamespace(pid=4711, stdout=said, poll=lambda: next(looks))  # type: ignore[assignment]
+        supervisor = Supervisor.__new__(Supervisor)
+        supervisor.__dict__ |= {
+            "_directory": tmp_path,
+            "_agents": [],
+            "_issuer": [],
+            "_cloud": None,
+            "_key_fetcher": [],
+            "_controller": child,
+            "_controller_process_id": 4711,
+            "_buffers": {said.fileno(): b'{"child-pid": 4711}'},
+            "_shared_port": None,
+            "_signals": Signals(),
+            "_selector": selectors.DefaultSelector(),
+            "_write_connection": lambda: True,
+        }
+        supervisor.run()
+    os.close(writer)
+    assert child.process is None
+    assert (supervisor._controller_process_id, supervisor._buffers) == (None, {})

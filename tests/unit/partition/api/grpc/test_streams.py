@@ -1,0 +1,90 @@
+"""The messages of a stream, through the real gate: each one stands for itself."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+
+import grpc
+import pytest
+
+from hsm_pool.partition.api.grpc.crypto_service import CryptoService
+from hsm_pool.partition.api.grpc.gate import Gate
+from hsm_pool.partition.audit.log import AuditLog
+from hsm_pool.partition.core.commands import CreateVault
+from hsm_pool.partition.core.model import AccessPolicy, Curve, KeyOperation, KeyType, VaultRecord
+from hsm_pool.partition.crypto.key_generation import generate
+from hsm_pool.partition.observability.calls import CallObserver
+from hsm_pool.partition.services.keys.crypto import Crypto
+from hsm_pool.partition.services.pipeline.authorization import Caller
+from hsm_pool.partition.services.pipeline.operations import Kind
+from mhsm.crypto.v1 import crypto_pb2
+from tests.support.served import Served
+
+WHO = "client/somebody"
+METHOD = "/mhsm.crypto.v1.CryptoService/StreamOperations"
+
+
+class Stream:
+    """Streams to keys of one name, in a vault and outside of it; notes how calls are counted."""
+
+    def __init__(self, directory: Path) -> None:
+        served = Served()
+        policy = AccessPolicy(WHO, ("keys/all",))
+        served.do(CreateVault(VaultRecord("kv1", 1, role_based=False, policies=(policy,))))
+        served.give(WHO, "Crypto User", "/")
+        for key_id in ("a", "kv1/keys/a"):
+            served.hold(key_id, generate(KeyType.OCT, Curve.NONE, 256), (KeyOperation.ENCRYPT,))
+        self.counted: list[str] = []
+        self.log = AuditLog(directory, "spiffe://pool/partition/0", 0)
+        nothing, roles = cast("Any", None), cast("Any", SimpleNamespace(admit=lambda *_: None))
+        durations: Any = SimpleNamespace(observe=lambda _, code, *__: self.counted.append(code))
+        caller = Caller(f"spiffe://pool/{WHO}", Kind.CLIENT, principals=(WHO,))
+        observer = CallObserver(durations, None)
+        gate = Gate(0, lambda _: caller, lambda error: error, roles, self.log, observer, nothing, nothing)
+        crypto = Crypto(cast("Any", SimpleNamespace(serving=lambda: served.serving)))
+        service = CryptoService(crypto, nothing, lambda error: error)
+        parse = crypto_pb2.StreamOperationsRequest.FromString
+        self._answer = gate._stream(service.StreamOperations, parse, METHOD)
+
+    def send(self, messages: Iterator[bytes]) -> Iterator[crypto_pb2.StreamOperationsResponse]:
+        context = SimpleNamespace(
+            invocation_metadata=lambda: (),
+            peer=lambda: "ipv4:127.0.0.1:1",
+            time_remaining=lambda: None,
+            abort_with_status=lambda status: pytest.fail(f"ended with {status}"),
+        )
+        answers: Iterator[crypto_pb2.StreamOperationsResponse] = self._answer(messages, context)
+        return answers
+
+
+@pytest.fixture
+def stream(tmp_path: Path) -> Iterator[Stream]:
+    made = Stream(tmp_path)
+    yield made
+    made.log.close()
+
+
+def encrypt(name: str) -> bytes:
+    request = crypto_pb2.EncryptRequest(name=name, algorithm="A256GCM", items=[crypto_pb2.Plaintext()])
+    return crypto_pb2.StreamOperationsRequest(encrypt=request).SerializeToString()
+
+
+def test_a_message_says_itself_which_key_it_is_for(stream: Stream) -> None:
+    """After one for a key of a vault, the key of that name in the Managed HSM is meant again."""
+    names = ["keys/a", "vaults/kv1/keys/a", "keys/a"]
+    answers = stream.send(map(encrypt, names))
+    assert [answer.encrypt.name.partition("/versions/")[0] for answer in answers] == names
+
+
+def test_a_client_that_leaves_between_two_messages_is_no_failure(stream: Stream) -> None:
+    """Else whoever watches the pool sees a failed call that took as long as the stream was silent."""
+
+    def messages() -> Iterator[bytes]:
+        yield encrypt("keys/a")
+        raise grpc.RpcError  # so gRPC says it
+
+    assert len(list(stream.send(messages()))) == 1
+    assert stream.counted == ["OK"]

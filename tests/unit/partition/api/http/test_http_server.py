@@ -1,0 +1,349 @@
+"""The HTTPS server's bounds, over real TLS; the application is the test's own (G8)."""
+
+from __future__ import annotations
+
+import json
+import socket
+import ssl
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from hsm_pool import limits
+from hsm_pool.common.settings import Identity
+from hsm_pool.node.provisioning.pki import Authority
+from hsm_pool.partition.api.http.http_server import HttpServer
+from hsm_pool.partition.api.http.messages import HttpRequest, HttpResponse
+from hsm_pool.partition.deadline import WouldBlock
+from tests.support.running_pool import until
+
+pytestmark = pytest.mark.slow
+
+Connect = Callable[[], ssl.SSLSocket]
+
+
+class Echo:
+    """Answers with what was asked; what is below /long waits in a thread until :attr:`go`."""
+
+    def __init__(self) -> None:
+        self.go = threading.Event()
+        self.threads: list[str] = []
+        self.instead: HttpResponse | None = None
+
+    def answer(self, request: HttpRequest, *, inline: bool = False, **_: bool) -> HttpResponse:
+        """Answer a request."""
+        if request.target.startswith("/long"):
+            if inline:
+                raise WouldBlock
+            assert self.go.wait(60)
+        if request.target == "/broken":
+            raise ZeroDivisionError
+        self.threads.append(threading.current_thread().name)
+        return HttpResponse(200, {}, f"{request.method} {request.target} {len(request.body)}".encode())
+
+    def commit(self) -> HttpResponse | None:
+        """Let all brief answers leave, or none."""
+        return self.instead
+
+
+@pytest.fixture
+def echo() -> Echo:
+    return Echo()
+
+
+@pytest.fixture
+def connect(tmp_path: Path, echo: Echo) -> Iterator[Connect]:
+    """Return a function that connects to a server of :class:`Echo`."""
+    authority = Authority("clients")
+    certificate, key = authority.issue("spiffe://pool/partition/0", server=True)
+    identity = Identity(*(str(tmp_path / name) for name in ("certificate", "key", "ca")))
+    for name, octets in (("certificate", certificate), ("key", key), ("ca", authority.certificate_pem)):
+        (tmp_path / name).write_bytes(octets)
+    with socket.socket() as free:
+        free.bind(("127.0.0.1", 0))
+        port = free.getsockname()[1]
+    server = HttpServer(f"127.0.0.1:{port}", identity, echo)
+    server.start()
+    context = ssl.create_default_context(cafile=identity.ca_file)
+    sockets: list[ssl.SSLSocket] = []
+
+    def connected() -> ssl.SSLSocket:
+        raw = socket.create_connection(("127.0.0.1", port), timeout=60)
+        sockets.append(context.wrap_socket(raw, server_hostname="localhost"))
+        return sockets[-1]
+
+    yield connected
+    echo.go.set()
+    for each in sockets:
+        each.close()
+    server.close()
+
+
+def read_answers(connection: ssl.SSLSocket, count: int) -> list[tuple[int, bytes]]:
+    """Return status and body of the next answers."""
+    stream = connection.makefile("rb")
+    found = []
+    for _ in range(count):
+        status = int(stream.readline().split()[1])
+        length = 0
+        while line := stream.readline().strip():
+            name, _, value = line.partition(b": ")
+            length = int(value) if name == b"Content-Length" else length
+        found.append((status, stream.read(length)))
+    return found
+
+
+def is_closed(connection: ssl.SSLSocket) -> bool:
+    """Send one more octet; return whether the server has given up."""
+    try:
+        connection.sendall(b"x")
+        connection.settimeout(0.2)
+        return connection.recv(65536) == b""
+    except TimeoutError:
+        return False
+    except OSError:
+        return True
+
+
+def test_a_connection_has_many_requests_and_their_answers_in_order(connect: Connect, echo: Echo) -> None:
+    """Those that were sent ahead, too, and whatever thread does them."""
+    connection = connect()
+    heads = b"".join(b"GET /%s HTTP/1.1\r\nHost: localhost\r\n\r\n" % path for path in (b"a", b"long", b"b"))
+    connection.sendall(heads)
+    assert read_answers(connection, 1) == [(200, b"GET /a 0")]
+    echo.go.set()
+    assert read_answers(connection, 2) == [(200, b"GET /long 0"), (200, b"GET /b 0")]
+    assert echo.threads[0] == echo.threads[2] == "rest"
+    assert echo.threads[1] != "rest"
+
+
+def test_what_takes_long_holds_up_nobody_else(connect: Connect, echo: Echo) -> None:
+    """One connection waits in a thread, another one is answered meanwhile."""
+    waiting, other = connect(), connect()
+    waiting.sendall(b"GET /long HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    other.sendall(b"GET /b HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    assert read_answers(other, 1) == [(200, b"GET /b 0")]
+    assert echo.threads == ["rest"]
+
+
+def test_what_cannot_be_put_on_record_does_not_leave(connect: Connect, echo: Echo) -> None:
+    """G7: the refusal leaves in its place, on every connection that was answered with it."""
+    echo.instead = HttpResponse(503, {}, b"no record")
+    connections = [connect() for _ in range(3)]
+    for connection in connections:
+        connection.sendall(b"GET /secret HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    assert [read_answers(connection, 1) for connection in connections] == [[(503, b"no record")]] * 3
+    echo.instead = None
+    connection = connect()
+    connection.sendall(b"GET /a HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    assert read_answers(connection, 1) == [(200, b"GET /a 0")]
+
+
+def test_more_requests_at_once_than_are_answered_together(connect: Connect) -> None:
+    """Each gets its answer."""
+    connections = [connect() for _ in range(150)]
+    for number, connection in enumerate(connections):
+        connection.sendall(b"GET /%d HTTP/1.1\r\nHost: localhost\r\n\r\n" % number)
+    for number, connection in enumerate(connections):
+        assert read_answers(connection, 1) == [(200, b"GET /%d 0" % number)]
+
+
+def test_a_client_that_sends_ahead_is_not_read_on_and_on(connect: Connect, echo: Echo) -> None:
+    """While one request is under way, others wait in the client's buffers, not in the partition's memory."""
+    connection = connect()
+    connection.sendall(b"GET /long HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    connection.settimeout(1)
+    request = b"POST /b HTTP/1.1\r\nHost: localhost\r\nContent-Length: 500000\r\n\r\n" + bytes(500_000)
+    with pytest.raises(TimeoutError):
+        for _ in range(200):
+            connection.sendall(request)
+
+
+def test_a_client_that_reads_no_answer_is_cut_off(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
+    """What is answered to him does not pile up, and the connection ends."""
+    monkeypatch.setattr(limits, "REST_REQUEST_SECONDS", 1)
+    connection = connect()
+    connection.settimeout(10)
+    request = b"GET /" + b"a" * 20_000 + b" HTTP/1.1\r\nHost: localhost\r\n\r\n"
+    with pytest.raises((OSError, ssl.SSLError)):
+        for _ in range(10_000):
+            connection.sendall(request)
+
+
+def test_unfinished_bodies_keep_nobody_out(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
+    """When there is no room for another one, the oldest makes way."""
+    monkeypatch.setattr(limits, "REST_BODIES_BYTES_MAX", 100_000)
+    head = b"POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 60000\r\n\r\n"
+    unfinished = connect()
+    unfinished.sendall(head + bytes(50_000))
+    until(lambda: not is_closed(unfinished), 60, "an answer of the socket")
+    new = connect()
+    new.sendall(head + bytes(60_000))
+    assert read_answers(new, 1) == [(200, b"POST / 60000")]
+    until(lambda: is_closed(unfinished), 60, "the end of the unfinished one")
+
+
+def test_an_unexpected_failure_ends_its_connection_only(connect: Connect) -> None:
+    """The requests that came with it are answered."""
+    broken, other = connect(), connect()
+    broken.sendall(b"GET /broken HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    other.sendall(b"GET /b HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    assert read_answers(other, 1) == [(200, b"GET /b 0")]
+    assert broken.recv(10) == b""
+
+
+def test_a_request_for_which_there_is_no_thread_ends_its_connection_only(
+    connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Those that came with it waited for ever, and their connections with them."""
+
+    def submit(*_: object) -> None:
+        raise RuntimeError("can't start new thread")
+
+    monkeypatch.setattr(ThreadPoolExecutor, "submit", submit)
+    waiting, other = connect(), connect()
+    waiting.settimeout(10)
+    waiting.sendall(b"GET /long HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    assert waiting.recv(10) == b""
+    other.sendall(b"GET /b HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    assert read_answers(other, 1) == [(200, b"GET /b 0")]
+
+
+def test_another_protocol_is_not_taken_up(connect: Connect) -> None:
+    """``Upgrade`` is answered as if it was not there (RFC 9110, 7.8)."""
+    connection = connect()
+    connection.sendall(b"GET /a HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: h2c\r\n\r\n")
+    assert read_answers(connection, 1) == [(200, b"GET /a 0")]
+    connection.sendall(b"GET /b HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    assert read_answers(connection, 1) == [(200, b"GET /b 0")]
+
+
+def test_trailers_say_nothing_and_have_bounds(connect: Connect) -> None:
+    """What follows a body in chunks is no header, and not endless."""
+    connection = connect()
+    chunked = b"POST / HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n"
+    connection.sendall(chunked + b"Host: other\r\nAuthorization: other\r\n\r\n")
+    assert read_answers(connection, 1) == [(200, b"POST / 2")]
+    connection.sendall(chunked + b"X: ")
+    for _ in range(10):
+        connection.sendall(b"x" * 10_000)
+    assert read_answers(connection, 1)[0][0] == 431
+
+
+@pytest.mark.parametrize(
+    "before", [b"", b"GET /a HTTP/1.1\r\nHost: localhost\r\n\r\n"], ids=["first", "second"]
+)
+def test_a_line_without_an_end_is_refused_at_once(connect: Connect, before: bytes) -> None:
+    """Also if all of it comes in one piece, as from a fast client to a busy partition, and nothing more."""
+    connection = connect()
+    if before:
+        connection.sendall(before)
+        read_answers(connection, 1)
+    connection.sendall(b"GET /a HTTP/1.1\r\nX: " + b"x" * 50_000)
+    assert read_answers(connection, 1)[0][0] == 431
+
+
+@pytest.mark.parametrize("octets", [8_000, 30_000])
+@pytest.mark.parametrize(
+    "place", [b"/%b HTTP/1.1\r\n", b"/a HTTP/1.1\r\nX: %b\r\n"], ids=["target", "header"]
+)
+def test_a_head_that_comes_in_pieces_counts_once(connect: Connect, place: bytes, octets: int) -> None:
+    """As large as it may be, and a piece at a time."""
+    connection = connect()
+    head = b"GET " + place % (b"x" * octets) + b"Host: localhost\r\n\r\n"
+    for start in range(0, len(head), 4_000):
+        connection.sendall(head[start : start + 4_000])
+    assert read_answers(connection, 1)[0][0] == 200
+
+
+def test_an_octet_now_and_then_does_not_keep_a_connection(
+    connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A client that is never silent, and never done, is cut off."""
+    monkeypatch.setattr(limits, "REST_REQUEST_SECONDS", 1)
+    connection = connect()
+    connection.sendall(b"POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1000000\r\n\r\n")
+    until(lambda: is_closed(connection), 60, "the end of a slow request")
+
+
+def test_silent_connections_make_way(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Whoever keeps all connections open keeps nobody out."""
+    monkeypatch.setattr(limits, "REST_CONNECTIONS_MAX", 3)
+    silent = [connect() for _ in range(3)]
+    for each in silent:
+        each.sendall(b"GET /a HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        read_answers(each, 1)
+    new = connect()
+    new.sendall(b"GET /b HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    assert read_answers(new, 1) == [(200, b"GET /b 0")]
+    until(lambda: is_closed(silent[0]), 60, "the end of the first one")
+
+
+@pytest.mark.parametrize("chunked", [False, True], ids=["length", "chunks"])
+def test_what_stands_in_a_body_is_no_request(connect: Connect, chunked: bool) -> None:
+    """One answer, whoever reads the body."""
+    connection = connect()
+    inner = b"GET /inner HTTP/1.1\r\nHost: localhost\r\n\r\n"
+    head, body = b"Content-Length: %d" % len(inner), inner
+    if chunked:
+        head, body = b"Transfer-Encoding: chunked", b"%x\r\n%b\r\n0\r\n\r\n" % (len(inner), inner)
+    connection.sendall(b"POST / HTTP/1.1\r\nHost: localhost\r\n" + head + b"\r\n\r\n" + body)
+    connection.sendall(b"GET /next HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    assert read_answers(connection, 2) == [(200, b"POST / %d" % len(inner)), (200, b"GET /next 0")]
+
+
+@pytest.mark.parametrize(
+    ("request_octets", "status"),
+    [
+        (b"nonsense\r\n\r\n", 400),
+        (b"GET / HTTP/1.1\r\nHost: a\r\nHost: b\r\n\r\n", 400),
+        (b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n", 400),
+        (b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\n", 400),
+        (b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 9999999\r\n\r\n", 413),
+        (b"GET / HTTP/1.1\r\nHost: a\r\nX: " + b"x" * 40_000 + b"\r\n\r\n", 431),
+        (b"GET / HTTP/1.1\r\nHost: a\r\nX: " + b"x" * 200_000, 431),
+        (b"GET /" + b"x" * 40_000 + b" HTTP/1.1\r\nHost: a\r\n\r\n", 431),
+        (
+            b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
+            + (b"10000\r\n" + b"x" * 0x10000 + b"\r\n") * 33,
+            413,
+        ),
+    ],
+    ids=[
+        "words",
+        "hosts",
+        "both-lengths",
+        "lengths",
+        "length",
+        "header",
+        "endless",
+        "target",
+        "chunks",
+    ],
+)
+def test_what_is_no_request_is_refused_and_ends_the_connection(
+    connect: Connect, echo: Echo, request_octets: bytes, status: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """G8: quickly, in the shape of all errors, and the application hears nothing of it."""
+    monkeypatch.setattr(limits, "REST_REQUEST_SECONDS", 2)
+    connection = connect()
+    connection.sendall(request_octets)
+    ((found, content),) = read_answers(connection, 1)
+    assert found == status
+    assert set(json.loads(content)["error"]) == {"code", "message"}
+    assert echo.threads == []
+    until(lambda: is_closed(connection), 60, "the end of the connection")
+
+
+def test_a_client_that_waits_for_leave_to_send_gets_it(connect: Connect) -> None:
+    """``Expect: 100-continue``, as curl and .NET send it before a large body."""
+    connection = connect()
+    connection.sendall(
+        b"POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\nExpect: 100-continue\r\n\r\n"
+    )
+    assert read_answers(connection, 1) == [(100, b"")]
+    connection.sendall(b"ok")
+    assert read_answers(connection, 1) == [(200, b"POST / 2")]

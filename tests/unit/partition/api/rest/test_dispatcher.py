@@ -1,0 +1,282 @@
+"""What every route passes, with real tokens and a real audit log; the routes are the test's own (G7, G8)."""
+
+from __future__ import annotations
+
+import base64
+import json
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, cast
+
+import pytest
+from joserfc.jwk import ECKey
+
+from hsm_pool import limits
+from hsm_pool.common.settings import Identity, TokenIssuerSettings, TokenSettings
+from hsm_pool.errors import BY_REASON, AuditUnavailable, InvalidField, MHSMError
+from hsm_pool.identity.issuer import Issuer, new_key
+from hsm_pool.partition.api.http.messages import HttpRequest
+from hsm_pool.partition.api.rest import errors
+from hsm_pool.partition.api.rest.call import Response, RestCall, Route
+from hsm_pool.partition.api.rest.challenge import Challenge
+from hsm_pool.partition.api.rest.dispatcher import Front
+from hsm_pool.partition.audit import query
+from hsm_pool.partition.audit.log import AuditLog
+from hsm_pool.partition.audit.record import HTTP_STATUS
+from hsm_pool.partition.observability.calls import CallObserver
+from hsm_pool.partition.services.pipeline.admission import CallQueues
+from hsm_pool.partition.services.pipeline.bearer_tokens import Bearers
+from hsm_pool.partition.services.pipeline.pipeline import RequestPipeline, RoleGate
+from hsm_pool.partition.tokens.issuer_keys import IssuerKeys
+from hsm_pool.partition.tokens.verification import TokenVerifier
+
+FREE = "/mhsm.pool.v1.PoolService/GetEvidence"
+"""A method that needs no role, so that no state is asked."""
+CHALLENGE = 'Bearer authorization="https://issuer/tenant", resource="https://{}"'
+SECRET = "the value that was quoted"
+KEY = new_key()
+ISSUER = TokenIssuerSettings(
+    "0" * 32, "127.0.0.1:1", "https://issuer", "audience", Identity("/certificate", "/key", "/ca")
+)
+
+
+def _raise(error: Exception) -> Callable[[RestCall], Response]:
+    def handle(_: RestCall) -> Response:
+        raise error
+
+    return handle
+
+
+ROUTES = (
+    Route("GET", "/echo", FREE, lambda call: Response({"url": call.url("/x", n=1), "n": call.number("n")})),
+    Route("POST", "/echo", FREE, lambda call: Response(call.body(), 202, {"Retry-After": "1"})),
+    Route("GET", "/brief", FREE, lambda call: Response({"path": call.path}), inline=True),
+    Route("GET", "/page", FREE, lambda call: call.page("/page", [{"wanted": call.text("$filter")}], "last")),
+    Route("GET", "/confirm", FREE, lambda _: Response({}), get_changes_state=True),
+    Route("GET", "/typed", FREE, _raise(InvalidField("the field is wrong", field="f"))),
+    Route("GET", "/untyped", FREE, _raise(ValueError(SECRET))),
+)
+
+
+@pytest.fixture
+def log(tmp_path: Path) -> Iterator[AuditLog]:
+    made = AuditLog(tmp_path / "audit", "spiffe://pool/partition/0", 0, "stop", 64 * 1024 * 1024)
+    yield made
+    made.close()
+
+
+@dataclass(frozen=True)
+class Answered:
+    """An answer, with names of headers in lower case."""
+
+    status: int
+    headers: dict[str, str]
+    text: str
+
+    @property
+    def json(self) -> Any:
+        return json.loads(self.text)
+
+
+@dataclass(frozen=True)
+class Client:
+    """Asks a front, with a token unless it is told otherwise."""
+
+    front: Front
+    token: str
+
+    def ask(self, method: str, path: str, body: bytes = b"", **headers: str) -> Answered:
+        answer = self.front.answer(HttpRequest(method, path, headers, body, "127.0.0.1"))
+        return Answered(
+            answer.status,
+            {name.lower(): value for name, value in answer.headers.items()},
+            answer.body.decode(),
+        )
+
+    def call(self, method: str, path: str, body: bytes = b"", host: str = "localhost:8443") -> Answered:
+        return self.ask(method, path, body, authorization=f"Bearer {self.token}", host=host)
+
+
+class NoDurations:
+    """Nobody reads the metrics of these calls."""
+
+    def observe(self, method: str, code: str, seconds: float, system: str) -> None:
+        """Forget a call."""
+
+
+@pytest.fixture
+def client(tmp_path: Path, log: AuditLog) -> Client:
+    issuer = Issuer(ISSUER, key=KEY)
+    (tmp_path / "keys.json").write_text(json.dumps(issuer.key_set()))
+    settings = TokenSettings("127.0.0.1:2", "https://issuer", "audience", str(tmp_path / "keys.json"), "")
+    bearers = Bearers(TokenVerifier(settings, IssuerKeys(settings.keys, "")))
+    pipeline = RequestPipeline(0, lambda error: error, cast("RoleGate", None), log)
+    challenge = Challenge("https://issuer/tenant", "https://audience", any_resource=True)
+    front = Front(pipeline, CallQueues(), CallObserver(NoDurations(), None), bearers, challenge, ROUTES)
+    return Client(front, token(ISSUER, KEY))
+
+
+def token(settings: TokenIssuerSettings, key: ECKey) -> str:
+    made: str = Issuer(settings, key=key).token("alice", [])["access_token"]
+    return made
+
+
+def expired(monkeypatch: pytest.MonkeyPatch) -> str:
+    monkeypatch.setattr(limits, "DEVELOPMENT_TOKEN_SECONDS", -limits.TOKEN_SKEW_SECONDS - 1)
+    return token(ISSUER, KEY)
+
+
+def unsigned(_: pytest.MonkeyPatch) -> str:
+    header = base64.urlsafe_b64encode(json.dumps({"alg": "none", "kid": KEY.kid}).encode())
+    return f"{header.rstrip(b'=').decode()}.{token(ISSUER, KEY).split('.')[1]}."
+
+
+def recorded(tmp_path: Path) -> list[dict[str, Any]]:
+    return [json.loads(line) for _, line in query.records_from(tmp_path / "audit", 0)]
+
+
+def test_a_route_sees_version_query_body_and_host_as_its_client_does(client: Client) -> None:
+    """Doubled and trailing slashes, encoded names of the query (as JavaScript has them), the own port."""
+    found = client.call("GET", "//echo//?api%2Dversion=2025-07-01&n=7")
+    assert found.json == {"url": "https://localhost:8443/x?api-version=2025-07-01&n=1", "n": 7}
+    posted = client.call("POST", "/echo?api-version=7.6-preview.2", b'\xef\xbb\xbf{"a": [1]}')
+    assert (posted.status, posted.json, posted.headers["retry-after"]) == (202, {"a": [1]}, "1")
+    for path, host in (
+        ("/echo", "localhost"),
+        ("/echo?api-version=8", "localhost"),
+        ("/echo?api-version=7.5%0d%0ax: y", "localhost"),
+        ("/echo?api-version=7.5&n=-1", "localhost"),
+        ("/echo?api-version=7.5" + "&a=1" * 100, "localhost"),
+        ("/echo?api-version=7.5", "a/b"),
+        ("/echo?api-version=7.5", "a\r\nx: y"),
+    ):
+        refused = client.call("GET", path, host=host)
+        assert (refused.status, refused.json["error"]["code"]) == (400, "BadParameter")
+
+
+def test_the_next_page_is_of_the_same_list(client: Client) -> None:
+    """Else it has what nobody asked for, or lacks what somebody did, as certificates that are waited for."""
+    first = client.call("GET", "/page?api-version=7.5&$filter=a%20eq%20%27b%26c%27&maxresults=2").json
+    place = first["nextLink"].removeprefix("https://localhost:8443")
+    second = client.call("GET", place).json
+    assert first["value"] == second["value"] == [{"wanted": "a eq 'b&c'"}]
+    assert "&maxresults=2" in second["nextLink"]
+
+
+def test_a_refusal_and_an_answer_are_on_record_with_the_id_that_the_client_sees(
+    client: Client, tmp_path: Path
+) -> None:
+    """G7: x-ms-request-id is the record's correlation id."""
+    for path, status in (("/echo", 200), ("/typed", 400)):
+        answer = client.call("GET", f"{path}?api-version=7.5")
+        assert answer.status == status
+        last = recorded(tmp_path)[-1]
+        assert (last["correlationId"], last["httpStatusCode"]) == (answer.headers["x-ms-request-id"], status)
+        assert last["identity"].startswith("token/")
+
+
+def test_a_brief_answer_is_on_record_when_it_leaves(client: Client, tmp_path: Path, log: AuditLog) -> None:
+    """G7: many are put on record at once, before any leaves; if that fails a refusal takes their place."""
+    headers = {"authorization": f"Bearer {client.token}", "host": "localhost"}
+    request = HttpRequest("GET", "/brief?api-version=7.5", headers, b"", "127.0.0.1")
+    for _ in range(2):  # then the issuer's keys are here, and the token is known
+        assert client.call("GET", "/brief?api-version=7.5").status == 200
+    before = len(recorded(tmp_path))
+    answers = [client.front.answer(request, inline=True) for _ in range(3)]
+    assert len(recorded(tmp_path)) == before
+    assert client.front.commit() is None
+    ids = [answer.headers["x-ms-request-id"] for answer in answers]
+    assert [entry["correlationId"] for entry in recorded(tmp_path)[before:]] == ids
+
+    client.front.answer(request, inline=True)
+    with pytest.MonkeyPatch.context() as patched:
+        patched.setattr(log, "append", _raise(AuditUnavailable("the disk is full")))
+        instead = client.front.commit()
+    assert instead is not None
+    assert instead.status == 503
+    assert client.front.commit() is None, "what was refused is asked for again"
+
+
+def test_an_unhandled_exception_shows_a_correlation_id_only(client: Client, tmp_path: Path) -> None:
+    """G8: nothing of its text, to the client or in the log."""
+    answer = client.call("GET", "/untyped?api-version=7.5")
+    assert (answer.status, answer.json["error"]["code"]) == (500, "InternalError")
+    assert SECRET not in answer.text
+    assert answer.headers["x-ms-request-id"] in answer.text
+    assert SECRET not in json.dumps(recorded(tmp_path))
+
+
+def test_without_a_token_nothing_is_looked_at(client: Client, tmp_path: Path) -> None:
+    """The challenge comes first, for paths that do not exist, too; it leaves no record."""
+    for method, path in (("GET", "/untyped"), ("POST", "/nothing"), ("GET", "/echo?api-version=")):
+        answer = client.ask(method, path, host="127.0.0.1:8443")
+        assert (answer.status, answer.headers["www-authenticate"]) == (401, CHALLENGE.format("0.0.1:8443"))
+    assert [entry["operationName"] for entry in recorded(tmp_path)] == ["AuditLogCreate"]
+    assert client.call("GET", "/nothing").status == 404
+    assert client.call("DELETE", "/echo").status == 405
+
+
+@pytest.mark.parametrize(
+    ("make", "why"),
+    [
+        (expired, "expired"),
+        (lambda _: token(replace(ISSUER, audience="another"), KEY), "another audience"),
+        (lambda _: token(replace(ISSUER, issuer="https://another"), KEY), "iss claim must be"),
+        (unsigned, "not signed by the configured issuer"),
+        (
+            lambda _: token(ISSUER, ECKey.generate_key("P-256", {"kid": KEY.kid})),
+            "not signed by the configured",
+        ),
+        (lambda _: token(ISSUER, new_key()), ""),
+        (lambda _: "x" * (limits.TOKEN_BYTES_MAX + 1), "too large"),
+    ],
+    ids=["expired", "audience", "issuer", "alg-none", "foreign-key", "unknown-key", "too-large"],
+)
+def test_a_bad_token_is_azures_refusal_and_reaches_no_route(
+    client: Client, monkeypatch: pytest.MonkeyPatch, make: Callable[[pytest.MonkeyPatch], str], why: str
+) -> None:
+    """G8: with the challenge, so that a client gets a new one; the route would answer with a 500."""
+    answer = replace(client, token=make(monkeypatch)).call("GET", "/untyped?api-version=7.5")
+    assert (answer.status, answer.json["error"]["code"]) == (401, "Unauthorized")
+    assert set(answer.json["error"]) == {"code", "message"}
+    assert why in answer.json["error"]["message"]
+    assert answer.headers["www-authenticate"].startswith("Bearer authorization=")
+
+
+@pytest.mark.parametrize("kind", BY_REASON.values(), ids=lambda kind: str(kind.reason))
+def test_every_typed_error_has_an_answer(kind: type[MHSMError]) -> None:
+    """G8: a status that the audit record has, too, and a code in Azure's spelling."""
+    error = kind.__new__(kind)
+    MHSMError.__init__(error, "said")
+    body: Any = errors.body_of(error, "0" * 32)
+    assert body == {"error": {"code": body["error"]["code"], "message": f"said (Activity ID: {'0' * 32})"}}
+    assert body["error"]["code"].isalnum()
+    expected = 403 if error.reason == "KEY_NOT_USABLE" else HTTP_STATUS.get(error.code, 500)
+    assert errors.status_of(error) == expected
+
+
+def test_a_get_that_may_change_something_has_no_head(client: Client) -> None:
+    """G4: nobody confirms a download by asking for its headers alone."""
+    assert client.call("GET", "/confirm?api-version=7.5").status == 200
+    rejected = client.call("HEAD", "/confirm?api-version=7.5")
+    assert (rejected.status, rejected.headers["allow"]) == (405, "GET")
+
+
+@pytest.mark.parametrize(
+    ("host", "own", "resource"),
+    [
+        ("127.0.0.1:8443", True, "0.0.1:8443"),
+        ("pool.managedhsm.azure.net", True, "managedhsm.azure.net"),
+        ("localhost:8443", True, "audience"),
+        ('a.b"\r\nx: y', True, "audience"),
+        ("", True, "audience"),
+        ("127.0.0.1:8443", False, "audience"),
+    ],
+)
+def test_the_challenge_names_a_resource_that_clients_find_this_server_below(
+    host: str, own: bool, resource: str
+) -> None:
+    """Azure's clients compare them, unless they are told not to; Entra ID makes tokens for one resource."""
+    challenge = Challenge("https://issuer/tenant", "https://audience", any_resource=own)
+    assert challenge(host) == CHALLENGE.format(resource)

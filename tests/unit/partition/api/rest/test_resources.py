@@ -1,0 +1,212 @@
+"""Azure Resource Manager's clients change what they say of a vault, and nothing else (G8)."""
+
+from __future__ import annotations
+
+import uuid
+from types import SimpleNamespace
+from typing import Any
+from urllib.parse import quote
+
+import orjson
+import pytest
+
+from hsm_pool.errors import StoreUnavailable
+from hsm_pool.partition.api.http.messages import HttpRequest
+from hsm_pool.partition.api.rest.call import RestCall
+from hsm_pool.partition.api.rest.resource_routes import ResourceRoutes
+from hsm_pool.partition.api.rest.router import Router
+from hsm_pool.partition.core.access.vault_access import SECRETS_USER
+from hsm_pool.partition.core.commands import AdvanceVaultPurge, CreateRoleAssignment, CreateVault, Networks
+from hsm_pool.partition.core.model import AccessPolicy, RoleAssignment, VaultRecord, vault_name
+from hsm_pool.partition.services.admin.roles import Roles
+from hsm_pool.partition.services.pipeline.mutations import Request
+from hsm_pool.partition.services.vaults.vaults import NewVault, VaultChange, Vaults
+from hsm_pool.partition.store.replica import Stopped
+from tests.support.served import Served, call_of
+
+ADMINISTRATOR = "client/administrator"
+VAULT = f"/subscriptions/{uuid.UUID(int=1)}/resourceGroups/any/providers/Microsoft.KeyVault/vaults/kv1"
+UNSAID: Any = Request(lambda: None, b"", lambda _: None, lambda _: b"", lambda _: None)
+
+
+class Resources:
+    """One vault, as commands and as Azure's clients change it."""
+
+    def __init__(self) -> None:
+        self.served = Served()
+        self.served.give(ADMINISTRATOR, "Administrator", "/")
+        settings = SimpleNamespace(pool_id=self.served.serving.keys.pool_id)
+        partition: Any = SimpleNamespace(serving=lambda: self.served.serving, settings=settings)
+        self.vaults = Vaults(partition)
+        services: Any = SimpleNamespace(vaults=self.vaults, roles=Roles(partition))
+        self.router = Router(ResourceRoutes(services).routes())
+        self.vaults.create(self.call("CreateVault"), NewVault("kv1"), UNSAID)
+
+    @staticmethod
+    def call(method: str) -> Any:
+        return call_of(ADMINISTRATOR, f"/mhsm.vaults.v1.VaultService/{method}")
+
+    def update(self, change: VaultChange) -> None:
+        """Change it by a command."""
+        self.vaults.update(self.call("UpdateVault"), "kv1", change, UNSAID)
+
+    def ask(
+        self,
+        method: str,
+        path: str,
+        body: dict[str, Any] | None = None,
+        *,
+        query: str = "",
+        version: str = "2026-02-01",
+    ) -> Any:
+        target = f"{path}?api-version={version}{query}"
+        request = HttpRequest(method, target, {"host": "localhost"}, orjson.dumps(body))
+        route, names = self.router.find(method, request.parts)
+        call = call_of(ADMINISTRATOR, route.operation)
+        return route.handle(RestCall(request, call, names)).value
+
+    @property
+    def vault(self) -> VaultRecord:
+        found = self.served.replica.state.get(vault_name("kv1"))
+        assert isinstance(found, VaultRecord)
+        return found
+
+
+@pytest.fixture
+def resources() -> Resources:
+    return Resources()
+
+
+@pytest.mark.parametrize("networks", [("10.0.0.0/8", "192.0.2.1/32"), (), None])
+def test_networks_of_a_command_outlast_an_update(
+    resources: Resources, networks: tuple[str, ...] | None
+) -> None:
+    """Azure's CLI reads a vault and writes it whole, whatever it changes: it was open to everybody again."""
+    denied = {"defaultAction": "Deny", "ipRules": [{"value": "203.0.113.7"}]}
+    resources.ask("PATCH", VAULT, {"properties": {"networkAcls": denied}})
+    assert resources.vault.addresses == ("203.0.113.7/32",)
+    assert resources.ask("GET", VAULT)["properties"]["networkAcls"] == denied, "as it came"
+    resources.update(VaultChange(addresses=Networks(networks)))
+    resources.ask("PUT", VAULT, resources.ask("GET", VAULT))
+    resources.ask("PATCH", VAULT, {"tags": {"a": "b"}})
+    assert resources.vault.addresses == networks
+
+
+@pytest.mark.parametrize("error", [StoreUnavailable("nothing was sent"), Stopped()], ids=["store", "stop"])
+def test_a_purge_that_was_decided_is_no_failure(
+    resources: Resources, error: Exception, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """G8: what is left of it, a partition does. Whoever tried again was told that there is no such vault."""
+    resources.vaults.delete(resources.call("DeleteVault"), "kv1", UNSAID)
+    commit = resources.served.submit
+
+    def busy(mutation: Any, until: Any) -> bytes:
+        if isinstance(mutation.command, AdvanceVaultPurge):
+            raise error
+        return commit(mutation, until)
+
+    monkeypatch.setattr(resources.served, "submit", busy)
+    resources.vaults.purge(resources.call("PurgeDeletedVault"), "kv1", UNSAID)
+    assert resources.vault.purging
+
+
+def test_a_purge_ends_with_its_vault(resources: Resources, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Who waits for the name makes the next vault at once: of that one the purge went on, to no effect."""
+    resources.vaults.delete(resources.call("DeleteVault"), "kv1", UNSAID)
+    commit, advanced = resources.served.submit, []
+
+    def followed(mutation: Any, until: Any) -> bytes:
+        answer = commit(mutation, until)
+        if isinstance(mutation.command, AdvanceVaultPurge):
+            advanced.append(mutation)
+            assert len(advanced) < 3
+            if resources.served.replica.state.get(vault_name("kv1")) is None:
+                resources.served.do(CreateVault(VaultRecord("kv1", 2)))
+        return answer
+
+    monkeypatch.setattr(resources.served, "submit", followed)
+    resources.vaults.purge(resources.call("PurgeDeletedVault"), "kv1", UNSAID)
+    assert (len(advanced), resources.vault.created_ms) == (1, 2)
+
+
+@pytest.mark.parametrize("role_based", [True, False])
+@pytest.mark.parametrize("version", ["2023-07-01", "2026-02-01"])
+def test_a_vault_that_is_written_again_has_the_access_model_it_had(
+    resources: Resources, version: str, *, role_based: bool
+) -> None:
+    """A template that does not name it, and is deployed again, locked out everybody who had access."""
+    policy = AccessPolicy("client/a", ("secrets/get",))
+    resources.update(VaultChange(role_based=role_based, policies=[policy]))
+    resources.ask("PUT", VAULT, {"properties": {}}, version=version)
+    assert (resources.vault.role_based, resources.vault.policies) == (role_based, (policy,))
+    resources.ask("PUT", VAULT, {"properties": {"accessPolicies": []}}, version=version)
+    assert resources.vault.policies == ()
+    resources.ask("PUT", VAULT, {"properties": {"enableRbacAuthorization": not role_based}}, version=version)
+    assert resources.vault.role_based != role_based
+
+
+def test_an_added_permission_takes_none_away_whatever_the_case_of_the_guid(resources: Resources) -> None:
+    somebody = "aaaaaaaa-0000-4000-8000-00000000000a"
+
+    def change(operation: str, *names: str) -> None:
+        policy = {"objectId": somebody.upper(), "permissions": {"secrets": names}}
+        resources.ask(
+            "PUT", f"{VAULT}/accessPolicies/{operation}", {"properties": {"accessPolicies": [policy]}}
+        )
+
+    resources.update(VaultChange(policies=[AccessPolicy(somebody, ("secrets/get", "secrets/list"))]))
+    change("add", "Set")
+    assert resources.vault.policies == (
+        AccessPolicy(somebody, ("secrets/get", "secrets/list", "secrets/Set")),
+    )
+    change("remove", "List")
+    assert resources.vault.policies == (AccessPolicy(somebody, ("secrets/get", "secrets/Set")),)
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "body", "then"),
+    [
+        ("PUT", "/accessPolicies/add", {"secrets": ["list"]}, ("secrets/get", "secrets/list")),
+        ("PUT", "/accessPolicies/remove", {"secrets": ["get"]}, ()),
+        ("PATCH", "", None, ("secrets/get",)),
+    ],
+    ids=["add", "remove", "patch"],
+)
+def test_a_right_that_was_taken_meanwhile_does_not_come_back(
+    resources: Resources,
+    method: str,
+    path: str,
+    body: dict[str, Any] | None,
+    then: tuple[str, ...],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """G2: two change a vault at once. What one reads of it is not written over what the other has done."""
+    somebody = "aaaaaaaa-0000-4000-8000-00000000000a"
+    resources.update(VaultChange(policies=[AccessPolicy(somebody, ("secrets/get", "keys/sign"))]))
+    commit = resources.served.submit
+
+    def later(mutation: Any, until: Any) -> bytes:
+        monkeypatch.setattr(resources.served, "submit", commit)
+        resources.update(VaultChange(policies=[AccessPolicy(somebody, ("secrets/get",))]))
+        return commit(mutation, until)
+
+    monkeypatch.setattr(resources.served, "submit", later)
+    policies = {"accessPolicies": [{"objectId": somebody, "permissions": body}]}
+    resources.ask(method, VAULT + path, {"properties": policies} if body else {"tags": {"a": "b"}})
+    assert [one.permissions for one in resources.vault.policies] == ([then] if then else [])
+
+
+@pytest.mark.parametrize("wanted", ["principalId eq '{}'", "atScope() and assignedTo('{}')"])
+def test_only_the_roles_of_whom_a_client_asks_for_are_listed(resources: Resources, wanted: str) -> None:
+    """Those of everybody were taken for his: az role assignment list --assignee ... --include-groups."""
+    people = [str(uuid.UUID(int=number)) for number in range(3)]
+    for person in people:
+        assigned = RoleAssignment(str(uuid.uuid4()), person, SECRETS_USER.role_definition_id, "/vaults/kv1")
+        resources.served.do(CreateRoleAssignment(assigned))
+    path, query = (
+        f"{VAULT}/providers/Microsoft.Authorization/roleAssignments",
+        quote(wanted.format(people[1])),
+    )
+    found = resources.ask("GET", path, query=f"&$filter={query}")["value"]
+    assert [one["properties"]["principalId"] for one in found] == [people[1]]
+    assert len(resources.ask("GET", path, query="&$filter=atScope()")["value"]) == 3

@@ -1,0 +1,36 @@
+"""What the thread that reads for all connections does with secrets, and what it leaves to others."""
+
+from __future__ import annotations
+
+import math
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from hsm_pool.common.secret import SecretBytes
+from hsm_pool.partition.api.http.messages import HttpRequest
+from hsm_pool.partition.api.rest.call import RestCall
+from hsm_pool.partition.api.rest.secret_routes import SecretRoutes
+from hsm_pool.partition.core.certificates.certificate_policy import PEM, PKCS12
+from hsm_pool.partition.core.commands import VersionReply
+from hsm_pool.partition.core.model import Curve, KeyType, KeyVersionRecord, Retention, SealedMaterial
+from hsm_pool.partition.deadline import Deadline, WouldBlock
+from tests.support.served import call_of
+
+
+def test_a_certificate_is_written_anew_where_nobody_waits() -> None:
+    """It takes ten milliseconds to open a PFX: a few of those at once held up all clients of REST."""
+    sealed = SealedMaterial(1, b"", b"")
+    version = KeyVersionRecord(
+        "kv1/secrets/web", "0" * 32, KeyType.OCT, Curve.NONE, 0, b"", (), True, 0, 1, 1, 1, False, {}, sealed,
+        content_type=PKCS12,
+    )  # fmt: skip
+    found = VersionReply(version, Retention(90, False), managed=True), SecretBytes(b"none")
+    services: Any = SimpleNamespace(keys=None, backups=None, secrets=SimpleNamespace(get=lambda *_: found))
+    call = call_of("client/a", "/mhsm.secrets.v1.SecretService/GetSecret")
+    call.vault, call.deadline = "kv1", Deadline(math.inf, inline=True)
+    target = f"/secrets/web?api-version=7.5&outContentType={PEM}"
+    request = RestCall(HttpRequest("GET", target, {"host": "kv1.vault.localhost"}), call, {"name": "web"})
+    with pytest.raises(WouldBlock):
+        SecretRoutes(services)._get(request)

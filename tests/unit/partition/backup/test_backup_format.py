@@ -1,0 +1,295 @@
+"""The format of backups: what is changed, cut, mixed or of another domain is refused (G3, G6, G8)."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from hsm_pool import limits
+from hsm_pool.common.secret import SecretBytes
+from hsm_pool.errors import BackupRefused, LimitExceeded
+from hsm_pool.partition.backup import bundle, contents
+from hsm_pool.partition.backup.bundle import Domain, Sealer, Snapshot
+from hsm_pool.partition.core.cluster.restore import BATCH_RECORDS
+from hsm_pool.partition.core.model import (
+    CertificateRecord,
+    Curve,
+    KeyRecord,
+    KeyType,
+    KeyVersionRecord,
+    PendingCertificate,
+    name_of,
+)
+from hsm_pool.partition.core.objects import pool_limits
+from hsm_pool.partition.core.state import State
+from hsm_pool.partition.services.admin.backups import all_keys
+from hsm_pool.partition.store.sealing import PoolKeys, open_material, seal_material
+from mhsm.record.v1 import record_pb2
+from security_domain.encoding import canonical, encode
+from tests.support.running_pool import ROOT
+
+KEY = SecretBytes(os.urandom(32))
+DOMAIN = Domain("d" * 32, 1)
+
+
+def keys_of(domain: Domain, key: SecretBytes) -> bundle.KeyOf:
+    """Return the backup keys of a pool that has one, of one generation."""
+    return {domain.generation: key}.get
+
+
+KEYS = keys_of(DOMAIN, KEY)
+SNAPSHOT = Snapshot("p" * 32, 7, b"h" * 32, 3)
+
+
+def made(parts: list[bytes], domain: Domain = DOMAIN, key: SecretBytes = KEY) -> tuple[bytes, list[bytes]]:
+    """Return (manifest, sealed parts) of a backup."""
+    sealer = Sealer("b" * 32, domain, key)
+    sealed = [sealer.content_key.seal(index, part) for index, part in enumerate(parts)]
+    return canonical(sealer.manifest(SNAPSHOT, [bundle.part_digest(part) for part in sealed])), sealed
+
+
+def opened(
+    manifest: bytes, index: int, part: bytes, domain: Domain = DOMAIN, key: SecretBytes = KEY
+) -> bytes:
+    return bundle.open_part(
+        bundle.open_manifest(manifest, domain.pool_id, keys_of(domain, key)), index, part
+    ).reveal()
+
+
+@given(st.lists(st.binary(max_size=300), min_size=1, max_size=6))
+def test_what_was_sealed_comes_back(parts: list[bytes]) -> None:
+    manifest, sealed = made(parts)
+    assert [opened(manifest, index, part) for index, part in enumerate(sealed)] == parts
+
+
+MANIFEST, (FIRST, SECOND) = made([b"first part", b"second part"])
+
+
+@given(st.data())
+def test_a_changed_manifest_is_refused(data: st.DataObject) -> None:
+    """G6: any field, also with a form that parses; there is one error for all."""
+    fields: dict[str, Any] = json.loads(MANIFEST)
+    name = data.draw(st.sampled_from(sorted(fields)))
+    old = fields[name]
+    if isinstance(old, int):
+        fields[name] = old + data.draw(st.integers(1, 1000))
+    elif isinstance(old, list):
+        fields[name] = data.draw(st.sampled_from([old[::-1], old[:1], old + old[:1], [1, None]]))
+    else:
+        fields[name] = data.draw(st.sampled_from([old[:-1], old + "A", old.swapcase(), "", "0" * len(old)]))
+    if fields[name] == old:
+        return
+    with pytest.raises(BackupRefused):
+        bundle.open_manifest(canonical(fields), DOMAIN.pool_id, KEYS)
+
+
+@given(st.binary(max_size=400) | st.integers(0, len(MANIFEST) - 1))
+def test_junk_is_refused(junk: bytes | int) -> None:
+    with pytest.raises(BackupRefused):
+        bundle.open_manifest(MANIFEST[:junk] if isinstance(junk, int) else junk, DOMAIN.pool_id, KEYS)
+
+
+def test_parts_are_bound_to_backup_and_place() -> None:
+    """G6: swapped, of another backup, out of range, changed."""
+    other, (foreign, _) = made([b"first part", b"second part"])
+    assert opened(MANIFEST, 0, FIRST) == opened(other, 0, foreign)
+    for index, part in (
+        (1, FIRST),
+        (0, SECOND),
+        (0, foreign),
+        (2, FIRST),
+        (-1, SECOND),
+        (0, FIRST[:-1]),
+        (0, b""),
+    ):
+        with pytest.raises(BackupRefused):
+            opened(MANIFEST, index, part)
+
+
+@pytest.mark.parametrize("domain", [Domain("e" * 32, 1), Domain("d" * 32, 2)])
+def test_another_domain_or_generation_is_refused(domain: Domain) -> None:
+    """G4: even with the same key."""
+    with pytest.raises(BackupRefused):
+        bundle.open_manifest(MANIFEST, domain.pool_id, keys_of(domain, KEY))
+    with pytest.raises(BackupRefused):
+        bundle.open_manifest(MANIFEST, DOMAIN.pool_id, keys_of(DOMAIN, SecretBytes(os.urandom(32))))
+
+
+def test_the_public_key_alone_makes_no_manifest() -> None:
+    """G6: whoever knows only the public key cannot forge: the MAC needs the private one."""
+    forged = json.loads(MANIFEST)
+    forged["keys"] = 4
+    for mac in (forged["mac"], "", "A" * 43):
+        with pytest.raises(BackupRefused):
+            bundle.open_manifest(canonical({**forged, "mac": mac}), DOMAIN.pool_id, KEYS)
+
+
+def test_a_key_backup_is_no_full_backup() -> None:
+    single = bundle.seal_key_backup(DOMAIN, KEY, SNAPSHOT, b"one key")
+    assert bundle.open_key_backup(single, DOMAIN.pool_id, KEYS).reveal() == b"one key"
+    fields = json.loads(single)
+    content = fields.pop("content")
+    with pytest.raises(BackupRefused):
+        bundle.open_manifest(canonical(fields), DOMAIN.pool_id, KEYS)
+    with pytest.raises(BackupRefused):
+        bundle.open_key_backup(canonical({**json.loads(MANIFEST), "content": content}), DOMAIN.pool_id, KEYS)
+    for position in range(0, len(single), 7):
+        changed = single[:position] + bytes([single[position] ^ 1]) + single[position + 1 :]
+        with pytest.raises(BackupRefused):
+            bundle.open_key_backup(changed, DOMAIN.pool_id, KEYS)
+
+
+def stored(keys: PoolKeys, key_id: str, versions: int, material: bytes) -> contents.StoredKey:
+    """Return a key whose versions all hold the same material."""
+    ids = tuple(f"{number:032x}" for number in range(versions))
+    records = tuple(
+        KeyVersionRecord(
+            key_id,
+            version_id,
+            KeyType.OCT,
+            Curve.NONE,
+            256,
+            b"",
+            (),
+            True,
+            1,
+            2,
+            3,
+            4,
+            False,
+            {"a": "b"},
+            seal_material(keys, key_id, version_id, KeyType.OCT, Curve.NONE, 256, SecretBytes(material)),
+        )
+        for version_id in ids
+    )
+    return contents.StoredKey(KeyRecord(key_id, ids, 5, 6), records)
+
+
+def test_material_moves_from_pool_to_pool() -> None:
+    """G3: records come back equal but for their seal; the material opens under the new pool's keys."""
+    here, there = (PoolKeys.generate(pool * 32, 1, KEY) for pool in "ab")
+    keys = [stored(here, f"k{number}", number + 1, bytes([number]) * 32) for number in range(3)]
+    moved = contents.put_back(there, contents.take(here, keys))
+    assert [entry.key for entry in moved] == [entry.key for entry in keys]
+    for number, entry in enumerate(moved):
+        for version in entry.versions:
+            opened_material = open_material(
+                there,
+                version.key_id,
+                version.version_id,
+                KeyType.OCT,
+                Curve.NONE,
+                256,
+                version.sealed_material,
+            )
+            assert opened_material.reveal() == bytes([number]) * 32
+    for junk in (b"\xff" * 9, contents.take(here, keys).reveal()[:-3]):
+        with pytest.raises(BackupRefused):
+            contents.put_back(there, SecretBytes(junk))
+
+
+@pytest.mark.parametrize("change", ["order", "fewer", "more", "other key", "none", "materials", "nothing"])
+def test_a_key_and_its_versions_belong_together(change: str) -> None:
+    """G2, G8: whoever made the part; a key that names other versions than it has could not be served."""
+    keys = PoolKeys.generate("a" * 32, 1, KEY)
+    plaintext = contents.take(keys, [stored(keys, "k", 3, b"m" * 32)])
+    message = record_pb2.BackupPart.FromString(plaintext.reveal())
+    (entry,) = message.keys
+    names = list(entry.key.version_ids)
+    match change:
+        case "order":
+            entry.key.version_ids[:] = names[::-1]
+        case "fewer":
+            entry.key.version_ids[:] = names[:-1]
+        case "more":
+            entry.key.version_ids[:] = [*names, "f" * 32]
+        case "other key":
+            entry.versions[1].key_id = "other"
+        case "none":
+            entry.key.version_ids[:] = []
+            del entry.versions[:], entry.materials[:]
+        case "materials":
+            del entry.materials[-1]
+    changed = SecretBytes(message.SerializeToString())
+    if change == "nothing":
+        assert contents.put_back(keys, changed)[0].records[0] == KeyRecord("k", tuple(names), 5, 6)
+    else:
+        with pytest.raises(BackupRefused):
+            contents.put_back(keys, changed)
+
+
+def test_parts_and_batches_hold_everything_once() -> None:
+    keys = PoolKeys.generate("a" * 32, 1, KEY)
+    big = [stored(keys, f"k{number:04d}", 1 + number % 3, b"m" * 32) for number in range(400)]
+    parts = contents.into_parts(big)
+    assert [entry for part in parts for entry in part] == big
+    assert len(parts) > 1
+    batches = contents.into_batches(big)
+    assert [record for batch in batches for record in batch] == [r for entry in big for r in entry.records]
+    assert max(map(len, batches)) <= BATCH_RECORDS
+    assert contents.into_parts([]) == [()]
+    assert contents.into_batches([]) == [()]
+
+
+def test_a_certificate_that_is_larger_than_a_part_is_in_several() -> None:
+    """G1: no restore takes a part of more bytes, and with it was lost what all other parts hold."""
+    keys = PoolKeys.generate("a" * 32, 1, KEY)
+    large = stored(keys, "kv1/secrets/web", 40, b"m" * 60_000)
+    other = stored(keys, "kv1/secrets/other", 2, b"m")
+    parts = [contents.take(keys, part) for part in contents.into_parts([large, other])]
+    assert max(len(part.reveal()) for part in parts) < limits.BACKUP_PART_BYTES_MAX
+    restored = [entry for part in parts for entry in contents.put_back(keys, part)]
+    assert {entry.records[0] for entry in restored} == {large.key, other.key}
+    versions = [name_of(record) for entry in restored for record in entry.records[1:]]
+    assert versions == [name_of(version) for whole in (large, other) for version in whole.versions]
+
+
+def test_the_largest_backup_of_its_own_can_be_sent_back() -> None:
+    """G1: over REST, too, where it is written as base64 twice."""
+    keys = PoolKeys.generate("a" * 32, 1, KEY)
+    large, versions = stored(keys, "kv1/certificates/web", 1, b"m" * limits.CERTIFICATE_BYTES_MAX), 0
+    with pytest.raises(LimitExceeded):
+        while versions := versions + 1:
+            pool_limits.check_backup(large.key.key_id, large.versions * versions)
+    plaintext = contents.take(keys, [replace(large, versions=large.versions * (versions - 1))])
+    backup = bundle.seal_key_backup(DOMAIN, KEY, SNAPSHOT, plaintext.reveal())
+    assert len(backup) < limits.KEY_BACKUP_BYTES_MAX
+    assert len(canonical({"value": encode(backup)})) < limits.REST_BODY_BYTES_MAX
+
+
+def test_the_format_page_names_what_the_code_does() -> None:
+    page = (Path(ROOT) / "hsm_pool/partition/backup/FORMAT.md").read_text()
+    assert set(re.findall(r"`([a-z_]+)`(?=[ ,|])", page)) >= set(json.loads(MANIFEST))
+
+
+def test_a_renewal_that_waits_for_its_issuer_is_kept_with_its_key() -> None:
+    """G1: the private key is in the version that comes. Older backups lack that, but not its name."""
+    keys = PoolKeys.generate("a" * 32, 1, KEY)
+    whole = stored(keys, "kv1/certificates/web", 2, b"m" * 32)
+    had, comes = whole.key.version_ids
+    waits = CertificateRecord("{}", 1, 2, PendingCertificate("r", comes, "inProgress"))
+    key = KeyRecord(whole.key.key_id, (had,), certificate=waits)
+    (moved,) = contents.put_back(keys, contents.take(keys, [contents.StoredKey(key, whole.versions)]))
+    assert moved.records[0] == key
+    assert [version.version_id for version in moved.versions] == [had, comes]
+    (moved,) = contents.put_back(keys, contents.take(keys, [contents.StoredKey(key, whole.versions[:1])]))
+    assert moved.records[0] == replace(key, certificate=replace(waits, pending=None))
+
+
+def test_a_backup_has_all_that_a_pool_holds(monkeypatch: pytest.MonkeyPatch) -> None:
+    """G1: each vault may hold more than the HSM itself."""
+    monkeypatch.setattr(limits, "KEYS_MAX", 2)
+    keys = PoolKeys.generate("a" * 32, 1, KEY)
+    held = [stored(keys, name, 2, b"m") for name in ("a", "b", *(f"kv1/secrets/{n}" for n in range(9)))]
+    state = State((name_of(record), record) for one in held for record in one.records)
+    assert {one.key.key_id: len(one.versions) for one in all_keys(state)} == {
+        one.key.key_id: 2 for one in held
+    }

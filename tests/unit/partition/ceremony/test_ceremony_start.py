@@ -1,0 +1,95 @@
+"""G4, G8: whoever asks for a ceremony is told why none can begin, and a partition without keys mends that."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from hsm_pool.errors import CeremonyState, PartitionStarting
+from hsm_pool.partition.ceremony.ceremonies import Ceremonies
+from hsm_pool.partition.ceremony.ceremony_start import start_child
+from hsm_pool.partition.runtime.partition import PartitionState
+from hsm_pool.partition.sandbox import confinement
+from hsm_pool.partition.sandbox.confinement import HeldFiles
+from mhsm.ceremony.v1 import ceremony_pb2
+from tests.support.provisioned_partition import provisioned
+
+
+@pytest.fixture
+def signals(monkeypatch: pytest.MonkeyPatch) -> list[tuple[int, int]]:
+    """Return the signals that this process would have sent to itself."""
+    sent: list[tuple[int, int]] = []
+    kill = os.kill
+
+    def note(process_id: int, number: int) -> None:
+        if process_id == os.getpid():
+            sent.append((process_id, number))
+        else:
+            kill(process_id, number)
+
+    monkeypatch.setattr(os, "kill", note)
+    return sent
+
+
+@pytest.fixture
+def program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Return a file that this process's rules hold for, as if it were confined."""
+    file = tmp_path / "program"
+    file.touch()
+    monkeypatch.setattr(confinement, "_held", HeldFiles([file]))
+    return file
+
+
+def start(*, keys: bool) -> None:
+    """Begin what any child refuses: a domain of no pool."""
+    partition: Any = SimpleNamespace(
+        holding_keys=lambda: object() if keys else None, settings=SimpleNamespace(index=2)
+    )
+    request = ceremony_pb2.CeremonyRequest(create=ceremony_pb2.CreateCommand(attempt_id=bytes(16)))
+    child, _ = start_child(partition, request)
+    child.close()
+
+
+@pytest.mark.parametrize("missing", ["/nowhere/python", "/bin/false"])
+def test_a_partition_whose_program_was_replaced_restarts_or_says_so(
+    program: Path, signals: list[tuple[int, int]], monkeypatch: pytest.MonkeyPatch, missing: str
+) -> None:
+    """What holds keys is never ended here: it may be the last one that does."""
+    monkeypatch.setattr(sys, "executable", missing)
+    with pytest.raises((CeremonyState, FileNotFoundError)) as own_reasons:
+        start(keys=False)
+    assert "was reinstalled" not in str(own_reasons.value)
+    program.unlink()
+    with pytest.raises(CeremonyState, match="mhsm-fabric restart 2"):
+        start(keys=True)
+    assert signals == []
+    with pytest.raises(PartitionStarting, match="was reinstalled"):
+        start(keys=False)
+    assert signals == [(os.getpid(), signal.SIGTERM)]
+
+
+def test_a_refusal_restarts_nothing(program: Path, signals: list[tuple[int, int]]) -> None:
+    """The child has started, whatever was replaced."""
+    program.unlink()
+    with pytest.raises(CeremonyState, match="the pool id must be"):
+        start(keys=False)
+    assert signals == []
+
+
+def test_a_partition_that_still_starts_does_not_call_the_pool_active() -> None:
+    """It does not know yet; who asks again is told."""
+    partition = provisioned()
+    partition.state = PartitionState.STARTING
+    partition.refusal = lambda: PartitionStarting("this partition is starting")
+    held = Ceremonies(partition)
+    try:
+        with pytest.raises(PartitionStarting):
+            held.download([], 2, "r" * 36)
+    finally:
+        held.close()

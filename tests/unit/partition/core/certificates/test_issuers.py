@@ -1,0 +1,53 @@
+"""Issuers and contacts, as a request says them and as they are kept."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from hsm_pool.common.json_fields import JsonFields
+from hsm_pool.errors import InvalidField
+from hsm_pool.partition.core.certificates.certificate_issuers import given_contacts, given_issuer
+
+WHOLE = {
+    "provider": "Test",
+    "credentials": {"account_id": "7", "pwd": "never kept"},
+    "org_details": {"id": "o", "admin_details": [{"first_name": "A", "email": "a@example.com"}]},
+}
+
+
+def test_what_a_change_does_not_say_of_an_issuer_stays() -> None:
+    made = given_issuer(JsonFields(WHOLE), "Own", 5)
+    assert json.loads(made) == {
+        "name": "Own",
+        "provider": "Test",
+        "attributes": {"created": 5, "updated": 5, "enabled": True},
+        "credentials": {"account_id": "7"},
+        "org_details": {"id": "o", "zip": 0, "admin_details": WHOLE["org_details"]["admin_details"]},
+    }
+    disabled = json.loads(given_issuer(JsonFields({"attributes": {"enabled": False}}), "own", 9, made))
+    assert disabled == json.loads(made) | {"attributes": {"created": 5, "updated": 9, "enabled": False}}
+
+
+@pytest.mark.parametrize(
+    ("document", "field"),
+    [
+        ({"provider": 1}, "provider"),
+        ({"attributes": {"enabled": "yes"}}, "attributes.enabled"),
+        ({"org_details": {"admin_details": [{}, {"email": 1}]}}, "org_details.admin_details[1].email"),
+    ],
+)
+def test_a_refusal_names_the_member(document: dict[str, Any], field: str) -> None:
+    with pytest.raises(InvalidField) as refused:
+        given_issuer(JsonFields(document), "own", 5)
+    assert refused.value.metadata["field"] == field
+
+
+def test_contacts_are_kept_without_what_they_do_not_say() -> None:
+    contacts = [{"email": "a@example.com", "name": None, "colour": 1}, {"phone": "1"}]
+    assert json.loads(given_contacts(JsonFields({"contacts": contacts}))) == [
+        {"email": "a@example.com"},
+        {"phone": "1"},
+    ]

@@ -1,0 +1,84 @@
+"""Changes of a certificate that come at once: none is lost, and none harms another."""
+
+from __future__ import annotations
+
+import json
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from hsm_pool.partition.core.access.vault_access import VAULT_ADMINISTRATOR
+from hsm_pool.partition.core.certificates import certificate_policy, certificates
+from hsm_pool.partition.core.commands import (
+    CreateRoleAssignment,
+    CreateVault,
+    StoreCertificate,
+    UpdateKeyVersion,
+)
+from hsm_pool.partition.core.model import KeyRecord, RoleAssignment, VaultRecord, key_name
+from hsm_pool.partition.core.objects import lifecycle
+from hsm_pool.partition.core.objects.places import ObjectKind, in_vault
+from hsm_pool.partition.core.state import Overlay, State
+from hsm_pool.partition.crypto.key_generation import KeyGenerator
+from hsm_pool.partition.pki import certificate_creation as making
+from hsm_pool.partition.services.pipeline.call import KeyReference
+from hsm_pool.partition.services.pipeline.mutations import Request
+from hsm_pool.partition.services.vaults.certificates import Certificates
+from tests.support.served import Served, call_of
+from tests.unit.partition.pki.made import NOW_MS
+
+WHO = "client/tenant"
+KEY_ID = in_vault("kv1", ObjectKind.CERTIFICATE, "web")
+POLICY = certificate_policy.of_document({"key_props": {"kty": "EC"}, "x509_props": {"subject": "CN=web"}})
+UNSAID: Any = Request(lambda: None, b"", lambda _: None, lambda _: b"", lambda _: None)
+
+
+@pytest.fixture
+def served() -> Served:
+    """A vault with one certificate."""
+    served, generator = Served(), KeyGenerator()
+    role = VAULT_ADMINISTRATOR.role_definition_id
+    served.do(CreateVault(VaultRecord("kv1", 1)))
+    served.do(CreateRoleAssignment(RoleAssignment("a", WHO, role, "/vaults/kv1")))
+    new = making.NewCertificate(KEY_ID, POLICY, making.new_material(generator, POLICY, 60))
+    generator.close()
+    shared = certificates.shared(None, json.dumps(certificate_policy.as_document(POLICY)), NOW_MS)
+    served.do(StoreCertificate(NOW_MS, making.versions(served.serving.keys, new, NOW_MS), shared))
+    return served
+
+
+def test_a_certificate_is_changed_before_its_maker_was_answered(served: Served) -> None:
+    """Both are decided together: then the partition does not hold it yet, and ended when it looked for it."""
+    decided_before = Overlay(served.replica.state)
+    served.replica.state = State()
+    reply = lifecycle.apply(UpdateKeyVersion(NOW_MS, KEY_ID, tags={"a": "b"}), decided_before).reply
+    partition: Any = SimpleNamespace(serving=lambda: served.serving)
+    found = Certificates(partition).opened(reply)
+    assert (found.version.tags, bool(found.shared.policy)) == ({"a": "b"}, True)
+
+
+def test_changes_of_a_policy_at_once_are_all_kept(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
+    """G1."""
+    partition: Any = SimpleNamespace(serving=lambda: served.serving)
+
+    def change(**x509_props: Any) -> None:
+        call = call_of(WHO, "/mhsm.certificates.v1.CertificateService/UpdateCertificatePolicy")
+        call.vault = "kv1"
+        given = {"x509_props": x509_props}
+        Certificates(partition).update_policy(call, KeyReference(KEY_ID), given, UNSAID)
+
+    commit = served.submit
+
+    def later(mutation: Any, until: Any) -> bytes:
+        monkeypatch.setattr(served, "submit", commit)
+        change(subject="CN=new")
+        return commit(mutation, until)
+
+    monkeypatch.setattr(served, "submit", later)
+    change(validity_months=3)
+    key = served.replica.state.get(key_name(KEY_ID))
+    assert isinstance(key, KeyRecord)
+    assert key.certificate
+    x509 = certificate_policy.of_document(json.loads(key.certificate.policy)).x509_props
+    assert (x509.subject, x509.validity_months) == ("CN=new", 3)

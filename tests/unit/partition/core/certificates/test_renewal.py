@@ -1,0 +1,245 @@
+"""Renewals in the pure core: each is decided anew when it is committed (G1)."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Iterator
+from dataclasses import replace
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePublicKey
+from cryptography.x509 import load_der_x509_certificate
+
+from hsm_pool.common.secret import SecretBytes
+from hsm_pool.errors import InvalidField, KeyChanged, KeyExists, ManagedByCertificate
+from hsm_pool.partition.core.certificates import certificate_policy, certificates
+from hsm_pool.partition.core.certificates.certificate_policy import Issuer, KeyProperties
+from hsm_pool.partition.core.commands import (
+    ChangeCertificate,
+    Command,
+    CreateVault,
+    DeleteKey,
+    PurgeDeletedKey,
+    PurgeDueKey,
+    RecoverDeletedKey,
+    RestoreKey,
+    StoreCertificate,
+    UpdateRotationPolicy,
+)
+from hsm_pool.partition.core.model import (
+    Curve,
+    KeyRecord,
+    KeyVersionRecord,
+    RotationPolicy,
+    VaultRecord,
+    key_name,
+    vault_name,
+    version_name,
+)
+from hsm_pool.partition.core.objects import lifecycle, places, rotation
+from hsm_pool.partition.core.objects.places import ObjectKind, in_vault
+from hsm_pool.partition.core.state import State
+from hsm_pool.partition.crypto.key_generation import KeyGenerator
+from hsm_pool.partition.pki import certificate_creation as making
+from hsm_pool.partition.pki.certificate_creation import NewCertificate
+from hsm_pool.partition.store.sealing import PoolKeys
+from tests.unit.partition.pki.made import NOW_MS, YEAR_MS
+
+KEY_ID = in_vault("kv1", ObjectKind.CERTIFICATE, "web")
+POLICY = certificate_policy.of_document(
+    {"key_props": {"kty": "EC"}, "x509_props": {"subject": "CN=web"}, "issuer": {"name": "Self"}}
+)
+
+
+@pytest.fixture
+def generator() -> Iterator[KeyGenerator]:
+    made = KeyGenerator()
+    yield made
+    made.close()
+
+
+@pytest.fixture
+def keys() -> PoolKeys:
+    return PoolKeys.generate("pool", 1, SecretBytes(os.urandom(32)))
+
+
+def done(state: State, command: Command) -> None:
+    state.apply(lifecycle.apply(command, state).changes)
+
+
+@pytest.fixture
+def state(keys: PoolKeys, generator: KeyGenerator) -> State:
+    """A vault with one certificate of a year."""
+    state = State()
+    done(state, CreateVault(VaultRecord("kv1", 1, 90), ()))
+    vault = state.get(vault_name("kv1"))
+    assert isinstance(vault, VaultRecord)
+    material = making.new_material(generator, POLICY, 5)
+    new = NewCertificate(KEY_ID, POLICY, material, making.issued(keys, vault, POLICY, material, NOW_MS))
+    shared = certificates.shared(None, json.dumps(certificate_policy.as_document(POLICY)), NOW_MS)
+    done(state, StoreCertificate(NOW_MS, making.versions(keys, new, NOW_MS), shared))
+    return state
+
+
+def renewal(state: State, keys: PoolKeys, generator: KeyGenerator, now_ms: int) -> StoreCertificate:
+    vault, key = state.get(vault_name("kv1")), state.get(key_name(KEY_ID))
+    assert isinstance(vault, VaultRecord)
+    assert isinstance(key, KeyRecord)
+    newest = state.get(version_name(KEY_ID, key.version_ids[-1]))
+    assert isinstance(newest, KeyVersionRecord)
+    before = certificates.linked_versions(state, newest)
+    return making.renewal(keys, generator, vault, key, newest, before, now_ms, 60)
+
+
+def test_a_renewal_that_two_partitions_found_due_happens_once(
+    state: State, keys: PoolKeys, generator: KeyGenerator
+) -> None:
+    """G1: the second one, or one that came too early, is refused."""
+    late = NOW_MS + YEAR_MS * 9 // 10
+    assert [action.key_id for action in rotation.due_work(state, late)[0]] == [KEY_ID]
+    assert rotation.due_work(state, NOW_MS + YEAR_MS * 7 // 10)[0] == []
+    with pytest.raises(KeyChanged):
+        done(state, renewal(state, keys, generator, NOW_MS + YEAR_MS * 7 // 10))
+    first, second = (renewal(state, keys, generator, late) for _ in range(2))
+    done(state, first)
+    with pytest.raises(KeyChanged):
+        done(state, second)
+    for kind in ObjectKind:
+        key = state.get(key_name(places.linked(KEY_ID, kind)))
+        assert isinstance(key, KeyRecord)
+        assert len(key.version_ids) == 2
+    assert rotation.due_work(state, late)[0] == []
+
+
+def test_no_key_is_made_for_an_issuer_that_is_gone(state: State, keys: PoolKeys) -> None:
+    """Renewals are tried again each second: that has to cost nothing."""
+    policy = replace(POLICY, key_props=KeyProperties(), issuer=Issuer("gone"))
+    done(state, ChangeCertificate(NOW_MS, KEY_ID, json.dumps(certificate_policy.as_document(policy))))
+    closed = KeyGenerator()
+    closed.close()
+    with pytest.raises(InvalidField, match="there is no issuer gone"):
+        renewal(state, keys, closed, NOW_MS + YEAR_MS)
+
+
+@pytest.mark.parametrize("said", [{"ekus": ("1.50.1",)}, {"subject": "CN=web, SERIALNUMBER=12_34"}])
+def test_a_policy_that_no_certificate_can_follow_ends_no_partition(
+    state: State, keys: PoolKeys, said: dict[str, object]
+) -> None:
+    """G8: whoever may change a policy ended one partition after the other, as soon as it was due."""
+    policy = replace(POLICY, x509_props=replace(POLICY.x509_props, **said))  # type: ignore[arg-type]
+    done(state, ChangeCertificate(NOW_MS, KEY_ID, json.dumps(certificate_policy.as_document(policy))))
+    closed = KeyGenerator()
+    closed.close()
+    with pytest.raises(InvalidField, match="the policy cannot be encoded in a certificate"):
+        renewal(state, keys, closed, NOW_MS + YEAR_MS)
+
+
+def test_the_key_of_a_certificate_is_not_rotated_by_itself(state: State) -> None:
+    command = UpdateRotationPolicy(
+        NOW_MS, places.linked(KEY_ID, ObjectKind.KEY), RotationPolicy(time_after_create="P28D")
+    )
+    with pytest.raises(ManagedByCertificate):
+        done(state, command)
+
+
+def test_an_authority_ends_with_its_vault(keys: PoolKeys, generator: KeyGenerator) -> None:
+    """G3: who trusts it trusts no other vault, and not the next one of its name."""
+    policy = replace(POLICY, issuer=Issuer("ours"))
+    material = making.new_material(generator, policy, 5)
+    first = VaultRecord("kv1", NOW_MS)
+    vaults = (first, replace(first, created_ms=NOW_MS + 1), replace(first, name="kv2"), first)
+    authorities = [
+        load_der_x509_certificate(making.issued(keys, vault, policy, material, NOW_MS)[1]) for vault in vaults
+    ]
+    found = [authority.public_key() for authority in authorities]
+    assert found[0] == found[3]
+    assert len({key.public_numbers() for key in found if isinstance(key, EllipticCurvePublicKey)}) == 3
+
+
+def backup(state: State, key_id: str = KEY_ID) -> RestoreKey:
+    """Return what a backup of it brings back."""
+    found = []
+    for kind in (ObjectKind.CERTIFICATE, ObjectKind.KEY, ObjectKind.SECRET):
+        key = state.get(key_name(places.linked(key_id, kind)))
+        if not isinstance(key, KeyRecord):
+            continue
+        versions = [state.get(version_name(key.key_id, one)) for one in key.version_ids]
+        found.append((key, tuple(one for one in versions if isinstance(one, KeyVersionRecord))))
+    return RestoreKey(*found[0], linked=tuple(found[1:]))
+
+
+def test_no_secret_gets_under_a_certificate_that_has_still_to_come(state: State) -> None:
+    """G1: it would get the certificate's versions, and end with it. Whichever is restored is refused."""
+    saved = backup(state)
+    done(state, DeleteKey(1, KEY_ID))
+    done(state, PurgeDeletedKey(0, KEY_ID))
+    waited_for = replace(
+        saved.versions[0], key_id=in_vault("kv1", ObjectKind.CERTIFICATE, "Web"), expires_ms=0
+    )
+    done(state, StoreCertificate(NOW_MS, (waited_for,), certificates.shared(None, "{}", NOW_MS)))
+    for key, versions in saved.linked:
+        with pytest.raises(KeyExists, match="already used by certificate Web"):
+            done(state, RestoreKey(key, versions))
+    saved_later = backup(state, waited_for.key_id)
+    done(state, DeleteKey(1, KEY_ID))
+    done(state, PurgeDeletedKey(0, KEY_ID))
+    done(state, RestoreKey(*saved.linked[1]))
+    with pytest.raises(KeyExists, match="already used by secret web"):
+        done(state, saved_later)
+
+
+def test_a_policy_that_is_set_while_a_certificate_is_made_stays(
+    state: State, keys: PoolKeys, generator: KeyGenerator
+) -> None:
+    """G1: an RSA key takes seconds; the policy of before came back with it."""
+    made = renewal(state, keys, generator, NOW_MS + YEAR_MS)
+    changed = replace(POLICY, x509_props=replace(POLICY.x509_props, subject="CN=new"))
+    text = json.dumps(certificate_policy.as_document(changed))
+    done(state, ChangeCertificate(NOW_MS + 1, KEY_ID, text))
+    done(state, made)
+    key = state.get(key_name(KEY_ID))
+    assert isinstance(key, KeyRecord)
+    assert key.certificate
+    assert (key.certificate.policy, key.certificate.policy_updated_ms) == (text, NOW_MS + 1)
+    assert key.certificate.pending == made.certificate.pending
+
+
+def test_the_key_of_a_certificate_ends_with_it_and_not_before(state: State) -> None:
+    """G1: due work may come by the key first; whoever then recovers the certificate gets all of it."""
+    saved = backup(state)
+    done(state, DeleteKey(NOW_MS, KEY_ID))
+    late = NOW_MS + 90 * rotation.DAY_MS
+    found = rotation.due_work(state, late, after=KEY_ID)[0]
+    for action in found:
+        with pytest.raises(ManagedByCertificate):
+            done(state, PurgeDueKey(late, action.key_id))
+    done(state, RecoverDeletedKey(late, KEY_ID))
+    assert backup(state) == saved
+    done(state, DeleteKey(NOW_MS, KEY_ID))
+    done(state, PurgeDueKey(late, KEY_ID))
+    assert state.key_count("kv1") == 0
+
+
+@pytest.mark.parametrize("content_type", [certificate_policy.PKCS12, certificate_policy.PEM])
+def test_a_key_that_is_kept_is_one_of_the_policy_and_never_leaves_later(
+    state: State, keys: PoolKeys, generator: KeyGenerator, content_type: str
+) -> None:
+    """G3: whoever may change a policy got the key that was not exportable, with the next version."""
+
+    def renewed(year: int, **changes: object) -> bytes:
+        """Renew it under a policy that keeps the key; return its public key."""
+        props = replace(POLICY.key_props, reuse_key=True, **changes)  # type: ignore[arg-type]
+        policy = replace(POLICY, key_props=props, content_type=content_type)
+        done(state, ChangeCertificate(NOW_MS, KEY_ID, json.dumps(certificate_policy.as_document(policy))))
+        made = renewal(state, keys, generator, NOW_MS + year * YEAR_MS)
+        done(state, made)
+        return made.versions[1].public_key_der
+
+    first = renewed(1, exportable=True)
+    inside = renewed(2, exportable=False)
+    assert first == inside == renewed(3, exportable=False)
+    exported = renewed(4, exportable=True)
+    assert exported != inside
+    assert exported == renewed(5, exportable=True)
+    assert exported != renewed(6, curve=Curve.P384, size_bits=384)

@@ -1,0 +1,255 @@
+"""Vaults in the pure core: what separates them, and how one ends (G2, G6)."""
+
+from __future__ import annotations
+
+import itertools
+import os
+from dataclasses import replace
+
+import pytest
+
+from hsm_pool import errors, limits
+from hsm_pool.common.secret import SecretBytes
+from hsm_pool.partition.core.access import roles
+from hsm_pool.partition.core.access.roles import Access
+from hsm_pool.partition.core.access.vault_access import PERMISSIONS, VAULT_ADMINISTRATOR, VaultAction
+from hsm_pool.partition.core.commands import (
+    AdvanceVaultPurge,
+    Command,
+    CreateKeyVersion,
+    CreateRoleAssignment,
+    CreateVault,
+    DeleteKey,
+    DeleteVault,
+    PurgeDeletedKey,
+    PurgeDeletedVault,
+    PurgeDueKey,
+    RecoverDeletedVault,
+    UpdateVault,
+)
+from hsm_pool.partition.core.model import (
+    AccessPolicy,
+    Curve,
+    KeyType,
+    RoleAssignment,
+    SealedMaterial,
+    VaultRecord,
+    key_name,
+    principal_name,
+    vault_name,
+    version_name,
+)
+from hsm_pool.partition.core.objects import lifecycle, places
+from hsm_pool.partition.core.objects.places import ObjectKind, in_vault
+from hsm_pool.partition.core.state import State
+from hsm_pool.partition.store import codec
+from hsm_pool.partition.store.sealing import (
+    PoolKeys,
+    Tampered,
+    open_material,
+    open_record,
+    seal_material,
+    seal_record,
+)
+
+WHO = "client/tenant"
+DAY_MS = 24 * 3600 * 1000
+KIND = KeyType.OCT, Curve.NONE, 0
+
+
+def done(state: State, command: Command) -> object:
+    outcome = lifecycle.apply(command, state)
+    state.apply(outcome.changes)
+    return outcome.reply
+
+
+def secret(vault: str, name: str, version: int = 0) -> CreateKeyVersion:
+    key_id = in_vault(vault, ObjectKind.SECRET, name)
+    sealed = SealedMaterial(1, b"n", b"c")
+    return CreateKeyVersion(1, key_id, f"{version:032x}", *KIND, b"", sealed, ())
+
+
+def with_vaults(*names: str) -> State:
+    state = State()
+    for name in names:
+        role = VAULT_ADMINISTRATOR.role_definition_id
+        given = RoleAssignment(f"of-{name}", WHO, role, roles.vault_scope(name))
+        done(state, CreateVault(VaultRecord(name, 1, recoverable_days=7), (given,)))
+    return state
+
+
+def test_what_a_vault_holds_stands_together_and_beside_the_hsm() -> None:
+    """Whatever the names: of vaults that begin alike, and of keys with hyphens, which sort before a slash."""
+    state = with_vaults("kv", "kv1", "kv-1")
+    for vault in ("kv", "kv1", "kv-1"):
+        for name in ("b", "a", "a-1"):
+            done(state, secret(vault, name))
+    plain = [f"{name}" for name in ("kv", "kv1", "a")]
+    for name in plain:
+        done(state, CreateKeyVersion(1, name, "0" * 32, *KIND, b"", SealedMaterial(1, b"", b""), ()))
+    assert state.key_ids_in("", "", 99) == sorted(plain)
+    assert state.key_ids_in("kv/secrets", "", 99) == ["kv/secrets/a", "kv/secrets/a-1", "kv/secrets/b"]
+    assert state.key_ids_in("kv/secrets", "kv/secrets/a", 1) == ["kv/secrets/a-1"]
+    assert state.key_ids_of_vault("kv", 99) == state.key_ids_in("kv/secrets", "", 99)
+    assert [state.key_count(vault) for vault in ("", "kv", "kv1", None)] == [3, 3, 3, 12]
+    every, position = [], ""
+    while found := state.key_ids_after(position, 2):
+        every += found
+        position = found[-1]
+    assert every == state.key_ids(99)
+    assert len(set(every)) == 12
+
+
+def test_a_purged_vault_takes_all_with_it_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nothing is there from the first step on; the next vault of that name has neither objects nor roles."""
+    state = with_vaults("old", "other")
+    for number in range(130):
+        done(state, secret("old", f"s{number}"))
+    done(state, secret("other", "stays"))
+    allowed = Access((WHO,), VaultAction.SECRETS_GET, "/vaults/old/secrets/s1")
+    roles.check(state, allowed)
+    done(state, DeleteVault(1, "old"))
+    with pytest.raises(errors.PermissionDenied):
+        roles.check(state, allowed)
+    done(state, RecoverDeletedVault("old"))
+    roles.check(state, allowed)
+    done(state, DeleteVault(1, "old"))
+    done(state, PurgeDeletedVault(0, "old"))
+    with pytest.raises(errors.VaultNotFound):
+        done(state, RecoverDeletedVault("old"))
+    steps = 0
+    while state.get(vault_name("old")) is not None:
+        outcome = lifecycle.apply(AdvanceVaultPurge("old"), state)
+        assert len(outcome.changes) <= limits.OPERATIONS_PER_TRANSACTION_MAX
+        state.apply(outcome.changes)
+        steps += 1
+    assert steps > 2
+    assert (state.key_count("old"), state.key_count("other")) == (0, 1)
+    (left,) = state.get(principal_name(WHO)).assignments  # type: ignore[union-attr]
+    assert left.scope == "/vaults/other"
+    assert lifecycle.apply(AdvanceVaultPurge("old"), state).changes == {}
+
+
+def test_policies_of_others_stay_whoever_is_second() -> None:
+    """Programs set up several at once, and each names its own principals."""
+    state = State()
+    done(state, CreateVault(VaultRecord("kv1", 1, role_based=False)))
+    one, other = AccessPolicy("client/one", ("keys/get",)), AccessPolicy("client/other", ("keys/get",))
+
+    def policies(*given: AccessPolicy, replace_policies: bool = False) -> tuple[AccessPolicy, ...]:
+        done(state, UpdateVault("kv1", policies=given, replace_policies=replace_policies))
+        record = state.get(vault_name("kv1"))
+        assert isinstance(record, VaultRecord)
+        return record.policies
+
+    assert policies(one) == (one,)
+    assert policies(other) == (one, other)
+    assert policies(replace(one, permissions=())) == (other,)
+    assert policies(one, replace_policies=True) == (one,)
+    many = [AccessPolicy(f"client/{number}", ("keys/get",)) for number in range(limits.ACCESS_POLICIES_MAX)]
+    with pytest.raises(errors.InvalidField):
+        policies(*many)
+
+
+def test_purge_protection_holds_a_vault_and_what_is_in_it() -> None:
+    """Until its date, and no longer."""
+    state = State()
+    done(state, CreateVault(VaultRecord("safe", 1, recoverable_days=7, purge_protection=True)))
+    done(state, secret("safe", "kept"))
+    done(state, DeleteKey(1, "safe/secrets/kept"))
+    with pytest.raises(errors.PurgeProtected):
+        done(state, PurgeDeletedKey(7 * DAY_MS, "safe/secrets/kept"))
+    with pytest.raises(errors.KeyChanged):
+        done(state, PurgeDueKey(7 * DAY_MS, "safe/secrets/kept"))
+    done(state, PurgeDueKey(7 * DAY_MS + 1, "safe/secrets/kept"))
+    done(state, DeleteVault(1, "safe"))
+    with pytest.raises(errors.PurgeProtected):
+        done(state, PurgeDeletedVault(7 * DAY_MS, "safe"))
+    done(state, PurgeDeletedVault(7 * DAY_MS + 1, "safe"))
+
+
+def test_material_of_one_vault_does_not_open_in_another(monkeypatch: pytest.MonkeyPatch) -> None:
+    """G6: under another name, and with the key of another vault or of the HSM even under its own name."""
+    keys = PoolKeys.generate("pool", 1, SecretBytes(os.urandom(32)))
+    sealed = seal_material(keys, "a/secrets/x", "0" * 32, *KIND, SecretBytes(b"value"))
+    for other in ("b/secrets/x", "a/keys/x", "x"):
+        with pytest.raises(Tampered):
+            open_material(keys, other, "0" * 32, *KIND, sealed)
+    for vault in ("b", ""):
+        monkeypatch.setattr(places, "vault_of", lambda _, vault=vault: vault)
+        with pytest.raises(Tampered):
+            open_material(keys, "a/secrets/x", "0" * 32, *KIND, sealed)
+    monkeypatch.undo()
+    assert open_material(keys, "a/secrets/x", "0" * 32, *KIND, sealed).reveal() == b"value"
+
+
+def test_a_record_of_one_vault_does_not_open_in_another() -> None:
+    """G6: whoever writes to the store cannot give a tenant what is another's."""
+    keys = PoolKeys.generate("pool", 1, SecretBytes(os.urandom(32)))
+    for name in (key_name, lambda key_id: version_name(key_id, "0" * 32)):
+        ids = [keys.opaque_id(name(f"{vault}secrets/x")) for vault in ("a/", "b/")]
+        sealed = seal_record(keys, 1, 1, ids[0], 7, b"", b"body")
+        assert open_record(keys, ids[0], sealed)[2] == b"body"
+        with pytest.raises(Tampered):
+            open_record(keys, ids[1], sealed)
+
+
+def with_tenants() -> State:
+    """Return vaults of all sorts; WHO may do everything in "mine" and "by-policy", and nothing elsewhere."""
+    state = with_vaults("mine")
+    others = AccessPolicy("client/other", tuple(PERMISSIONS))
+    vaults = (
+        VaultRecord("min", 1),
+        VaultRecord("mine-too", 1),
+        VaultRecord("closed", 1, addresses=("10.0.0.0/8",)),
+        VaultRecord("of-policies", 1, role_based=False, policies=(others,)),
+        VaultRecord("by-policy", 1, role_based=False, policies=(AccessPolicy(WHO, tuple(PERMISSIONS)),)),
+        VaultRecord("deleted", 1),
+    )
+    for vault in vaults:
+        role = VAULT_ADMINISTRATOR.role_definition_id
+        given = RoleAssignment(f"of-{vault.name}", "client/other", role, roles.vault_scope(vault.name))
+        done(state, CreateVault(vault, (given,)))
+    done(state, DeleteVault(2, "deleted"))
+    for role in roles.BUILT_IN_ROLES:
+        done(state, CreateRoleAssignment(RoleAssignment(f"hsm-{role}", WHO, role, "/")))
+    return state
+
+
+def test_no_vault_is_told_from_none_by_who_has_no_access() -> None:
+    """G8: whatever he may do in his own ones and in the HSM; names that begin alike are others."""
+    state = with_tenants()
+    heard: dict[tuple[VaultAction, str], set[str]] = {}
+    for action, within in itertools.product(VaultAction, ("", "/keys/x", "/secrets/x", "/certificates/x")):
+        asked = Access((WHO,), action, address="127.0.0.1")
+        for vault in ("mine", "by-policy"):
+            roles.check(state, replace(asked, scope=roles.vault_scope(vault) + within))
+            roles.check_anywhere(state, (WHO,), (action,), vault)
+        for vault in ("min", "mine-too", "closed", "of-policies", "deleted", "none"):
+            with pytest.raises(errors.PermissionDenied) as refused:
+                roles.check(state, replace(asked, scope=roles.vault_scope(vault) + within))
+            told = f"{refused.value.message} {refused.value.metadata}"
+            heard.setdefault((action, within), set()).add(told.replace(vault, "VAULT"))
+            with pytest.raises(errors.PermissionDenied):
+                roles.check_anywhere(state, (WHO,), (action,), vault)
+    assert {asked: told for asked, told in heard.items() if len(told) > 1} == {}
+
+
+def test_who_has_access_is_told_that_his_address_has_none() -> None:
+    """It is he who can do something about it."""
+    access = Access(("client/other",), VaultAction.SECRETS_GET, "/vaults/closed/secrets/x", "127.0.0.1")
+    with pytest.raises(errors.PermissionDenied, match=r"address 127\.0\.0\.1 is not allowed to access"):
+        roles.check(with_tenants(), access)
+    roles.check(with_tenants(), replace(access, address="10.1.2.3"))
+
+
+def test_a_vault_is_stored_whole() -> None:
+    record = VaultRecord("kv", 5, 30, True, False, (), ("10.0.0.0/8",), "{}", {"ca": "{}"}, "{}", 6, 7, True)
+    assert codec.decode(*codec.encode(record)) == record
+    assert codec.decode(*codec.encode(VaultRecord("kv", 5))) == VaultRecord("kv", 5)
+
+
+def test_every_permission_allows_something_that_a_role_has() -> None:
+    """Policies and roles speak of the same actions."""
+    assert all(PERMISSIONS.values())
+    assert frozenset().union(*PERMISSIONS.values()) == frozenset(VaultAction)

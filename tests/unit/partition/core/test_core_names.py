@@ -1,0 +1,230 @@
+"""Names of keys are one whatever the case of their letters (Azure), and stored keys keep theirs (G1, G2)."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from hsm_pool import errors
+from hsm_pool.partition.core.access import role_management, roles
+from hsm_pool.partition.core.access.roles import Access, DataAction
+from hsm_pool.partition.core.cluster.freshness import FreshnessTracker, PeerRenewal
+from hsm_pool.partition.core.commands import (
+    Command,
+    CreateKeyVersion,
+    CreateRoleAssignment,
+    DeleteKey,
+    DeleteRoleAssignment,
+    PurgeDeletedKey,
+    RecoverDeletedKey,
+    RestoreKey,
+    RotateKey,
+    UpdateKeyVersion,
+    UpdateRotationPolicy,
+)
+from hsm_pool.partition.core.model import (
+    Curve,
+    KeyReleasePolicy,
+    KeyType,
+    RoleAssignment,
+    RotationPolicy,
+    SealedMaterial,
+    key_name,
+)
+from hsm_pool.partition.core.objects import key_names, lifecycle
+from hsm_pool.partition.core.state import Overlay, State
+
+SEALED = SealedMaterial(1, b"n" * 12, b"c")
+USER = roles.CRYPTO_USER.role_definition_id
+POLICY = KeyReleasePolicy(
+    b'{"version":"1.0.0","anyOf":[{"authority":"https://a","allOf":[{"claim":"c","equals":1}]}]}'
+)
+_versions = itertools.count(1)
+
+
+def create(key_id: str, **fields: Any) -> CreateKeyVersion:
+    version_id = f"{next(_versions):032x}"
+    return CreateKeyVersion(1, key_id, version_id, KeyType.OCT, Curve.NONE, 256, b"", SEALED, (), **fields)
+
+
+def rotate(key_id: str) -> RotateKey:
+    return RotateKey(1, key_id, f"{next(_versions):032x}", KeyType.OCT, Curve.NONE, 256, b"", SEALED)
+
+
+def do(state: State, command: Command) -> Any:
+    outcome = lifecycle.apply(command, Overlay(state))
+    state.apply(outcome.changes)
+    return outcome.reply
+
+
+def as_first_released(*key_ids: str) -> State:
+    """Return a pool of the first release, where names that differ in case were names of several keys."""
+    state = State()
+    for key_id in key_ids:
+        alone = State()
+        do(alone, create(key_id))
+        state.apply({name: alone.get(name) for name in alone.names()})
+    return state
+
+
+def test_a_key_is_found_in_every_case_and_keeps_its_name() -> None:
+    state = State()
+    do(state, create("Signer"))
+    for asked in ("signer", "SIGNER", "Signer"):
+        assert lifecycle.active_key(state, asked).key_id == "Signer"
+        with pytest.raises(errors.KeyExists, match="key Signer already exists"):
+            do(state, create(asked, must_not_exist=True))
+        assert do(state, UpdateKeyVersion(1, asked, tags={"asked": asked})).version.key_id == "Signer"
+        do(state, DeleteKey(1, asked))
+        with pytest.raises(errors.KeyExists, match="key Signer is soft-deleted"):
+            do(state, create("sIGNER"))
+        assert lifecycle.deleted_key(state, asked).key_id == "Signer"
+        assert do(state, RecoverDeletedKey(1, asked)).version.key_id == "Signer"
+    do(state, DeleteKey(1, "signer"))
+    assert do(state, PurgeDeletedKey(1, "SIGNER")).key_id == "Signer"
+    assert state.names() == []
+    do(state, create("signer"))
+    assert lifecycle.active_key(state, "Signer").key_id == "signer", "a purged name leaves nothing behind"
+
+
+@pytest.mark.parametrize("make", [create, rotate])
+def test_material_that_is_sealed_for_another_spelling_changes_nothing(
+    make: Callable[[str], CreateKeyVersion | RotateKey],
+) -> None:
+    """G1, G2: of two creates at once, one makes the key, and the other learns its name and adds a version."""
+    state = State()
+    do(state, create("a"))
+    do(state, UpdateRotationPolicy(1, "A", RotationPolicy(expiry_time="P90D")))
+    with pytest.raises(errors.KeyChanged, match="stored name is a, not A"):
+        do(state, make("A"))
+    do(state, make("a"))
+    assert state.key_ids(9) == ["a"]
+    assert len(lifecycle.active_key(state, "A").version_ids) == 2
+
+
+def test_old_keys_that_differ_in_case_only_stay_two() -> None:
+    """G1: each is meant by its exact name; another spelling is refused with both names."""
+    state = as_first_released("signer", "Signer")
+    for exact in ("Signer", "signer"):
+        assert lifecycle.active_key(state, exact).key_id == exact
+        do(state, create(exact))
+        assert len(lifecycle.active_key(state, exact).version_ids) == 2
+    refused = (create("SIGNER"), DeleteKey(1, "SIGNER"), RecoverDeletedKey(1, "SIGNER"))
+    for command in refused:
+        with pytest.raises(errors.InvalidField, match="Signer and signer differ only in case"):
+            do(state, command)
+    do(state, DeleteKey(1, "Signer"))
+    assert lifecycle.active_key(state, "signer").key_id == "signer"
+    do(state, PurgeDeletedKey(1, "Signer"))
+    assert lifecycle.active_key(state, "Signer").key_id == "signer"
+
+
+def test_a_restore_overwrites_no_key_of_another_spelling() -> None:
+    elsewhere = as_first_released("SIGNER")
+    key = lifecycle.active_key(elsewhere, "SIGNER")
+    command = RestoreKey(key, (lifecycle.version_of(elsewhere, key),))
+    state = as_first_released("Signer")
+    with pytest.raises(errors.KeyExists, match="key Signer already exists"):
+        do(state, command)
+    do(state, DeleteKey(1, "signer"))
+    with pytest.raises(errors.KeyExists, match="key Signer is soft-deleted"):
+        do(state, command)
+    do(state, PurgeDeletedKey(1, "signer"))
+    do(state, command)
+    assert lifecycle.active_key(state, "signer").key_id == "SIGNER"
+
+
+# -- what is pending (G2) ------------------------------------------------------------------
+
+
+def test_that_no_spelling_is_there_waits_for_each_of_them() -> None:
+    """G2: a purge that a partition may not have applied yet is awaited, however the key is asked for."""
+    tracker = FreshnessTracker(0)
+    tracker.observe_renewal(1, PeerRenewal(1, 1, 0, surrendered=False, observed_at=0.0))
+    tracker.applied(1, (key_name("Signer"),), now=0.0)
+    assert [tracker.pending_sequence(key_name(key_id)) for key_id in ("signer", "Signer", "other")] == [
+        1,
+        1,
+        0,
+    ]
+    tracker.observe_renewal(1, PeerRenewal(1, 2, 1, surrendered=False, observed_at=0.1))
+    tracker.advance(0.1)
+    assert tracker.pending_sequence(key_name("signer")) == 0
+
+
+def test_what_one_transaction_changes_is_read_in_every_case() -> None:
+    """G2: a refusal that rests on a purge of the same transaction is not given before that is committed."""
+    state = State()
+    do(state, create("Signer"))
+    do(state, DeleteKey(1, "Signer"))
+    batch = Overlay(state)
+    batch.put(lifecycle.apply(PurgeDeletedKey(1, "SIGNER"), batch).changes)
+    scratch = Overlay(batch)
+    with pytest.raises(errors.KeyNotFound):
+        lifecycle.active_key(scratch, "signer")
+    assert key_name("Signer") in scratch.reads & batch.changes.keys()
+    batch.put(lifecycle.apply(create("signer"), batch).changes)
+    assert key_names.spellings(Overlay(batch), "SIGNER")[0].key_id == "signer"
+
+
+# -- roles -----------------------------------------------------------------------------------
+
+
+def give(state: State, scope: str, who: str = "client/a") -> RoleAssignment:
+    name = f"{next(_versions):08x}-0000-4000-8000-000000000000"
+    given: RoleAssignment = do(state, CreateRoleAssignment(RoleAssignment(name, who, USER, scope))).assignment
+    return given
+
+
+def may_sign(state: State, scope: str, who: str = "client/a") -> bool:
+    try:
+        roles.check(state, Access((who,), DataAction.KEYS_SIGN, scope))
+    except errors.PermissionDenied:
+        return False
+    return True
+
+
+def test_a_role_holds_at_a_key_whatever_the_case_of_its_scope() -> None:
+    state = State()
+    do(state, create("Signer"))
+    given = give(state, "/keys/SIGNER")
+    assert given.scope == "/keys/Signer", "partitions of the first release compare it letter by letter"
+    assert may_sign(state, "/keys/signer")
+    assert not may_sign(state, "/keys/signers")
+    with pytest.raises(errors.RoleAssignmentExists):
+        give(state, "/keys/signer")
+    assert role_management.assignment(state, "/keys/signer", given.name) == given
+    do(state, DeleteRoleAssignment("/keys/signer", given.name))
+    assert not may_sign(state, "/keys/Signer")
+
+
+def test_a_role_at_one_of_two_old_keys_is_none_at_the_other() -> None:
+    """G8: not even once the key that it was given for is purged, and its name means the other one."""
+    state = as_first_released("signer", "Signer")
+    give(state, "/keys/Signer")
+    give(state, "/keys/signer", "client/b")
+    scopes = ("/keys/Signer", "/keys/signer", "/keys/SIGNER")
+    assert [may_sign(state, scope) for scope in scopes] == [True, False, False]
+    with pytest.raises(errors.InvalidField, match="differ only in case"):
+        give(state, "/keys/SIGNER")
+    do(state, DeleteKey(1, "Signer"))
+    do(state, PurgeDeletedKey(1, "Signer"))
+    assert not any(may_sign(state, scope) for scope in scopes)
+    assert all(may_sign(state, scope, "client/b") for scope in scopes)
+
+
+# -- exportable versions -----------------------------------------------------------------
+
+
+def test_every_version_can_be_exportable_and_a_rotation_keeps_it() -> None:
+    """Azure: exportable is said of each version, with its release policy; a rotation takes both over."""
+    state = State()
+    do(state, create("a"))
+    assert do(state, create("a", exportable=True, release_policy=POLICY)).version.exportable
+    do(state, UpdateRotationPolicy(1, "a", RotationPolicy(expiry_time="P90D")))
+    rotated = do(state, rotate("a")).version
+    assert (rotated.exportable, rotated.release_policy) == (True, POLICY)
+    assert not do(state, create("a")).version.exportable

@@ -1,0 +1,110 @@
+"""A vault's own authority stays the same for its whole life, and nobody else's (G3)."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from hsm_pool.common.secret import SecretBytes
+from hsm_pool.partition.backup import contents
+from hsm_pool.partition.backup.contents import StoredAccess
+from hsm_pool.partition.core.certificates import certificate_policy
+from hsm_pool.partition.core.model import VaultRecord, vault_name
+from hsm_pool.partition.crypto.derived_keys import p256_key
+from hsm_pool.partition.crypto.key_generation import KeyGenerator, KeyMaterial
+from hsm_pool.partition.pki import certificate_creation as making
+from hsm_pool.partition.services.pipeline.mutations import Request
+from hsm_pool.partition.services.vaults.vaults import NewVault, Vaults
+from hsm_pool.partition.store import codec, vault_authority
+from hsm_pool.partition.store.sealing import PoolKeys, Tampered
+from mhsm.record.v1 import record_pb2
+from tests.support.served import Served, call_of
+from tests.unit.partition.pki.made import NOW_MS
+
+ADMINISTRATOR = "client/administrator"
+POLICY = certificate_policy.of_document(
+    {"key_props": {"kty": "EC"}, "x509_props": {"subject": "CN=web"}, "issuer": {"name": "ours"}}
+)
+BEFORE = VaultRecord("kv1", NOW_MS)
+"""As an older version made it."""
+
+
+@pytest.fixture(scope="module")
+def material() -> Iterator[KeyMaterial]:
+    generator = KeyGenerator()
+    yield making.new_material(generator, POLICY, 60)
+    generator.close()
+
+
+@pytest.fixture
+def served() -> Served:
+    made = Served()
+    made.give(ADMINISTRATOR, "Administrator", "/")
+    return made
+
+
+def made(served: Served) -> VaultRecord:
+    """Make a vault as a partition does."""
+    settings = SimpleNamespace(pool_id=served.serving.keys.pool_id)
+    partition: Any = SimpleNamespace(serving=lambda: served.serving, settings=settings)
+    request: Request[Any] = Request(lambda: None, b"", lambda reply: reply, lambda _: b"", lambda _: None)
+    call = call_of(ADMINISTRATOR, "/mhsm.vaults.v1.VaultService/CreateVault")
+    Vaults(partition).create(call, NewVault("kv1"), request)
+    record = served.replica.state.get(vault_name("kv1"))
+    assert codec.decode(*codec.encode(record)) == record
+    return cast("VaultRecord", record)
+
+
+def authority(keys: PoolKeys, vault: VaultRecord, material: KeyMaterial) -> bytes:
+    """Have a certificate issued; return its authority's."""
+    return making.issued(keys, vault, POLICY, material, NOW_MS)[1]
+
+
+@pytest.mark.parametrize("older", [True, False])
+def test_it_goes_with_its_vault_into_the_pool_that_takes_a_lost_ones_place(
+    served: Served, material: KeyMaterial, *, older: bool
+) -> None:
+    """Whoever trusts it has to trust the certificates that are renewed there."""
+    vault = BEFORE if older else made(served)
+    keys, others = served.serving.keys, PoolKeys.generate("1" * 32, 1, SecretBytes(os.urandom(32)))
+    backup = contents.take(keys, [StoredAccess(vault)])
+    (restored,) = contents.put_back(others, backup)
+    moved = cast("VaultRecord", cast("StoredAccess", restored).record)
+    assert replace(moved, authority=None) == replace(vault, authority=None)
+    assert authority(others, moved, material) == authority(keys, vault, material)
+
+
+def test_that_of_a_vault_of_before_is_still_the_one_that_clients_trust(served: Served) -> None:
+    """The first version derived it from the key of the first epoch."""
+    keys = served.serving.keys
+    info = (f"mhsm/authority/v1 {part} {NOW_MS} ours".encode() for part in (1, 2))
+    first = p256_key(b"".join(keys.derive(1, one, "kv1") for one in info))
+    assert vault_authority.key_of(keys, BEFORE, "ours").private_numbers() == first.private_numbers()
+
+
+def test_a_backup_of_an_older_version_is_restored_without_it(served: Served, material: KeyMaterial) -> None:
+    part = record_pb2.BackupPart(vaults=[codec.encode_vault(BEFORE)])
+    (restored,) = contents.put_back(served.serving.keys, SecretBytes(part.SerializeToString()))
+    assert restored == StoredAccess(BEFORE)
+    assert authority(served.serving.keys, BEFORE, material)
+
+
+@pytest.mark.parametrize("older", [True, False])
+def test_a_new_epoch_leaves_it(served: Served, material: KeyMaterial, *, older: bool) -> None:
+    vault, keys = BEFORE if older else made(served), served.serving.keys
+    assert authority(keys.with_epoch(2), vault, material) == authority(keys, vault, material)
+
+
+def test_who_held_the_keys_of_an_old_epoch_cannot_pose_as_that_of_a_later_vault(served: Served) -> None:
+    """Old officers open old copies of the store, and nothing that was made after them."""
+    old = served.serving.keys
+    served.serving.keys = old.with_epoch(2)
+    served.serving.keys.epoch = 2
+    vault = made(served)
+    with pytest.raises(Tampered, match="unknown epoch 2"):
+        vault_authority.secret_of(old, vault)

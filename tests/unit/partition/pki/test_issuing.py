@@ -1,0 +1,161 @@
+"""Requests and certificates that the pool makes, as OpenSSL reads them."""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from hsm_pool.errors import InvalidField
+from hsm_pool.partition.core.certificates import certificate_policy as policies
+from hsm_pool.partition.core.certificates.certificate_policy import KEY_USAGES, CertificatePolicy
+from hsm_pool.partition.pki import certificate_reading, certificates
+from tests.unit.partition.pki.made import NOW_MS, key, public_der, run
+
+WHOLE = {
+    "subject": 'CN=x, O="Acme, Inc.", S=WA, C=US',
+    "sans": {
+        "dns_names": ["*.a.example"],
+        "emails": ["a@example.com"],
+        "upns": ["ü@example.com"],
+        "ipAddresses": ["10.0.0.1", "::1"],
+        "uris": ["https://b.example/c"],
+    },
+}
+
+
+def policy(**x509_props: Any) -> CertificatePolicy:
+    return policies.of_document({"x509_props": {"subject": "CN=x", **x509_props}})
+
+
+def told(command: str, der: bytes) -> str:
+    """Return what OpenSSL tells of a certificate or a request, in lines without indentation."""
+    text = run(
+        "openssl", command, "-inform", "DER", "-noout", "-text", "-nameopt", "utf8,sep_comma_plus", octets=der
+    )
+    return re.sub(r"\n +", "\n", text)
+
+
+@pytest.mark.parametrize("kind", ["RSA", "EC", "P-384", "P-521", "P-256K"])
+def test_a_request_asks_for_what_the_policy_says(kind: str) -> None:
+    request = certificates.signing_request(policy(**WHOLE), key(kind))
+    run("openssl", "req", "-inform", "DER", "-noout", "-verify", octets=request)
+    text = told("req", request)
+    assert "Subject: C=US,ST=WA,O=Acme, Inc.,CN=x" in text
+    assert "X509v3 Key Usage: critical\nDigital Signature, Key Encipherment" in text
+    assert "TLS Web Server Authentication, TLS Web Client Authentication" in text
+    assert "CA:FALSE" in text
+    for name in (
+        "DNS:*.a.example",
+        "email:a@example.com",
+        "IP Address:10.0.0.1",
+        "URI:https://b.example/c",
+        "UPN",
+    ):
+        assert name in text
+
+
+def test_a_self_signed_certificate_is_as_azures() -> None:
+    der = certificates.self_signed(policy(validity_months=1), key("RSA"), NOW_MS)
+    text = told("x509", der)
+    assert "Version: 3" in text
+    assert "Signature Algorithm: sha256WithRSAEncryption" in text
+    assert re.search(r"Issuer: CN=x\n[^§]*Subject: CN=x\n", text)
+    assert len(re.search(r"Serial Number:\n([0-9a-f:]+)", text)[1].split(":")) == 16
+    identifiers = re.findall(r"Key Identifier: \n([0-9A-F:]+)", text)
+    assert len(identifiers) == 2
+    assert identifiers[0] == identifiers[1]
+    assert certificate_reading.facts(der).not_before_ms == NOW_MS - 10 * 60 * 1000
+
+
+@pytest.mark.parametrize(
+    ("now", "months", "end"),
+    [
+        ("2026-01-31T12:00:05", 1, "2026-02-28T12:00:05"),
+        ("2026-10-26T19:28:18", 12, "2027-10-26T19:28:18"),
+        ("2026-12-01T00:00:00", 13, "2028-01-01T00:00:00"),
+        ("2026-12-01T00:00:00", 100_000, "9999-12-31T23:59:59"),
+    ],
+)
+def test_it_is_valid_for_calendar_months(now: str, months: int, end: str) -> None:
+    now_ms, end_ms = (
+        int(datetime.fromisoformat(at).replace(tzinfo=UTC).timestamp()) * 1000 for at in (now, end)
+    )
+    der = certificates.self_signed(policy(validity_months=months), key(), now_ms)
+    assert certificate_reading.facts(der).expires_ms == end_ms
+
+
+def test_without_a_subject_the_other_names_are_critical() -> None:
+    found = policies.of_document({"x509_props": {"sans": {"ipAddresses": ["10.0.0.1"]}}})
+    text = told("x509", certificates.self_signed(found, key(), NOW_MS))
+    assert "X509v3 Subject Alternative Name: critical\nIP Address:10.0.0.1" in text
+
+
+def test_an_authority_of_the_pools_own_is_always_the_same() -> None:
+    """Partitions make it anew for each certificate, and people trust it once."""
+    for kind in ("EC", "RSA"):
+        assert len({certificates.authority("CN=Our CA", key(kind), NOW_MS) for _ in range(3)}) == 1
+
+
+def test_an_authority_of_the_pools_own_issues_what_others_trust(tmp_path: Path) -> None:
+    authority = certificates.authority("CN=Our CA, O=Example", key("RSA"), NOW_MS)
+    assert "X509v3 Basic Constraints: critical\nCA:TRUE" in told("x509", authority)
+    issued = certificates.issued(policy(**WHOLE), key().public_key(), authority, key("RSA"), NOW_MS)
+    for name, der in (("ca", authority), ("leaf", issued)):
+        (tmp_path / name).write_text(run("openssl", "x509", "-inform", "DER", octets=der))
+    run(
+        "openssl",
+        "verify",
+        "-x509_strict",
+        "-CAfile",
+        tmp_path / "ca",
+        "-purpose",
+        "sslserver",
+        tmp_path / "leaf",
+    )
+    assert certificate_reading.facts(issued).public_key_der == public_der(key())
+
+
+@given(st.lists(st.sampled_from(KEY_USAGES), unique=True), st.booleans())
+def test_any_key_usage_can_be_asked_for(usages: list[str], ca: bool) -> None:
+    """Azure takes decipherOnly by itself, and its clients' tests ask for it."""
+    asked = policy(key_usage=usages, basic_constraints={"ca": ca}, ekus=[])
+    said = certificate_reading.x509_props(certificates.self_signed(asked, key(), NOW_MS))
+    assert said["key_usage"] == [usage for usage in KEY_USAGES if usage in usages]
+    assert said["basic_constraints"] == {"ca": ca}
+    assert said["ekus"] == []
+
+
+@pytest.mark.parametrize(
+    ("x509_props", "field"),
+    [
+        ({"subject": "C=USA"}, "subject"),
+        ({"subject": "CN=" + "x" * 65}, "subject"),
+        ({"subject": ", ".join(["OU=" + "x" * 60] * 4)}, "subject"),
+        ({"subject": "CN="}, "subject"),
+        ({"sans": {"emails": ["A <a@example.com>"]}}, "sans"),
+        ({"sans": {"upns": ["\ud800"]}}, "sans"),
+    ],
+)
+def test_names_that_no_certificate_takes_are_refused(x509_props: dict[str, Any], field: str) -> None:
+    with pytest.raises(InvalidField) as refused:
+        certificates.signing_request(policy(**x509_props), key())
+    assert refused.value.metadata["field"] == f"policy.x509_props.{field}"
+
+
+TEXTS = st.lists(st.text(min_size=1, max_size=20), max_size=2)
+SANS = st.fixed_dictionaries(dict.fromkeys(("dns_names", "emails", "upns", "uris"), TEXTS))
+
+
+@given(st.text(max_size=30), SANS)
+def test_whatever_is_asked_for_is_issued_or_refused(subject: str, sans: dict[str, list[str]]) -> None:
+    try:
+        asked = policies.of_document({"x509_props": {"subject": f'CN="{subject}"', "sans": sans}})
+        certificates.self_signed(asked, key(), NOW_MS)
+    except InvalidField as refused:
+        assert refused.metadata["field"].startswith("policy.x509_props")

@@ -1,0 +1,51 @@
+"""Rotations that are due, while a pool is full and afterwards."""
+
+from __future__ import annotations
+
+import threading
+from types import SimpleNamespace
+
+import pytest
+
+from hsm_pool.errors import LimitExceeded
+from hsm_pool.partition.core.objects.rotation import RotationDue
+from hsm_pool.partition.runtime.jobs import scheduled_work
+from hsm_pool.partition.runtime.jobs.scheduled_work import DueWork
+
+
+@pytest.mark.parametrize(
+    "error", [LimitExceeded("the keys of a pool take at most 512 MiB: purge some"), ValueError("unforeseen")]
+)
+def test_a_key_is_rotated_once_that_is_possible_again(
+    monkeypatch: pytest.MonkeyPatch, error: Exception
+) -> None:
+    """Not tried in each pass meanwhile, which makes a key each time; but tried again. No partition ends."""
+    newest = SimpleNamespace(key_id="signer", version_id="0" * 32)
+    submitted: list[float] = []
+    clock = [1_000.0]
+
+    def submit(*_: object) -> None:
+        submitted.append(clock[0])
+        if clock[0] < 1_500:
+            raise error
+
+    replica = SimpleNamespace(
+        index=0,
+        keys=SimpleNamespace(pool_id="pool"),
+        state=None,
+        condition=threading.Condition(),
+        lease_remaining=lambda: 1.0,
+        is_housekeeper=lambda: True,
+        agreed_time_ms=lambda: 1,
+    )
+    monkeypatch.setattr(scheduled_work, "boot_time", lambda: clock[0], raising=False)
+    monkeypatch.setattr(
+        scheduled_work.core_rotation, "due_work", lambda *_: ([RotationDue("signer", newest)], "")
+    )
+    monkeypatch.setattr(scheduled_work.vaults, "due", lambda *_: [])
+    monkeypatch.setattr(scheduled_work, "rotation", lambda *_: newest)
+    work = DueWork(None, replica, SimpleNamespace(submit=submit), None)  # type: ignore[arg-type]
+    for now in (1_000.0, 1_001.0, 1_600.0, 4_700.0):
+        clock[0] = now
+        work._pass()
+    assert submitted == [1_000.0, 4_700.0]

@@ -1,0 +1,583 @@
+"""External keys at one partition, against an external key manager on this machine, well-behaved or not."""
+
+from __future__ import annotations
+
+import os
+import socket
+import ssl
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import rsa
+
+from hsm_pool import limits
+from hsm_pool.errors import (
+    AlgorithmNotSupported,
+    DecryptionFailed,
+    ExternalKeyManagerExists,
+    ExternalKeyManagerMissing,
+    ExternalKeyManagerRefused,
+    ExternalKeyManagerUnavailable,
+    InvalidField,
+    KeyNotUsable,
+    LimitExceeded,
+    MHSMError,
+    NotFresh,
+    OperationNotPermitted,
+    Overloaded,
+    PayloadTooLarge,
+    PermissionDenied,
+)
+from hsm_pool.node.provisioning.pki import Authority
+from hsm_pool.partition.backup import contents
+from hsm_pool.partition.backup.contents import StoredKey
+from hsm_pool.partition.core.commands import (
+    ChangeExternalKeyManager,
+    UpdateKeyVersion,
+    UpdateRotationPolicy,
+)
+from hsm_pool.partition.core.keys import host_names
+from hsm_pool.partition.core.model import (
+    EXTERNAL_ENDPOINTS,
+    KeyOperation,
+    KeyVersionRecord,
+    RotationPolicy,
+    principal_name,
+)
+from hsm_pool.partition.core.objects import lifecycle
+from hsm_pool.partition.services.external_keys import external_key_identity, external_key_proxy
+from hsm_pool.partition.services.external_keys.external_endpoints import ExternalEndpoints
+from hsm_pool.partition.services.external_keys.external_keys import Connection, ExternalKeys
+from hsm_pool.partition.services.keys.crypto import Crypto, Use
+from hsm_pool.partition.services.keys.key_creation import NewVersion
+from hsm_pool.partition.services.pipeline.call import Call, KeyReference
+from hsm_pool.partition.services.pipeline.mutations import Request
+from hsm_pool.partition.store import codec
+from hsm_pool.tools.external_key_manager.server import ExternalKeyManager, Key
+from tests.expensive_inputs.certificates import diffie_hellman_certificate
+from tests.support.core_commands import create
+from tests.support.served import Served, call_of
+
+pytestmark = pytest.mark.slow
+
+USER, ADMINISTRATOR = "client/user", "client/administrator"
+SECRET = b"key to wrap, of 32 octets long.."
+SERVICE = "/mhsm.external_keys.v1.ExternalKeyManagerService/"
+
+
+@pytest.fixture(autouse=True)
+def patience(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A busy machine is not what is tested; who is slow on purpose is slower."""
+    monkeypatch.setattr(limits, "EXTERNAL_KEY_ANSWER_SECONDS", 20.0)
+    monkeypatch.setattr(limits, "EXTERNAL_KEY_CONNECT_SECONDS", 20.0)
+
+
+class Pool:
+    """One partition that may reach an external key manager, and who calls it."""
+
+    def __init__(self) -> None:
+        self.served = Served()
+        self.served.give(USER, "Crypto User", "/")
+        self.served.give(ADMINISTRATOR, "Administrator", "/")
+        self.settings = SimpleNamespace(external_key_manager=None, pool_id=self.served.serving.keys.pool_id)
+        self.partition: Any = SimpleNamespace(serving=lambda: self.served.serving, settings=self.settings)
+        self.keys = ExternalKeys(self.partition)
+        self.crypto = Crypto(self.partition, self.keys)
+
+    def connect(self, host: str, authority: bytes, *, anew: bool = True, **more: str) -> None:
+        self.settings.external_key_manager = host
+        call = call_of(ADMINISTRATOR, SERVICE + "CreateEkmConnection")
+        self.keys.connect(call, Connection(host, [authority], **more), anew=anew)
+
+    def create(self, name: str, external_key_id: str, vault: str = "") -> KeyVersionRecord:
+        call = call_of(USER, "/mhsm.keys.v1.KeyService/CreateKey")
+        call.vault = vault
+        made: list[Any] = []
+        request: Request[Any] = Request(lambda: None, b"", made.append, lambda _: b"", lambda _: made[-1])
+        self.keys.create(call, NewVersion(KeyReference(name), external_key_id=external_key_id), request)
+        version: KeyVersionRecord = made[-1].version
+        return version
+
+    def wrap(self, name: str, algorithm: str, *keys: bytes) -> list[bytes]:
+        call = call_of(USER, "/mhsm.crypto.v1.CryptoService/WrapKey")
+        return self.crypto.wrap_key(call, Use(KeyReference(name), algorithm), keys or (SECRET,)).results
+
+    def unwrap(self, name: str, algorithm: str, *keys: bytes) -> list[bytes]:
+        call = call_of(USER, "/mhsm.crypto.v1.CryptoService/UnwrapKey")
+        return self.crypto.unwrap_key(call, Use(KeyReference(name), algorithm), keys).results
+
+
+@pytest.fixture
+def pool() -> Pool:
+    return Pool()
+
+
+@pytest.fixture(scope="module")
+def external() -> dict[str, Key]:
+    return {"aes": os.urandom(32), "rsa": rsa.generate_private_key(65_537, 2048)}
+
+
+@pytest.fixture
+def manager(pool: Pool, external: dict[str, Key]) -> Iterator[ExternalKeyManager]:
+    """One that the pool is connected to, and that knows the pool by what the pool says."""
+    known = pool.keys.client_certificate(call_of(ADMINISTRATOR, SERVICE + "GetEkmCertificate"))
+    with ExternalKeyManager(dict(external), known.ca_certificates, known.subject_common_name) as running:
+        pool.connect(running.host, running.server_ca_certificate)
+        yield running
+
+
+def asked(
+    manager: ExternalKeyManager, monkeypatch: pytest.MonkeyPatch, meanwhile: Callable[[], None]
+) -> None:
+    """Have something happen while the external key manager wraps, for the first time."""
+    answer, done = manager.answer, list[None]()
+
+    def answered(path: str, question: Mapping[str, Any]) -> Mapping[str, Any]:
+        if path.endswith("wrapkey") and not done:
+            done.append(meanwhile())
+        return answer(path, question)
+
+    monkeypatch.setattr(manager, "answer", answered)
+
+
+@pytest.mark.parametrize(
+    ("key", "algorithm"),
+    [("aes", "A256KW"), ("aes", "A256KWP"), ("rsa", "RSA-OAEP"), ("rsa", "RSA-OAEP-256")],
+)
+def test_a_key_is_used_where_it_lies(
+    pool: Pool, manager: ExternalKeyManager, external: dict[str, Key], key: str, algorithm: str
+) -> None:
+    """G3: nothing of its material is in the pool."""
+    made = pool.create("a", key)
+    assert (made.external_key_id, made.key_operations) == (
+        key,
+        (KeyOperation.WRAP_KEY, KeyOperation.UNWRAP_KEY),
+    )
+    (wrapped,) = pool.wrap("a", algorithm)
+    assert pool.unwrap("a", algorithm, wrapped) == [SECRET]
+    assert len(pool.served.serving.open_material(made)) == 0
+    kind, body = codec.encode(made)
+    assert codec.decode(kind, body) == made
+    record = pool.served.replica.state.get(("key", "a"))
+    backup = contents.take(pool.served.serving.keys, [StoredKey(cast("Any", record), (made,))])
+    (restored,) = contents.put_back(pool.served.serving.keys, backup)
+    assert cast("StoredKey", restored).versions[0].external_key_id == key
+    manager.keys.clear()
+    with pytest.raises(ExternalKeyManagerRefused, match="404, KeyNotFound"):
+        pool.unwrap("a", algorithm, wrapped)
+
+
+def test_nothing_leaves_that_a_change_meanwhile_forbids(
+    pool: Pool, manager: ExternalKeyManager, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """G2: key, roles and connection are looked at again when the external key manager has answered."""
+    pool.create("a", "aes")
+    replica, state = pool.served.replica, pool.served.replica.state
+
+    def disable() -> None:
+        pool.served.do(UpdateKeyVersion(2_000, "a", enabled=False))
+
+    def disconnect() -> None:
+        pool.served.do(ChangeExternalKeyManager(None, must_exist=True))
+
+    def take_the_role() -> None:
+        state.apply({principal_name(USER): None})
+
+    changes: list[tuple[Callable[[], None], type[MHSMError]]] = [
+        (disable, KeyNotUsable),
+        (disconnect, NotFresh),
+        (take_the_role, PermissionDenied),
+    ]
+    for change, refusal in changes:
+        before = {name: state.get(name) for name in state.names()}
+
+        def meanwhile(change: Callable[[], None] = change) -> None:
+            change()
+            replica.head = replace(replica.head)  # the chain goes on
+
+        asked(manager, monkeypatch, meanwhile)
+        with pytest.raises(refusal):
+            pool.wrap("a", "A256KW")
+        state.apply(before)
+        replica.head = replace(replica.head)
+        assert pool.wrap("a", "A256KW")
+
+
+def test_all_else_is_refused_in_words(pool: Pool, manager: ExternalKeyManager) -> None:
+    """G8: what only a key of the pool does, and an external key that becomes one or was none."""
+    pool.create("a", "aes")
+    pool.served.do(create("own", 1))
+    use = Use(KeyReference("a"), "A256GCM")
+    with pytest.raises(OperationNotPermitted, match="only wrapKey, unwrapKey"):
+        pool.crypto.sign(call_of(USER, "/mhsm.crypto.v1.CryptoService/Sign"), use, [bytes(32)])
+    with pytest.raises(AlgorithmNotSupported, match="A256KW and A256KWP"):
+        pool.wrap("a", "CKM_AES_KEY_WRAP")
+    with pytest.raises(OperationNotPermitted, match="cannot rotate key"):
+        lifecycle.rotatable_version(pool.served.replica.state, "a")
+    with pytest.raises(OperationNotPermitted, match="cannot rotate key"):
+        pool.served.do(UpdateRotationPolicy(2_000, "a", RotationPolicy(time_after_create="P30D")))
+    with pytest.raises(OperationNotPermitted, match="is stored in the external key manager"):
+        pool.served.do(create("a", 2))
+    with pytest.raises(OperationNotPermitted, match="is stored in the pool"):
+        pool.create("own", "aes")
+    with pytest.raises(InvalidField, match="only the wrap and unwrap operations"):
+        pool.served.do(UpdateKeyVersion(2_000, "a", key_operations=(KeyOperation.ENCRYPT,)))
+    with pytest.raises(DecryptionFailed):
+        pool.unwrap("a", "A256KW", b"not what was wrapped")
+    with pytest.raises(PayloadTooLarge):
+        pool.wrap("a", "A256KW", *[SECRET] * (limits.EXTERNAL_KEY_ITEMS_MAX + 1))
+    with pytest.raises(PayloadTooLarge):
+        pool.wrap("a", "A256KW", bytes(limits.WRAPPED_KEY_BYTES_MAX + 8))
+    with pytest.raises(InvalidField, match="external keys are not supported in a vault"):
+        pool.create("b", "aes", vault="kv1")
+    for name in ("", "a/b", "a" * 65, "../info"):
+        with pytest.raises(InvalidField, match="external key id"):
+            pool.create("b", name)
+
+
+def test_a_pool_has_one_connection(pool: Pool, manager: ExternalKeyManager) -> None:
+    """Made once, replaced and deleted only where there is one; without it no external key is used."""
+    authority = manager.server_ca_certificate
+    pool.create("a", "aes")
+    with pytest.raises(ExternalKeyManagerExists):
+        pool.connect(manager.host, authority)
+    pool.connect(manager.host, authority, anew=False, path_prefix="/api/v1")
+    assert pool.wrap("a", "A256KW")
+    call = call_of(ADMINISTRATOR, SERVICE + "DeleteEkmConnection")
+    assert pool.keys.disconnect(call).path_prefix == "/api/v1"
+    for refused in (
+        lambda: pool.keys.disconnect(call),
+        lambda: pool.connect(manager.host, authority, anew=False),
+        lambda: pool.wrap("a", "A256KW"),
+        lambda: pool.create("b", "aes"),
+    ):
+        with pytest.raises(ExternalKeyManagerMissing):
+            refused()
+
+
+def test_only_the_host_that_the_operator_named_is_reached(pool: Pool, manager: ExternalKeyManager) -> None:
+    """G8: whoever may set up the connection cannot send partitions anywhere else."""
+    authority, host = manager.server_ca_certificate, manager.host
+    connection = Connection("other.example.com", [authority])
+    call = call_of(ADMINISTRATOR, SERVICE + "UpdateEkmConnection")
+    with pytest.raises(InvalidField, match=f"may reach is {host}"):
+        pool.keys.connect(call, connection, anew=False)
+    for allowed, words in ((None, "mhsm up --external-key-manager"), ("other:1", "may reach is other:1")):
+        pool.settings.external_key_manager = allowed
+        with pytest.raises(InvalidField, match=words):
+            pool.keys.connect(call, Connection(host, [authority]), anew=False)
+        with pytest.raises(ExternalKeyManagerMissing, match=words):
+            pool.create("a", "aes")
+
+
+def test_the_connection_may_use_a_private_endpoint(pool: Pool, manager: ExternalKeyManager) -> None:
+    """It is a name for the host, kept for as long as the connection uses it."""
+    endpoints = ExternalEndpoints(pool.partition)
+    call = call_of(ADMINISTRATOR, SERVICE + "CreateEkmPrivateEndpoint")
+    made = endpoints.create(call, "near", manager.host)
+    assert endpoints.change_of(call, made.job_id) == made
+    pool.keys.connect(
+        call, Connection("near", [manager.server_ca_certificate], private_endpoint=True), anew=False
+    )
+    pool.create("a", "aes")
+    assert pool.wrap("a", "A256KW")
+    record = pool.served.replica.state.get(EXTERNAL_ENDPOINTS)
+    assert record
+    assert codec.decode(*codec.encode(record)) == record
+    with pytest.raises(ExternalKeyManagerExists, match="is in use by"):
+        endpoints.delete(call, "near")
+    with pytest.raises(ExternalKeyManagerExists):
+        endpoints.create(call, "near", manager.host)
+    with pytest.raises(InvalidField, match="may reach is"):
+        endpoints.create(call, "far", "other.example.com")
+    for name in ("", "-a", "a" * 25, "a.b"):
+        with pytest.raises(InvalidField, match="1-24"):
+            endpoints.create(call, name, manager.host)
+    endpoints.create(call, "second", manager.host)
+    with pytest.raises(LimitExceeded):
+        endpoints.create(call, "third", manager.host)
+    pool.connect(manager.host, manager.server_ca_certificate, anew=False)
+    endpoints.delete(call, "near")
+    assert [found.name for found in endpoints.all(call)] == ["second"]
+    for missing in (
+        lambda: endpoints.delete(call, "near"),
+        lambda: endpoints.get(call, "near"),
+        lambda: endpoints.change_of(call, "0" * 32),
+        lambda: pool.keys.connect(
+            call, Connection("near", [manager.server_ca_certificate], private_endpoint=True), anew=False
+        ),
+    ):
+        with pytest.raises(ExternalKeyManagerMissing):
+            missing()
+
+
+@pytest.mark.parametrize(
+    ("more", "field"),
+    [
+        ({"host": "localhost/path"}, "host"),
+        ({"host": "user@localhost"}, "host"),
+        ({"host": "127.0.0.1"}, "host"),
+        ({"host": ""}, "host"),
+        ({"path_prefix": "/a/../b"}, "path_prefix"),
+        ({"path_prefix": "/a?b"}, "path_prefix"),
+        ({"path_prefix": "/" + "a" * 64}, "path_prefix"),
+        ({"server_subject_common_name": "a\r\nb"}, "server_subject_common_name"),
+        ({"server_ca_certificates": [diffie_hellman_certificate()]}, "server_ca_certificates"),
+        ({"server_ca_certificates": []}, "server_ca_certificates"),
+        ({"server_ca_certificates": [b"no certificate"]}, "server_ca_certificates"),
+        ({"server_ca_certificates": [bytes(100_000)]}, "server_ca_certificates"),
+    ],
+)
+def test_a_connection_that_cannot_be_is_refused_by_its_field(
+    pool: Pool, manager: ExternalKeyManager, more: dict[str, Any], field: str
+) -> None:
+    """G8: and nothing is changed."""
+    before = pool.keys.connection(call_of(ADMINISTRATOR, SERVICE + "GetEkmConnection"))
+    given = {"host": manager.host, "server_ca_certificates": [manager.server_ca_certificate], **more}
+    call = call_of(ADMINISTRATOR, SERVICE + "UpdateEkmConnection")
+    with pytest.raises(InvalidField) as refused:
+        pool.keys.connect(call, Connection(**given), anew=False)
+    assert refused.value.metadata == {"field": field}
+    assert pool.keys.connection(call_of(ADMINISTRATOR, SERVICE + "GetEkmConnection")) is before
+
+
+@pytest.mark.parametrize(
+    ("text", "endpoint"),
+    [
+        ("localhost", ("localhost", 443)),
+        ("Keys.Example.com:8443", ("keys.example.com", 8443)),
+        ("1-a.xn--p1ai", ("1-a.xn--p1ai", 443)),
+        *(
+            (text, None)
+            for text in (
+                "127.0.0.1",
+                "127.1",
+                "0x7f000001",
+                "2130706433",
+                "[::1]",
+                "::1",
+                "a:b",
+                "a:",
+                "a:0",
+                "a:99999",
+                "a:1:2",
+                "a b",
+                "a\n",
+                "a..b",
+                ".a",
+                "-a",
+                "a_b",
+                "https://a",
+                "a/",
+                "a#",
+                "a%00",
+                "ä.example",
+                "a" * 64,
+                "a." * 127 + "a",
+            )
+        ),
+    ],
+)
+def test_a_host_is_a_name_and_nothing_else(text: str, endpoint: tuple[str, int] | None) -> None:
+    """G8: no address in any spelling, no user, no path."""
+    if endpoint:
+        assert host_names.endpoint(text) == endpoint
+    else:
+        with pytest.raises(InvalidField):
+            host_names.endpoint(text)
+
+
+def test_all_partitions_show_the_same_authority(pool: Pool) -> None:
+    """It follows from the pool's keys: with a new epoch of theirs comes another one, for new connections."""
+    keys = pool.served.serving.keys
+    first, again = (external_key_identity.authority(keys, 1) for _ in range(2))
+    assert first == again
+    newer = external_key_identity.authority(keys.with_epoch(2), 2)
+    assert newer.public_key() != first.public_key()
+    first.verify_directly_issued_by(first)
+
+
+# -- who answers badly --------------------------------------------------------------------
+
+
+class Misbehaving:
+    """A TLS server on this machine that does with each connection whatever it is told."""
+
+    def __init__(self, directory: Path, behave: Callable[[ssl.SSLSocket], None]) -> None:
+        authority = Authority("misbehaving")
+        certificate = x509.load_pem_x509_certificate(authority.certificate_pem)
+        self.authority = certificate.public_bytes(serialization.Encoding.DER)
+        identity = directory / "identity.pem"
+        identity.write_bytes(b"".join(authority.issue("urn:misbehaving", server=True)))
+        self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        self._context.load_cert_chain(identity)
+        self._behave = behave
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self.host = f"localhost:{self._listener.getsockname()[1]}"
+        self.over = threading.Event()
+        threading.Thread(target=self._serve, daemon=True).start()
+
+    def _serve(self) -> None:
+        while True:
+            try:
+                plain, _ = self._listener.accept()
+            except OSError:
+                return
+            threading.Thread(target=self._answer, args=(plain,), daemon=True).start()
+
+    def _answer(self, plain: socket.socket) -> None:
+        try:
+            with self._context.wrap_socket(plain, server_side=True) as connection:
+                connection.recv(65_536)
+                self._behave(connection)
+        except OSError:
+            pass
+
+    def close(self) -> None:
+        self.over.set()
+        self._listener.close()
+
+
+@contextmanager
+def misbehaving(
+    directory: Path, behave: Callable[[Misbehaving, ssl.SSLSocket], None]
+) -> Iterator[Misbehaving]:
+    server = Misbehaving(directory, lambda connection: behave(server, connection))
+    try:
+        yield server
+    finally:
+        server.close()
+
+
+def says(octets: bytes) -> Callable[[Misbehaving, ssl.SSLSocket], None]:
+    return lambda _, connection: connection.sendall(octets)
+
+
+def is_silent(server: Misbehaving, _: ssl.SSLSocket) -> None:
+    server.over.wait(60)
+
+
+def drips(server: Misbehaving, connection: ssl.SSLSocket) -> None:
+    """Send one header byte at a time, for far longer than the pool may wait."""
+    connection.sendall(b"HTTP/1.1 200 OK\r\nX: ")
+    for _ in range(1000):
+        if server.over.wait(0.02):
+            return
+        connection.sendall(b"x")
+
+
+def http(status: str, body: bytes) -> bytes:
+    return b"HTTP/1.1 %s\r\nContent-Length: %d\r\n\r\n%s" % (status.encode(), len(body), body)
+
+
+@pytest.mark.parametrize(
+    ("behave", "refusal", "words"),
+    [
+        (is_silent, ExternalKeyManagerUnavailable, "not respond in time"),
+        (drips, ExternalKeyManagerUnavailable, "not respond in time"),
+        (says(b""), ExternalKeyManagerUnavailable, "not a valid external key manager"),
+        (says(b"\x00\xff" * 100), ExternalKeyManagerUnavailable, "not a valid external key manager"),
+        (says(b"x" * 200_000), ExternalKeyManagerUnavailable, "too long"),
+        (says(http("200 OK", b"[1]")), ExternalKeyManagerUnavailable, "not a valid external key manager"),
+        (says(http("200 OK", b"{}")), ExternalKeyManagerUnavailable, "EKM proxy API"),
+        (says(http("200 OK", b'{"api_version":1}')), ExternalKeyManagerUnavailable, "EKM proxy API"),
+        (says(http("302 Found", b"{}")), ExternalKeyManagerUnavailable, "not a valid external key manager"),
+        (says(http("503 Later", b"")), ExternalKeyManagerUnavailable, "503"),
+        (says(http("429 Later", b"{}")), ExternalKeyManagerUnavailable, "429"),
+        (says(http("403 No", b'{"code":"KeyDisabled"}')), ExternalKeyManagerRefused, "403, KeyDisabled"),
+        (says(http("403 No", b'{"code":"<b>\\n"}')), ExternalKeyManagerRefused, "403, no code"),
+    ],
+)
+def test_who_answers_badly_gives_a_typed_error(
+    pool: Pool,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    behave: Callable[[Misbehaving, ssl.SSLSocket], None],
+    refusal: type[MHSMError],
+    words: str,
+) -> None:
+    """G8: definite, since a question changes nothing; whoever is slow holds no thread."""
+    if behave in (is_silent, drips):
+        monkeypatch.setattr(limits, "EXTERNAL_KEY_ANSWER_SECONDS", 0.25)
+    with misbehaving(tmp_path, behave) as server:
+        pool.connect(server.host, server.authority)
+        with pytest.raises(refusal, match=words) as refused:
+            pool.keys.check(call_of(ADMINISTRATOR, SERVICE + "CheckEkmConnection"))
+    assert refused.value.definite
+
+
+def test_who_is_not_certified_or_not_there_gives_a_typed_error(
+    pool: Pool, manager: ExternalKeyManager, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """G8: another authority, another name, nobody at the port, and a name that nobody resolves in time."""
+    check = call_of(ADMINISTRATOR, SERVICE + "CheckEkmConnection")
+    assert pool.keys.check(check)["api_version"] == external_key_proxy.API_VERSION
+    other = x509.load_pem_x509_certificate(Authority("other").certificate_pem)
+    pool.connect(manager.host, other.public_bytes(serialization.Encoding.DER), anew=False)
+    with pytest.raises(ExternalKeyManagerUnavailable, match="certificate is not accepted"):
+        pool.keys.check(check)
+    authority = manager.server_ca_certificate
+    pool.connect(manager.host, authority, anew=False, server_subject_common_name="other")
+    with pytest.raises(ExternalKeyManagerUnavailable, match="does not match server_subject_common_name"):
+        pool.keys.check(check)
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        free = taken.getsockname()[1]
+    pool.connect(f"localhost:{free}", authority, anew=False)
+    with pytest.raises(ExternalKeyManagerUnavailable, match="no connection"):
+        pool.keys.check(check)
+    release = threading.Event()
+    monkeypatch.setattr(limits, "EXTERNAL_KEY_CONNECT_SECONDS", 0.05)
+    monkeypatch.setattr(external_key_proxy.socket, "getaddrinfo", lambda *_, **__: release.wait(60) and [])
+    before = threading.active_count()
+    for _ in range(5):
+        with pytest.raises(ExternalKeyManagerUnavailable, match="in time"):
+            pool.keys.check(check)
+    assert threading.active_count() <= before + 1
+    release.set()
+
+
+def test_calls_that_wait_for_it_take_nobody_elses_place(
+    pool: Pool, manager: ExternalKeyManager, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """G8: so many may wait, each with its place given away; the next is refused at once."""
+    pool.create("a", "aes")
+    arrived, release = threading.Semaphore(0), threading.Event()
+    paused: list[str] = []
+    answer = manager.answer
+
+    def slow(path: str, question: Mapping[str, Any]) -> Mapping[str, Any]:
+        arrived.release()
+        release.wait(60)
+        return answer(path, question)
+
+    monkeypatch.setattr(manager, "answer", slow)
+    place = SimpleNamespace(pause=lambda: paused.append("pause"), resume=lambda: paused.append("resume"))
+
+    def wrap() -> None:
+        call: Call = call_of(USER, "/mhsm.crypto.v1.CryptoService/WrapKey")
+        call.deadline = call.deadline._replace(place=cast("Any", place))
+        pool.crypto.wrap_key(call, Use(KeyReference("a"), "A256KW"), (SECRET,))
+
+    threads = [threading.Thread(target=wrap) for _ in range(limits.EXTERNAL_KEY_CALLS_MAX)]
+    for thread in threads:
+        thread.start()
+    try:
+        for _ in threads:
+            assert arrived.acquire(timeout=60)
+        assert paused == ["pause"] * len(threads)
+        with pytest.raises(Overloaded):
+            pool.wrap("a", "A256KW")
+    finally:
+        release.set()
+        for thread in threads:
+            thread.join(60)
+    assert paused.count("resume") == len(threads)
+    assert pool.wrap("a", "A256KW")

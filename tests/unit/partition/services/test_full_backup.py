@@ -1,0 +1,130 @@
+"""G1: all that one pool holds comes back in another one, part by part, batch by batch."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+
+from hsm_pool import limits
+from hsm_pool.common.secret import SecretBytes
+from hsm_pool.partition.backup import contents
+from hsm_pool.partition.core.commands import (
+    AdvanceRestore,
+    Command,
+    CommitRestore,
+    CreateVault,
+    StageRecords,
+    StartRestore,
+)
+from hsm_pool.partition.core.model import (
+    RESTORE,
+    AccessPolicy,
+    CertificateRecord,
+    Curve,
+    KeyRecord,
+    KeyReleasePolicy,
+    KeyType,
+    KeyVersionRecord,
+    PendingCertificate,
+    PrincipalRecord,
+    Record,
+    RestoreRecord,
+    RoleAssignment,
+    RoleDefinitionRecord,
+    RotationPolicy,
+    SealedMaterial,
+    VaultRecord,
+    name_of,
+    stored_bytes,
+)
+from hsm_pool.partition.core.objects import lifecycle
+from hsm_pool.partition.core.state import Overlay, State
+from hsm_pool.partition.services.admin.backups import all_keys
+from hsm_pool.partition.store import vault_authority
+from hsm_pool.partition.store.sealing import PoolKeys, open_version, seal_material
+
+KIND = KeyType.OCT, Curve.NONE, 0
+SEALED = SealedMaterial(1, b"", b"")
+HERE, THERE = (PoolKeys.generate(pool * 32, 1, SecretBytes(os.urandom(32))) for pool in "ab")
+
+
+def key(key_id: str, versions: int = 1, octets: int = 32, **facts: object) -> list[Record]:
+    """Return a key, or what else a vault holds, with material of its own in each version."""
+    ids = tuple(f"{number:032x}" for number in range(versions))
+    policy = KeyReleasePolicy(b"{}", immutable=True)
+    made = [
+        KeyVersionRecord(key_id, one, *KIND, b"p", (), True, 1, 2, 3, 4, True, {"a": "b"}, SEALED, policy)
+        for one in ids
+    ]
+    sealed = (seal_material(HERE, key_id, one, *KIND, SecretBytes(os.urandom(octets))) for one in ids)
+    return [
+        KeyRecord(key_id, ids, **facts),  # type: ignore[arg-type]
+        *(replace(one, sealed_material=material) for one, material in zip(made, sealed, strict=True)),
+    ]
+
+
+def everything() -> list[Record]:
+    """Return records of all kinds, and some of the largest."""
+    waits = PendingCertificate("r", f"{1:032x}", "inProgress")
+    pending, *versions = key("kv1/certificates/web", 2, certificate=CertificateRecord("{}", 1, 2, waits))
+    assert isinstance(pending, KeyRecord)
+    vault = VaultRecord(
+        "kv1",
+        1,
+        7,
+        True,
+        False,
+        (AccessPolicy("client/a", ("keys/get",)),),
+        ("10.0.0.0/8",),
+        "[]",
+        {"ours": "{}"},
+    )
+    role = RoleAssignment("n", "group", "role", "/vaults/kv1")
+    return [
+        *key("a", 3, rotation_policy=RotationPolicy("P30D", "", "P90D", 1, 2)),
+        *key("deleted", deleted_time_ms=5, scheduled_purge_time_ms=6),
+        *(record for number in range(300) for record in key(f"kv1/secrets/s{number}", 2, 1_000)),
+        *key("kv1/secrets/many", limits.VAULT_VERSIONS_MAX),
+        *key("kv1/secrets/large", 40, limits.CERTIFICATE_BYTES_MAX),
+        replace(pending, version_ids=pending.version_ids[:1]),
+        *versions,
+        vault_authority.with_secret(HERE, vault, SecretBytes(os.urandom(32))),
+        VaultRecord("kv2", 1, resource="{}", deleted_time_ms=5, scheduled_purge_time_ms=6),
+        PrincipalRecord("group", (role,)),
+        RoleDefinitionRecord("role", "name", "", ("keys/read/action",), ()),
+    ]
+
+
+def opened(keys: PoolKeys, record: Record | None) -> object:
+    """Return a record with what is sealed in it in the open."""
+    if isinstance(record, KeyVersionRecord):
+        return replace(record, sealed_material=SEALED), open_version(keys, record).reveal()
+    if isinstance(record, VaultRecord):
+        return replace(record, authority=None), vault_authority.secret_of(keys, record).reveal()
+    return record
+
+
+def test_a_full_backup_brings_back_all_that_a_pool_held_and_nothing_else() -> None:
+    held = State((name_of(record), record) for record in everything())
+    assigned = [contents.StoredAccess(record) for record in held.access_records()]
+    parts = contents.into_parts([*all_keys(held), *assigned])
+    state = State()
+
+    def do(command: Command) -> None:
+        changes = lifecycle.apply(command, Overlay(state)).changes
+        assert sum(stored_bytes(one) for one in changes.values() if one) <= limits.TRANSACTION_BYTES_MAX
+        state.apply(changes)
+
+    do(CreateVault(VaultRecord("gone", 1)))
+    do(StartRestore("r", b"m", len(parts)))
+    for index, part in enumerate(parts):
+        plaintext = contents.take(HERE, part)
+        assert len(plaintext.reveal()) < limits.BACKUP_PART_BYTES_MAX
+        batches = contents.into_batches(contents.put_back(THERE, plaintext))
+        for number, batch in enumerate(batches, start=1):
+            do(StageRecords("r", index, batch, last=number == len(batches)))
+    do(CommitRestore("r"))
+    while isinstance(restore := state.get(RESTORE), RestoreRecord) and not restore.phase.over:
+        do(AdvanceRestore("r"))
+    found = {name: opened(THERE, state.get(name)) for name in state.names() if name != RESTORE}
+    assert found == {name: opened(HERE, held.get(name)) for name in held.names()}

@@ -1,0 +1,172 @@
+"""What operations promise whatever wire they are called by."""
+
+from __future__ import annotations
+
+import json
+import time
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from hsm_pool import limits
+from hsm_pool.common.secret import SecretBytes
+from hsm_pool.errors import (
+    KeySoftDeleted,
+    LimitExceeded,
+    PayloadTooLarge,
+    PermissionDenied,
+    Unauthenticated,
+)
+from hsm_pool.partition.api.grpc import crypto_service
+from hsm_pool.partition.api.grpc.crypto_service import CryptoService
+from hsm_pool.partition.backup import contents
+from hsm_pool.partition.backup.bundle import Domain
+from hsm_pool.partition.core.commands import CreateVault, DeleteKey, UpdateVault
+from hsm_pool.partition.core.model import (
+    RESTORE,
+    AccessPolicy,
+    CertificateRecord,
+    Curve,
+    KeyOperation,
+    KeyRecord,
+    KeyType,
+    KeyVersionRecord,
+    RestorePhase,
+    RestoreRecord,
+    SealedMaterial,
+    VaultRecord,
+    name_of,
+)
+from hsm_pool.partition.crypto.key_generation import generate
+from hsm_pool.partition.deadline import Deadline
+from hsm_pool.partition.services.admin.backups import Backups
+from hsm_pool.partition.services.keys.crypto import Crypto
+from hsm_pool.partition.services.pipeline import call as call_module
+from hsm_pool.partition.services.pipeline.call import KeyReference
+from hsm_pool.partition.services.pipeline.pipeline import RoleGate
+from hsm_pool.partition.store.chain import Head
+from hsm_pool.partition.store.committer import Mutation
+from mhsm.crypto.v1 import crypto_pb2
+from tests.support.served import Served, call_of
+
+WHO = "client/somebody"
+
+
+def test_a_batch_that_is_too_large_is_refused_before_its_items_are_looked_at(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """G8: a message holds 150,000 empty items, which would cost a partition seconds that renew its lease."""
+    served = Served()
+    served.give(WHO, "Crypto User", "/")
+    served.hold("a", generate(KeyType.OCT, Curve.NONE, 256), (KeyOperation.ENCRYPT,))
+    partition: Any = SimpleNamespace(serving=lambda: served.serving)
+    nothing = cast("Any", None)
+    service = CryptoService(Crypto(partition), nothing, nothing)
+    looked_at: list[object] = []
+    monkeypatch.setattr(crypto_service, "Plaintext", lambda *fields: looked_at.append(fields))
+    items = [crypto_pb2.Plaintext()] * (limits.BATCH_ITEMS_MAX + 1)
+    request = crypto_pb2.EncryptRequest(name="keys/a", algorithm="A256GCM", items=items)
+    with pytest.raises(PayloadTooLarge):
+        service.Encrypt(request, call_of(WHO, "/mhsm.crypto.v1.CryptoService/Encrypt"))
+    assert looked_at == []
+
+
+def test_a_change_that_took_effect_is_not_refused_because_a_token_expired_meanwhile(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """G8: the caller would read that nothing was changed."""
+    served, now = Served(), [time.time()]
+    served.give(WHO, "Administrator", "/")
+    served.replica.state.apply({RESTORE: RestoreRecord("0" * 32, RestorePhase.STAGING, b"", 1)})
+    monkeypatch.setattr(call_module.time, "time", lambda: now[0])
+    call = call_of(WHO, "/mhsm.backup.v1.BackupService/CancelRestore", expires_at=now[0] + 1)
+    submit = served.submit
+
+    def commit(mutation: Mutation, until: Deadline) -> bytes:
+        reply = submit(mutation, until)
+        now[0] += 2
+        return reply
+
+    monkeypatch.setattr(served, "submit", commit)
+    backups = Backups(cast("Any", SimpleNamespace(serving=lambda: served.serving)))
+    assert backups.cancel(call, "0" * 32).record.phase is not RestorePhase.STAGING
+    with pytest.raises(Unauthenticated):
+        backups.cancel(call, "0" * 32)
+
+
+def test_no_backup_is_made_of_a_certificate_that_no_restore_takes() -> None:
+    """G1: else that is found out when the certificate is gone."""
+    served, key_id = Served(), "kv1/certificates/web"
+    policy = AccessPolicy(WHO, ("certificates/all",))
+    served.do(CreateVault(VaultRecord("kv1", 1, role_based=False, policies=(policy,))))
+    sealed = SealedMaterial(1, b"n", bytes(20_000))
+    kind = KeyType.OCT, Curve.NONE, 0
+    versions = [
+        KeyVersionRecord(key_id, f"{n:032x}", *kind, b"", (), True, 0, 1, 1, 1, False, {}, sealed)
+        for n in range(50)
+    ]
+    key = KeyRecord(key_id, tuple(one.version_id for one in versions), certificate=CertificateRecord("{}"))
+    served.replica.state.apply({name_of(record): record for record in (key, *versions)})
+    call = call_of(WHO, "/mhsm.certificates.v1.CertificateService/BackupCertificate")
+    call.vault = "kv1"
+    backups = Backups(cast("Any", SimpleNamespace(serving=lambda: served.serving)))
+    with pytest.raises(LimitExceeded, match="take a full backup"):
+        backups.backup_key(call, KeyReference(key_id))
+
+
+def test_a_key_that_is_deleted_meanwhile_is_not_backed_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    """G2: a partition that was paused gave out what others had deleted and purged since."""
+    served = Served()
+    served.give(WHO, "Crypto User", "/")
+    served.hold("a", generate(KeyType.OCT, Curve.NONE, 256), (KeyOperation.ENCRYPT,))
+    settings = SimpleNamespace(pool_id=served.serving.keys.pool_id)
+    backups = Backups(cast("Any", SimpleNamespace(serving=lambda: served.serving, settings=settings)))
+    monkeypatch.setattr(backups, "_domain", lambda: Domain(settings.pool_id, 1))
+    take = contents.take
+
+    def paused(*arguments: Any) -> SecretBytes:
+        monkeypatch.setattr(contents, "take", take)
+        served.do(DeleteKey(2, "a"))
+        return take(*arguments)
+
+    monkeypatch.setattr(contents, "take", paused)
+    with pytest.raises(KeySoftDeleted):
+        backups.backup_key(call_of(WHO, "/mhsm.keys.v1.KeyService/BackupKey"), KeyReference("a"))
+
+
+def test_a_backup_names_the_state_that_it_holds(monkeypatch: pytest.MonkeyPatch) -> None:
+    """G1: who looks up whether a write is in it would rely on one that came while it waited."""
+    served = Served()
+    served.give(WHO, "Administrator", "/")
+    replica = served.replica
+    replica.head = Head(7, b"7" * 32, b"")
+
+    def others_write(*_: object) -> None:
+        replica.head = Head(8, b"8" * 32, b"")
+
+    monkeypatch.setattr(replica, "_wait_stable", others_write)
+    monkeypatch.setattr(Backups, "_domain", lambda _: Domain("0" * 32, 1))
+    partition = SimpleNamespace(
+        serving=lambda: served.serving,
+        settings=SimpleNamespace(pool_id="0" * 32),
+        audit=SimpleNamespace(newest_checkpoints=list),
+        noted_checkpoints=list,
+    )
+    backups, backup_id = Backups(cast("Any", partition)), "b" * 32
+    backups.start(call_of(WHO, "/mhsm.backup.v1.BackupService/StartBackup"), backup_id)
+    backups.read_part(backup_id, 0)
+    assert json.loads(backups.finish(backup_id))["sequence"] == 7
+
+
+def test_whoever_lost_his_last_right_is_refused_before_his_request_is_read() -> None:
+    """What was decided about a caller is kept only while the vault that allowed it is as it was."""
+    served = Served()
+    policy = AccessPolicy(WHO, ("secrets/get",))
+    served.do(CreateVault(VaultRecord("kv1", 1, role_based=False, policies=(policy,))))
+    gate = RoleGate(cast("Any", SimpleNamespace(holding_keys=lambda: served.serving)))
+    call = call_of(WHO, "/mhsm.secrets.v1.SecretService/GetSecret")
+    gate.admit(call)
+    served.do(UpdateVault("kv1", policies=(AccessPolicy(WHO, ()),)))
+    with pytest.raises(PermissionDenied):
+        gate.admit(call)

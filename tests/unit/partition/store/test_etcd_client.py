@@ -1,0 +1,135 @@
+"""G1, G2: what the store's client gets from a real etcd, in replies of bounded size and under alarms."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections.abc import Iterator, Sequence
+
+import pytest
+
+from hsm_pool import limits
+from hsm_pool.common import inner_channels
+from hsm_pool.common.settings import StoreSettings
+from hsm_pool.partition.store import etcd_client
+from hsm_pool.partition.store.etcd_client import Ambiguous, Committed, EtcdClient, Refused
+from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
+from tests.unit.partition.store.etcd_member import running_etcd
+
+REPLY_BYTES_MAX = 3 * 1024 * 1024
+"""In the place of 64 MiB, so that little has to be written; etcd sends parts of 2 MiB."""
+VALUES = [bytes([number]) * 400_000 for number in range(3)]
+REVISIONS = 8
+
+
+@pytest.fixture(scope="module")
+def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreSettings]:
+    with running_etcd(tmp_path_factory.mktemp("store")) as settings:
+        yield settings
+
+
+@pytest.fixture
+def client(store: StoreSettings, monkeypatch: pytest.MonkeyPatch) -> Iterator[EtcdClient]:
+    """A client that takes replies of REPLY_BYTES_MAX, and waits for a slow disk."""
+    monkeypatch.setattr(etcd_client, "CALL_SECONDS", 20.0)
+    bounded = (*etcd_client.CHANNEL_OPTIONS, ("grpc.max_receive_message_length", REPLY_BYTES_MAX))
+    monkeypatch.setattr(etcd_client, "CHANNEL_OPTIONS", bounded)
+    with contextlib.closing(EtcdClient(store)) as made:
+        yield made
+
+
+def write(client: EtcdClient, name: str) -> list[int]:
+    """Write more than fits into a reply, in revisions of three keys each; return the revisions."""
+    revisions = []
+    for _ in range(REVISIONS):
+        answer = client.transact(None, None, {f"{name}/{key}": value for key, value in enumerate(VALUES)})
+        assert isinstance(answer, Committed)
+        revisions.append(answer.revision)
+    return revisions
+
+
+def test_a_watcher_that_catches_up_gets_every_revision_whole(client: EtcdClient) -> None:
+    """In one reply they came as one message that no client takes: it began again for ever."""
+    written = write(client, "watched")
+    delivered = []
+    for revision in client.watch(written[0], threading.Event()):
+        if revision is None:
+            continue
+        assert [(change.key, change.value) for change in revision.changes] == [
+            (f"watched/{key}", value) for key, value in enumerate(VALUES)
+        ]
+        delivered.append(revision.revision)
+        if revision.revision == written[-1]:
+            break
+    assert delivered == written
+
+
+def test_a_table_of_large_records_is_read_in_smaller_pages(client: EtcdClient) -> None:
+    for name in ("a", "b", "c", "d"):
+        client.transact(None, None, {f"table/{name}/{key}": value for key, value in enumerate(VALUES)})
+    _, found = client.load()
+    assert [found[f"table/{name}/{key}"] for name in "abcd" for key in range(3)] == VALUES * 4
+
+
+VERSIONS = [f"many/{number}" for number in range(3 * (limits.VAULT_VERSIONS_MAX + 1))]
+"""Records of the largest certificate, with its key and its secret: they come and go at once."""
+
+
+def test_as_many_records_as_a_certificate_has_are_one_revision(client: EtcdClient) -> None:
+    """G1: else its purge, and a restore that has to remove it, are refused and tried again for ever."""
+    made = client.transact(None, None, dict.fromkeys(VERSIONS, b"made"), read_key="many/0")
+    assert isinstance(made, Committed)
+    assert made.read == b"made"
+    assert client.load("many/", "many0")[1] == dict.fromkeys(VERSIONS, b"made")
+    gone = client.transact("many/0", b"made", {"many": b""}, VERSIONS)
+    assert isinstance(gone, Committed)
+    assert gone.revision == made.revision + 1
+    assert client.load("many/", "many0")[1] == {}
+
+
+def test_a_transaction_has_no_more_operations_than_etcd_takes() -> None:
+    """It counts those of each level, and gives a level below what is left."""
+
+    def check(operations: Sequence[rpc_pb2.RequestOp], left: int) -> int:
+        assert len(operations) <= left
+        left -= len(operations)
+        groups = [one.request_txn.success for one in operations if one.HasField("request_txn")]
+        return len(operations) - len(groups) + sum(check(group, left) for group in groups)
+
+    for count in (1, limits.OPERATIONS_PER_TRANSACTION_MAX, 129, len(VERSIONS) + 3, 40**3):
+        one = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"k"))
+        assert check(etcd_client.grouped([one] * count), 128) == count
+
+
+def test_what_a_member_never_takes_is_told_from_an_open_outcome(client: EtcdClient) -> None:
+    with pytest.raises(Refused):
+        client.transact(None, None, {"large": bytes(limits.TRANSACTION_BYTES_MAX * 7 // 4)})
+
+
+def test_connections_are_asked_for_life_no_more_often_than_etcd_allows() -> None:
+    """By default every 5 s, and never while no call is open; else it ends them, and with them the watch."""
+    options = dict(etcd_client.CHANNEL_OPTIONS)
+    assert options["grpc.keepalive_time_ms"] > 5_000
+    assert not options.get("grpc.keepalive_permit_without_calls")
+
+
+def test_corruption_is_told_from_a_full_store_and_never_disarmed(
+    client: EtcdClient, store: StoreSettings
+) -> None:
+    """G1: writes that are taken again would bury what one member lost."""
+    channel = inner_channels.open_channel(store.endpoints[0], inner_channels.credentials(store.identity))
+    with channel:
+        alarm = rpc_pb2_grpc.MaintenanceStub(channel).Alarm
+        change = {"member_id": 1, "alarm": rpc_pb2.CORRUPT}
+        alarm(rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.ACTIVATE, **change), timeout=60)
+        try:
+            status = client.member_status(0)
+            assert (status.corrupt, status.alarm) == (True, False)
+            with pytest.raises(Ambiguous, match="DATA_LOSS"):
+                client.transact(None, None, {"refused": b""})
+            client.disarm()
+            assert client.member_status(0).corrupt
+        finally:
+            alarm(rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.DEACTIVATE, **change), timeout=60)
+    status = client.member_status(0)
+    assert (status.corrupt, status.alarm) == (False, False)

@@ -1,0 +1,268 @@
+"""Three partitions that write at once, with their own threads, on a store in memory that loses answers."""
+
+from __future__ import annotations
+
+import errno
+import queue
+import random
+import threading
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+import orjson
+import pytest
+
+from hsm_pool.common.secret import SecretBytes
+from hsm_pool.errors import CommitUnknown, PayloadTooLarge
+from hsm_pool.partition.core.model import POOL, PoolRecord, Record, key_name
+from hsm_pool.partition.deadline import Deadline
+from hsm_pool.partition.store import chain, loading
+from hsm_pool.partition.store.committer import Committer, Mutation
+from hsm_pool.partition.store.etcd_client import (
+    Ambiguous,
+    Committed,
+    Conflict,
+    KeyValue,
+    Refused,
+    Revision,
+)
+from hsm_pool.partition.store.follower import Follower
+from hsm_pool.partition.store.replica import Replica
+from hsm_pool.partition.store.sealing import PoolKeys
+from hsm_pool.partition.store.state_file import StateDirectory
+from tests.support.core_commands import create
+from tests.support.running_pool import until
+
+pytestmark = pytest.mark.slow
+
+POOL_ID = "0" * 32
+WRITERS = 6
+
+
+class Store:
+    """What the partitions use of etcd; a share of the answers to transactions is lost, before or after."""
+
+    def __init__(self, first: Mapping[str, bytes], lost: float) -> None:
+        self.lock = threading.Lock()
+        self.values = dict(first)
+        self.history = [Revision(1, tuple(KeyValue(key, value) for key, value in first.items()))]
+        self.watches: list[queue.Queue[Revision | None]] = []
+        self.random = random.Random(7)
+        self.lost = lost
+        self.committed = 0
+        self.operations_max = 10_000
+
+    def transact(
+        self,
+        compare_key: str | None,
+        compare_value: bytes | None,
+        puts: Mapping[str, bytes],
+        deletes: Sequence[str] = (),
+        read_key: str | None = None,
+    ) -> Committed | Conflict:
+        with self.lock:
+            if len(puts) + len(deletes) > self.operations_max:
+                raise Refused("too many operations")
+            chance = self.random.random() if compare_key else 1.0
+            if chance < self.lost / 2:
+                raise Ambiguous("lost before")
+            if compare_key and self.values.get(compare_key) != compare_value:
+                return Conflict()
+            self.committed += bool(compare_key)
+            self.values.update(puts)
+            for key in deletes:
+                del self.values[key]
+            changes = [KeyValue(key, value) for key, value in puts.items()]
+            revision = Revision(len(self.history) + 1, (*changes, *(KeyValue(key, None) for key in deletes)))
+            self.history.append(revision)
+            for watch in self.watches:
+                watch.put(revision)
+            if chance < self.lost:
+                raise Ambiguous("lost after")
+            return Committed(revision.revision, self.values.get(read_key) if read_key else None)
+
+    def load(self, first: str = "", end: str = "", revision: int = 0) -> tuple[int, dict[str, bytes]]:
+        with self.lock:
+            past = self.history[: revision or None]
+        values = {change.key: change.value for one in past for change in one.changes}
+        return len(past), {
+            key: value for key, value in values.items() if value and first <= key and (not end or key < end)
+        }
+
+    def watch(self, start_revision: int, stop: threading.Event) -> Iterator[Revision | None]:
+        watch: queue.Queue[Revision | None] = queue.Queue()
+        with self.lock:
+            for revision in self.history[start_revision - 1 :]:
+                watch.put(revision)
+            self.watches.append(watch)
+        while not stop.is_set():
+            with suppress(queue.Empty):
+                if (found := watch.get(timeout=0.1)) is None:
+                    return
+                if found.revision >= start_revision:
+                    yield found
+        raise Ambiguous("cancelled")
+
+    def roll_back(self, revision: int) -> None:
+        """Put back what was there at a revision, as from a snapshot; all watches break."""
+        with self.lock:
+            del self.history[revision:]
+            for watch in self.watches:
+                watch.put(None)
+            self.watches.clear()
+        self.values = self.load()[1]
+
+    def watch_stalled(self) -> None:
+        """Nothing: there is no other member."""
+
+    def close(self) -> None:
+        with self.lock:
+            for watch in self.watches:
+                watch.put(None)
+
+
+class Partitions:
+    def __init__(self, lost: float, directory: Path) -> None:
+        keys = PoolKeys.generate(POOL_ID, 1, SecretBytes(bytes(32)))
+        genesis = chain.Head(0, chain.genesis_digest(POOL_ID), b"")
+        pool: dict[tuple[str, ...], Record | None] = {POOL: PoolRecord(header_digest=chain.value_digest(b""))}
+        first = chain.build_transaction(keys, 0, genesis, chain.TableDigest(), pool, [b"audit"])
+        self.store = store = Store(first.puts, lost)
+        self.tampered: list[str] = []
+        self.replicas = [Replica(PoolKeys(POOL_ID, keys.export()), index, 1) for index in range(3)]
+        self.followers = [
+            Follower(store, replica, StateDirectory(directory / str(replica.index)), self.tampered.append)  # type: ignore[arg-type]
+            for replica in self.replicas
+        ]
+        self.committers = [Committer(store, replica) for replica in self.replicas]  # type: ignore[arg-type]
+        for follower in self.followers:
+            follower.start()
+        until(lambda: all(replica.lease_remaining() for replica in self.replicas), 60, "three leases")
+
+    def write(self, places: Sequence[int], count: int) -> list[str]:
+        """Let a writer at each of these partitions make keys, one after the other; return all names."""
+        made: list[str] = []
+
+        def run(writer: int, place: int) -> None:
+            for number in range(count):
+                name = f"k-{writer}-{number}"
+                self.committers[place].submit(Mutation(create(name, 1)), Deadline.after(120))
+                made.append(name)
+
+        writers = [threading.Thread(target=run, args=pair) for pair in enumerate(places)]
+        for writer in writers:
+            writer.start()
+        for writer in writers:
+            writer.join()
+        return made
+
+    def close(self) -> None:
+        for committer in self.committers:
+            committer.close()
+        for follower in self.followers:
+            follower._stopping.set()
+        self.store.close()
+        for follower in self.followers:
+            follower.close()
+
+
+@pytest.fixture
+def partitions(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Partitions]:
+    started = Partitions(request.param, tmp_path)
+    yield started
+    started.close()
+
+
+@pytest.mark.parametrize("partitions", [0.2], indirect=True)
+def test_writers_at_all_partitions_lose_nothing_when_answers_are_lost(partitions: Partitions) -> None:
+    """G1: whoever was not first decides anew, an open outcome is found out: each key is there, once."""
+    made = partitions.write([0, 1, 2] * (WRITERS // 3), 8)
+    assert len(made) == 8 * WRITERS
+    for replica in partitions.replicas:
+        until(lambda state=replica.state: state.key_count() == len(made), 60, "a partition with all keys")
+        assert all(replica.state.get(key_name(name)) for name in made)
+    assert not partitions.tampered
+
+
+@pytest.mark.parametrize("partitions", [0.0], indirect=True)
+def test_those_who_write_at_one_partition_go_together(partitions: Partitions) -> None:
+    """Each transaction costs a renewal of every partition: there are far fewer of them than writes."""
+    made = partitions.write([0] * WRITERS, 20)
+    assert len(made) == 20 * WRITERS
+    assert partitions.store.committed <= len(made) / 2
+
+
+@pytest.mark.parametrize("partitions", [0.0], indirect=True)
+def test_what_the_store_never_takes_is_refused_and_blocks_nobody(partitions: Partitions) -> None:
+    """G8: it was sent again and again before, and those who came after it waited in vain."""
+    partitions.write([0], 1)
+    partitions.store.operations_max = 3
+    with pytest.raises(PayloadTooLarge):
+        partitions.committers[0].submit(Mutation(create("large", 1)), Deadline.after(20))
+    partitions.store.operations_max = 4
+    partitions.committers[0].submit(Mutation(create("small", 1)), Deadline.after(20))
+    assert partitions.replicas[0].state.get(key_name("large")) is None
+
+
+@pytest.mark.parametrize("partitions", [0.0], indirect=True)
+def test_an_outcome_that_is_not_known_any_more_is_said_to_be_unknown(
+    partitions: Partitions, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """G1: after an absence of more transactions than are remembered it is neither denied nor done again."""
+    monkeypatch.setattr(loading, "RECENT_TRANSACTIONS", 0)
+    with pytest.raises(CommitUnknown):
+        partitions.committers[0].submit(Mutation(create("once", 1)), Deadline.after(20))
+    assert partitions.store.committed == 1
+
+
+@pytest.mark.parametrize("partitions", [0.0], indirect=True)
+def test_an_answer_that_cannot_be_made_is_the_matter_of_its_caller_alone(partitions: Partitions) -> None:
+    """G8: the thread that commits ended with it, and with that thread the partition."""
+
+    def too_deep(_: object) -> bytes:
+        nested: dict[str, object] = {}
+        for _ in range(300):
+            nested = {"sku": nested}
+        return orjson.dumps(nested)
+
+    with pytest.raises(orjson.JSONEncodeError):
+        partitions.committers[0].submit(
+            Mutation(create("deep", 1), encode_reply=too_deep), Deadline.after(20)
+        )
+    partitions.write([0], 1)
+    assert partitions.replicas[0].state.get(key_name("deep")) is None
+
+
+@pytest.mark.parametrize("partitions", [0.0], indirect=True)
+def test_a_disk_that_cannot_be_written_costs_the_lease_only(
+    partitions: Partitions, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """G1: the process ended, and with the last one an attended pool was locked. It goes on by itself."""
+    asked = threading.Event()
+
+    def fails(*_: object) -> None:
+        asked.set()
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    replica = partitions.replicas[0]
+    with monkeypatch.context() as broken:
+        broken.setattr(partitions.followers[0]._state, "write_head", fails)
+        partitions.write([1], 1)
+        assert asked.wait(60)
+        until(lambda: not replica.lease_remaining(), 60, "the end of the lease")
+    until(replica.lease_remaining, 20, "a lease again")
+
+
+@pytest.mark.parametrize("partitions", [0.0], indirect=True)
+def test_a_store_that_is_rolled_back_under_a_partition_is_noticed_at_once(partitions: Partitions) -> None:
+    """G6: nobody served, and none said why, until the store had as many revisions as before."""
+    partitions.write([0], 1)
+    store = partitions.store
+    with store.lock:
+        snapshot = len(store.history)
+        store.history += [Revision(snapshot + number, ()) for number in range(1, 100_000)]
+    partitions.write([0], 1)
+    store.roll_back(snapshot)
+    until(lambda: len(partitions.tampered) == 3, 60, "three partitions that say why")
+    assert all("rolled back" in reason for reason in partitions.tampered)

@@ -1,0 +1,174 @@
+"""G1, G6: a pool that was loaded is the pool that was written, though most of it was not opened yet."""
+
+from __future__ import annotations
+
+import pytest
+
+from hsm_pool.common.secret import SecretBytes
+from hsm_pool.partition.core.idempotency import answered_before
+from hsm_pool.partition.core.model import (
+    POOL,
+    Curve,
+    KeyRecord,
+    KeyType,
+    KeyVersionRecord,
+    Record,
+    RecordName,
+    RequestRecord,
+    SealedMaterial,
+    key_name,
+    name_of,
+    request_name,
+    version_name,
+)
+from hsm_pool.partition.core.state import Overlay
+from hsm_pool.partition.services.admin import backups
+from hsm_pool.partition.store import chain, lazy_records
+from hsm_pool.partition.store.replica import Replica
+from hsm_pool.partition.store.sealing import PoolKeys
+from tests.unit.partition.store.epoch_story import POOL_ID, Story, header_of, pool_of, revision_of
+
+ANSWERS = 12
+
+
+def answer(number: int, reply: bytes = b"reply") -> RequestRecord:
+    return RequestRecord(bytes([number]) * 32, b"d" * 32, reply, number)
+
+
+def version(number: int, tags: dict[str, str] | None = None) -> KeyVersionRecord:
+    return KeyVersionRecord(
+        key_id=f"key-{number}",
+        version_id="a" * 32,
+        key_type=KeyType.EC,
+        curve=Curve.P256,
+        size_bits=0,
+        public_key_der=b"public",
+        key_operations=(),
+        enabled=True,
+        not_before_ms=0,
+        expires_ms=0,
+        created_ms=1,
+        updated_ms=1,
+        exportable=False,
+        tags=tags or {},
+        sealed_material=SealedMaterial(1, b"n" * 12, b"c" * 32),
+    )
+
+
+@pytest.fixture
+def story() -> Story:
+    """Three keys with a version each, and as many answers as one would forget at a time."""
+    keys = PoolKeys.generate(POOL_ID, 1, SecretBytes(bytes(32)))
+    told = Story(keys, keys)
+    told.commit({POOL: pool_of(1)}, header_of(1))
+    for number in range(3):
+        records: tuple[Record, ...] = (KeyRecord(f"key-{number}", ("a" * 32,)), version(number))
+        told.commit({name_of(record): record for record in records})
+    for number in range(ANSWERS):
+        told.commit({name_of(answer(number)): answer(number)})
+    return told
+
+
+@pytest.fixture
+def opened(monkeypatch: pytest.MonkeyPatch) -> list[RecordName]:
+    """The names of the records that were opened since."""
+    found: list[RecordName] = []
+    open_as_record = lazy_records.open_as_record
+
+    def noted(*arguments: object) -> tuple[int, RecordName, Record]:
+        result = open_as_record(*arguments)  # type: ignore[arg-type]
+        found.append(result[1])
+        return result
+
+    monkeypatch.setattr(lazy_records, "open_as_record", noted)
+    return found
+
+
+def loaded(story: Story) -> Replica:
+    replica = Replica(story.new, 0, 1)
+    # As read from the store, in the order of the ids, which are random.
+    replica.load(100, dict(sorted(story.store.items())), (story.head.sequence, story.head.digest))
+    return replica
+
+
+def test_a_repeat_gets_the_first_answer_and_only_that_one_is_opened(
+    story: Story, opened: list[RecordName]
+) -> None:
+    """G1: whoever repeats a request after the partition has started again."""
+    state = loaded(story).state
+    assert opened == []
+    assert (state.request_count(), state.get(request_name(b"other"))) == (ANSWERS, None)
+    for _ in range(2):
+        assert answered_before(Overlay(state), bytes([7]) * 32, b"d" * 32) == answer(7)
+    assert opened == [name_of(answer(7))]
+    assert state.get(name_of(answer(7))) is state.get(name_of(answer(7)))
+    assert state.oldest_requests(9) == [answer(number) for number in range(9)]
+    assert len(opened) == 9
+
+
+def test_answers_are_forgotten_in_order_and_new_ones_are_the_youngest(story: Story) -> None:
+    """By partitions that have loaded them and by one that has applied them all."""
+    replicas = [story.replica(story.new), loaded(story)]
+    new = answer(99)
+    story.commit({name_of(answer(0)): None, name_of(answer(5)): None, name_of(new): new})
+    kept = [answer(number) for number in range(ANSWERS) if number not in (0, 5)]
+    for replica in replicas:
+        replica.apply(revision_of(dict(story.made[-1].puts) | dict.fromkeys(story.made[-1].deletes), 101))  # type: ignore[arg-type]
+        assert replica.state.oldest_requests(99) == [*kept, new]
+        assert replica.state.request_count() == len(kept) + 1
+        assert replica.state.get(name_of(answer(5))) is None
+        assert replica.state.bytes_held("request") > 0
+
+
+def test_a_changed_version_is_the_new_one_and_a_purged_one_is_gone(story: Story) -> None:
+    """G2: also where the old one had been opened, or never was."""
+    for look in (True, False):
+        replica = loaded(story)
+        state = replica.state
+        names = [version_name(f"key-{number}", "a" * 32) for number in range(3)]
+        if look:
+            assert [state.get(name) for name in names] == [version(number) for number in range(3)]
+        removed: list[RecordName] = []
+        replica.on_removed = removed.append
+        changed = version(0, {"changed": "yes"})
+        puts = chain.build_transaction(
+            story.new,
+            0,
+            story.head,
+            story.table,
+            {names[0]: changed, names[1]: None, key_name("key-1"): None},
+            [b"audit"],
+        )
+        replica.apply(revision_of(dict(puts.puts) | dict.fromkeys(puts.deletes), 101))  # type: ignore[arg-type]
+        assert [state.get(name) for name in names] == [changed, None, version(2)]
+        assert sorted(removed) == sorted([names[1], key_name("key-1")])
+        assert state.key_count() == 2
+
+
+def test_a_table_that_is_loaded_again_names_what_is_gone(story: Story) -> None:
+    """Parsed private keys are forgotten with their versions."""
+    replica = loaded(story)
+    name = version_name("key-1", "a" * 32)
+    assert replica.state.get(name)
+    removed: list[RecordName] = []
+    replica.on_removed = removed.append
+    for gone in (name, key_name("key-1")):
+        story.commit({gone: None})
+        del story.store[chain.record_key(story.new.opaque_id(gone))]
+    replica.load(200, story.store, (replica.head.sequence, replica.head.digest))
+    assert sorted(removed) == sorted([name, key_name("key-1")])
+
+
+def test_a_backup_opens_a_pool_in_steps(
+    story: Story, opened: list[RecordName], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Whoever holds the lock for longer than a lease loses it, and the backup is refused."""
+    monkeypatch.setattr(backups, "_DECRYPT_BATCH_KEYS", 2)
+    replica = loaded(story)
+    opened.clear()
+    steps: list[int] = []
+    monkeypatch.setattr(replica.condition, "wait", lambda _: steps.append(len(opened)))
+    backups.open_all(replica)
+    assert steps == [2, 3]
+    backups.all_keys(replica.state)
+    assert len(opened) == 3

@@ -1,0 +1,214 @@
+"""G1: never are two members of the store blocked at once by what is done for its upkeep.
+
+The members are stand-ins of etcd's interface here: a real one cannot be made to defragment for as long as
+a test likes.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+
+import grpc
+import pytest
+
+from hsm_pool.common import settings
+from hsm_pool.common.settings import Identity, NodeSettings, PartitionSettings, StoreSettings
+from hsm_pool.node.provisioning.layout import NewPool, provision
+from hsm_pool.partition.core.cluster.store_space import StoreRoom
+from hsm_pool.partition.runtime.jobs import store_maintenance
+from hsm_pool.partition.runtime.jobs.store_maintenance import StoreUpkeep
+from hsm_pool.partition.store import etcd_client
+from hsm_pool.partition.store.etcd_client import Ambiguous, EtcdClient
+from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
+
+SECONDS_MAX = 20.0
+QUOTA_BYTES = 2**30
+LARGE_BYTES = QUOTA_BYTES - 1
+
+
+class Member(rpc_pb2_grpc.MaintenanceServicer, rpc_pb2_grpc.KVServicer):
+    """A member whose file is too large until it has defragmented.
+
+    Unless it is quick, the deadlines of all who call it meanwhile pass, at once, until :meth:`finish`.
+    """
+
+    def __init__(self, identity: Identity) -> None:
+        self.version = "3.4.23"
+        self.errors: list[str] = []
+        self.size_bytes = LARGE_BYTES
+        self.begun = threading.Event()
+        self.ended = threading.Event()
+        self.quick = False
+        self._server = grpc.server(ThreadPoolExecutor(8))
+        rpc_pb2_grpc.add_MaintenanceServicer_to_server(self, self._server)
+        rpc_pb2_grpc.add_KVServicer_to_server(self, self._server)
+        pair = (Path(identity.key_file).read_bytes(), Path(identity.certificate_file).read_bytes())
+        port = self._server.add_secure_port("127.0.0.1:0", grpc.ssl_server_credentials([pair]))
+        self.endpoint = f"127.0.0.1:{port}"
+        self._server.start()
+
+    def Status(self, _request: Any, _context: Any) -> rpc_pb2.StatusResponse:  # noqa: N802
+        """Answer, also while it defragments, as etcd does."""
+        return rpc_pb2.StatusResponse(db_size=self.size_bytes, version=self.version, errors=self.errors)
+
+    def Defragment(self, _request: Any, context: grpc.ServicerContext) -> Any:  # noqa: N802
+        self.begun.set()
+        if self.quick:
+            self.finish()
+        self._check(context)
+        return rpc_pb2.DefragmentResponse()
+
+    def Range(self, _request: Any, context: grpc.ServicerContext) -> Any:  # noqa: N802
+        self._check(context)
+        return rpc_pb2.RangeResponse()
+
+    def _check(self, context: grpc.ServicerContext) -> None:
+        if self.begun.is_set() and not self.ended.is_set():
+            context.abort(grpc.StatusCode.DEADLINE_EXCEEDED, "")
+
+    def finish(self) -> None:
+        """Have defragmented."""
+        self.size_bytes = 0
+        self.ended.set()
+
+    def stop(self) -> None:
+        self._server.stop(None).wait(SECONDS_MAX)
+
+
+@pytest.fixture(scope="module")
+def pool(tmp_path_factory: pytest.TempPathFactory) -> tuple[StoreSettings, Identity]:
+    """Return settings of a store, and what a member shows."""
+    directory = tmp_path_factory.mktemp("pool") / "data"
+    provision(directory, NewPool(attended=True, recoverable_days=7, etcd_binary="/etcd"))
+    node = directory / "nodes" / "0"
+    member = settings.load(NodeSettings, node / "node.json").store_member
+    assert member
+    return settings.load(PartitionSettings, node / "partition.json").store, member.client_identity
+
+
+@pytest.fixture
+def members(pool: tuple[StoreSettings, Identity]) -> Iterator[list[Member]]:
+    made = sorted((Member(pool[1]) for _ in range(3)), key=lambda member: member.endpoint)
+    yield made
+    for member in made:
+        member.stop()
+
+
+@pytest.fixture
+def upkeep(
+    pool: tuple[StoreSettings, Identity], members: list[Member], monkeypatch: pytest.MonkeyPatch
+) -> Iterator[StoreUpkeep]:
+    """The upkeep of a partition whose own member is the last one; on a busy machine, too."""
+    monkeypatch.setattr(etcd_client, "CALL_SECONDS", SECONDS_MAX)
+    monkeypatch.setattr(store_maintenance, "_DEFRAGMENT_PAUSE_SECONDS", 0.0)
+    endpoints = tuple(member.endpoint for member in reversed(members))
+    store = replace(pool[0], endpoints=endpoints, quota_bytes=QUOTA_BYTES)
+    with contextlib.closing(EtcdClient(store)) as client:
+        yield StoreUpkeep(client, store, cast("Any", None), cast("Any", None))
+
+
+def test_a_member_is_defragmented_when_the_one_before_is_done(
+    upkeep: StoreUpkeep, members: list[Member]
+) -> None:
+    """Its deadline ends the wait, not the work: the next one began, and two of three were blocked."""
+    first, second, third = members
+    second.quick = third.quick = True
+    for _ in range(2):
+        with contextlib.suppress(Ambiguous):
+            upkeep._make_room()
+        assert first.begun.is_set()
+        assert not second.begun.is_set()
+    first.finish()
+    upkeep._make_room()
+    assert second.ended.is_set()
+    assert third.ended.is_set()
+
+
+def test_nor_while_another_partition_has_one_defragmented(upkeep: StoreUpkeep, members: list[Member]) -> None:
+    first, second, third = members
+    second.quick = third.quick = True
+    first.size_bytes = 0
+    first.begun.set()
+    upkeep._make_room()
+    assert not second.begun.is_set()
+    assert not third.begun.is_set()
+    first.finish()
+    upkeep._make_room()
+    assert second.ended.is_set()
+    assert third.ended.is_set()
+
+
+def test_a_member_is_not_defragmented_while_another_one_is_down(
+    upkeep: StoreUpkeep, members: list[Member]
+) -> None:
+    """Unless the quota was met: then no write is taken anyway, and nothing else brings the store back."""
+    first, second, third = members
+    third.stop()
+    first.quick = second.quick = True
+    upkeep._make_room()
+    assert not first.begun.is_set()
+    for member in (first, second):
+        member.errors = ["memberID:1 alarm:NOSPACE "]
+    with contextlib.suppress(Ambiguous):  # the alarm is not this member's to end
+        upkeep._make_room()
+    assert first.ended.is_set()
+    assert second.ended.is_set()
+
+
+@pytest.mark.parametrize("version", ["3.4.7", "3.5.3", "3.5.5"])
+def test_versions_that_lose_data_by_it_are_never_defragmented(
+    upkeep: StoreUpkeep, members: list[Member], version: str
+) -> None:
+    for member in members:
+        member.version = version
+    upkeep._make_room()
+    assert not any(member.begun.is_set() for member in members)
+
+
+def test_a_corrupt_store_is_left_as_it_is(upkeep: StoreUpkeep, members: list[Member]) -> None:
+    """Neither compacted, defragmented nor disarmed: it is evidence, and somebody has to choose."""
+    upkeep._replica = cast("Any", type("Running", (), {"stopped": False}))
+    for member in members:
+        member.errors = ["memberID:1 alarm:CORRUPT ", "memberID:1 alarm:NOSPACE "]
+    upkeep._pass()
+    assert not any(member.begun.is_set() for member in members)
+
+
+def test_a_partition_that_starts_has_a_minute_to_read_the_pool(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Also when the one that starts had the housekeeping role, which another one has just taken over."""
+    clock, compacted = [1_000.0], list[int]()
+    replica = SimpleNamespace(compaction_revision=lambda: int(clock[0]))
+    store = SimpleNamespace(compact=compacted.append)
+    monkeypatch.setattr(store_maintenance, "boot_time", lambda: clock[0])
+    about = SimpleNamespace(quota_bytes=QUOTA_BYTES, member_peer_urls=())
+    upkeep = StoreUpkeep(*cast("Any", (store, about, replica, None)))
+    for clock[0] in (5_000.0, 5_059.0, 5_060.0, 5_120.0):
+        upkeep._compact(StoreRoom(1, 1, QUOTA_BYTES), alarm=False)
+    assert compacted == [4_999, 5_059]
+    clock[0] = 5_121.0  # where room is short, it comes first
+    upkeep._compact(StoreRoom(QUOTA_BYTES // 2, QUOTA_BYTES // 2, QUOTA_BYTES), alarm=False)
+    upkeep._compact(StoreRoom(QUOTA_BYTES, QUOTA_BYTES, QUOTA_BYTES), alarm=False)
+    assert compacted[2:] == [5_120]
+
+
+def test_the_housekeeper_defragments_another_member_although_its_own_has_room(
+    upkeep: StoreUpkeep, members: list[Member]
+) -> None:
+    """Otherwise the partition beside that member rejects new objects indefinitely."""
+    upkeep._replica = cast(
+        "Any", SimpleNamespace(stopped=False, is_housekeeper=lambda: True, compaction_revision=lambda: 0)
+    )
+    upkeep._committer = cast("Any", SimpleNamespace())
+    other, second, own = members
+    own.size_bytes = second.size_bytes = 0
+    other.quick = True
+    upkeep._pass()
+    assert other.ended.is_set()
+    assert not own.begun.is_set()

@@ -1,0 +1,64 @@
+"""Two commands that activate or unlock a pool with officers of its own at once."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, Self
+
+import pytest
+
+from hsm_pool.tools import development_officers
+from mhsm.enclave.v1 import enclave_pb2
+
+
+class _Pool:
+    """Serves as soon as the shares of a ceremony were submitted."""
+
+    def __init__(self) -> None:
+        self.begun: list[str] = []
+        self.serves = False
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        pass
+
+    def partition_status(self, _: int) -> Any:
+        state = (
+            enclave_pb2.PARTITION_STATE_SERVING if self.serves else enclave_pb2.PARTITION_STATE_PROVISIONED
+        )
+        return SimpleNamespace(state=state, fresh=self.serves)
+
+    def get_ceremony(self, _: int) -> None:
+        return None
+
+    def download_security_domain(self, *_: object) -> Any:
+        self.begun.append("activation")
+        return SimpleNamespace(security_domain_file=b"domain")
+
+    def init_recovery(self, _: int) -> None:
+        self.begun.append("recovery")
+
+    def submit(self, *_: object) -> None:
+        self.serves = True
+
+
+@pytest.mark.parametrize("hold", [development_officers.activate, development_officers.unlock])
+def test_the_second_finds_it_done(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, hold: Callable[[Path], None]
+) -> None:
+    """Else it would cancel the ceremony of the first, and mix the certificates and keys of both."""
+    pool = _Pool()
+    made = SimpleNamespace(make_officer=lambda _: (b"", None), save_private_key=lambda _: b"")
+    monkeypatch.setattr(development_officers, "officers", made)
+    monkeypatch.setattr(development_officers, "Pool", SimpleNamespace(connect=lambda *_: pool))
+    monkeypatch.setattr(development_officers, "_certificate", lambda *_: b"")
+    monkeypatch.setattr(development_officers, "_submit", pool.submit)
+    (tmp_path / development_officers.DIRECTORY).mkdir()
+    with ThreadPoolExecutor(2) as threads:
+        list(threads.map(hold, [tmp_path] * 2))
+    assert len(pool.begun) == 1

@@ -1,0 +1,61 @@
+"""Ctrl-C, SIGTERM and a closed terminal end a command in order: once, after what must not be cut in two."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+import sys
+
+import pytest
+
+from hsm_pool.cli.common.exit_codes import Failure
+from hsm_pool.cli.security_domain.interrupted_ceremony import report_interruption
+
+_PROGRAM = """
+import signal, sys
+from hsm_pool.tools.interruption import held_back, interruptible
+number = signal.Signals[sys.argv[1]]
+with interruptible():
+    try:
+        with held_back():
+            signal.raise_signal(number)
+            print("whole")
+        print("went on")
+    except KeyboardInterrupt:
+        signal.raise_signal(number)
+        print("ended what was started")
+"""
+
+
+_START = """
+import os, signal, sys
+signal.signal(signal.Signals[sys.argv[2]], signal.Handlers[sys.argv[3]])
+os.execv(sys.executable, [sys.executable, "-c", *sys.argv[1:3]])
+"""
+"""A program inherits what is done about a signal. It is not set between fork and exec of the test's process,
+where gRPC would complain."""
+
+
+@pytest.mark.parametrize("name", ["SIGINT", "SIGTERM", "SIGHUP"])
+@pytest.mark.parametrize("ignored", [False, True])
+def test_the_first_signal_interrupts_and_further_ones_do_not(name: str, ignored: bool) -> None:
+    action = signal.SIG_IGN if ignored else signal.SIG_DFL
+    completed = subprocess.run(
+        [sys.executable, "-c", _START, _PROGRAM, name, action.name],
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert completed.stderr == ""
+    # Under nohup a closed terminal is nothing to end for.
+    assert completed.stdout.splitlines() == ["whole", "went on" if ignored else "ended what was started"]
+    assert completed.returncode == 0
+
+
+def test_who_begins_a_ceremony_and_interrupts_it_is_told_how_to_end_it() -> None:
+    """The partition may have begun it, and would refuse another one until it ends by itself."""
+    with pytest.raises(Failure) as told, report_interruption(2, "or repeat it"):
+        signal.raise_signal(signal.SIGTERM)
+    assert "a ceremony may be in progress at partition 2" in told.value.message
+    assert "mhsm security-domain cancel --partition 2\nor repeat it" in told.value.following
+    assert (told.value.exit_code, told.value.definite) == (130, False)

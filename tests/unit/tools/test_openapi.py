@@ -1,0 +1,144 @@
+"""The OpenAPI document says what the routes do: no more members than they read, and no fewer (G8)."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from hsm_pool.common.json_fields import JsonFields
+from hsm_pool.partition.api.http.messages import HttpRequest
+from hsm_pool.partition.api.rest.call import RestCall, Route
+from hsm_pool.partition.api.rest.server import all_routes
+from hsm_pool.partition.services.pipeline.call import Call, KeyReference
+from hsm_pool.partition.services.registry import Services
+from hsm_pool.tools.openapi.document import openapi_document
+from hsm_pool.tools.openapi.exchanges import EXCHANGES
+from tests.support.described_answers import check_answer
+
+DOCUMENT = openapi_document()
+
+
+class Reached(Exception):
+    """A route has read its request, and asks a service."""
+
+
+class Reading:
+    """Stands for all services: whoever calls one has read what he needs."""
+
+    def __getattr__(self, name: str) -> Reading:
+        return self
+
+    def __call__(self, *_: Any, **__: Any) -> Any:
+        raise Reached
+
+
+class Recorded(dict[str, Any]):
+    """An object that notes which members are asked for, whether they are there or not."""
+
+    def __init__(self, value: dict[str, Any], place: str, asked: set[str]) -> None:
+        super().__init__({name: recorded(one, f"{place}{name}.", asked) for name, one in value.items()})
+        self._place, self._asked = place, asked
+
+    def get(self, name: str, default: Any = None) -> Any:
+        self._asked.add(self._place + name)
+        return super().get(name, default)
+
+    def __getitem__(self, name: str) -> Any:
+        self._asked.add(self._place + name)
+        return super().__getitem__(name)
+
+    def __contains__(self, name: object) -> bool:
+        self._asked.add(f"{self._place}{name}")
+        return super().__contains__(name)
+
+
+def recorded(value: Any, place: str, asked: set[str]) -> Any:
+    if isinstance(value, list):
+        return [recorded(one, place, asked) for one in value]
+    return Recorded(value, place, asked) if isinstance(value, dict) else value
+
+
+def described(schema: dict[str, Any], place: str = "") -> Iterator[str]:
+    """Yield the members of a schema and of what is in it; * stands for any."""
+    if "$ref" in schema:
+        schema = DOCUMENT["components"]["schemas"][schema["$ref"].rpartition("/")[2]]
+    if "items" in schema:
+        yield from described(schema["items"], place)
+    if isinstance(schema.get("additionalProperties"), dict):
+        yield f"{place}*"
+    for name, member in schema.get("properties", {}).items():
+        yield place + name
+        yield from described(member, f"{place}{name}.")
+
+
+def read(route: Route, query: dict[str, str], body: Any) -> set[str]:
+    """Have a route read a request until it asks a service; return the names that it asked for."""
+    asked: set[str] = set()
+
+    class Recording(RestCall):
+        def body(self) -> dict[str, Any]:
+            return dict(body)
+
+        def members(self, schema: Any = None) -> JsonFields:
+            return JsonFields(recorded(super().members(schema).value, "", asked))
+
+    request = SimpleNamespace(
+        query=Recorded(query, "?", asked),
+        headers={"host": "localhost", "authorization": "Bearer TOKEN"},
+        parts=[part for part in route.path.split("/") if part],
+    )
+    call = SimpleNamespace(vault="", key=lambda name, version, **_: KeyReference(name, version))
+    names = dict.fromkeys(("name", "version", "job", "setting", "endpoint"), "a")
+    names["id"] = "00000000-0000-0000-0000-000000000001"
+    with pytest.raises(Reached):
+        route.handle(Recording(cast("HttpRequest", request), cast("Call", call), names))
+    return asked
+
+
+ROUTES = {f"{route.method} {route.path}": route for route in all_routes(cast("Services", Reading()))}
+
+
+def test_every_description_is_that_of_a_route() -> None:
+    """The other way round, the document cannot be made."""
+    assert set(EXCHANGES) <= set(ROUTES)
+
+
+@pytest.mark.parametrize("route", EXCHANGES)
+def test_a_route_reads_what_is_described_and_nothing_else(route: str) -> None:
+    """The examples are requests that get as far as the service."""
+    exchange = EXCHANGES[route]
+    members = set(described(exchange.request)) if exchange.request else set()
+    members |= {f"?{name}" for name in (*exchange.query, "api-version")}
+    query = {"api-version": "7.5"}
+    asked = set().union(*(read(ROUTES[route], query, body) for body in exchange.examples or ({},)))
+    any_name = {name for name in asked if f"{name.rpartition('.')[0]}.*" in members}
+    assert asked - any_name == {name for name in members if not name.endswith("*")}
+
+
+def test_each_operation_has_a_name_of_its_own() -> None:
+    operations = [one for path in DOCUMENT["paths"].values() for one in path.values()]
+    names = {one["operationId"] for one in operations}
+    assert len(names) == len(operations) == len(ROUTES)
+    assert json.loads(json.dumps(DOCUMENT)) == DOCUMENT
+
+
+def test_an_answer_that_is_not_described_is_noticed() -> None:
+    """What tests with a pool rely on, for each answer that they get."""
+    error = {"error": {"code": "KeyNotFound", "message": "there is none"}}
+    check_answer("GET", "/keys/a?api-version=7.5", 404, error)
+    check_answer("GET", "/nothing", 404, error)
+    for status, value in ((418, error), (404, None), (200, None)):
+        with pytest.raises(AssertionError):
+            check_answer("GET", "/keys/a", status, value)
+    jsonschema_rs = pytest.importorskip("jsonschema_rs", reason="scripts/setup object-store was not run")
+    for method, path, status, wrong in (
+        ("GET", "/keys/a", 404, {"error": {"code": "KeyNotFound"}}),
+        ("GET", "/settings", 200, {"settings": [{"name": "a", "type": "boolean", "value": True}]}),
+        ("POST", "/rng", 200, {"value": "AA", "more": 1}),
+    ):
+        with pytest.raises(jsonschema_rs.ValidationError):
+            check_answer(method, path, status, wrong)
