@@ -30,7 +30,7 @@ from hsm_pool.errors import (
     StoreUnavailable,
 )
 from hsm_pool.partition.audit.record import Operation
-from hsm_pool.partition.core import idempotency
+from hsm_pool.partition.core import idempotency, read_sets
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.access.roles import Access
 from hsm_pool.partition.core.cluster import store_space
@@ -38,6 +38,7 @@ from hsm_pool.partition.core.cluster.store_space import StoreRoom
 from hsm_pool.partition.core.commands import Command, Reply
 from hsm_pool.partition.core.model import Record, RecordName, RequestRecord, stored_bytes
 from hsm_pool.partition.core.objects import lifecycle
+from hsm_pool.partition.core.read_sets import ReadSet
 from hsm_pool.partition.core.state import Overlay
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.store import chain
@@ -87,6 +88,8 @@ class Mutation:
     request_digest: bytes = b""
     time_ms: int = 0
     """The timestamp to store with the cached response."""
+    read_set: ReadSet = field(default_factory=dict)
+    """The records that the command was built from. It is rejected with KeyChanged if one has changed."""
 
 
 @dataclass(slots=True, eq=False)
@@ -162,6 +165,7 @@ class Committer:
             StoreFull: The mutation could add data, and the store is nearly full.
             Overloaded: The queue is full.
             NotFresh: This partition cannot confirm that its state is current; nothing was sent.
+            KeyChanged: A record in the read set has changed.
             MHSMError: The command was rejected.
             Exception: Evaluating the command or encoding the reply failed; nothing was changed.
         """
@@ -307,6 +311,7 @@ class Committer:
                 if before:
                     self._finish_or_defer(submission, scratch, overlay, deferred, reply=before.reply)
                     continue
+                read_sets.validate(scratch, mutation.read_set)
                 store_space.check(self.room, mutation.command)
                 reply = self._apply(mutation, scratch)
             except MHSMError as error:
