@@ -16,7 +16,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from hsm_pool import limits
 from hsm_pool.errors import KeyChanged, MHSMError
-from hsm_pool.partition.core import idempotency
+from hsm_pool.partition.core import dispatch, idempotency
 from hsm_pool.partition.core.commands import (
     Command,
     CreateKeyVersion,
@@ -107,14 +107,14 @@ class CoreMachine(RuleBasedStateMachine):
 
     # -- both sides ----------------------------------------------------------------------
 
-    def both(self, command: Command, model: Callable[[], object]) -> lifecycle.Outcome | None:
+    def both(self, command: Command, model: Callable[[], object]) -> dispatch.Outcome | None:
         """Let both decide; the same refusal or none, and a refusal changes nothing."""
         changes_before = dict(self.overlay.changes)
         scratch = Overlay(self.overlay)
         reason = wanted = ""
         outcome = None
         try:
-            outcome = lifecycle.apply(command, scratch)
+            outcome = dispatch.apply(command, scratch)
         except MHSMError as error:
             reason = error.reason
         try:
@@ -185,7 +185,7 @@ class CoreMachine(RuleBasedStateMachine):
         if called != key and called in self.reference.active and not must_not_exist:
             # Material that is sealed for another spelling would never open: the front seals it again.
             with pytest.raises(KeyChanged):
-                lifecycle.apply(command, Overlay(self.overlay))
+                dispatch.apply(command, Overlay(self.overlay))
             command = replace(command, key_id=called)
         version = Version(version_id, operations, enabled, not_before_ms, expires_ms, dict(tags))
         self.both(
@@ -291,7 +291,7 @@ class CoreMachine(RuleBasedStateMachine):
     def wanted(self, command: Command, model: Callable[[], object]) -> bool:
         """Let the core decide something due; the reference follows when it is done."""
         try:
-            lifecycle.apply(command, Overlay(self.overlay))
+            dispatch.apply(command, Overlay(self.overlay))
         except MHSMError as error:
             assert error.reason in {"KEY_CHANGED", "DELETED_KEY_NOT_FOUND"}
             return False

@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule, run_state_machine_as_test
 
 from hsm_pool.errors import MHSMError
+from hsm_pool.partition.core import dispatch
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.access.roles import Access, DataAction
 from hsm_pool.partition.core.commands import (
@@ -25,7 +26,6 @@ from hsm_pool.partition.core.commands import (
     DeleteRoleDefinition,
 )
 from hsm_pool.partition.core.model import POOL, PoolRecord, RoleAssignment, RoleDefinitionRecord
-from hsm_pool.partition.core.objects import lifecycle
 from hsm_pool.partition.core.state import Overlay, State
 from tests.model.reference import Assignment, ReferencePool, Refused
 from tests.support.role_tables import ACTIONS, GUIDS
@@ -57,7 +57,7 @@ class RoleMachine(RuleBasedStateMachine):
         """Let both decide: the same refusal, or none."""
         reason = wanted = ""
         try:
-            self.overlay.put(lifecycle.apply(command, self.overlay).changes)
+            self.overlay.put(dispatch.apply(command, self.overlay).changes)
         except MHSMError as error:
             reason = error.reason
         try:

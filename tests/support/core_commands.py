@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from hsm_pool.partition.core import dispatch
 from hsm_pool.partition.core.commands import CreateKeyVersion
 from hsm_pool.partition.core.model import Curve, KeyOperation, KeyType, SealedMaterial
-from hsm_pool.partition.core.objects import lifecycle
 from hsm_pool.partition.core.state import State
 
 MATERIAL = SealedMaterial(1, b"n" * 12, b"c" * 32)
@@ -26,6 +26,6 @@ def create(key_id: str, version: int, **changes: object) -> CreateKeyVersion:
 
 
 def run(state: State, command: object) -> object:
-    outcome = lifecycle.apply(command, state)  # type: ignore[arg-type]
+    outcome = dispatch.apply(command, state)  # type: ignore[arg-type]
     state.apply(outcome.changes)
     return outcome.reply

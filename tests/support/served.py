@@ -7,9 +7,9 @@ from typing import Any, cast
 
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.partition.audit.record import Operation
+from hsm_pool.partition.core import dispatch
 from hsm_pool.partition.core.commands import Command, CreateRoleAssignment
 from hsm_pool.partition.core.model import KeyOperation, KeyReleasePolicy, KeyVersionRecord, RoleAssignment
-from hsm_pool.partition.core.objects import lifecycle
 from hsm_pool.partition.core.state import Overlay
 from hsm_pool.partition.crypto.key_generation import KeyMaterial
 from hsm_pool.partition.crypto.loaded_keys import LoadedKeyCache
@@ -42,7 +42,7 @@ class Served:
 
     def do(self, command: Command) -> Any:
         """Decide and apply a command; return the core's reply."""
-        outcome = lifecycle.apply(command, Overlay(self.replica.state))
+        outcome = dispatch.apply(command, Overlay(self.replica.state))
         self.replica.state.apply(outcome.changes)
         return outcome.reply
 

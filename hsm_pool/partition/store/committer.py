@@ -30,14 +30,13 @@ from hsm_pool.errors import (
     StoreUnavailable,
 )
 from hsm_pool.partition.audit.record import Operation
-from hsm_pool.partition.core import idempotency, read_sets
+from hsm_pool.partition.core import dispatch, idempotency, read_sets
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.access.roles import Access
 from hsm_pool.partition.core.cluster import store_space
 from hsm_pool.partition.core.cluster.store_space import StoreRoom
 from hsm_pool.partition.core.commands import Command, Reply
 from hsm_pool.partition.core.model import Record, RecordName, RequestRecord, stored_bytes
-from hsm_pool.partition.core.objects import lifecycle
 from hsm_pool.partition.core.read_sets import ReadSet
 from hsm_pool.partition.core.state import Overlay
 from hsm_pool.partition.deadline import Deadline
@@ -339,7 +338,7 @@ class Committer:
 
     @staticmethod
     def _apply(mutation: Mutation, scratch: Overlay) -> bytes:
-        outcome = lifecycle.apply(mutation.command, scratch)
+        outcome = dispatch.apply(mutation.command, scratch)
         scratch.put(outcome.changes)
         reply = mutation.encode_reply(outcome.reply)
         if mutation.request_key:

@@ -1,13 +1,13 @@
-"""The pure core: ``apply(command, view) -> (reply, changes)``.
+"""The lifecycle of keys, secrets and certificates: versions, updates, rotation, soft delete and purge.
 
 Sources: Azure Key Vault REST API (keys) and Managed HSM soft delete; the rules are
-tabulated in docs/keys.md. Nothing here reads a clock, a file or a socket.
+tabulated in docs/keys.md.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final
 
 from hsm_pool import limits
@@ -26,53 +26,26 @@ from hsm_pool.errors import (
     SecretNotFound,
 )
 from hsm_pool.partition.core.access import role_management, roles
-from hsm_pool.partition.core.certificates import certificate_issuers, certificates
-from hsm_pool.partition.core.cluster import epochs, membership, restore
+from hsm_pool.partition.core.certificates import certificates
+from hsm_pool.partition.core.cluster import restore
 from hsm_pool.partition.core.commands import (
-    ActivateEpoch,
-    ActivateFirmware,
-    AdmitPartition,
-    AdvanceRestore,
-    CancelRestore,
     CertificateReply,
-    ChangeCertificate,
-    ChangeExternalEndpoint,
-    ChangeExternalKeyManager,
-    Command,
-    CommitRestore,
-    CompleteAdmission,
     CreateKeyVersion,
     DeletedKeyReply,
     DeleteKey,
-    DrainPartition,
-    EmptyReply,
-    HoldEpoch,
-    NoteCheckpoint,
-    ProposeEpoch,
     PurgeDeletedKey,
     PurgedKeyReply,
     PurgeDueKey,
     RecoverDeletedKey,
-    RelinquishHousekeeping,
-    ReplaceSecurityDomain,
     Reply,
-    ReportSecurityVersion,
-    RestartPartition,
     RestoreKey,
-    ResumePartition,
     RotateKey,
     RotationPolicyReply,
-    SetIssuer,
-    StageRecords,
-    StartRestore,
-    StoreCertificate,
     UpdateKeyVersion,
     UpdateRotationPolicy,
-    UpdateSettings,
     VersionReply,
 )
 from hsm_pool.partition.core.keys import (
-    external_endpoints,
     external_keys,
     key_release,
     key_transfer,
@@ -80,14 +53,12 @@ from hsm_pool.partition.core.keys import (
 )
 from hsm_pool.partition.core.model import (
     POOL,
-    CheckpointRecord,
     KeyOrigin,
     KeyRecord,
     KeyVersionRecord,
     PoolRecord,
     Record,
     RecordName,
-    checkpoint_name,
     key_name,
     stored_bytes,
     version_name,
@@ -103,15 +74,20 @@ _NOT_FOUND: Final = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class Outcome:
-    """The reply to a command, and the record changes to commit."""
+ObjectCommand = (
+    CreateKeyVersion
+    | UpdateKeyVersion
+    | DeleteKey
+    | RecoverDeletedKey
+    | PurgeDeletedKey
+    | PurgeDueKey
+    | UpdateRotationPolicy
+    | RotateKey
+    | RestoreKey
+)
 
-    reply: Reply
-    changes: Changes
 
-
-def apply(command: Command, view: View) -> Outcome:
+def apply(command: ObjectCommand, view: View) -> tuple[Reply, Changes]:
     """Validate a command against the current state, and return its reply and record changes.
 
     Raises:
@@ -132,29 +108,10 @@ def apply(command: Command, view: View) -> Outcome:
             return _update_rotation_policy(command, view)
         case RotateKey():
             return _rotate(command, view)
-        case (
-            DrainPartition()
-            | ResumePartition()
-            | RestartPartition()
-            | RelinquishHousekeeping()
-            | AdmitPartition()
-            | CompleteAdmission()
-            | ActivateFirmware()
-            | ReportSecurityVersion()
-        ):
-            return Outcome(EmptyReply(), membership.apply(command, view))
-        case ReplaceSecurityDomain() | ProposeEpoch() | HoldEpoch() | ActivateEpoch():
-            return Outcome(EmptyReply(), epochs.apply(command, view))
-        case StartRestore() | StageRecords() | CommitRestore() | CancelRestore() | AdvanceRestore():
-            return Outcome(EmptyReply(), restore.apply(command, view))
-        case NoteCheckpoint() | UpdateSettings() | ChangeExternalKeyManager() | ChangeExternalEndpoint():
-            return _note(command, view)
         case RestoreKey():
             changes = restore.restore_key(command, view)
             newest = command.versions[len(command.key.version_ids) - 1]  # a pending version may follow it
-            return Outcome(_reply(view, command.key, newest), changes)
-        case _:
-            return _manage(command, view)
+            return _reply(view, command.key, newest), changes
 
 
 def _reply(view: View, key: KeyRecord, version: KeyVersionRecord) -> VersionReply | CertificateReply:
@@ -163,58 +120,6 @@ def _reply(view: View, key: KeyRecord, version: KeyVersionRecord) -> VersionRepl
     if key.certificate:
         return CertificateReply(key, version, retention)
     return VersionReply(version, retention)
-
-
-def _manage(
-    command: role_management.RoleCommand
-    | vaults.VaultCommand
-    | StoreCertificate
-    | ChangeCertificate
-    | SetIssuer,
-    view: View,
-) -> Outcome:
-    """Dispatch the role, vault, certificate and issuer commands."""
-    if isinstance(command, vaults.VaultCommand):
-        return Outcome(*vaults.apply(command, view))
-    if isinstance(command, StoreCertificate | ChangeCertificate):
-        return Outcome(*certificates.apply(command, view))
-    if isinstance(command, SetIssuer):
-        return Outcome(*certificate_issuers.apply(command, view))
-    return Outcome(*role_management.apply(command, view))
-
-
-def _note(
-    command: NoteCheckpoint | UpdateSettings | ChangeExternalKeyManager | ChangeExternalEndpoint, view: View
-) -> Outcome:
-    """Dispatch the pool-wide commands that change no key."""
-    if isinstance(command, ChangeExternalEndpoint):
-        return Outcome(*external_endpoints.apply(command, view))
-    if isinstance(command, ChangeExternalKeyManager):
-        return Outcome(*external_keys.apply(command, view))
-    if isinstance(command, UpdateSettings):
-        allowed = command.key_management_through_arm
-        return Outcome(EmptyReply(), {POOL: replace(pool_record(view), key_management_through_arm=allowed)})
-    return Outcome(EmptyReply(), _note_checkpoint(command, view))
-
-
-def _note_checkpoint(command: NoteCheckpoint, view: View) -> Changes:
-    """Record the latest audit checkpoint and retention point. A restarted log counts from 1 again."""
-    index, notes = command.partition_index, 1
-    newest = (command.number, command.checkpoint)
-    retained = (command.first_record, command.first_checkpoint)
-    known = view.get(checkpoint_name(index))
-    if isinstance(known, CheckpointRecord):
-        notes += known.notes
-        if known.checkpoint.partition("\n")[0] == command.checkpoint.partition("\n")[0]:
-            if known.number >= command.number:
-                newest = (known.number, known.checkpoint)
-            retained = max(retained, (known.first_record, known.first_checkpoint))
-            if (newest, retained) == (
-                (known.number, known.checkpoint),
-                (known.first_record, known.first_checkpoint),
-            ):
-                return {}
-    return {checkpoint_name(index): CheckpointRecord(index, *newest, notes, *retained)}
 
 
 def pool_record(view: View) -> PoolRecord:
@@ -294,7 +199,7 @@ def version_of(view: View, key: KeyRecord, version_id: str = "") -> KeyVersionRe
     return record
 
 
-def _create(command: CreateKeyVersion, view: View) -> Outcome:
+def _create(command: CreateKeyVersion, view: View) -> tuple[Reply, Changes]:
     restore.refuse_while_restoring(view)
     existing = key_names.find(view, command.key_id)
     if existing is not None and existing.deleted:
@@ -351,17 +256,17 @@ def _check_sealed_for(key: KeyRecord, command: CreateKeyVersion | RotateKey) -> 
         )
 
 
-def _add_version(view: View, key: KeyRecord, version: KeyVersionRecord) -> Outcome:
+def _add_version(view: View, key: KeyRecord, version: KeyVersionRecord) -> tuple[Reply, Changes]:
     pool_limits.check_versions(view, key.key_id, len(key.version_ids) + 1)
     _check_times(version.not_before_ms, version.expires_ms)
     _check_room(view, key.key_id, key.version_ids, version)
     grown = replace(key, version_ids=(*key.version_ids, version.version_id))
     changes: Changes = {key_name(key.key_id): grown, version_name(key.key_id, version.version_id): version}
     pool_limits.check_bytes(view, changes)
-    return Outcome(VersionReply(version, vaults.retention_of(view, key.key_id)), changes)
+    return VersionReply(version, vaults.retention_of(view, key.key_id)), changes
 
 
-def _update(command: UpdateKeyVersion, view: View) -> Outcome:
+def _update(command: UpdateKeyVersion, view: View) -> tuple[Reply, Changes]:
     key = active_key(view, command.key_id)
     refuse_managed(view, key.key_id)
     old = version_of(view, key, command.version_id)
@@ -394,7 +299,7 @@ def _update(command: UpdateKeyVersion, view: View) -> Outcome:
         key = reply.key
         changes.update(policy_changes)
     pool_limits.check_bytes(view, changes)
-    return Outcome(_reply(view, key, new), changes)
+    return _reply(view, key, new), changes
 
 
 def _check_room(view: View, key_id: str, others: Sequence[str], changed: KeyVersionRecord) -> None:
@@ -415,7 +320,7 @@ def _check_times(not_before_ms: int, expires_ms: int) -> None:
         raise InvalidField("expires must be later than not_before", field="attributes.expires")
 
 
-def _delete(command: DeleteKey, view: View) -> Outcome:
+def _delete(command: DeleteKey, view: View) -> tuple[Reply, Changes]:
     key = active_key(view, command.key_id)
     refuse_managed(view, key.key_id)
     retention = vaults.retention_of(view, key.key_id)
@@ -425,10 +330,10 @@ def _delete(command: DeleteKey, view: View) -> Outcome:
     for other in certificates.linked_records(view, key):
         record = replace(other, deleted_time_ms=command.time_ms, scheduled_purge_time_ms=purge_ms)
         changes[key_name(other.key_id)] = record
-    return Outcome(DeletedKeyReply(deleted, version_of(view, key), retention), changes)
+    return DeletedKeyReply(deleted, version_of(view, key), retention), changes
 
 
-def _recover(command: RecoverDeletedKey, view: View) -> Outcome:
+def _recover(command: RecoverDeletedKey, view: View) -> tuple[Reply, Changes]:
     key = deleted_key(view, command.key_id)
     refuse_managed(view, key.key_id)
     recovered = replace(key, deleted_time_ms=0, scheduled_purge_time_ms=0)
@@ -436,10 +341,10 @@ def _recover(command: RecoverDeletedKey, view: View) -> Outcome:
     changes: dict[RecordName, Record | None] = {key_name(key.key_id): recovered}
     for other in certificates.linked_records(view, key):
         changes[key_name(other.key_id)] = replace(other, deleted_time_ms=0, scheduled_purge_time_ms=0)
-    return Outcome(reply, changes)
+    return reply, changes
 
 
-def _purge(command: PurgeDeletedKey | PurgeDueKey, view: View) -> Outcome:
+def _purge(command: PurgeDeletedKey | PurgeDueKey, view: View) -> tuple[Reply, Changes]:
     key = deleted_key(view, command.key_id)
     refuse_managed(view, key.key_id)
     if not rotation.purge_due(key, command.time_ms):
@@ -459,7 +364,7 @@ def _purge(command: PurgeDeletedKey | PurgeDueKey, view: View) -> Outcome:
         # This name will now resolve to the key with the other spelling, so its role assignments must not
         # carry over.
         changes.update(role_management.without_scope(view, roles.key_scope(key.key_id)))
-    return Outcome(PurgedKeyReply(key.key_id), changes)
+    return PurgedKeyReply(key.key_id), changes
 
 
 def rotatable_version(view: View, key_id: str) -> KeyVersionRecord:
@@ -483,7 +388,7 @@ def rotatable_version(view: View, key_id: str) -> KeyVersionRecord:
     return newest
 
 
-def _update_rotation_policy(command: UpdateRotationPolicy, view: View) -> Outcome:
+def _update_rotation_policy(command: UpdateRotationPolicy, view: View) -> tuple[Reply, Changes]:
     key = active_key(view, command.key_id)
     refuse_managed(view, key.key_id)
     external_keys.check_held(version_of(view, key), "rotate")
@@ -492,10 +397,10 @@ def _update_rotation_policy(command: UpdateRotationPolicy, view: View) -> Outcom
         created_ms = key.rotation_policy.created_ms if key.rotation_policy else command.time_ms
         policy = replace(policy, created_ms=created_ms, updated_ms=max(command.time_ms, created_ms))
     changed = replace(key, rotation_policy=policy)
-    return Outcome(RotationPolicyReply(changed), {key_name(key.key_id): changed})
+    return RotationPolicyReply(changed), {key_name(key.key_id): changed}
 
 
-def _rotate(command: RotateKey, view: View) -> Outcome:
+def _rotate(command: RotateKey, view: View) -> tuple[Reply, Changes]:
     """Add a version like the latest. A scheduled rotation is rechecked, so it never happens twice."""
     newest = rotatable_version(view, command.key_id)
     key = active_key(view, command.key_id)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from hsm_pool import errors, limits
-from hsm_pool.partition.core import idempotency
+from hsm_pool.partition.core import dispatch, idempotency
 from hsm_pool.partition.core.cluster import membership
 from hsm_pool.partition.core.cluster.freshness import (
     WAIT_SECONDS,
@@ -324,12 +324,12 @@ def test_an_overlay_reads_its_own_changes_and_notes_what_was_read() -> None:
     state = State()
     run(state, create("a", 1))
     overlay = Overlay(state)
-    overlay.put(lifecycle.apply(DeleteKey(2, "a"), overlay).changes)
+    overlay.put(dispatch.apply(DeleteKey(2, "a"), overlay).changes)
     assert ("key", "a") in overlay.reads
     with pytest.raises(errors.KeySoftDeleted):
         lifecycle.active_key(overlay, "a")
     assert not lifecycle.active_key(state, "a").deleted
-    overlay.put(lifecycle.apply(PurgeDeletedKey(3, "a"), overlay).changes)
+    overlay.put(dispatch.apply(PurgeDeletedKey(3, "a"), overlay).changes)
     assert (overlay.key_count(), state.key_count()) == (0, 1)
 
 

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from hsm_pool import errors
+from hsm_pool.partition.core import dispatch
 from hsm_pool.partition.core.access import role_management, roles
 from hsm_pool.partition.core.access.roles import Access, DataAction
 from hsm_pool.partition.core.cluster.freshness import FreshnessTracker, PeerRenewal
@@ -55,7 +56,7 @@ def rotate(key_id: str) -> RotateKey:
 
 
 def do(state: State, command: Command) -> Any:
-    outcome = lifecycle.apply(command, Overlay(state))
+    outcome = dispatch.apply(command, Overlay(state))
     state.apply(outcome.changes)
     return outcome.reply
 
@@ -161,12 +162,12 @@ def test_what_one_transaction_changes_is_read_in_every_case() -> None:
     do(state, create("Signer"))
     do(state, DeleteKey(1, "Signer"))
     batch = Overlay(state)
-    batch.put(lifecycle.apply(PurgeDeletedKey(1, "SIGNER"), batch).changes)
+    batch.put(dispatch.apply(PurgeDeletedKey(1, "SIGNER"), batch).changes)
     scratch = Overlay(batch)
     with pytest.raises(errors.KeyNotFound):
         lifecycle.active_key(scratch, "signer")
     assert key_name("Signer") in scratch.reads & batch.changes.keys()
-    batch.put(lifecycle.apply(create("signer"), batch).changes)
+    batch.put(dispatch.apply(create("signer"), batch).changes)
     assert key_names.spellings(Overlay(batch), "SIGNER")[0].key_id == "signer"
 
 

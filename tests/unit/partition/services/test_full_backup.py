@@ -8,6 +8,7 @@ from dataclasses import replace
 from hsm_pool import limits
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.partition.backup import contents
+from hsm_pool.partition.core import dispatch
 from hsm_pool.partition.core.commands import (
     AdvanceRestore,
     Command,
@@ -37,7 +38,6 @@ from hsm_pool.partition.core.model import (
     name_of,
     stored_bytes,
 )
-from hsm_pool.partition.core.objects import lifecycle
 from hsm_pool.partition.core.state import Overlay, State
 from hsm_pool.partition.services.admin.backups import all_keys
 from hsm_pool.partition.store import vault_authority
@@ -111,7 +111,7 @@ def test_a_full_backup_brings_back_all_that_a_pool_held_and_nothing_else() -> No
     state = State()
 
     def do(command: Command) -> None:
-        changes = lifecycle.apply(command, Overlay(state)).changes
+        changes = dispatch.apply(command, Overlay(state)).changes
         assert sum(stored_bytes(one) for one in changes.values() if one) <= limits.TRANSACTION_BYTES_MAX
         state.apply(changes)
 

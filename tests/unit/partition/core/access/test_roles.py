@@ -15,6 +15,7 @@ from hsm_pool import errors, limits
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.partition.api.grpc import convert
 from hsm_pool.partition.audit.record import Operation
+from hsm_pool.partition.core import dispatch
 from hsm_pool.partition.core.access import role_management, roles
 from hsm_pool.partition.core.access.roles import Access, DataAction
 from hsm_pool.partition.core.commands import (
@@ -63,7 +64,7 @@ def guid(number: int) -> str:
 
 def do(state: State, command: Command) -> object:
     """Decide and apply a command, within the bounds of a transaction."""
-    outcome = lifecycle.apply(command, Overlay(state))
+    outcome = dispatch.apply(command, Overlay(state))
     assert len(outcome.changes) <= limits.OPERATIONS_PER_TRANSACTION_MAX - 2
     state.apply(outcome.changes)
     return outcome.reply
@@ -318,7 +319,7 @@ def test_lists_and_refusals_rest_on_one_record() -> None:
     ]
     for command in steps:
         overlay = Overlay(state)
-        changes = lifecycle.apply(command, overlay).changes
+        changes = dispatch.apply(command, overlay).changes
         assert ROLES in changes
         assert ROLES in overlay.reads
         state.apply(changes)
@@ -351,7 +352,7 @@ def test_every_story_of_roles_against_a_set(commands: list[Command]) -> None:
     for command in commands:
         done = True
         try:
-            overlay.put(lifecycle.apply(command, overlay).changes)
+            overlay.put(dispatch.apply(command, overlay).changes)
         except errors.StateError:
             done = False
         match command:

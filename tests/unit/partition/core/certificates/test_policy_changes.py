@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from hsm_pool.partition.core import dispatch
 from hsm_pool.partition.core.access.vault_access import VAULT_ADMINISTRATOR
 from hsm_pool.partition.core.certificates import certificate_policy, certificates
 from hsm_pool.partition.core.commands import (
@@ -17,7 +18,6 @@ from hsm_pool.partition.core.commands import (
     UpdateKeyVersion,
 )
 from hsm_pool.partition.core.model import KeyRecord, RoleAssignment, VaultRecord, key_name
-from hsm_pool.partition.core.objects import lifecycle
 from hsm_pool.partition.core.objects.places import ObjectKind, in_vault
 from hsm_pool.partition.core.state import Overlay, State
 from hsm_pool.partition.crypto.key_generation import KeyGenerator
@@ -52,7 +52,7 @@ def test_a_certificate_is_changed_before_its_maker_was_answered(served: Served) 
     """Both are decided together: then the partition does not hold it yet, and ended when it looked for it."""
     decided_before = Overlay(served.replica.state)
     served.replica.state = State()
-    reply = lifecycle.apply(UpdateKeyVersion(NOW_MS, KEY_ID, tags={"a": "b"}), decided_before).reply
+    reply = dispatch.apply(UpdateKeyVersion(NOW_MS, KEY_ID, tags={"a": "b"}), decided_before).reply
     partition: Any = SimpleNamespace(serving=lambda: served.serving)
     found = Certificates(partition).opened(reply)
     assert (found.version.tags, bool(found.shared.policy)) == ({"a": "b"}, True)

@@ -13,6 +13,7 @@ from cryptography.x509 import load_der_x509_certificate
 
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import InvalidField, KeyChanged, KeyExists, ManagedByCertificate
+from hsm_pool.partition.core import dispatch
 from hsm_pool.partition.core.certificates import certificate_policy, certificates
 from hsm_pool.partition.core.certificates.certificate_policy import Issuer, KeyProperties
 from hsm_pool.partition.core.commands import (
@@ -37,7 +38,7 @@ from hsm_pool.partition.core.model import (
     vault_name,
     version_name,
 )
-from hsm_pool.partition.core.objects import lifecycle, places, rotation
+from hsm_pool.partition.core.objects import places, rotation
 from hsm_pool.partition.core.objects.places import ObjectKind, in_vault
 from hsm_pool.partition.core.state import State
 from hsm_pool.partition.crypto.key_generation import KeyGenerator
@@ -65,7 +66,7 @@ def keys() -> PoolKeys:
 
 
 def done(state: State, command: Command) -> None:
-    state.apply(lifecycle.apply(command, state).changes)
+    state.apply(dispatch.apply(command, state).changes)
 
 
 @pytest.fixture

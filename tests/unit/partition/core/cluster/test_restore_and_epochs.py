@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from hsm_pool import limits
 from hsm_pool.errors import CeremonyState, KeyExists, LimitExceeded, MHSMError, RestoreState
 from hsm_pool.partition.backup import contents
+from hsm_pool.partition.core import dispatch
 from hsm_pool.partition.core.access.vault_access import PERMISSIONS
 from hsm_pool.partition.core.cluster import epochs
 from hsm_pool.partition.core.commands import (
@@ -60,7 +61,7 @@ SEALED = SealedMaterial(1, b"n" * 12, b"c")
 
 def do(state: State, command: Command) -> None:
     """Decide and apply a command, within the bounds of a transaction."""
-    outcome = lifecycle.apply(command, Overlay(state))
+    outcome = dispatch.apply(command, Overlay(state))
     assert len(outcome.changes) <= limits.OPERATIONS_PER_TRANSACTION_MAX - 2
     state.apply(outcome.changes)
 
@@ -164,7 +165,7 @@ def test_any_order_of_commands_keeps_the_rules(orders: list[str]) -> None:
         if under_way:
             for refused in (create("x"), DeleteKey(1, "old"), RestoreKey(*key("y"))):
                 with pytest.raises(RestoreState):
-                    lifecycle.apply(refused, Overlay(state))
+                    dispatch.apply(refused, Overlay(state))
         try:
             do(state, commands[order])
         except RestoreState:
@@ -230,7 +231,7 @@ def test_a_key_never_grows_beyond_one_transaction() -> None:
         versions = full.get(key_name("k"))
         assert isinstance(versions, KeyRecord)
         stored = tuple(lifecycle.version_of(full, versions, version) for version in versions.version_ids)
-        changes = lifecycle.apply(RestoreKey(versions, stored), State()).changes
+        changes = dispatch.apply(RestoreKey(versions, stored), State()).changes
         assert sum(stored_bytes(r) for r in changes.values() if r) < limits.TRANSACTION_BYTES_MAX
 
 
@@ -244,7 +245,7 @@ def test_every_batch_of_a_restore_fits_a_transaction() -> None:
         do(state, StageRecords("r", 0, (record, replace(version, tags=tags)), last=number == 59))
     do(state, CommitRestore("r"))
     while not phase(state).over:
-        outcome = lifecycle.apply(AdvanceRestore("r"), Overlay(state))
+        outcome = dispatch.apply(AdvanceRestore("r"), Overlay(state))
         assert sum(stored_bytes(r) for r in outcome.changes.values() if r) < limits.TRANSACTION_BYTES_MAX
         state.apply(outcome.changes)
     assert len(state.key_ids(100)) == 60
@@ -259,7 +260,7 @@ def test_the_largest_vault_is_staged_beside_the_longest_manifest() -> None:
     do(state, StartRestore("r", bytes(limits.BACKUP_MANIFEST_BYTES_MAX), 1))
     batches = contents.into_batches([contents.StoredAccess(vault)])
     for number, batch in enumerate(batches, start=1):
-        changes = lifecycle.apply(StageRecords("r", 0, batch, last=number == len(batches)), state).changes
+        changes = dispatch.apply(StageRecords("r", 0, batch, last=number == len(batches)), state).changes
         assert (
             sum(stored_bytes(record) for record in changes.values() if record) <= limits.TRANSACTION_BYTES_MAX
         )
@@ -322,7 +323,7 @@ def test_who_restores_a_certificate_is_told_of_it_and_not_of_the_renewal_that_wa
     record, (had, comes) = key("kv1/certificates/web", 2)
     pending = PendingCertificate("r", comes.version_id, "inProgress")
     waits = replace(record, version_ids=(had.version_id,), certificate=CertificateRecord("{}", 1, 1, pending))
-    reply = lifecycle.apply(RestoreKey(waits, (had, comes)), state).reply
+    reply = dispatch.apply(RestoreKey(waits, (had, comes)), state).reply
     assert isinstance(reply, CertificateReply)
     assert reply.version == had
 

@@ -10,7 +10,7 @@ import pytest
 from hsm_pool import errors, limits
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.partition.audit.record import Operation
-from hsm_pool.partition.core import idempotency
+from hsm_pool.partition.core import dispatch, idempotency
 from hsm_pool.partition.core.cluster import store_space
 from hsm_pool.partition.core.cluster.store_space import StoreRoom
 from hsm_pool.partition.core.commands import (
@@ -41,7 +41,6 @@ from hsm_pool.partition.core.model import (
     request_name,
     stored_bytes,
 )
-from hsm_pool.partition.core.objects import lifecycle
 from hsm_pool.partition.core.state import Overlay, State
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.store import codec
@@ -66,7 +65,7 @@ def create(key_id: str, number: int = 0, tags: dict[str, str] | None = None) -> 
 
 
 def run(state: State, command: Command) -> None:
-    state.apply(lifecycle.apply(command, Overlay(state)).changes)
+    state.apply(dispatch.apply(command, Overlay(state)).changes)
 
 
 def kept(state: State) -> list[RequestRecord]:
@@ -226,7 +225,7 @@ def test_no_order_of_commands_stores_more_than_the_bound(seed: int, monkeypatch:
                 weights = (8, 4, 1, 1) if story % 2 else (1, 1, 1, 1)
                 (command,) = chosen.choices(commands, weights)
                 try:
-                    overlay.put(lifecycle.apply(command, Overlay(overlay)).changes)
+                    overlay.put(dispatch.apply(command, Overlay(overlay)).changes)
                 except errors.LimitExceeded:
                     refused += 1
                 except errors.MHSMError:

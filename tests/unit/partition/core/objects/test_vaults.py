@@ -10,6 +10,7 @@ import pytest
 
 from hsm_pool import errors, limits
 from hsm_pool.common.secret import SecretBytes
+from hsm_pool.partition.core import dispatch
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.access.roles import Access
 from hsm_pool.partition.core.access.vault_access import PERMISSIONS, VAULT_ADMINISTRATOR, VaultAction
@@ -39,7 +40,7 @@ from hsm_pool.partition.core.model import (
     vault_name,
     version_name,
 )
-from hsm_pool.partition.core.objects import lifecycle, places
+from hsm_pool.partition.core.objects import places
 from hsm_pool.partition.core.objects.places import ObjectKind, in_vault
 from hsm_pool.partition.core.state import State
 from hsm_pool.partition.store import codec
@@ -58,7 +59,7 @@ KIND = KeyType.OCT, Curve.NONE, 0
 
 
 def done(state: State, command: Command) -> object:
-    outcome = lifecycle.apply(command, state)
+    outcome = dispatch.apply(command, state)
     state.apply(outcome.changes)
     return outcome.reply
 
@@ -119,7 +120,7 @@ def test_a_purged_vault_takes_all_with_it_in_steps(monkeypatch: pytest.MonkeyPat
         done(state, RecoverDeletedVault("old"))
     steps = 0
     while state.get(vault_name("old")) is not None:
-        outcome = lifecycle.apply(AdvanceVaultPurge("old"), state)
+        outcome = dispatch.apply(AdvanceVaultPurge("old"), state)
         assert len(outcome.changes) <= limits.OPERATIONS_PER_TRANSACTION_MAX
         state.apply(outcome.changes)
         steps += 1
@@ -127,7 +128,7 @@ def test_a_purged_vault_takes_all_with_it_in_steps(monkeypatch: pytest.MonkeyPat
     assert (state.key_count("old"), state.key_count("other")) == (0, 1)
     (left,) = state.get(principal_name(WHO)).assignments  # type: ignore[union-attr]
     assert left.scope == "/vaults/other"
-    assert lifecycle.apply(AdvanceVaultPurge("old"), state).changes == {}
+    assert dispatch.apply(AdvanceVaultPurge("old"), state).changes == {}
 
 
 def test_policies_of_others_stay_whoever_is_second() -> None:

@@ -1,0 +1,107 @@
+"""The entry point of the pure core: ``apply(command, view)`` routes a command to the module that decides it.
+
+Nothing in the core reads a clock, a file or a socket.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+from hsm_pool.partition.core.access import role_management
+from hsm_pool.partition.core.certificates import certificate_issuers, certificates
+from hsm_pool.partition.core.cluster import epochs, membership, restore
+from hsm_pool.partition.core.commands import (
+    ActivateEpoch,
+    AdvanceRestore,
+    CancelRestore,
+    ChangeCertificate,
+    ChangeExternalEndpoint,
+    ChangeExternalKeyManager,
+    Command,
+    CommitRestore,
+    EmptyReply,
+    HoldEpoch,
+    NoteCheckpoint,
+    ProposeEpoch,
+    ReplaceSecurityDomain,
+    Reply,
+    SetIssuer,
+    StageRecords,
+    StartRestore,
+    StoreCertificate,
+    UpdateSettings,
+)
+from hsm_pool.partition.core.keys import (
+    external_endpoints,
+    external_keys,
+)
+from hsm_pool.partition.core.model import (
+    POOL,
+    CheckpointRecord,
+    checkpoint_name,
+)
+from hsm_pool.partition.core.objects import lifecycle, vaults
+from hsm_pool.partition.core.state import Changes, View
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """The reply to a command, and the record changes to commit."""
+
+    reply: Reply
+    changes: Changes
+
+
+def apply(command: Command, view: View) -> Outcome:
+    """Validate a command against the current state, and return its reply and record changes.
+
+    Raises:
+        MHSMError: The command is rejected, and nothing changes (guarantee G8).
+    """
+    if isinstance(command, lifecycle.ObjectCommand):
+        return Outcome(*lifecycle.apply(command, view))
+    if isinstance(command, StoreCertificate | ChangeCertificate):
+        return Outcome(*certificates.apply(command, view))
+    if isinstance(command, SetIssuer):
+        return Outcome(*certificate_issuers.apply(command, view))
+    if isinstance(command, vaults.VaultCommand):
+        return Outcome(*vaults.apply(command, view))
+    if isinstance(command, role_management.RoleCommand):
+        return Outcome(*role_management.apply(command, view))
+    match command:
+        case ChangeExternalEndpoint():
+            return Outcome(*external_endpoints.apply(command, view))
+        case ChangeExternalKeyManager():
+            return Outcome(*external_keys.apply(command, view))
+        case ReplaceSecurityDomain() | ProposeEpoch() | HoldEpoch() | ActivateEpoch():
+            changes = epochs.apply(command, view)
+        case StartRestore() | StageRecords() | CommitRestore() | CancelRestore() | AdvanceRestore():
+            changes = restore.apply(command, view)
+        case NoteCheckpoint():
+            changes = _note_checkpoint(command, view)
+        case UpdateSettings():
+            allowed = command.key_management_through_arm
+            changes = {POOL: replace(lifecycle.pool_record(view), key_management_through_arm=allowed)}
+        case _:
+            changes = membership.apply(command, view)
+    return Outcome(EmptyReply(), changes)
+
+
+def _note_checkpoint(command: NoteCheckpoint, view: View) -> Changes:
+    """Record the latest audit checkpoint and retention point. A restarted log counts from 1 again."""
+    index, notes = command.partition_index, 1
+    newest = (command.number, command.checkpoint)
+    retained = (command.first_record, command.first_checkpoint)
+    known = view.get(checkpoint_name(index))
+    if isinstance(known, CheckpointRecord):
+        notes += known.notes
+        if known.checkpoint.partition("\n")[0] == command.checkpoint.partition("\n")[0]:
+            if known.number >= command.number:
+                newest = (known.number, known.checkpoint)
+            retained = max(retained, (known.first_record, known.first_checkpoint))
+            if (newest, retained) == (
+                (known.number, known.checkpoint),
+                (known.first_record, known.first_checkpoint),
+            ):
+                return {}
+    return {checkpoint_name(index): CheckpointRecord(index, *newest, notes, *retained)}
