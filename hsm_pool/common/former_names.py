@@ -200,6 +200,7 @@ _RENAMED: Final = {
     "tools.own_officers": "tools.development_officers",
     "usual_time": "common.latency",
     "waiting": "partition.deadline",
+    "tools.chaos.striker": "tools.chaos.injector",
 }
 _MODULES: Final = _RENAMED | {
     f"{former}.{module}".lstrip("."): f"{current}.{module}"

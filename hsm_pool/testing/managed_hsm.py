@@ -19,7 +19,7 @@ from hsm_pool.client.pool import Pool
 if TYPE_CHECKING:
     from azure.identity import ClientSecretCredential
 
-    from hsm_pool.tools.chaos.result import Struck
+    from hsm_pool.tools.chaos.result import FaultRecord
 
 _PARTITIONS: Final = 3
 _COMMAND_SECONDS: Final = 300
@@ -133,9 +133,9 @@ class Chaos:
                 self._stopped.append((partition, process_id))
 
     @contextmanager
-    def strikes(
+    def inject_faults(
         self, *faults: str, every_seconds: float = 2.0, seed: int | None = None
-    ) -> Iterator[list[Struck]]:
+    ) -> Iterator[list[FaultRecord]]:
         """Inject and heal faults in the background until the context exits, then heal the pool.
 
         Args:
@@ -148,12 +148,15 @@ class Chaos:
 
         Raises:
             PlanRefused: A fault is unknown or does not apply to this pool.
-            NotWhole: The pool did not recover.
+            RecoveryTimeout: The pool did not recover.
         """
-        from hsm_pool.tools.chaos.background import strikes
+        from hsm_pool.tools.chaos.background import inject_faults
 
-        with strikes(self._pool.directory, faults, every_seconds, seed) as struck:
-            yield struck
+        with inject_faults(self._pool.directory, faults, every_seconds, seed) as injected:
+            yield injected
+
+    strikes = inject_faults
+    """The former name of :meth:`inject_faults`."""
 
     def heal(self) -> None:
         """Resume all suspended processes, and wait until all three partitions are serving.
@@ -161,9 +164,9 @@ class Chaos:
         Raises:
             TimeoutError: The partitions are not all serving within 60 seconds.
         """
-        self._pool.go_on(self._stopped)
+        self._pool.resume(self._stopped)
         self._stopped.clear()
-        self._pool.await_whole(_HEALED_SECONDS)
+        self._pool.wait_until_healthy(_HEALED_SECONDS)
 
 
 def _mhsm(*arguments: str) -> None:

@@ -20,4 +20,4 @@ def replay_command(request: pytest.FixtureRequest) -> str:
 
 def await_whole(pool: RunningPool) -> None:
     """Wait until all processes run, all store members follow one leader and all partitions serve."""
-    PoolUnderTest(pool.directory).await_whole()
+    PoolUnderTest(pool.directory).wait_until_healthy()

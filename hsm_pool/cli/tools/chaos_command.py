@@ -209,8 +209,8 @@ def _list(*, as_json: bool) -> None:
     from hsm_pool.tools.chaos.workloads import WORKLOADS
 
     found = {
-        "workloads": {name: kind.what for name, kind in WORKLOADS.items()},
-        "faults": {name: fault.what for name, fault in FAULTS.items()},
+        "workloads": {name: kind.description for name, kind in WORKLOADS.items()},
+        "faults": {name: fault.description for name, fault in FAULTS.items()},
     }
     if as_json:
         click.echo(json.dumps(found))

@@ -9,17 +9,17 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from hsm_pool.tools.chaos.faults import FAULTS
+from hsm_pool.tools.chaos.injector import FaultInjector
 from hsm_pool.tools.chaos.plan import DEFAULT_FAULTS, Plan, PlanRefused
-from hsm_pool.tools.chaos.result import Struck
-from hsm_pool.tools.chaos.striker import Striker
-from hsm_pool.tools.chaos.under_test import NotWhole, PoolUnderTest
+from hsm_pool.tools.chaos.result import FaultRecord
+from hsm_pool.tools.chaos.under_test import PoolUnderTest, RecoveryTimeout
 
 
 @contextmanager
-def strikes(
+def inject_faults(
     directory: Path, faults: Sequence[str], every_seconds: float, seed: int | None
-) -> Iterator[list[Struck]]:
-    """Inject faults into a running pool. See ``managed_hsm_chaos.strikes`` for the arguments."""
+) -> Iterator[list[FaultRecord]]:
+    """Inject faults into a running pool. See ``managed_hsm_chaos.inject_faults`` for the arguments."""
     plan = Plan(faults=tuple(faults) or DEFAULT_FAULTS, every_seconds=every_seconds)
     pool, stop = PoolUnderTest(directory), threading.Event()
     for name in plan.named_faults():
@@ -27,21 +27,21 @@ def strikes(
             raise PlanRefused(f"{name} cannot be injected here: {why}")
     drawn = random.SystemRandom().randrange(2**31) if seed is None else seed
     print(f"chaos: seed={drawn}")  # pytest shows it when the test fails
-    striker = Striker(pool, [FAULTS[name] for name in plan.named_faults()], drawn, stop)
-    failed: list[NotWhole] = []
+    injector = FaultInjector(pool, [FAULTS[name] for name in plan.named_faults()], drawn, stop)
+    failed: list[RecoveryTimeout] = []
 
     def work() -> None:
-        while not striker.wait(every_seconds):
+        while not injector.wait(every_seconds):
             try:
-                striker.strike()
-            except NotWhole as error:
+                injector.inject()
+            except RecoveryTimeout as error:
                 failed.append(error)
                 return
 
     thread = threading.Thread(target=work, name="chaos")
     thread.start()
     try:
-        yield striker.struck
+        yield injector.injected
     finally:
         stop.set()
         thread.join()

@@ -22,7 +22,7 @@ from hsm_pool.tools.chaos.workloads.writes import Writes
 from hsm_pool.tools.operator_command import mhsm
 
 _KNOWN_KEY: Final = "chaos-known"
-_ONE_HEAD_SECONDS: Final = 30.0
+_CONVERGENCE_SECONDS: Final = 30.0
 _SECRET_FILES: Final = (".key",)
 """Suffixes of TLS identity files, which legitimately hold private keys and are not scanned."""
 
@@ -44,7 +44,7 @@ class Invariants:
 
     def _check_heads(self) -> None:
         """Wait until all partitions report the same head (G2). The pool may still append its own entries."""
-        until = time.monotonic() + _ONE_HEAD_SECONDS
+        until = time.monotonic() + _CONVERGENCE_SECONDS
         while wrong := differing_heads(self._pool.statuses()):
             if time.monotonic() > until:
                 self._findings.add("broken invariant", wrong)

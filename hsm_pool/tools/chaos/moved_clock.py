@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 _OWN = Path(__file__).resolve().parent
-BESIDE = "clock"
+CLOCK_DIRECTORY = "clock"
 """Name of the clock directory, which is next to the pool's data directory."""
 _MODULE = "sitecustomize.py"
 _PARTITION = re.compile(r"/nodes/(\d+)/partition\.json")
@@ -39,7 +39,7 @@ class MovedClock:
 
 def clock_of(data_directory: Path) -> MovedClock | None:
     """Return a pool's adjustable clock, or None if the pool was started without one."""
-    clock_directory = data_directory.parent / BESIDE
+    clock_directory = data_directory.parent / CLOCK_DIRECTORY
     return MovedClock(clock_directory) if (clock_directory / _MODULE).is_file() else None
 
 

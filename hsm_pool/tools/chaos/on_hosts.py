@@ -77,7 +77,7 @@ class PoolOnHosts(PoolUnderTest):
     def _signal(self, index: int, process_id: int, number: signal.Signals) -> bool:
         return self._run(index, ["kill", f"-{number.value}", str(process_id)]).returncode == 0
 
-    def go_on(self, stopped: Sequence[tuple[int, int]]) -> None:
+    def resume(self, stopped: Sequence[tuple[int, int]]) -> None:
         """Resume paused processes."""
         for index, process_id in stopped:
             self._signal(index, process_id, signal.SIGCONT)

@@ -30,7 +30,7 @@ class OwnDisk:
     def __init__(self, place: Path) -> None:
         self._place, self.directory = place, place / _MOUNTED_AT
 
-    def make(self) -> None:
+    def create(self) -> None:
         """Create and mount the image."""
         self.directory.mkdir(parents=True)
         image = self._place / f"{_IMAGE}-0"

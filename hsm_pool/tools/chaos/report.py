@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from hsm_pool.tools.chaos.observations import Kind, percentile
-from hsm_pool.tools.chaos.result import Result, Struck
+from hsm_pool.tools.chaos.result import FaultRecord, Result
 
 PAGE: Final = "report.html"
 DOCUMENT: Final = "report.json"
@@ -45,7 +45,7 @@ def write(result: Result, directory: Path) -> list[str]:
     """Write the HTML and JSON reports, which must not exist yet, and return their file names."""
     document = {
         **result.as_document(),
-        "struck": [_struck(fault) for fault in result.faults],
+        "struck": [_fault_document(fault) for fault in result.faults],
         "samples": _samples(result),
     }
     with (directory / DOCUMENT).open("x", encoding="utf-8") as file:
@@ -55,13 +55,13 @@ def write(result: Result, directory: Path) -> list[str]:
     return [PAGE, DOCUMENT]
 
 
-def _struck(fault: Struck) -> dict[str, Any]:
+def _fault_document(fault: FaultRecord) -> dict[str, Any]:
     return {
         "fault": fault.name,
         "victims": fault.victims,
         "began_seconds": round(fault.began, 2),
         "ended_seconds": round(fault.ended, 2),
-        "whole_seconds": round(fault.whole, 2),
+        "whole_seconds": round(fault.recovered, 2),
     }
 
 
@@ -131,12 +131,12 @@ def _fault_table(result: Result) -> str:
     rows = []
     for fault in result.faults:
         gaps = "".join(
-            f"<td class=n>{seen.longest_gap_ms(kind, fault.began, fault.whole):,}</td>"
+            f"<td class=n>{seen.longest_gap_ms(kind, fault.began, fault.recovered):,}</td>"
             for kind in ("cryptography", "write")
         )
         rows.append(
             f"<tr><td class=n>{fault.began:.1f}</td><td>{escape(fault.name)}</td>"
-            f"<td>{escape(fault.victims)}</td><td class=n>{fault.whole - fault.began:.1f}</td>{gaps}</tr>"
+            f"<td>{escape(fault.victims)}</td><td class=n>{fault.recovered - fault.began:.1f}</td>{gaps}</tr>"
         )
     head = "<th class=n>at, s</th><th>fault</th><th>victims</th><th class=n>recovered after, s</th>"
     gaps_head = "<th class=n>no cryptography, ms</th><th class=n>no write, ms</th>"
@@ -156,8 +156,10 @@ def _timeline(result: Result) -> str:
     height = serving + _LANE
     drawn = [f'<svg viewBox="0 0 {_WIDTH} {height}" role="img" aria-label="timeline">']
     for fault in result.faults:
-        label = escape(f"{fault.name}: {fault.victims}, recovered after {fault.whole - fault.began:.1f} s")
-        width = max(1.0, x(fault.whole or fault.ended) - x(fault.began))
+        label = escape(
+            f"{fault.name}: {fault.victims}, recovered after {fault.recovered - fault.began:.1f} s"
+        )
+        width = max(1.0, x(fault.recovered or fault.ended) - x(fault.began))
         drawn.append(
             f'<rect x="{x(fault.began)}" y="0" width="{width:.1f}" height="{height - 20}" fill="#fecaca" '
             f'opacity=".5"><title>{label}</title></rect>'

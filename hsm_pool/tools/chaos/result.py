@@ -11,7 +11,7 @@ from hsm_pool.tools.chaos.plan import Plan
 
 
 @dataclass(slots=True)
-class Struck:
+class FaultRecord:
     """One injected fault. Times are in seconds since the start of the run."""
 
     name: str
@@ -19,7 +19,7 @@ class Struck:
     began: float
     ended: float = 0.0
     """When the fault was reverted. The pool may recover later."""
-    whole: float = 0.0
+    recovered: float = 0.0
     """When all partitions were serving again."""
 
 
@@ -43,7 +43,7 @@ class Result:
     reasons: list[str]
     """Why the verdict is not VALID: the violations found, or why the run is inconclusive."""
     operations: int
-    faults: list[Struck]
+    faults: list[FaultRecord]
     observations: Observations
     samples: list[Sample]
     findings: dict[str, int]

@@ -19,19 +19,19 @@ from hsm_pool.tools.chaos import own_disk
 from hsm_pool.tools.chaos.checkers.linearizability import Verdict
 from hsm_pool.tools.chaos.faults import FAULTS
 from hsm_pool.tools.chaos.faults.fault import Fault
+from hsm_pool.tools.chaos.injector import FaultInjector
 from hsm_pool.tools.chaos.invariants import Invariants
-from hsm_pool.tools.chaos.moved_clock import BESIDE, moved_clock
+from hsm_pool.tools.chaos.moved_clock import CLOCK_DIRECTORY, moved_clock
 from hsm_pool.tools.chaos.observations import Findings, Kind, Observations
 from hsm_pool.tools.chaos.on_hosts import pool_on_hosts
 from hsm_pool.tools.chaos.own_disk import OwnDisk
 from hsm_pool.tools.chaos.plan import ALL, Plan, PlanRefused
-from hsm_pool.tools.chaos.result import Result, Struck
-from hsm_pool.tools.chaos.striker import Striker
-from hsm_pool.tools.chaos.under_test import NotWhole, PoolUnderTest
+from hsm_pool.tools.chaos.result import FaultRecord, Result
+from hsm_pool.tools.chaos.under_test import PoolUnderTest, RecoveryTimeout
 from hsm_pool.tools.chaos.watch import Watch
 from hsm_pool.tools.chaos.workloads import WORKLOADS
 from hsm_pool.tools.chaos.workloads.keys import Keys
-from hsm_pool.tools.chaos.workloads.workload import Bench, Workload, refused_for_its_state
+from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext, is_rejection
 from hsm_pool.tools.operator_command import down, mhsm
 
 Say = Callable[[str], None]
@@ -69,7 +69,7 @@ def run(
     """
     plan = plan or Plan()
     with ExitStack() as stack:
-        target = PoolUnderTest(pool) if pool else stack.enter_context(_own_pool(plan, say))
+        target = PoolUnderTest(pool) if pool else stack.enter_context(_temporary_pool(plan, say))
         result = _Run(plan, target, say).result(output)
     if output:
         from hsm_pool.tools.chaos import report
@@ -79,7 +79,7 @@ def run(
 
 
 @contextmanager
-def _own_pool(plan: Plan, say: Say) -> Iterator[PoolUnderTest]:
+def _temporary_pool(plan: Plan, say: Say) -> Iterator[PoolUnderTest]:
     """Create a temporary pool that unlocks itself after restarts and has an adjustable clock."""
     with tempfile.TemporaryDirectory(prefix="mhsm-chaos-") as temporary:
         directory, disk = Path(temporary), None
@@ -89,11 +89,11 @@ def _own_pool(plan: Plan, say: Say) -> Iterator[PoolUnderTest]:
             return
         if {"full-disk", "power-cut"} & set(plan.named_faults()) and not own_disk.missing():
             disk = OwnDisk(directory)
-            disk.make()
+            disk.create()
             directory = disk.directory
         data = directory / "data"
         try:
-            with moved_clock(directory / BESIDE):
+            with moved_clock(directory / CLOCK_DIRECTORY):
                 began = time.monotonic()
                 try:  # an interruption may come as soon as the pool serves
                     mhsm("up", "--activate", "--data-dir", str(data))
@@ -113,11 +113,11 @@ class _Run:
         self._plan, self._pool, self._say = plan, pool, say
         self._stop = threading.Event()
         self._observations, self._findings = Observations(), Findings(self._stop)
-        self._bench = Bench(
+        self._context = WorkloadContext(
             pool, self._observations, self._findings, plan.seed, plan.command(), plan.program, self._stop
         )
-        self._workloads = [WORKLOADS[name](self._bench) for name in plan.workloads]
-        self._struck: list[Struck] = []
+        self._workloads = [WORKLOADS[name](self._context) for name in plan.workloads]
+        self._injected: list[FaultRecord] = []
         self._skipped: dict[str, str] = {}
         self._worker_errors: list[str] = []
         """Tracebacks from workers. These are bugs in the harness, not in the pool."""
@@ -129,7 +129,7 @@ class _Run:
         """Run the workloads and faults, then the final checks."""
         faults = self._usable_faults()
         try:
-            self._pool.await_whole()
+            self._pool.wait_until_healthy()
             invariants = Invariants(self._pool, self._findings)
             for workload in self._workloads:
                 workload.prepare()
@@ -153,7 +153,7 @@ class _Run:
             verdict,
             [*self._worker_errors, *self._findings.texts, *self._inconclusive],
             self._observations.count(),
-            self._struck,
+            self._injected,
             self._observations,
             watch.samples,
             {str(name): count for name, count in self._findings.counts.items()},
@@ -197,8 +197,8 @@ class _Run:
         for thread in threads:
             thread.start()
         try:
-            self._strike_all(faults)
-        except NotWhole as error:
+            self._inject_faults(faults)
+        except RecoveryTimeout as error:
             self._record_recovery_timeout(error)
         except _TooLittleLoad as error:
             self._inconclusive.append(str(error))
@@ -222,7 +222,7 @@ class _Run:
             try:
                 workload.step(number, rng)
             except MHSMError as error:
-                if refused_for_its_state(error):
+                if is_rejection(error):
                     self._findings.add("unexpected refusal", f"{workload.name}: {error!r}")
             except NoConnection:
                 self._observations.failed("program", "the pool is down")
@@ -234,21 +234,23 @@ class _Run:
             due = max(due + interval, now - _BEHIND_SECONDS)
             self._stop.wait(due - now)
 
-    def _strike_all(self, faults: list[Fault]) -> None:
+    def _inject_faults(self, faults: list[Fault]) -> None:
         seen = self._observations
         until = time.monotonic() + self._plan.seconds
-        self._await_load(0)
+        self._wait_for_load(0)
         if faults:
-            striker = Striker(self._pool, faults, self._plan.seed, self._stop, self._bench.healing, seen.now)
-            self._struck = striker.struck
+            injector = FaultInjector(
+                self._pool, faults, self._plan.seed, self._stop, self._context.healing, seen.now
+            )
+            self._injected = injector.injected
             enough = _LOAD_MIN
-            while not striker.wait(self._plan.every_seconds) and time.monotonic() < until:
-                self._await_load(enough)
-                self._report_fault(striker.strike())
+            while not injector.wait(self._plan.every_seconds) and time.monotonic() < until:
+                self._wait_for_load(enough)
+                self._report_fault(injector.inject())
                 enough = seen.count() + _LOAD_MIN
         self._stop.wait(until - time.monotonic())
 
-    def _await_load(self, enough: int) -> None:
+    def _wait_for_load(self, enough: int) -> None:
         """Wait until ``enough`` operations have succeeded. Skipped if the only workload is a program."""
         if self._plan.workloads == ("program",):
             return
@@ -259,7 +261,7 @@ class _Run:
                     f"fewer than {_LOAD_MIN} operations succeeded in {_LOAD_SECONDS:.0f} s before a fault"
                 )
 
-    def _record_recovery_timeout(self, error: NotWhole) -> None:
+    def _record_recovery_timeout(self, error: RecoveryTimeout) -> None:
         """Record a recovery timeout as a violation, or as inconclusive if the machine is overloaded."""
         load = os.getloadavg()[0] / (os.cpu_count() or 1)
         if load > _LOAD_MAX:
@@ -268,27 +270,27 @@ class _Run:
         else:
             self._findings.add("broken invariant", str(error))
 
-    def _report_fault(self, struck: Struck) -> None:
+    def _report_fault(self, fault: FaultRecord) -> None:
         kinds: tuple[Kind, ...] = ("cryptography", "write")
-        gaps = {kind: self._observations.longest_gap_ms(kind, struck.began) / 1000 for kind in kinds}
+        gaps = {kind: self._observations.longest_gap_ms(kind, fault.began) / 1000 for kind in kinds}
         waits = ", ".join(f"no {kind} for {gap:.1f} s" for kind, gap in gaps.items() if gap)
         if not waits and self._plan.workloads != ("program",):  # a program's calls are not observed
             waits = "no client waited"
-        whole = struck.whole - struck.began
+        seconds = fault.recovered - fault.began
         self._say(
             "; ".join(
-                filter(None, (f"{struck.name}, {struck.victims}: recovered after {whole:.1f} s", waits))
+                filter(None, (f"{fault.name}, {fault.victims}: recovered after {seconds:.1f} s", waits))
             )
         )
 
     def _finish(self, invariants: Invariants) -> None:
         self._say(f"{self._observations.count()} operations; running the final checks")
         try:
-            self._pool.await_whole()
+            self._pool.wait_until_healthy()
             for workload in self._workloads:
                 workload.finish()
             invariants.check(self._workloads)
-        except NotWhole as error:
+        except RecoveryTimeout as error:
             self._record_recovery_timeout(error)
         except MHSMError as error:
             self._inconclusive.append(f"the final checks failed: {error!r}")

@@ -34,12 +34,12 @@ PARTS: Final = ("partition", "store_member", "node_agent")
 _STATUS_SECONDS: Final = 1.0
 _FABRIC_SECONDS: Final = 180.0
 _POLL_SECONDS: Final = 0.05
-WHOLE_SECONDS: Final = 120.0
+RECOVERY_SECONDS: Final = 120.0
 """How long the pool may take to recover fully. The limit allows for slow machines."""
 _ATTEMPTS_MAX: Final = 5
 
 
-class NotWhole(TimeoutError):
+class RecoveryTimeout(TimeoutError):
     """The pool did not recover in time. The message describes its state."""
 
 
@@ -48,7 +48,7 @@ class PoolUnderTest:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.replacements_made_up: dict[int, float] = {}
+        self.replacement_limit_resets: dict[int, float] = {}
         """When each partition's replacement rate limit will have fully reset (time.monotonic)."""
         self.power_cuts: list[float] = []
         """When the pool's disk lost what was not synced (time.monotonic)."""
@@ -71,7 +71,7 @@ class PoolUnderTest:
         """Signal a process if it is one of this pool; return whether it was."""
         return signal_own(process_id, number, self.connection)
 
-    def go_on(self, stopped: Sequence[tuple[int, int]]) -> None:
+    def resume(self, stopped: Sequence[tuple[int, int]]) -> None:
         """Resume paused processes, given as (node index, PID) pairs."""
         for _, process_id in stopped:
             with contextlib.suppress(ProcessLookupError):
@@ -139,16 +139,16 @@ class PoolUnderTest:
         leader = leaders.pop()
         return members.index(leader) if not leaders and leader in members else None
 
-    def await_leader(self) -> int:
+    def wait_for_leader(self) -> int:
         """Wait until the store has a leader, and return that partition's index."""
         found: list[int] = []
 
-        def led() -> bool:
+        def has_leader() -> bool:
             leader = self.store_leader()
             found.extend([] if leader is None else [leader])
             return bool(found)
 
-        self._until(led, WHOLE_SECONDS, lambda: "the store has no leader")
+        self._until(has_leader, RECOVERY_SECONDS, lambda: "the store has no leader")
         return found[-1]
 
     def statuses(self) -> list[pool_pb2.GetPartitionStatusResponse | None]:
@@ -165,44 +165,44 @@ class PoolUnderTest:
                 return [None] * len(PARTITIONS)
             return [status_of(client, index) for index, client in enumerate(clients)]
 
-    def await_whole(self, seconds: float = WHOLE_SECONDS) -> float:
+    def wait_until_healthy(self, seconds: float = RECOVERY_SECONDS) -> float:
         """Wait until all processes run, the store has a leader and all partitions serve.
 
         Returns:
             How many seconds it took.
 
         Raises:
-            NotWhole: The pool did not recover within ``seconds``.
+            RecoveryTimeout: The pool did not recover within ``seconds``.
         """
         began = time.monotonic()
 
-        def whole() -> bool:
+        def is_healthy() -> bool:
             return (
                 self.all_processes_run()
                 and all(serves(status) for status in self.statuses())
                 and self.store_leader() is not None
             )
 
-        self._until(whole, seconds, self._describe_state)
+        self._until(is_healthy, seconds, self._describe_state)
         return time.monotonic() - began
 
-    def look(self, ask: Callable[[], T]) -> T:
+    def retry_while_unavailable(self, call: Callable[[], T]) -> T:
         """Call a function on a pool with no active faults, retrying if a partition is unavailable.
 
         On a busy machine, a partition can briefly lose its lease or time out during a handshake.
 
         Args:
-            ask: The function to call. It must be idempotent.
+            call: The function to call. It must be idempotent.
 
         Raises:
             MHSMError: The request was rejected, or all five attempts failed.
-            NotWhole: The partitions did not all return to service.
+            RecoveryTimeout: The partitions did not all return to service.
         """
         for _ in range(_ATTEMPTS_MAX - 1):
             with contextlib.suppress(AvailabilityError, PoolUnreachable, CallIndefinite):
-                return ask()
-            self.await_whole()
-        return ask()
+                return call()
+            self.wait_until_healthy()
+        return call()
 
     def _describe_state(self) -> str:
         states = [
@@ -216,7 +216,7 @@ class PoolUnderTest:
         deadline = time.monotonic() + seconds
         while not condition():
             if time.monotonic() > deadline:
-                raise NotWhole(f"the pool did not recover within {seconds:.0f} s: {describe_state()}")
+                raise RecoveryTimeout(f"the pool did not recover within {seconds:.0f} s: {describe_state()}")
             time.sleep(_POLL_SECONDS)
 
 

@@ -40,7 +40,9 @@ def differences(pool: PoolUnderTest, expected: Mapping[str, Expected], prefix: s
         expected: The expected state, by key ID.
         prefix: The common prefix of the key IDs to compare.
     """
-    found = [pool.look(partial(_at, pool, index, expected, prefix)) for index in PARTITIONS]
+    found = [
+        pool.retry_while_unavailable(partial(_at, pool, index, expected, prefix)) for index in PARTITIONS
+    ]
     return list(chain.from_iterable(found))
 
 

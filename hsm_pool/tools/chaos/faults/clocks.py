@@ -5,19 +5,19 @@ from __future__ import annotations
 import random
 from typing import Final
 
-from hsm_pool.tools.chaos.faults.fault import Blow, Fault
+from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault
 from hsm_pool.tools.chaos.moved_clock import clock_of
 from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest
 
 _JUMPS_MS: Final = (-3_600_000, -10_000, -800, 800, 10_000, 3_600_000)
 
 
-def _jump(pool: PoolUnderTest, draw: random.Random) -> Blow:
+def _jump(pool: PoolUnderTest, draw: random.Random) -> ActiveFault:
     index, milliseconds = draw.choice(PARTITIONS), draw.choice(_JUMPS_MS)
     clock = clock_of(pool.directory)
     assert clock
     clock.move(milliseconds, index)
-    return Blow(
+    return ActiveFault(
         f"the clock of partition {index}, by {milliseconds / 1000:+g} s", lambda: clock.move(0, index)
     )
 

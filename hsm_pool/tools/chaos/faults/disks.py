@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from hsm_pool.partition.core.cluster.membership import ADMISSION_MS, ADMISSIONS_AT_ONCE
-from hsm_pool.tools.chaos.faults.fault import Blow, Fault
+from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault
 from hsm_pool.tools.chaos.own_disk import own_disk_of
 from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest
 from hsm_pool.tools.operator_command import up_again
@@ -26,12 +26,12 @@ _FREE_BYTES: Final = 64 * 1024
 """Space left free on a "full" disk, since a real disk is never full to the last byte."""
 
 
-def _failing_writes(pool: PoolUnderTest, rng: random.Random) -> Blow:
+def _failing_writes(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     """Make all of a partition's file writes fail, as on a full disk, by lowering RLIMIT_FSIZE."""
     index = rng.choice(PARTITIONS)
     process_id = pool.connection.partitions[index].process_ids["partition"]
     if process_id is None:
-        return Blow(f"partition {index}: not running")
+        return ActiveFault(f"partition {index}: not running")
     before = resource.prlimit(process_id, resource.RLIMIT_FSIZE)
     resource.prlimit(process_id, resource.RLIMIT_FSIZE, (1, before[1]))
 
@@ -41,15 +41,15 @@ def _failing_writes(pool: PoolUnderTest, rng: random.Random) -> Blow:
         except ProcessLookupError:
             return  # it ended meanwhile, and the new one has no such limit
 
-    return Blow(f"partition {index}", end)
+    return ActiveFault(f"partition {index}", end)
 
 
-def _failing_sync(pool: PoolUnderTest, rng: random.Random) -> Blow:
+def _failing_sync(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     """Make a store member's next fsync fail. Later calls succeed."""
     index = rng.choice(PARTITIONS)
     process_id = pool.connection.partitions[index].process_ids["store_member"]
     if process_id is None:
-        return Blow(f"store member {index}: not running")
+        return ActiveFault(f"store member {index}: not running")
     calls = "fsync,fdatasync"
     command = [_STRACE, "-f", "-qq", "-o", os.devnull, "-e", f"trace={calls}"]
     tracer = subprocess.Popen(
@@ -62,7 +62,7 @@ def _failing_sync(pool: PoolUnderTest, rng: random.Random) -> Blow:
         tracer.send_signal(signal.SIGINT)  # detaches strace from the member
         tracer.wait()
 
-    return Blow(f"store member {index}", end)
+    return ActiveFault(f"store member {index}", end)
 
 
 def _needs_local_processes(pool: PoolUnderTest) -> str:
@@ -77,17 +77,17 @@ def _needs_strace(pool: PoolUnderTest) -> str:
     return "" if os.geteuid() == 0 else "strace needs root to attach to the pool's processes"
 
 
-def _lose_disk(pool: PoolUnderTest, rng: random.Random) -> Blow:
+def _lose_disk(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     """Delete what a partition and its store member have on their disk, then replace the partition."""
     index = rng.choice(_replaceable(pool) or PARTITIONS)
     node = Path(pool.connection.partitions[index].data_directory)
     pool.send_signal(index, "node_agent", signal.SIGKILL)
     for name in ("partition", "store"):
         _empty(node / name)
-    return Blow(f"the disk of partition {index}", lambda: _replace(pool, index))
+    return ActiveFault(f"the disk of partition {index}", lambda: _replace(pool, index))
 
 
-def _flip_store(pool: PoolUnderTest, rng: random.Random) -> Blow:
+def _flip_store(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     """Corrupt a store member's database while it is down, then replace the partition.
 
     The first pages are corrupted because the member reads them at startup. Damage elsewhere could go
@@ -100,13 +100,13 @@ def _flip_store(pool: PoolUnderTest, rng: random.Random) -> Blow:
         for position in range(0, _FIRST_PAGES_BYTES, 16):
             file.seek(position)
             file.write(rng.randbytes(8))
-    return Blow(f"the database of store member {index}", lambda: _replace(pool, index))
+    return ActiveFault(f"the database of store member {index}", lambda: _replace(pool, index))
 
 
 def _replaceable(pool: PoolUnderTest) -> list[int]:
     """Return the partitions within the replacement rate limit (a small burst, then one per hour)."""
     latest = time.monotonic() + (ADMISSIONS_AT_ONCE - 1) * _ADMISSION_SECONDS
-    return [index for index in PARTITIONS if pool.replacements_made_up.get(index, 0.0) <= latest]
+    return [index for index in PARTITIONS if pool.replacement_limit_resets.get(index, 0.0) <= latest]
 
 
 def _needs_replaceable_partition(pool: PoolUnderTest) -> str:
@@ -127,8 +127,8 @@ def _replace(pool: PoolUnderTest, index: int) -> None:
 
     The partition may still be serving through the other store members, so it is drained first.
     """
-    made_up = max(pool.replacements_made_up.get(index, 0.0), time.monotonic())
-    pool.replacements_made_up[index] = made_up + _ADMISSION_SECONDS
+    resets_at = max(pool.replacement_limit_resets.get(index, 0.0), time.monotonic())
+    pool.replacement_limit_resets[index] = resets_at + _ADMISSION_SECONDS
     for left in reversed(range(_REPLACE_TRIES)):
         pool.fabric("drain", str(index))
         done = pool.fabric("replace", str(index), "--yes")
@@ -139,7 +139,7 @@ def _replace(pool: PoolUnderTest, index: int) -> None:
         time.sleep(1)
 
 
-def _full_disk(pool: PoolUnderTest, _: random.Random) -> Blow:
+def _full_disk(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
     """Fill the pool's dedicated disk until the fault ends."""
     filler = pool.directory.parent / "filler"
     free = os.statvfs(pool.directory)
@@ -150,10 +150,10 @@ def _full_disk(pool: PoolUnderTest, _: random.Random) -> Blow:
         filler.unlink()
         os.sync()  # otherwise a later power cut would restore the file
 
-    return Blow("the disk of all partitions", end)
+    return ActiveFault("the disk of all partitions", end)
 
 
-def _power_cut(pool: PoolUnderTest, _: random.Random) -> Blow:
+def _power_cut(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
     """Discard unsynced writes and kill every process. The pool is restarted when the fault ends."""
     disk = own_disk_of(pool.directory)
     assert disk
@@ -166,7 +166,7 @@ def _power_cut(pool: PoolUnderTest, _: random.Random) -> Blow:
         disk.mount_again()
         up_again(pool.directory)
 
-    return Blow("the whole machine", end)
+    return ActiveFault("the whole machine", end)
 
 
 def _needs_own_disk(pool: PoolUnderTest) -> str:

@@ -10,16 +10,16 @@ from hsm_pool.tools.chaos.under_test import PoolUnderTest
 
 
 @dataclass(frozen=True, slots=True)
-class Blow:
+class ActiveFault:
     """One injected fault."""
 
     victims: str
     """Human-readable description of the affected components."""
-    end: Callable[[], None] | None = None
+    revert: Callable[[], None] | None = None
     """Reverts the fault. None for an instantaneous fault, such as a kill."""
 
 
-def works_everywhere(_: PoolUnderTest) -> str:
+def no_prerequisites(_: PoolUnderTest) -> str:
     """Return "", meaning that the fault has no prerequisites."""
     return ""
 
@@ -29,8 +29,8 @@ class Fault:
     """A kind of fault."""
 
     name: str
-    what: str
+    description: str
     """A one-line description."""
-    strike: Callable[[PoolUnderTest, random.Random], Blow]
-    missing: Callable[[PoolUnderTest], str] = works_everywhere
+    inject: Callable[[PoolUnderTest, random.Random], ActiveFault]
+    missing: Callable[[PoolUnderTest], str] = no_prerequisites
     """Returns the prerequisite that this machine or pool lacks, or "" if the fault can be injected."""

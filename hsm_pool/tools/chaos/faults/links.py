@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from typing import Final
 
-from hsm_pool.tools.chaos.faults.fault import Blow, Fault
+from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault
 from hsm_pool.tools.chaos.hosts import BRIDGE
 from hsm_pool.tools.chaos.on_hosts import PoolOnHosts
 from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest
@@ -21,41 +21,41 @@ def _needs_hosts(pool: PoolUnderTest) -> str:
     return "" if isinstance(pool, PoolOnHosts) else "the pool does not run on separate hosts: use --hosts"
 
 
-def _cut_link(pool: PoolUnderTest, rng: random.Random) -> Blow:
+def _cut_link(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     assert isinstance(pool, PoolOnHosts)
     sender, receiver = rng.sample(PARTITIONS, 2)
     pool.hosts.cut(sender, receiver)
-    return Blow(_link(sender, receiver), pool.hosts.heal)
+    return ActiveFault(_link(sender, receiver), pool.hosts.heal)
 
 
-def _slow_link(pool: PoolUnderTest, rng: random.Random) -> Blow:
+def _slow_link(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     assert isinstance(pool, PoolOnHosts)
     sender, receiver = rng.sample(tuple(_ENDS), 2)
     seconds = rng.uniform(*_LATE_SECONDS)
     pool.hosts.delay(sender, receiver, seconds)
-    return Blow(f"{_link(sender, receiver)}, {seconds * 1000:.0f} ms", pool.hosts.heal)
+    return ActiveFault(f"{_link(sender, receiver)}, {seconds * 1000:.0f} ms", pool.hosts.heal)
 
 
-def _stalled_link(pool: PoolUnderTest, rng: random.Random) -> Blow:
+def _stalled_link(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     """Hold back traffic, so that stale messages arrive after the receiver has moved on."""
     assert isinstance(pool, PoolOnHosts)
     sender, receiver = rng.sample(tuple(_ENDS), 2)
     pool.hosts.stall(sender, receiver)
-    return Blow(_link(sender, receiver), pool.hosts.heal)
+    return ActiveFault(_link(sender, receiver), pool.hosts.heal)
 
 
-def _corrupted_link(pool: PoolUnderTest, rng: random.Random) -> Blow:
+def _corrupted_link(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     assert isinstance(pool, PoolOnHosts)
     sender, receiver = rng.sample(tuple(_ENDS), 2)
     pool.hosts.corrupt(sender, receiver, _CORRUPTED_ONE_IN)
-    return Blow(_link(sender, receiver), pool.hosts.heal)
+    return ActiveFault(_link(sender, receiver), pool.hosts.heal)
 
 
 def _link(sender: int, receiver: int) -> str:
     return f"from {_ENDS[sender]} to {_ENDS[receiver]}"
 
 
-def _isolate(pool: PoolUnderTest, rng: random.Random) -> Blow:
+def _isolate(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     """Cut a host off from the other hosts. Clients can still reach it, and must not get stale responses."""
     assert isinstance(pool, PoolOnHosts)
     index = rng.choice(PARTITIONS)
@@ -63,10 +63,10 @@ def _isolate(pool: PoolUnderTest, rng: random.Random) -> Blow:
         if other != index:
             pool.hosts.cut(index, other)
             pool.hosts.cut(other, index)
-    return Blow(f"host {index}", pool.hosts.heal)
+    return ActiveFault(f"host {index}", pool.hosts.heal)
 
 
-def _power_off(pool: PoolUnderTest, rng: random.Random) -> Blow:
+def _power_off(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     assert isinstance(pool, PoolOnHosts)
     index = rng.choice(PARTITIONS)
     pool.hosts.power_off(index)
@@ -75,7 +75,7 @@ def _power_off(pool: PoolUnderTest, rng: random.Random) -> Blow:
         pool.hosts.power_on(index)
         pool.start(index)
 
-    return Blow(f"host {index}", end)
+    return ActiveFault(f"host {index}", end)
 
 
 LINKS = (

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from hsm_pool.tools import development_officers
-from hsm_pool.tools.chaos.faults.fault import Blow, Fault
+from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault
 from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest
 from hsm_pool.tools.operator_command import up_again
 
@@ -28,11 +28,11 @@ def _on_one_node(*parts: str) -> Choose:
 
 
 def _leader(pool: PoolUnderTest, _: random.Random) -> Victims:
-    return [(pool.await_leader(), "store_member")]
+    return [(pool.wait_for_leader(), "store_member")]
 
 
 def _leader_and_another(pool: PoolUnderTest, rng: random.Random) -> Victims:
-    leader = pool.await_leader()
+    leader = pool.wait_for_leader()
     other = rng.choice([index for index in PARTITIONS if index != leader])
     return [(leader, "store_member"), (other, "store_member")]
 
@@ -45,22 +45,22 @@ def _describe(victims: Victims) -> str:
     return " and ".join(f"{part.replace('_', ' ')} {index}" for index, part in victims)
 
 
-def _kill(choose: Choose, pool: PoolUnderTest, rng: random.Random) -> Blow:
+def _kill(choose: Choose, pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     victims = choose(pool, rng)
     for index, part in victims:
         pool.send_signal(index, part, signal.SIGKILL)
-    return Blow(_describe(victims))
+    return ActiveFault(_describe(victims))
 
 
-def _pause(choose: Choose, pool: PoolUnderTest, rng: random.Random) -> Blow:
+def _pause(choose: Choose, pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     victims = choose(pool, rng)
     sent = [(index, pool.send_signal(index, part, signal.SIGSTOP)) for index, part in victims]
     stopped = [(index, process_id) for index, process_id in sent if process_id]
     # Resume in the same order, so that a partition continues while its store member is still paused.
-    return Blow(_describe(victims), lambda: pool.go_on(stopped))
+    return ActiveFault(_describe(victims), lambda: pool.resume(stopped))
 
 
-def _service(name: str, number: signal.Signals, pool: PoolUnderTest, _: random.Random) -> Blow:
+def _service(name: str, number: signal.Signals, pool: PoolUnderTest, _: random.Random) -> ActiveFault:
     connection = pool.connection
     process_id = {
         "supervisor": connection.supervisor_process_id,
@@ -68,20 +68,20 @@ def _service(name: str, number: signal.Signals, pool: PoolUnderTest, _: random.R
         "token issuer": (connection.token_issuer or {}).get("process_id"),
     }[name]
     if process_id is None or not pool.signal_process(process_id, number):
-        return Blow(f"no {name}: not running")
-    return Blow(name, None if number == signal.SIGKILL else lambda: pool.go_on([(0, process_id)]))
+        return ActiveFault(f"no {name}: not running")
+    return ActiveFault(name, None if number == signal.SIGKILL else lambda: pool.resume([(0, process_id)]))
 
 
-def _kill_pool(pool: PoolUnderTest, _: random.Random) -> Blow:
+def _kill_pool(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
     pool.kill_supervisor()
-    return Blow("every process", lambda: _start(pool))
+    return ActiveFault("every process", lambda: _start(pool))
 
 
-def _kill_all_partitions(pool: PoolUnderTest, _: random.Random) -> Blow:
+def _kill_all_partitions(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
     """Kill all partitions. No peer can restore the keys, so officers must unlock an attended pool."""
     for index in PARTITIONS:
         pool.send_signal(index, "partition", signal.SIGKILL)
-    return Blow(
+    return ActiveFault(
         "all partitions",
         partial(development_officers.unlock, pool.directory) if pool.connection.attended else None,
     )

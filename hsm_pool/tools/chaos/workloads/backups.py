@@ -7,26 +7,26 @@ import random
 
 from hsm_pool.client.pool import Pool
 from hsm_pool.tools.chaos.checkers.signatures import is_signature
-from hsm_pool.tools.chaos.workloads.workload import Bench, Workload
+from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext
 
 
 class Backups(Workload):
     """Each worker repeatedly backs up, purges and restores its own key."""
 
     name = "backups"
-    what = "back up, purge and restore a key; the restored key must be identical"
+    description = "back up, purge and restore a key; the restored key must be identical"
     workers = 2
 
-    def __init__(self, bench: Bench) -> None:
-        super().__init__(bench)
-        self._keys = [f"chaos-saved-{bench.seed}-{worker}" for worker in range(self.workers)]
+    def __init__(self, context: WorkloadContext) -> None:
+        super().__init__(context)
+        self._keys = [f"chaos-saved-{context.seed}-{worker}" for worker in range(self.workers)]
         self._public_keys: list[bytes] = []
         self._client: Pool | None = None
         self._restored = 0
 
     def prepare(self) -> None:
         """Create one key per worker."""
-        client = self._client = self.bench.pool.client()
+        client = self._client = self.context.pool.client()
         self._public_keys = [
             client.create_key(key, key_type="EC", curve="P-256").public_key_der for key in self._keys
         ]
@@ -35,21 +35,21 @@ class Backups(Workload):
         """Run one cycle. Calls without a response are retried, so the key exists again afterwards."""
         client, name = self._client, f"keys/{self._keys[worker]}"
         assert client
-        backup = self.bench.observations.observe("read", lambda: client.backup_key(name))
-        self.make_known(lambda request_id: client.delete_key(name, request_id))
+        backup = self.context.observations.observe("read", lambda: client.backup_key(name))
+        self.retry_until_resolved(lambda request_id: client.delete_key(name, request_id))
 
         def purge(request_id: str) -> bool:
             client.purge_deleted_key(name, request_id)
             return True
 
-        self.make_known(purge)
-        self.make_known(lambda request_id: client.restore_key(backup, request_id))
+        self.retry_until_resolved(purge)
+        self.retry_until_resolved(lambda request_id: client.restore_key(backup, request_id))
         digest = hashlib.sha256(rng.randbytes(32)).digest()
-        signature = self.bench.observations.observe(
+        signature = self.context.observations.observe(
             "cryptography", lambda: client.sign(name, "ES256", digest)
         )
         if not is_signature(self._public_keys[worker], digest, signature):
-            self.bench.findings.add("wrong answer", f"{name} was restored with different key material")
+            self.context.findings.add("wrong answer", f"{name} was restored with different key material")
         self._restored += 1
 
     def close(self) -> None:

@@ -7,25 +7,25 @@ import random
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
 from hsm_pool.tools import development_officers
-from hsm_pool.tools.chaos.workloads.workload import Bench, Workload
+from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext
 
 
 class Ceremonies(Workload):
     """Runs one ceremony at a time. A ceremony that a fault interrupts is started again."""
 
     name = "ceremonies"
-    what = "rotate the key-encryption key and verify the officers' shares"
+    description = "rotate the key-encryption key and verify the officers' shares"
     workers = 1
     pause_seconds = 1.0
 
-    def __init__(self, bench: Bench) -> None:
-        super().__init__(bench)
+    def __init__(self, context: WorkloadContext) -> None:
+        super().__init__(context)
         self._administrator: Pool | None = None
         self._done = {"rotations": 0, "verifications": 0, "interrupted": 0}
 
     def prepare(self) -> None:
         """Connect as the administrator."""
-        self._administrator = self.bench.pool.client("administrator")
+        self._administrator = self.context.pool.client("administrator")
 
     def step(self, _worker: int, rng: random.Random) -> None:
         """Rotate the key-encryption key, or have a quorum prove its shares."""
@@ -33,21 +33,23 @@ class Ceremonies(Workload):
         assert client
         try:
             if rng.random() < 0.5:
-                self.bench.observations.observe("write", client.rotate_key_encryption_key)
+                self.context.observations.observe("write", client.rotate_key_encryption_key)
                 self._done["rotations"] += 1
-            elif development_officers.have_domain(self.bench.pool.directory):
-                development_officers.verify(self.bench.pool.directory, rng.randrange(3))
+            elif development_officers.have_domain(self.context.pool.directory):
+                development_officers.verify(self.context.pool.directory, rng.randrange(3))
                 self._done["verifications"] += 1
         except MHSMError:
             self._done["interrupted"] += 1
 
     def finish(self) -> None:
         """Verify the shares once more, now that no faults are active."""
-        if development_officers.have_domain(self.bench.pool.directory):
+        if development_officers.have_domain(self.context.pool.directory):
             try:
-                self.bench.pool.look(lambda: development_officers.verify(self.bench.pool.directory, 0))
+                self.context.pool.retry_while_unavailable(
+                    lambda: development_officers.verify(self.context.pool.directory, 0)
+                )
             except MHSMError as error:
-                self.bench.findings.add(
+                self.context.findings.add(
                     "broken invariant", f"the officers' shares failed to verify: {error!r}"
                 )
 

@@ -14,7 +14,7 @@ from hsm_pool.client.pool import Pool
 from hsm_pool.errors import KeyNotUsable, KeySoftDeleted
 from hsm_pool.tools.chaos.checkers.changes import ChangeLog
 from hsm_pool.tools.chaos.under_test import PARTITIONS
-from hsm_pool.tools.chaos.workloads.workload import Bench, Workload
+from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext
 
 Change = Callable[[str], object]
 """Performs a change, given a request ID."""
@@ -28,12 +28,12 @@ class Changes(Workload):
     """Worker 0 changes the keys while the others use them. Each use goes to one partition, with no retry."""
 
     name = "changes"
-    what = "keys are disabled, enabled, deleted and recovered while others use them on each partition"
+    description = "keys are disabled, enabled, deleted and recovered while others use them on each partition"
     workers = 5
 
-    def __init__(self, bench: Bench) -> None:
-        super().__init__(bench)
-        self._keys = [f"chaos-changed-{bench.seed}-{number}" for number in range(_KEYS)]
+    def __init__(self, context: WorkloadContext) -> None:
+        super().__init__(context)
+        self._keys = [f"chaos-changed-{context.seed}-{number}" for number in range(_KEYS)]
         self._logs = [ChangeLog(usable=True) for _ in self._keys]
         self._usable = [True] * _KEYS
         self._undo: list[Change | None] = [None] * _KEYS
@@ -42,9 +42,9 @@ class Changes(Workload):
 
     def prepare(self) -> None:
         """Connect to each partition and create the keys."""
-        self._changer = self.bench.pool.client()
+        self._changer = self.context.pool.client()
         self._pinned = [
-            self.bench.pool.client(partition=index, timeout_seconds=_CALL_SECONDS) for index in PARTITIONS
+            self.context.pool.client(partition=index, timeout_seconds=_CALL_SECONDS) for index in PARTITIONS
         ]
         for key in self._keys:
             self._changer.create_key(key, key_type="EC", curve="P-256")
@@ -60,7 +60,7 @@ class Changes(Workload):
     def _use(self, number: int, client: Pool) -> None:
         invoked_at = time.monotonic()
         try:
-            self.bench.observations.observe(
+            self.context.observations.observe(
                 "cryptography", lambda: client.sign(f"keys/{self._keys[number]}", "ES256", _DIGEST)
             )
             used = True
@@ -68,7 +68,7 @@ class Changes(Workload):
             used = False
         if not self._logs[number].explains(used=used, invoked_at=invoked_at, returned_at=time.monotonic()):
             text = f"{self._keys[number]} {'was used' if used else 'was refused'} after it had been changed"
-            self.bench.findings.add("stale operation", text)
+            self.context.findings.add("stale operation", text)
 
     def _change(self, number: int, rng: random.Random) -> None:
         client, name = self._changer, f"keys/{self._keys[number]}"
@@ -87,7 +87,7 @@ class Changes(Workload):
             undo = partial(client.recover_deleted_key, name)
         self._usable[number] = not self._usable[number]
         self._logs[number].change(usable=self._usable[number])
-        if self.make_known(make) is not None:
+        if self.retry_until_resolved(make) is not None:
             self._logs[number].changed()
         self._undo[number] = undo
 

@@ -7,7 +7,7 @@ import random
 
 from hsm_pool.client.pool import Pool
 from hsm_pool.tools.chaos.checkers.signatures import is_signature
-from hsm_pool.tools.chaos.workloads.workload import Bench, Workload
+from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext
 
 _BATCH: tuple[int, ...] = (1, 1, 1, 1, 1, 8)
 """Batch sizes to choose from at random."""
@@ -17,18 +17,18 @@ class Cryptography(Workload):
     """Uses the client as an application would, with round-robin balancing and retries."""
 
     name = "cryptography"
-    what = "sign, encrypt and wrap through the client that fails over; every result is checked"
+    description = "sign, encrypt and wrap through the client that fails over; every result is checked"
     workers = 4
 
-    def __init__(self, bench: Bench) -> None:
-        super().__init__(bench)
-        self._signer, self._sealer = f"chaos-signer-{bench.seed}", f"chaos-sealer-{bench.seed}"
+    def __init__(self, context: WorkloadContext) -> None:
+        super().__init__(context)
+        self._signer, self._sealer = f"chaos-signer-{context.seed}", f"chaos-sealer-{context.seed}"
         self._public_key = b""
         self._clients: list[Pool] = []
 
     def prepare(self) -> None:
         """Create an EC key and an AES key."""
-        self._clients = [self.bench.pool.client() for _ in range(self.workers)]
+        self._clients = [self.context.pool.client() for _ in range(self.workers)]
         client = self._clients[0]
         self._public_key = client.create_key(self._signer, key_type="EC", curve="P-256").public_key_der
         client.create_key(self._sealer, key_type="oct", size_bits=256)
@@ -36,7 +36,7 @@ class Cryptography(Workload):
     def step(self, worker: int, rng: random.Random) -> None:
         """Do one operation, or one batch."""
         client, data = self._clients[worker], rng.randbytes(32)
-        observe, wrong = self.bench.observations.observe, self.bench.findings.add
+        observe, wrong = self.context.observations.observe, self.context.findings.add
         choice = rng.random()
         if choice < 0.8:
             digests = [

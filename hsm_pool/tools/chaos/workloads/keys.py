@@ -24,7 +24,7 @@ from hsm_pool.tools.chaos.checkers.history import History
 from hsm_pool.tools.chaos.checkers.key_life_cycle import KEY_LIFE_CYCLE, REASONS
 from hsm_pool.tools.chaos.checkers.linearizability import Operation, Report, Verdict, check
 from hsm_pool.tools.chaos.under_test import PARTITIONS
-from hsm_pool.tools.chaos.workloads.workload import Bench, Workload, refused_for_its_state
+from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext, is_rejection
 
 _KEYS: Final = 3
 _CALLS: Final = 150
@@ -63,11 +63,13 @@ class Keys(Workload):
     """Records key operations to check linearizability. Each call goes to one partition, with no retry."""
 
     name = "keys"
-    what = "key life cycle operations; the pool must respond as a single machine would (linearizability)"
+    description = (
+        "key life cycle operations; the pool must respond as a single server would (linearizability)"
+    )
     workers = 6
 
-    def __init__(self, bench: Bench) -> None:
-        super().__init__(bench)
+    def __init__(self, context: WorkloadContext) -> None:
+        super().__init__(context)
         self._lock = threading.Lock()
         self._rounds = 0
         self._round = self._next_round()
@@ -84,11 +86,11 @@ class Keys(Workload):
 
     def _next_round(self) -> _Round:
         self._rounds += 1
-        return _Round(self.bench.seed, self._rounds, self.bench.replay_command)
+        return _Round(self.context.seed, self._rounds, self.context.replay_command)
 
     def prepare(self) -> None:
         """Connect to each partition, once for each deadline."""
-        pool = self.bench.pool
+        pool = self.context.pool
         self._pinned = [
             [pool.client(partition=index, timeout_seconds=seconds) for seconds in _CALL_SECONDS]
             for index in PARTITIONS
@@ -125,7 +127,7 @@ class Keys(Workload):
         tokens = {name: current.history.invoke(worker, name, operation) for name in affected}
         kinds = {"sign": "cryptography", "get": "read", "list": "read"}
         try:
-            results = self.bench.observations.observe(
+            results = self.context.observations.observe(
                 kinds.get(operation[0], "write"),  # type: ignore[arg-type]
                 lambda: _perform(client, asked, operation, request_id, current.key_ids),
             )
@@ -145,8 +147,8 @@ class Keys(Workload):
                 history.discard(token)  # no state was changed or observed
             else:
                 history.unknown(token)
-        if refused_for_its_state(error) and error.reason not in REASONS:
-            self.bench.findings.add("unexpected refusal", f"{operation}: {error!r}")
+        if is_rejection(error) and error.reason not in REASONS:
+            self.context.findings.add("unexpected refusal", f"{operation}: {error!r}")
 
     def _end(self, ended: _Round) -> None:
         """Submit a round for checking, and delete its keys to keep listings short."""
@@ -172,7 +174,7 @@ class Keys(Workload):
             self.judged[report.verdict] += 1
             if report.verdict is Verdict.INVALID:
                 self.invalid.append(judged.history)
-                self.bench.findings.add("stale operation", explained(report))
+                self.context.findings.add("stale operation", explained(report))
 
     def finish(self) -> None:
         """Submit the last round for checking, and wait for all verdicts."""

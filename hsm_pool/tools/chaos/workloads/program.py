@@ -10,7 +10,7 @@ import time
 from typing import Final
 
 from hsm_pool.client import azure_environment
-from hsm_pool.tools.chaos.workloads.workload import Bench, Workload
+from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext
 
 _SECONDS: Final = 300.0
 _LINES: Final = 40
@@ -21,25 +21,25 @@ class Program(Workload):
     """Runs the program with MHSM_DATA_DIR and the variables that ``mhsm env`` prints."""
 
     name = "program"
-    what = "run the --program command repeatedly; it must exit with code 0"
+    description = "run the --program command repeatedly; it must exit with code 0"
     workers = 1
 
-    def __init__(self, bench: Bench) -> None:
-        super().__init__(bench)
+    def __init__(self, context: WorkloadContext) -> None:
+        super().__init__(context)
         self._environment: dict[str, str] = {}
         self._runs = 0
 
     def prepare(self) -> None:
         """Build the program's environment."""
-        connection = self.bench.pool.connection
+        connection = self.context.pool.connection
         variables = azure_environment.variables(connection, connection.rest) if connection.rest else {}
-        self._environment = {**os.environ, **variables, "MHSM_DATA_DIR": str(self.bench.pool.directory)}
+        self._environment = {**os.environ, **variables, "MHSM_DATA_DIR": str(self.context.pool.directory)}
 
     def step(self, _worker: int, _rng: random.Random) -> None:
         """Run the program once."""
         started = time.monotonic()
         with subprocess.Popen(
-            ["/bin/sh", "-c", self.bench.program],
+            ["/bin/sh", "-c", self.context.program],
             env=self._environment,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
@@ -55,11 +55,11 @@ class Program(Workload):
                 output = f"the program did not exit within {_SECONDS:.0f} s"
         self._runs += 1
         if running.returncode == 0:
-            self.bench.observations.succeeded("program", started)
+            self.context.observations.succeeded("program", started)
             return
         end = "\n".join(output.strip().splitlines()[-_LINES:])
-        self.bench.observations.failed("program", f"exit code {running.returncode}")
-        self.bench.findings.add("failed program", f"exit code {running.returncode}\n{end}")
+        self.context.observations.failed("program", f"exit code {running.returncode}")
+        self.context.findings.add("failed program", f"exit code {running.returncode}\n{end}")
 
     def report(self) -> dict[str, object]:
         """Return the number of runs."""

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from hsm_pool.client.connection import RestConnection
 from hsm_pool.tools.chaos.checkers.signatures import is_signature
-from hsm_pool.tools.chaos.workloads.workload import RESOLVE_SECONDS, Bench, Workload
+from hsm_pool.tools.chaos.workloads.workload import RESOLVE_SECONDS, Workload, WorkloadContext
 
 _SECONDS: Final = 10.0
 _RETRY_SECONDS: Final = 0.1
@@ -102,19 +102,19 @@ class Rest(Workload):
     """Signatures are checked; keys whose creation was acknowledged must be there at the end."""
 
     name = "rest"
-    what = "sign and create keys over the Key Vault REST API, as Azure's SDKs do"
+    description = "sign and create keys over the Key Vault REST API, as Azure's SDKs do"
     workers = 2
 
-    def __init__(self, bench: Bench) -> None:
-        super().__init__(bench)
-        self._signer = f"chaos-rest-{bench.seed}"
+    def __init__(self, context: WorkloadContext) -> None:
+        super().__init__(context)
+        self._signer = f"chaos-rest-{context.seed}"
         self._public_key = b""
         self._callers: list[_Caller] = []
         self._created: list[list[str]] = [[] for _ in range(self.workers)]
 
     def prepare(self) -> None:
         """Create the signing key."""
-        pool = self.bench.pool
+        pool = self.context.pool
         rest = pool.connection.rest
         assert rest, "the rest workload needs a pool with a built-in token issuer"
         self._callers = [_Caller(rest) for _ in range(self.workers)]
@@ -139,15 +139,15 @@ class Rest(Workload):
                 if status == _HTTP_OK:
                     signature = base64.urlsafe_b64decode(response["value"] + "==")
                     if not is_signature(self._public_key, digest, signature):
-                        self.bench.findings.add("wrong answer", "a signature over REST does not verify")
+                        self.context.findings.add("wrong answer", "a signature over REST does not verify")
         except _NoAnswer as error:
-            self.bench.observations.failed("rest", str(error))
+            self.context.observations.failed("rest", str(error))
             return
         if status == _HTTP_OK:
-            self.bench.observations.succeeded("rest", started)
+            self.context.observations.succeeded("rest", started)
         else:
-            self.bench.observations.failed("rest", f"HTTP {status}")
-            self.bench.findings.add("unexpected refusal", f"HTTP {status} over REST")
+            self.context.observations.failed("rest", f"HTTP {status}")
+            self.context.findings.add("unexpected refusal", f"HTTP {status} over REST")
 
     def finish(self) -> None:
         """Check that every acknowledged key exists."""
@@ -158,12 +158,12 @@ class Rest(Workload):
                 status, _ = caller.call("GET", f"/keys/{left[-1]}")
             except _NoAnswer as error:
                 if time.monotonic() > given_up_at:
-                    self.bench.findings.add("broken invariant", f"REST is unreachable: {error}")
+                    self.context.findings.add("broken invariant", f"REST is unreachable: {error}")
                     return
                 time.sleep(_RETRY_SECONDS)
                 continue
             if status != _HTTP_OK:
-                self.bench.findings.add("lost write", f"{left[-1]}, created over REST: HTTP {status}")
+                self.context.findings.add("lost write", f"{left[-1]}, created over REST: HTTP {status}")
             left.pop()
 
     def close(self) -> None:

@@ -12,7 +12,7 @@ from hsm_pool.errors import AccessError
 from hsm_pool.partition.core.access.roles import CRYPTO_USER
 from hsm_pool.tools.chaos.checkers.changes import ChangeLog
 from hsm_pool.tools.chaos.under_test import PARTITIONS
-from hsm_pool.tools.chaos.workloads.workload import Bench, Workload
+from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext
 from hsm_pool.tools.operator_command import mhsm
 
 _CALL_SECONDS: Final = 4.0
@@ -23,12 +23,12 @@ class Roles(Workload):
     """Worker 0 assigns and revokes a role on one key, while the others use the key as that principal."""
 
     name = "roles"
-    what = "assign and revoke a role while the principal uses a key"
+    description = "assign and revoke a role while the principal uses a key"
     workers = 3
 
-    def __init__(self, bench: Bench) -> None:
-        super().__init__(bench)
-        self._client, self._key = f"chaos-{bench.seed}", f"chaos-guarded-{bench.seed}"
+    def __init__(self, context: WorkloadContext) -> None:
+        super().__init__(context)
+        self._client, self._key = f"chaos-{context.seed}", f"chaos-guarded-{context.seed}"
         self._log = ChangeLog(usable=False)
         self._assignment = ""
         self._administrator: Pool | None = None
@@ -36,7 +36,7 @@ class Roles(Workload):
 
     def prepare(self) -> None:
         """Create a key and a client with no roles."""
-        pool = self.bench.pool
+        pool = self.context.pool
         mhsm("client", "create", self._client, "--data-dir", str(pool.directory))
         with pool.client() as client:
             client.create_key(self._key, key_type="EC", curve="P-256")
@@ -52,7 +52,7 @@ class Roles(Workload):
             return
         client, invoked_at = rng.choice(self._pinned), time.monotonic()
         try:
-            self.bench.observations.observe(
+            self.context.observations.observe(
                 "cryptography", lambda: client.sign(f"keys/{self._key}", "ES256", _DIGEST)
             )
             used = True
@@ -60,18 +60,18 @@ class Roles(Workload):
             used = False
         if not self._log.explains(used=used, invoked_at=invoked_at, returned_at=time.monotonic()):
             text = f"a client {'used' if used else 'was denied'} {self._key} after its role was changed"
-            self.bench.findings.add("stale operation", text)
+            self.context.findings.add("stale operation", text)
 
     def _change(self) -> None:
         client, scope, old = self._administrator, f"/keys/{self._key}", self._assignment
         assert client
         self._log.change(usable=not old)
         if old:
-            changed = self.make_known(
+            changed = self.retry_until_resolved(
                 lambda request_id: client.delete_role_assignment(old, scope, request_id)
             )
         else:
-            changed = self.make_known(
+            changed = self.retry_until_resolved(
                 lambda request_id: client.create_role_assignment(
                     f"client/{self._client}", CRYPTO_USER.role_definition_id, scope, request_id=request_id
                 )

@@ -4,34 +4,34 @@ from __future__ import annotations
 
 import random
 
-from hsm_pool.tools.chaos.workloads.workload import Bench, Workload
+from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext
 
 
 class RollOuts(Workload):
     """Runs rolling restarts back to back. A fault may delay one, but the controller continues it."""
 
     name = "roll-outs"
-    what = "the fabric controller restarts all partitions, one after the other"
+    description = "the fabric controller restarts all partitions, one after the other"
     workers = 1
     pause_seconds = 2.0
 
-    def __init__(self, bench: Bench) -> None:
-        super().__init__(bench)
+    def __init__(self, context: WorkloadContext) -> None:
+        super().__init__(context)
         self._ended = {"done": 0, "given_up": 0}
 
     def step(self, _worker: int, _rng: random.Random) -> None:
         """Run a rolling restart, unless that would prevent a pending recovery check from passing."""
-        if self.bench.healing.is_set():
+        if self.context.healing.is_set():
             return
         self._ended["done" if self._restart_all() else "given_up"] += 1
 
     def _restart_all(self) -> bool:
-        return self.bench.pool.fabric("restart", "--all").returncode == 0
+        return self.context.pool.fabric("restart", "--all").returncode == 0
 
     def finish(self) -> None:
         """Run one more rolling restart, now that no faults are active."""
         if not self._restart_all():
-            self.bench.findings.add("broken invariant", "a rolling restart failed on a healthy pool")
+            self.context.findings.add("broken invariant", "a rolling restart failed on a healthy pool")
 
     def report(self) -> dict[str, object]:
         """Return the number of completed and failed rolling restarts."""

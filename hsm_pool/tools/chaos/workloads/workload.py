@@ -20,7 +20,7 @@ RESOLVE_SECONDS: Final = 120.0
 
 
 @dataclass(frozen=True, slots=True)
-class Bench:
+class WorkloadContext:
     """The shared context of a run's workloads."""
 
     pool: PoolUnderTest
@@ -45,14 +45,14 @@ class Workload:
     """
 
     name: ClassVar[str]
-    what: ClassVar[str]
+    description: ClassVar[str]
     """A one-line description."""
     workers: ClassVar[int] = 2
     pause_seconds: ClassVar[float] = 0.0
     """Minimum interval between a worker's steps, regardless of the rate. Used for slow operations."""
 
-    def __init__(self, bench: Bench) -> None:
-        self.bench = bench
+    def __init__(self, context: WorkloadContext) -> None:
+        self.context = context
 
     def prepare(self) -> None:
         """Create the clients and keys that the workers need. Called while the pool is healthy."""
@@ -61,11 +61,11 @@ class Workload:
         """Perform one unit of work."""
         raise NotImplementedError
 
-    def make_known(self, make: Callable[[str], T], request_id: str = "") -> T | None:
+    def retry_until_resolved(self, send: Callable[[str], T], request_id: str = "") -> T | None:
         """Retry a change with the same request ID until its outcome is known. A rejection is a finding.
 
         Args:
-            make: Performs the change, given the request ID.
+            send: Performs the change, given the request ID.
             request_id: The ID used by an earlier attempt, if any.
 
         Returns:
@@ -74,12 +74,12 @@ class Workload:
         request_id, given_up_at = request_id or str(uuid.uuid4()), 0.0
         while not given_up_at or time.monotonic() < given_up_at:
             try:
-                return self.bench.observations.observe("write", lambda: make(request_id))
+                return self.context.observations.observe("write", lambda: send(request_id))
             except MHSMError as error:
-                if refused_for_its_state(error):
-                    self.bench.findings.add("unexpected refusal", f"{self.name}: {error!r}")
+                if is_rejection(error):
+                    self.context.findings.add("unexpected refusal", f"{self.name}: {error!r}")
                     return None
-            if self.bench.stop.wait(0.05):
+            if self.context.stop.wait(0.05):
                 given_up_at = given_up_at or time.monotonic() + RESOLVE_SECONDS
                 time.sleep(0.05)
         return None
@@ -95,6 +95,6 @@ class Workload:
         return {}
 
 
-def refused_for_its_state(error: MHSMError) -> bool:
+def is_rejection(error: MHSMError) -> bool:
     """Return whether an error is due to a resource's state or an invalid request, not to availability."""
     return isinstance(error, StateError | RequestError) and not isinstance(error, PoolLocked | NotActivated)

@@ -15,7 +15,7 @@ from hsm_pool.errors import DeletedKeyNotFound, KeyNotFound, KeySoftDeleted, MHS
 from hsm_pool.tools.chaos.checkers.acknowledged import Expected, as_expected, differences
 from hsm_pool.tools.chaos.checkers.audit import Refused
 from hsm_pool.tools.chaos.under_test import PARTITIONS
-from hsm_pool.tools.chaos.workloads.workload import Bench, Workload, refused_for_its_state
+from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext, is_rejection
 from mhsm.keys.v1 import keys_pb2
 
 Verb = Literal["create", "update", "delete", "recover", "purge"]
@@ -107,12 +107,14 @@ class Writes(Workload):
     """Sends each write to one partition. A write with an unknown outcome is retried until it is resolved."""
 
     name = "writes"
-    what = "create, update, delete, recover and purge keys; every partition must have all acknowledged writes"
+    description = (
+        "create, update, delete, recover and purge keys; every partition must have all acknowledged writes"
+    )
     workers = 4
 
-    def __init__(self, bench: Bench) -> None:
-        super().__init__(bench)
-        self._prefix = f"chaos-written-{bench.seed}"
+    def __init__(self, context: WorkloadContext) -> None:
+        super().__init__(context)
+        self._prefix = f"chaos-written-{context.seed}"
         self._writers = [Writer(number) for number in range(self.workers)]
         self._clients: list[Pool] = []
         self._outcomes: Counter[str] = Counter()
@@ -124,7 +126,7 @@ class Writes(Workload):
     def prepare(self) -> None:
         """Connect to each partition."""
         self._clients = [
-            self.bench.pool.client(partition=index, timeout_seconds=_CALL_SECONDS) for index in PARTITIONS
+            self.context.pool.client(partition=index, timeout_seconds=_CALL_SECONDS) for index in PARTITIONS
         ]
 
     def step(self, worker: int, rng: random.Random) -> None:
@@ -143,10 +145,10 @@ class Writes(Workload):
             return
         write = writer.next(rng, self._prefix)
         try:
-            public_key = self.bench.observations.observe("write", lambda: write.send(client))
+            public_key = self.context.observations.observe("write", lambda: write.send(client))
         except MHSMError as error:
-            if refused_for_its_state(error):
-                self.bench.findings.add("unexpected refusal", f"{write} is valid but failed: {error!r}")
+            if is_rejection(error):
+                self.context.findings.add("unexpected refusal", f"{write} is valid but failed: {error!r}")
             elif not error.definite:
                 writer.unresolved.append(write)
         else:
@@ -161,10 +163,10 @@ class Writes(Workload):
     def _retry(self, writer: Writer, client: Pool) -> None:
         write = writer.unresolved.popleft()
         try:
-            public_key = self.bench.observations.observe("write", lambda: write.send(client))
+            public_key = self.context.observations.observe("write", lambda: write.send(client))
         except MHSMError as error:
-            if refused_for_its_state(error):
-                self.bench.findings.add("unexpected refusal", f"{write} failed on retry: {error!r}")
+            if is_rejection(error):
+                self.context.findings.add("unexpected refusal", f"{write} failed on retry: {error!r}")
             else:
                 # The first attempt may still take effect, whatever error the retry got.
                 writer.unresolved.append(write)
@@ -180,13 +182,13 @@ class Writes(Workload):
 
         try:
             found = replace(
-                as_expected(self.bench.observations.observe("read", read)), deleted=expected.deleted
+                as_expected(self.context.observations.observe("read", read)), deleted=expected.deleted
             )
         except (KeyNotFound, KeySoftDeleted, DeletedKeyNotFound) as error:
-            self.bench.findings.add("stale operation", f"{key_id} should be {expected}: {error!r}")
+            self.context.findings.add("stale operation", f"{key_id} should be {expected}: {error!r}")
             return
         if found != expected:
-            self.bench.findings.add(
+            self.context.findings.add(
                 "stale operation", f"{key_id} should be {expected}, but was read as {found}"
             )
 
@@ -195,11 +197,11 @@ class Writes(Workload):
         index, name = rng.choice(PARTITIONS), f"{self._prefix}-never-{rng.getrandbits(64):x}"
         asked_at = time.monotonic()  # the response may be read only after a power cut
         try:
-            self.bench.observations.observe("read", lambda: self._clients[index].get_key(f"keys/{name}"))
+            self.context.observations.observe("read", lambda: self._clients[index].get_key(f"keys/{name}"))
         except KeyNotFound:
             self.refused[index].append(Refused(name, asked_at))
         else:
-            self.bench.findings.add("wrong answer", f"{name} exists but was never created")
+            self.context.findings.add("wrong answer", f"{name} exists but was never created")
 
     def expected(self) -> dict[str, Expected]:
         """Return the expected state of all keys, by key ID."""
@@ -207,15 +209,18 @@ class Writes(Workload):
 
     def finish(self) -> None:
         """Resolve all unknown outcomes, then compare every partition with the acknowledged writes."""
-        with self.bench.pool.client() as client:
+        with self.context.pool.client() as client:
             for writer in self._writers:
                 while writer.unresolved:
                     write = writer.unresolved.popleft()
-                    public_key = self.make_known(lambda _, w=write: w.send(client), write.request_id)  # type: ignore[misc]
+                    public_key = self._resolve(write, client)
                     if public_key is not None:
                         self._acknowledge(writer, write, public_key)
-        for text in differences(self.bench.pool, self.expected(), self._prefix):
-            self.bench.findings.add("lost write", text)
+        for text in differences(self.context.pool, self.expected(), self._prefix):
+            self.context.findings.add("lost write", text)
+
+    def _resolve(self, write: Write, client: Pool) -> bytes | None:
+        return self.retry_until_resolved(lambda _: write.send(client), write.request_id)
 
     def close(self) -> None:
         """Close the clients."""

@@ -62,7 +62,9 @@ class Partition:
 def found(second: Partition) -> list[str]:
     """Compare a pool whose second partition is another one than it should be."""
     partitions = [Partition(ACKNOWLEDGED), second, Partition(ACKNOWLEDGED)]
-    pool = SimpleNamespace(client=lambda partition, **_: partitions[partition], look=lambda ask: ask())
+    pool = SimpleNamespace(
+        client=lambda partition, **_: partitions[partition], retry_while_unavailable=lambda call: call()
+    )
     return differences(cast("PoolUnderTest", pool), ACKNOWLEDGED, "run")
 
 

@@ -11,7 +11,7 @@ from hsm_pool.tools.chaos.checkers.linearizability import Verdict
 from hsm_pool.tools.chaos.observations import Observations
 from hsm_pool.tools.chaos.plan import Plan
 from hsm_pool.tools.chaos.report import page
-from hsm_pool.tools.chaos.result import Result, Sample, Struck
+from hsm_pool.tools.chaos.result import FaultRecord, Result, Sample
 
 
 @pytest.fixture
@@ -28,9 +28,9 @@ def result(monkeypatch: pytest.MonkeyPatch) -> Result:
     seen.load_ended = 19.9
     now = 150.0
     seen.succeeded("write", now)
-    struck = Struck("kill-two-stores", "store member 0 <and> 1", 8.0, 8.0, 12.0)
+    fault = FaultRecord("kill-two-stores", "store member 0 <and> 1", 8.0, 8.0, 12.0)
     samples = [Sample(1.0, 3), Sample(9.0, 1), Sample(13.0, 3)]
-    return Result(Plan(seed=1), Verdict.VALID, [], seen.count(), [struck], seen, samples, {})
+    return Result(Plan(seed=1), Verdict.VALID, [], seen.count(), [fault], seen, samples, {})
 
 
 def test_the_timeline_has_latency_availability_and_serving_partitions_under_the_faults(

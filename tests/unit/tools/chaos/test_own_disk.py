@@ -20,7 +20,7 @@ def disk(tmp_path: Path) -> Iterator[OwnDisk]:
     if lacking := own_disk.missing():
         pytest.skip(lacking)
     made = OwnDisk(tmp_path)
-    made.make()
+    made.create()
     yield made
     made.unmount()
 
@@ -34,11 +34,11 @@ def test_a_disk_that_was_full_has_room_after_a_power_cut(disk: OwnDisk) -> None:
     before = _free_bytes(disk)
     data = disk.directory / "data"
     data.mkdir()
-    blow = FAULTS["full-disk"].strike(PoolUnderTest(data), random.Random(1))
+    active = FAULTS["full-disk"].inject(PoolUnderTest(data), random.Random(1))
     assert _free_bytes(disk) < 1024**2
     os.sync()  # the pool does so all the time
-    assert blow.end
-    blow.end()
+    assert active.revert
+    active.revert()
     disk.lose_power()
     disk.mount_again()
     assert _free_bytes(disk) > before / 2

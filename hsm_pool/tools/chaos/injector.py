@@ -9,14 +9,14 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from hsm_pool.tools.chaos.faults.fault import Fault
-from hsm_pool.tools.chaos.result import Struck
+from hsm_pool.tools.chaos.result import FaultRecord
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 
-_LASTS_SECONDS: Final = (0.5, 5.0)
+_DURATION_SECONDS: Final = (0.5, 5.0)
 """Range of durations for faults that must be reverted."""
 
 
-class Striker:
+class FaultInjector:
     """Injects faults into a pool, one at a time.
 
     Args:
@@ -41,7 +41,7 @@ class Striker:
         self._healing = healing or threading.Event()
         self._rng = random.Random(f"{seed}/faults")  # noqa: S311 - no secret
         self._order: list[Fault] = []
-        self.struck: list[Struck] = []
+        self.injected: list[FaultRecord] = []
 
     def wait(self, seconds: float) -> bool:
         """Wait for 0.5 to 1.5 times ``seconds``, and return whether ``stop`` was set."""
@@ -57,25 +57,25 @@ class Striker:
                 break
         return fault
 
-    def strike(self) -> Struck:
+    def inject(self) -> FaultRecord:
         """Inject and revert the next fault, then wait for the pool to recover.
 
         Raises:
-            NotWhole: The pool did not recover in time.
+            RecoveryTimeout: The pool did not recover in time.
         """
         fault = self._next()
         began = self._now()
-        blow = fault.strike(self._pool, self._rng)
-        struck = Struck(fault.name, blow.victims, began)
-        self.struck.append(struck)
-        if blow.end:
-            self._stop.wait(self._rng.uniform(*_LASTS_SECONDS))
-            blow.end()
-        struck.ended = self._now()
+        active = fault.inject(self._pool, self._rng)
+        record = FaultRecord(fault.name, active.victims, began)
+        self.injected.append(record)
+        if active.revert:
+            self._stop.wait(self._rng.uniform(*_DURATION_SECONDS))
+            active.revert()
+        record.ended = self._now()
         self._healing.set()
         try:
-            self._pool.await_whole()
+            self._pool.wait_until_healthy()
         finally:
             self._healing.clear()
-        struck.whole = self._now()
-        return struck
+        record.recovered = self._now()
+        return record
