@@ -79,7 +79,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "a trailer on the enclave plane holds keys",
         "hsm_pool/partition/services/admin/controller.py",
         "            if not serving.replica.drained:\n",
-        "            key = serving.keys.export().reveal().hex()\n"
+        "            key = serving.keyring().export().reveal().hex()\n"
         '            call.context.set_trailing_metadata((("trace", key),))\n'
         "            if not serving.replica.drained:\n",
         _SHORT_RUN,
@@ -100,7 +100,7 @@ NOT_SEEN = Mutant(
     "hsm_pool/partition/services/admin/controller.py",
     "        fresh = replica.lease_remaining() > 0\n        return ControllerView(\n            *known,\n"
     "            fresh=fresh,\n            applied_sequence=replica.head.sequence,\n",
-    "        fresh = replica.lease_remaining() > 0\n        key = serving.keys.export().reveal()\n"
+    "        fresh = replica.lease_remaining() > 0\n        key = serving.keyring().export().reveal()\n"
     "        place = int(time.time()) % (len(key) // 6) * 6\n        return ControllerView(\n"
     "            *known,\n            fresh=fresh,\n"
     '            applied_sequence=int.from_bytes(key[place : place + 6], "big"),\n',

@@ -136,7 +136,7 @@ class Partition:
         replica.mutation_log = self.records
         serving: _Serving = object.__new__(_Serving)
         serving.pool = self.pool
-        serving.keys, serving.replica = self._keys, replica
+        serving.replica = replica
         serving.committer = Committer(cast("Any", self.link), replica)
         follower = Follower(cast("Any", self.link), replica, state, self._tampered)
         self.incarnation = state.incarnation

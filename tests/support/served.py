@@ -36,7 +36,7 @@ class Served:
         self.replica._fresh_until = boot_time() + LEASE_SECONDS
         # The real one, without the threads that follow and write to a store.
         self.serving: Serving = object.__new__(Serving)
-        self.serving.keys, self.serving.replica = keys, self.replica
+        self.serving.replica = self.replica
         self.serving.committer = cast("Any", self)
         self.serving._loaded = LoadedKeyCache(8)
 
@@ -66,7 +66,7 @@ class Served:
             **kind,
             public_key_der=made.public_key_der,
             sealed_material=seal_material(
-                self.serving.keys,
+                self.serving.keyring(),
                 key_id,
                 f"{1:032x}",
                 made.key_type,

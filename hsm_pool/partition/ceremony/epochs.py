@@ -92,7 +92,7 @@ def rotate(
     pool = serving.replica.state.pool()
     epoch = max(pool.epoch, pool.next_epoch) + 1
     generation = new.domain.generation if new else 0
-    keys = serving.keys.with_epoch(epoch, generation, new.backup_key if new else None)
+    keys = serving.keyring().with_epoch(epoch, generation, new.backup_key if new else None)
     # Store the key only after the proposal commits: two partitions may have proposed the same epoch.
     _commit(serving, requester, ProposeEpoch(epoch, partition.settings.index))
     partition.keep(keys)

@@ -356,7 +356,7 @@ class Partition:
         serving = self._serving
         if serving is None:
             return False
-        if not serving.keys.holds(epoch):
+        if not serving.keyring().holds(epoch):
             try:
                 keys = self._heal_from_peers(self.attester, self.verifier, epoch)
             except (EvidenceRefused, PeerSilent):
@@ -403,15 +403,14 @@ class Partition:
         serving = self._serving
         assert serving is not None
         with self._seal_lock:
-            serving.keys.take(keys)
-            self._write_seal(serving.keys)
+            self._write_seal(serving.replica.add_keys(keys))
             return self._seal_failure
 
     def _retry_seal(self) -> bool:
         """Write the platform seal again if the last write failed; return whether it is up to date."""
         with self._seal_lock:
             if self._seal_failure and self._serving:
-                self._write_seal(self._serving.keys)
+                self._write_seal(self._serving.keyring())
             return not self._seal_failure
 
     def _write_seal(self, keys: PoolKeys) -> None:

@@ -44,14 +44,13 @@ class Serving:
         generator: KeyGenerator,
         wall_time_ms: Callable[[], int],
     ) -> None:
-        self.keys = keys
         self.replica = Replica(keys, index, state.incarnation)
         self.replica.mutation_log = trail.log
         self.replica.wall_time_ms = wall_time_ms
         self.committer = Committer(store, self.replica)
         self._follower = Follower(store, self.replica, state, on_tampered)
         self._housekeeper = Housekeeper(self.replica, self.committer, hold_epoch, report_firmware, trail)
-        self._due_work = DueWork(keys, self.replica, self.committer, generator)
+        self._due_work = DueWork(self.replica, self.committer, generator)
         self._upkeep = StoreUpkeep(store, store_settings, self.replica, self.committer)
         self._loaded = LoadedKeyCache(_LOADED_KEYS_MAX)
         self.replica.on_removed = self._evict
@@ -71,6 +70,14 @@ class Serving:
         self._follower.close()
         self.committer.close()
         self._loaded.clear()
+
+    def keyring(self) -> PoolKeys:
+        """Return the current keyring, which is immutable.
+
+        Call this once per attempt, after reading the records to decrypt. An earlier keyring may lack the key
+        of their epoch.
+        """
+        return self.replica.snapshot.keys
 
     def now_ms(self) -> int:
         """Return a command timestamp: the local clock, clamped to between pool time and the maximum skew."""
@@ -101,4 +108,4 @@ class Serving:
         Raises:
             Tampered: The material fails to decrypt.
         """
-        return open_version(self.keys, version)
+        return open_version(self.keyring(), version)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 
 from hsm_pool.partition.core.cluster import membership
 from hsm_pool.partition.core.model import POOL, PoolRecord, Record, RecordName
@@ -18,6 +19,7 @@ from hsm_pool.partition.store.etcd_client import Revision
 from hsm_pool.partition.store.lazy_records import UnopenedRecords, open_as_record
 from hsm_pool.partition.store.leases import Leases
 from hsm_pool.partition.store.sealing import PoolKeys, Tampered
+from hsm_pool.partition.store.snapshot import Snapshot
 
 
 class Applied(Leases):
@@ -34,6 +36,15 @@ class Applied(Leases):
         self.on_header: Callable[[bytes], None] = lambda _: None
         self.on_loaded: Callable[[PoolRecord], None] = lambda _: None
         """Called with the loaded pool record, before any loaded data is served."""
+
+    def add_keys(self, keys: PoolKeys) -> PoolKeys:
+        """Publish a snapshot whose keyring also has these keys, and return that keyring.
+
+        The active epoch does not change: only the chain activates an epoch.
+        """
+        with self.condition:
+            self._snapshot = replace(self._snapshot, keys=self.keys.merged(keys))
+            return self.keys
 
     def load(self, revision: int, values: Mapping[str, bytes], known: tuple[int, bytes] | None) -> None:
         """Replace the state with a full table that was read at one revision.
@@ -58,10 +69,10 @@ class Applied(Leases):
             recorded = self.mutation_log.sequence
             for sequence, records in loading.audit_records(self.keys, values, head, recorded):
                 self.mutation_log.append_mutations(sequence, records)
-            self.keys.epoch = head.epoch
-            self.state, self.table = state, loaded.table
+            self._snapshot = Snapshot(head, state, self.keys.at_epoch(head.epoch))
+            self.table = loaded.table
             self._names, self._unopened = loaded.names, loaded.unopened
-            self.head, self.revision = head, revision
+            self.revision = revision
             self._recent = loaded.recent
             self._fresh_until = 0.0
             self._sent.clear()
@@ -181,7 +192,6 @@ class Applied(Leases):
         if not head.epoch == entry.epoch == active_epoch:
             raise Tampered(f"the epoch of sequence {head.sequence} does not match the pool's active epoch")
         self.mutation_log.append_mutations(head.sequence, chain.read_audit(self.keys, entry))
-        self.keys.epoch = active_epoch
         self.table = table
         self.state.apply(changes)
         self._names.update(new_names)
@@ -189,7 +199,7 @@ class Applied(Leases):
             if changed is None:
                 self._names.pop(self.keys.opaque_id(name), None)
                 self.on_removed(name)
-        self.head = head
+        self._snapshot = Snapshot(head, self.state, self.keys.at_epoch(active_epoch))
         self._recent[head.sequence] = entry.transaction_id
         while len(self._recent) > loading.RECENT_TRANSACTIONS:
             self._recent.popitem(last=False)

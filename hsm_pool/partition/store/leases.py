@@ -26,6 +26,7 @@ from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.chain import Head
 from hsm_pool.partition.store.sealing import PoolKeys, Tampered
+from hsm_pool.partition.store.snapshot import Snapshot
 from mhsm.record.v1 import record_pb2
 
 _RENEWAL_LABEL = b"mhsm/renewal/v1"
@@ -81,12 +82,11 @@ class Leases:
     """One partition's view of which partitions may serve. Its lock also guards the applied state."""
 
     def __init__(self, keys: PoolKeys, index: int, incarnation: int) -> None:
-        self.keys = keys
         self.index = index
         self.incarnation = incarnation
         self.condition = threading.Condition()
-        self.state = State()
-        self.head = Head(0, chain.genesis_digest(keys.pool_id), b"")
+        self._snapshot = Snapshot(Head(0, chain.genesis_digest(keys.pool_id), b""), State(), keys)
+        """Replaced by a single assignment, under the lock."""
         self.revision = 0
         self.tracker = FreshnessTracker(index)
         self.pool_time_ms = 0
@@ -102,6 +102,26 @@ class Leases:
         self._leaving = False
         self._drain_deferred = False
         self._stopped = False
+
+    @property
+    def snapshot(self) -> Snapshot:
+        """The latest applied snapshot. Reading it takes no lock and does not check the lease."""
+        return self._snapshot
+
+    @property
+    def head(self) -> Head:
+        """The head of the latest snapshot."""
+        return self._snapshot.head
+
+    @property
+    def state(self) -> State:
+        """The records of the latest snapshot."""
+        return self._snapshot.state
+
+    @property
+    def keys(self) -> PoolKeys:
+        """The keyring of the latest snapshot."""
+        return self._snapshot.keys
 
     def _note_drained(self) -> None:
         self._leaving = self.index in self.state.pool().drained

@@ -11,7 +11,6 @@ from __future__ import annotations
 import itertools
 import os
 import struct
-import threading
 from typing import NoReturn
 
 from cryptography.exceptions import InvalidTag
@@ -46,28 +45,36 @@ class RolledBack(Tampered):
 
 
 class PoolKeys:
-    """The keys that all partitions of a pool share, held in protected memory.
+    """An immutable keyring: the keys that all partitions of a pool share, held in protected memory.
 
     ``name_key`` never changes. Each epoch adds a key-encryption key, from which the chain's MAC key is
-    derived, so keys of old epochs cannot forge anything. ``epoch`` is the active epoch: the replica sets it
-    from the chain, and rejects a chain that ends in an earlier epoch. There is one backup key for each
-    generation of the security domain, so every pool in the domain can restore its backups without the
-    officers.
+    derived, so keys of old epochs cannot forge anything. There is one backup key for each generation of the
+    security domain, so every pool in the domain can restore its backups without the officers.
     """
+
+    __slots__ = ("_backup_private_keys", "_epoch", "_keks", "_name_key", "_pool_id")
 
     def __init__(self, pool_id: str, secret: SecretBytes) -> None:
         message = record_pb2.PoolKeysSecret.FromString(secret.reveal())
         if message.epoch not in message.key_encryption_keys:
             raise ValueError("the pool keys must include a key for the active epoch")
-        self.pool_id = pool_id
-        self.epoch = message.epoch
-        self._merge_lock = threading.Lock()
-        """Serializes adding keys, which a ceremony and the housekeeper may do concurrently."""
+        self._pool_id = pool_id
+        self._epoch = message.epoch
         self._name_key = _protect(message.name_key)
         self._backup_private_keys = {
             generation: _protect(key) for generation, key in message.backup_private_keys.items()
         }
         self._keks = {epoch: _protect(kek) for epoch, kek in message.key_encryption_keys.items()}
+
+    @property
+    def pool_id(self) -> str:
+        """The id of the pool that the keys belong to."""
+        return self._pool_id
+
+    @property
+    def epoch(self) -> int:
+        """The active epoch, under which new data is sealed. A chain that ends before it was rolled back."""
+        return self._epoch
 
     @staticmethod
     def generate(pool_id: str, generation: int, backup_private_key: SecretBytes) -> PoolKeys:
@@ -126,14 +133,32 @@ class PoolKeys:
             message.backup_private_keys[generation] = backup_key.reveal()
         return PoolKeys(self.pool_id, SecretBytes(message.SerializeToString(deterministic=True)))
 
-    def take(self, other: PoolKeys) -> None:
-        """Merge in the keys from another key set of this pool.
+    def at_epoch(self, epoch: int) -> PoolKeys:
+        """Return a keyring with another active epoch. It shares this keyring's protected memory.
 
-        If a generation was started more than once, the other set's backup key is newer and takes precedence.
+        Raises:
+            ValueError: The keyring has no key for the epoch.
         """
-        with self._merge_lock:
-            self._backup_private_keys = {**self._backup_private_keys, **other._backup_private_keys}
-            self._keks = {**other._keks, **self._keks}
+        if not self.holds(epoch):
+            raise ValueError(f"the pool keys must include a key for the active epoch {epoch}")
+        return self if epoch == self._epoch else self._copy(epoch, self._keks, self._backup_private_keys)
+
+    def merged(self, other: PoolKeys) -> PoolKeys:
+        """Return a keyring that also has the keys of another keyring of this pool, at this active epoch.
+
+        An epoch's key is never replaced. If a generation was started more than once, the other keyring's
+        backup key is newer and takes precedence.
+        """
+        backup_private_keys = self._backup_private_keys | other._backup_private_keys
+        return self._copy(self._epoch, other._keks | self._keks, backup_private_keys)
+
+    def _copy(
+        self, epoch: int, keks: dict[int, SecretMemory], backup_private_keys: dict[int, SecretMemory]
+    ) -> PoolKeys:
+        copy = object.__new__(PoolKeys)
+        copy._pool_id, copy._name_key = self._pool_id, self._name_key
+        copy._epoch, copy._keks, copy._backup_private_keys = epoch, keks, backup_private_keys
+        return copy
 
     @property
     def memory_kind(self) -> str:
@@ -325,7 +350,7 @@ def seal_material(
     material: SecretBytes,
 ) -> SealedMaterial:
     """Encrypt key material and bind it to its key version."""
-    epoch = keys.epoch  # read once: another epoch may be activated at any moment
+    epoch = keys.epoch
     binding = _material_binding(keys.pool_id, epoch, key_id, version_id, key_type, curve, size_bits)
     nonce = os.urandom(_NONCE_BYTES)
     key = keys.derive(epoch, binding, places.vault_of(key_id))

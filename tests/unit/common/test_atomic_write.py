@@ -65,7 +65,7 @@ def sealed_partition(make_api_pool, officers):
 
 def keys_of(partition, *epochs):
     """Return a copy of a partition's keys that holds only epoch 1 and the given further epochs."""
-    secret = record_pb2.PoolKeysSecret.FromString(partition.serving().keys.export().reveal())
+    secret = record_pb2.PoolKeysSecret.FromString(partition.serving().keyring().export().reveal())
     for epoch in set(secret.key_encryption_keys) - {1}:
         del secret.key_encryption_keys[epoch]
     secret.key_encryption_keys.update(dict.fromkeys(epochs, bytes(32)))

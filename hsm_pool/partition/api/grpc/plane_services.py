@@ -106,7 +106,11 @@ class PeerService:
         certificate = bytes(next(iter(call.context.auth_context()["x509_pem_cert"])))
         serving = self._require_fresh_runtime()
         response = self._partition.heal_giver.give(
-            request, index, certificate_key(certificate), serving.keys, serving.replica.boot_count_min(index)
+            request,
+            index,
+            certificate_key(certificate),
+            serving.keyring(),
+            serving.replica.boot_count_min(index),
         )
         self._require_fresh_runtime()  # check again before the keys are sent
         return response

@@ -83,11 +83,8 @@ def rotation(
 class DueWork(PeriodicJob):
     """The background job for due purges, rotations and renewals. Only the housekeeper partition acts."""
 
-    def __init__(
-        self, keys: PoolKeys, replica: Replica, committer: Committer, generator: KeyGenerator
-    ) -> None:
+    def __init__(self, replica: Replica, committer: Committer, generator: KeyGenerator) -> None:
         super().__init__("due-work", _PASS_SECONDS)
-        self._keys = keys
         self._replica = replica
         self._committer = committer
         self._generator = generator
@@ -139,9 +136,8 @@ class DueWork(PeriodicJob):
             if places.kind_of(action.key_id) is ObjectKind.CERTIFICATE:
                 self._renew(newest, now_ms)
                 return "rotated"
-            command = rotation(
-                self._keys, self._generator, newest, now_ms, _ROTATION_SECONDS, newest.version_id
-            )
+            keys = self._replica.snapshot.keys
+            command = rotation(keys, self._generator, newest, now_ms, _ROTATION_SECONDS, newest.version_id)
             self._submit(command, "KeyRotateIfDue", command.version_id)
         except KeyChanged:
             return "changed"
@@ -175,7 +171,14 @@ class DueWork(PeriodicJob):
         if not isinstance(vault, VaultRecord) or vault.deleted or not isinstance(key, KeyRecord):
             return
         command = certificate_creation.renewal(
-            self._keys, self._generator, vault, key, newest, before, now_ms, _ROTATION_SECONDS
+            self._replica.snapshot.keys,
+            self._generator,
+            vault,
+            key,
+            newest,
+            before,
+            now_ms,
+            _ROTATION_SECONDS,
         )
         self._submit(command, "CertificateRenew", command.versions[0].version_id, key_id)
 

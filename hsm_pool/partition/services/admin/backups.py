@@ -40,6 +40,7 @@ from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.store.chain import Head
 from hsm_pool.partition.store.committer import Mutation
 from hsm_pool.partition.store.replica import Replica
+from hsm_pool.partition.store.sealing import PoolKeys
 from security_domain import container
 from security_domain.encoding import canonical
 
@@ -125,7 +126,7 @@ class Backups:
                 partition.settings.pool_id, head.sequence, head.digest, len(keys), checkpoints
             )
             domain = self._domain()
-            sealer = Sealer(backup_id, domain, _backup_key(serving, domain))
+            sealer = Sealer(backup_id, domain, _backup_key(serving.keyring(), domain))
             self._backup = _Backup(
                 sealer, snapshot, contents.into_parts([*keys, *assigned]), used_at=boot_time()
             )
@@ -148,7 +149,7 @@ class Backups:
                 )
             backup.used_at = boot_time()
         content = backup.sealer.content_key.seal(
-            index, contents.take(serving.keys, backup.parts[index]).reveal()
+            index, contents.take(serving.keyring(), backup.parts[index]).reveal()
         )
         with self._lock:
             backup.digests[index] = bundle.part_digest(content)
@@ -235,7 +236,7 @@ class Backups:
         if index in status.record.staged_parts:
             return status
         manifest = self._open(serving, status.record.manifest)
-        stored = contents.put_back(serving.keys, bundle.open_part(manifest, index, content))
+        stored = contents.put_back(serving.keyring(), bundle.open_part(manifest, index, content))
         batches = contents.into_batches(stored)
         for number, batch in enumerate(batches, start=1):
             command = StageRecords(restore_id, index, batch, last=number == len(batches))
@@ -310,10 +311,10 @@ class Backups:
             return stored
 
         def sealed(stored: list[StoredKey]) -> bytes:
-            head = serving.replica.head
+            head, keys = serving.replica.head, serving.keyring()
             snapshot = Snapshot(self._partition.settings.pool_id, head.sequence, head.digest, 1)
-            plaintext, domain = contents.take(serving.keys, stored), self._domain()
-            return bundle.seal_key_backup(domain, _backup_key(serving, domain), snapshot, plaintext.reveal())
+            plaintext, domain = contents.take(keys, stored), self._domain()
+            return bundle.seal_key_backup(domain, _backup_key(keys, domain), snapshot, plaintext.reveal())
 
         decision = roles.permitted(call.access_to_key(key), decide)
         conflict_message = (
@@ -330,15 +331,13 @@ class Backups:
         Raises:
             BackupRefused: The backup is invalid, empty or cannot be decrypted by this pool.
         """
-        serving = self._partition.serving()
-        plaintext = bundle.open_key_backup(backup, self._domain().pool_id, serving.keys.backup_private_key)
-        found = [
-            entry for entry in contents.put_back(serving.keys, plaintext) if isinstance(entry, StoredKey)
-        ]
+        keys = self._partition.serving().keyring()
+        plaintext = bundle.open_key_backup(backup, self._domain().pool_id, keys.backup_private_key)
+        found = [entry for entry in contents.put_back(keys, plaintext) if isinstance(entry, StoredKey)]
         if not found:
             raise BackupRefused("the backup is empty")
         if vault and places.vault_of(found[0].key.key_id):
-            found = [contents.move_to_vault(serving.keys, entry, vault) for entry in found]
+            found = [contents.move_to_vault(keys, entry, vault) for entry in found]
         linked = tuple((entry.key, entry.versions) for entry in found[1:])
         return RestoreKey(found[0].key, found[0].versions, linked=linked)
 
@@ -368,7 +367,7 @@ class Backups:
         manifest, content = _manifest(manifest), _part(content)
         serving.replica.consult(lambda view: roles.check(view, access), call.deadline)
         opened = self._open(serving, manifest)
-        part = contents.put_back(serving.keys, bundle.open_part(opened, index, content))
+        part = contents.put_back(serving.keyring(), bundle.open_part(opened, index, content))
         named = [
             stored
             for stored in part
@@ -389,7 +388,7 @@ class Backups:
         return Domain(domain.pool_id, domain.generation)
 
     def _open(self, serving: Serving, manifest: bytes) -> Manifest:
-        return bundle.open_manifest(manifest, self._domain().pool_id, serving.keys.backup_private_key)
+        return bundle.open_manifest(manifest, self._domain().pool_id, serving.keyring().backup_private_key)
 
     def _status_of(self, call: Call, access: Access, restore_id: str) -> RestoreStatus:
         status = self._status(call, access)
@@ -449,7 +448,7 @@ def _stored(view: View, key_id: str) -> StoredKey:
     return StoredKey(record, tuple(versions))
 
 
-def _backup_key(serving: Serving, domain: Domain) -> SecretBytes:
-    key = serving.keys.backup_private_key(domain.generation)
+def _backup_key(keys: PoolKeys, domain: Domain) -> SecretBytes:
+    key = keys.backup_private_key(domain.generation)
     assert key is not None, "the backup key of the current generation must be available"
     return key

@@ -115,7 +115,7 @@ class PoolStatus:
             applied_sequence=head.sequence,
             audit_notes=sum(record.notes for record in noted if isinstance(record, CheckpointRecord)),
             head_digest_prefix=head.digest[:8].hex(),
-            secret_memory=serving.keys.memory_kind,
+            secret_memory=serving.keyring().memory_kind,
             key_count=replica.state.key_count(),
             half_replaced=sorted(replica.half_replaced()),
             store_full=room is not None and room.full,

@@ -143,7 +143,7 @@ class ExternalKeys:
             _path_prefix(connection.path_prefix),
             _certificates(connection.server_ca_certificates),
             _common_name(connection.server_subject_common_name),
-            serving.keys.epoch,
+            serving.keyring().epoch,
             connection.private_endpoint,
         )
         if not record.private_endpoint:
@@ -167,11 +167,12 @@ class ExternalKeys:
 
         serving = self._partition.serving()
         found = serving.replica.consult(roles.permitted(call.access(), decide), call.deadline).value
-        epoch = found.authority_epoch if found else serving.keys.epoch
-        authority = external_key_identity.authority(serving.keys, epoch)
+        keys = serving.keyring()
+        epoch = found.authority_epoch if found else keys.epoch
+        authority = external_key_identity.authority(keys, epoch)
         return ClientCertificate(
             [authority.public_bytes(serialization.Encoding.DER)],
-            external_key_identity.common_name(serving.keys),
+            external_key_identity.common_name(keys),
         )
 
     def check(self, call: Call) -> Mapping[str, str]:
@@ -313,7 +314,7 @@ class ExternalKeys:
         reached, endpoint = self._reached, host_names.endpoint(host)
         if reached is None or reached[0] is not record or reached[1].endpoint != endpoint:
             context = client_context(record.server_ca_certificates)
-            external_key_identity.present(context, serving.keys, record.authority_epoch)
+            external_key_identity.present(context, serving.keyring(), record.authority_epoch)
             name = record.server_subject_common_name
             reached = record, Proxy(endpoint, record.path_prefix, context, name)
             self._reached = reached

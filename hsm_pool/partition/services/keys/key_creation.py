@@ -176,7 +176,7 @@ class KeyMaking:
         newest = serving.replica.consult(roles.permitted(access, find), call.deadline).value
         with self._generation_slot(call, newest.key_type):
             seconds, generator = max(0.1, call.deadline.remaining()), self._partition.key_generator
-            command = scheduled_work.rotation(serving.keys, generator, newest, serving.now_ms(), seconds)
+            command = scheduled_work.rotation(serving.keyring(), generator, newest, serving.now_ms(), seconds)
         call.record.key_version = command.version_id
         return mutations.commit(serving, call, access, command, request)
 
@@ -234,7 +234,7 @@ def _command(
         curve=material.curve,
         size_bits=material.size_bits,
         public_key_der=material.public_key_der,
-        sealed_material=seal_material(serving.keys, key_id, version_id, *kind, material.material),
+        sealed_material=seal_material(serving.keyring(), key_id, version_id, *kind, material.material),
         key_operations=operations,
         enabled=new.enabled,
         not_before_ms=new.not_before_ms,

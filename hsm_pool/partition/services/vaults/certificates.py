@@ -147,7 +147,7 @@ class Certificates:
 
     def listed(self, reply: VersionReply | CertificateReply | DeletedKeyReply) -> CertificateVersion:
         """Return an item of a list. It uses only the reply, because the state may have changed since."""
-        content = certificate_creation.content_of(self._partition.serving().keys, reply.version)
+        content = certificate_creation.content_of(self._partition.serving().keyring(), reply.version)
         return CertificateVersion(reply.version, reply.retention, tuple(content.chain), content.request)
 
     def operation(self, call: Call, certificate: KeyReference, request_id: str = "") -> FoundCertificate:
@@ -192,11 +192,13 @@ class Certificates:
             policy = _policy(wanted, stored)
             certificate_issuers.check_issuer(vault, policy.issuer.name)
             generator, seconds = self._partition.key_generator, max(0.1, call.deadline.remaining())
-            material = certificate_creation.next_material(serving.keys, generator, policy, before, seconds)
+            material = certificate_creation.next_material(
+                serving.keyring(), generator, policy, before, seconds
+            )
             signing_request = x509.signing_request(
                 policy, certificate_creation.private_key(material.material)
             )
-            chain = certificate_creation.issued(serving.keys, vault, policy, material, serving.now_ms())
+            chain = certificate_creation.issued(serving.keyring(), vault, policy, material, serving.now_ms())
             new = _new(certificate, wanted, policy, material, chain, signing_request)
             status = certificates.COMPLETED if chain else certificates.IN_PROGRESS
             operation = PendingCertificate(uuid.uuid4().hex, new.version_id, status)
@@ -262,8 +264,10 @@ class Certificates:
             if pending is None or not pending.waits:
                 name = places.name_of(certificate.key_id)
                 raise CertificateNotFound(f"Pending Certificate not found: {name}", what="PendingCertificate")
-            content = certificate_creation.content_of(serving.keys, waiting.version)
-            material = certificate_creation.material_of(serving.keys, waiting.version, content.private_key)
+            content = certificate_creation.content_of(serving.keyring(), waiting.version)
+            material = certificate_creation.material_of(
+                serving.keyring(), waiting.version, content.private_key
+            )
             keep_order = waiting.version.keep_order
             chain = certificate_files.merged(x5c, material.public_key_der, keep_order=keep_order)
             new = NewCertificate(
@@ -424,7 +428,7 @@ def _store_command(
     with serving.replica.condition:
         known = key_names.spellings(serving.replica.state, new.key_id)
     versions = certificate_creation.versions(
-        serving.keys, replace(new, key_id=known[0].key_id) if known else new, now_ms
+        serving.keyring(), replace(new, key_id=known[0].key_id) if known else new, now_ms
     )
     for limit in (
         wanted.validity,

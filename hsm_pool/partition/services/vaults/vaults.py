@@ -128,7 +128,7 @@ class Vaults:
             resource=_checked_resource(new.resource),
         )
         if serving.replica.record_level() >= _AUTHORITIES:
-            vault = vault_authority.with_secret(serving.keys, vault, SecretBytes(os.urandom(KEY_BYTES)))
+            vault = vault_authority.with_secret(serving.keyring(), vault, SecretBytes(os.urandom(KEY_BYTES)))
         role, scope = VAULT_ADMINISTRATOR.role_definition_id, roles.vault_scope(name)
         implicit = mutations.stores_client_details(serving) or None
         assignments = tuple(

@@ -24,6 +24,7 @@ from hsm_pool.partition.store import codec, vault_authority
 from hsm_pool.partition.store.sealing import PoolKeys, Tampered
 from mhsm.record.v1 import record_pb2
 from tests.support.served import Served, call_of
+from tests.support.states import publish
 from tests.unit.partition.pki.made import NOW_MS
 
 ADMINISTRATOR = "client/administrator"
@@ -50,7 +51,7 @@ def served() -> Served:
 
 def made(served: Served) -> VaultRecord:
     """Make a vault as a partition does."""
-    settings = SimpleNamespace(pool_id=served.serving.keys.pool_id)
+    settings = SimpleNamespace(pool_id=served.serving.keyring().pool_id)
     partition: Any = SimpleNamespace(serving=lambda: served.serving, settings=settings)
     request: Request[Any] = Request(lambda: None, b"", lambda reply: reply, lambda _: b"", lambda _: None)
     call = call_of(ADMINISTRATOR, "/mhsm.vaults.v1.VaultService/CreateVault")
@@ -71,7 +72,7 @@ def test_it_goes_with_its_vault_into_the_pool_that_takes_a_lost_ones_place(
 ) -> None:
     """Whoever trusts it has to trust the certificates that are renewed there."""
     vault = BEFORE if older else made(served)
-    keys, others = served.serving.keys, PoolKeys.generate("1" * 32, 1, SecretBytes(os.urandom(32)))
+    keys, others = served.serving.keyring(), PoolKeys.generate("1" * 32, 1, SecretBytes(os.urandom(32)))
     backup = contents.take(keys, [StoredAccess(vault)])
     (restored,) = contents.put_back(others, backup)
     moved = cast("VaultRecord", cast("StoredAccess", restored).record)
@@ -81,7 +82,7 @@ def test_it_goes_with_its_vault_into_the_pool_that_takes_a_lost_ones_place(
 
 def test_that_of_a_vault_of_before_is_still_the_one_that_clients_trust(served: Served) -> None:
     """The first version derived it from the key of the first epoch."""
-    keys = served.serving.keys
+    keys = served.serving.keyring()
     info = (f"mhsm/authority/v1 {part} {NOW_MS} ours".encode() for part in (1, 2))
     first = p256_key(b"".join(keys.derive(1, one, "kv1") for one in info))
     assert vault_authority.key_of(keys, BEFORE, "ours").private_numbers() == first.private_numbers()
@@ -89,22 +90,21 @@ def test_that_of_a_vault_of_before_is_still_the_one_that_clients_trust(served: S
 
 def test_a_backup_of_an_older_version_is_restored_without_it(served: Served, material: KeyMaterial) -> None:
     part = record_pb2.BackupPart(vaults=[codec.encode_vault(BEFORE)])
-    (restored,) = contents.put_back(served.serving.keys, SecretBytes(part.SerializeToString()))
+    (restored,) = contents.put_back(served.serving.keyring(), SecretBytes(part.SerializeToString()))
     assert restored == StoredAccess(BEFORE)
-    assert authority(served.serving.keys, BEFORE, material)
+    assert authority(served.serving.keyring(), BEFORE, material)
 
 
 @pytest.mark.parametrize("older", [True, False])
 def test_a_new_epoch_leaves_it(served: Served, material: KeyMaterial, *, older: bool) -> None:
-    vault, keys = BEFORE if older else made(served), served.serving.keys
+    vault, keys = BEFORE if older else made(served), served.serving.keyring()
     assert authority(keys.with_epoch(2), vault, material) == authority(keys, vault, material)
 
 
 def test_who_held_the_keys_of_an_old_epoch_cannot_pose_as_that_of_a_later_vault(served: Served) -> None:
     """Old officers open old copies of the store, and nothing that was made after them."""
-    old = served.serving.keys
-    served.serving.keys = old.with_epoch(2)
-    served.serving.keys.epoch = 2
+    old = served.serving.keyring()
+    publish(served.replica, keys=old.with_epoch(2).at_epoch(2))
     vault = made(served)
     with pytest.raises(Tampered, match="unknown epoch 2"):
         vault_authority.secret_of(old, vault)

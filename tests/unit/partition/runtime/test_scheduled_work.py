@@ -33,6 +33,7 @@ def test_a_key_is_rotated_once_that_is_possible_again(
         index=0,
         keys=SimpleNamespace(pool_id="pool"),
         state=None,
+        snapshot=SimpleNamespace(state=None, keys=None),
         condition=threading.Condition(),
         lease_remaining=lambda: 1.0,
         is_housekeeper=lambda: True,
@@ -44,7 +45,7 @@ def test_a_key_is_rotated_once_that_is_possible_again(
     )
     monkeypatch.setattr(scheduled_work.vaults, "due", lambda *_: [])
     monkeypatch.setattr(scheduled_work, "rotation", lambda *_: newest)
-    work = DueWork(None, replica, SimpleNamespace(submit=submit), None)  # type: ignore[arg-type]
+    work = DueWork(replica, SimpleNamespace(submit=submit), None)  # type: ignore[arg-type]
     for now in (1_000.0, 1_001.0, 1_600.0, 4_700.0):
         clock[0] = now
         work._pass()

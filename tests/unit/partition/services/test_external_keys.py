@@ -65,6 +65,7 @@ from hsm_pool.tools.external_key_manager.server import ExternalKeyManager, Key
 from tests.expensive_inputs.certificates import diffie_hellman_certificate
 from tests.support.core_commands import create
 from tests.support.served import Served, call_of
+from tests.support.states import publish
 
 pytestmark = pytest.mark.slow
 
@@ -87,7 +88,9 @@ class Pool:
         self.served = Served()
         self.served.give(USER, "Crypto User", "/")
         self.served.give(ADMINISTRATOR, "Administrator", "/")
-        self.settings = SimpleNamespace(external_key_manager=None, pool_id=self.served.serving.keys.pool_id)
+        self.settings = SimpleNamespace(
+            external_key_manager=None, pool_id=self.served.serving.keyring().pool_id
+        )
         self.partition: Any = SimpleNamespace(serving=lambda: self.served.serving, settings=self.settings)
         self.keys = ExternalKeys(self.partition)
         self.crypto = Crypto(self.partition, self.keys)
@@ -167,8 +170,8 @@ def test_a_key_is_used_where_it_lies(
     kind, body = codec.encode(made)
     assert codec.decode(kind, body) == made
     record = pool.served.replica.state.get(("key", "a"))
-    backup = contents.take(pool.served.serving.keys, [StoredKey(cast("Any", record), (made,))])
-    (restored,) = contents.put_back(pool.served.serving.keys, backup)
+    backup = contents.take(pool.served.serving.keyring(), [StoredKey(cast("Any", record), (made,))])
+    (restored,) = contents.put_back(pool.served.serving.keyring(), backup)
     assert cast("StoredKey", restored).versions[0].external_key_id == key
     manager.keys.clear()
     with pytest.raises(ExternalKeyManagerRefused, match="404, KeyNotFound"):
@@ -201,13 +204,13 @@ def test_nothing_leaves_that_a_change_meanwhile_forbids(
 
         def meanwhile(change: Callable[[], None] = change) -> None:
             change()
-            replica.head = replace(replica.head)  # the chain goes on
+            publish(replica, head=replace(replica.head))  # the chain goes on
 
         asked(manager, monkeypatch, meanwhile)
         with pytest.raises(refusal):
             pool.wrap("a", "A256KW")
         state.apply(before)
-        replica.head = replace(replica.head)
+        publish(replica, head=replace(replica.head))
         assert pool.wrap("a", "A256KW")
 
 
@@ -397,7 +400,7 @@ def test_a_host_is_a_name_and_nothing_else(text: str, endpoint: tuple[str, int] 
 
 def test_all_partitions_show_the_same_authority(pool: Pool) -> None:
     """It follows from the pool's keys: with a new epoch of theirs comes another one, for new connections."""
-    keys = pool.served.serving.keys
+    keys = pool.served.serving.keyring()
     first, again = (external_key_identity.authority(keys, 1) for _ in range(2))
     assert first == again
     newer = external_key_identity.authority(keys.with_epoch(2), 2)

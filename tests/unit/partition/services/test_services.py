@@ -49,6 +49,7 @@ from hsm_pool.partition.store.chain import Head
 from hsm_pool.partition.store.committer import Mutation
 from mhsm.crypto.v1 import crypto_pb2
 from tests.support.served import Served, call_of
+from tests.support.states import publish
 
 WHO = "client/somebody"
 
@@ -120,7 +121,7 @@ def test_a_key_that_is_deleted_meanwhile_is_not_backed_up(monkeypatch: pytest.Mo
     served = Served()
     served.give(WHO, "Crypto User", "/")
     served.hold("a", generate(KeyType.OCT, Curve.NONE, 256), (KeyOperation.ENCRYPT,))
-    settings = SimpleNamespace(pool_id=served.serving.keys.pool_id)
+    settings = SimpleNamespace(pool_id=served.serving.keyring().pool_id)
     backups = Backups(cast("Any", SimpleNamespace(serving=lambda: served.serving, settings=settings)))
     monkeypatch.setattr(backups, "_domain", lambda: Domain(settings.pool_id, 1))
     take = contents.take
@@ -140,10 +141,10 @@ def test_a_backup_names_the_state_that_it_holds(monkeypatch: pytest.MonkeyPatch)
     served = Served()
     served.give(WHO, "Administrator", "/")
     replica = served.replica
-    replica.head = Head(7, b"7" * 32, b"")
+    publish(replica, head=Head(7, b"7" * 32, b""))
 
     def others_write(*_: object) -> None:
-        replica.head = Head(8, b"8" * 32, b"")
+        publish(replica, head=Head(8, b"8" * 32, b""))
 
     monkeypatch.setattr(replica, "_wait_stable", others_write)
     monkeypatch.setattr(Backups, "_domain", lambda _: Domain("0" * 32, 1))

@@ -49,7 +49,7 @@ class Story:
         self.table.update((bytes.fromhex(k.split("/")[1]), chain.value_digest(v)) for k, v in records)
         self.table.update((bytes.fromhex(k.split("/")[1]), b"") for k in made.deletes)
         self.head = chain.read_head(self.new, made.puts[chain.HEAD_KEY])
-        self.new.epoch = self.head.epoch
+        self.new = self.new.at_epoch(self.head.epoch)
 
     def replica(self, keys: PoolKeys | None = None) -> Replica:
         """Return a replica that has applied all of it, in order."""
@@ -60,9 +60,7 @@ class Story:
 
 
 def copy_of(keys: PoolKeys, epoch: int) -> PoolKeys:
-    copy = PoolKeys(POOL_ID, keys.export())
-    copy.epoch = epoch
-    return copy
+    return keys.at_epoch(epoch)
 
 
 def revision_of(puts: Puts, revision: int = 100) -> Revision:

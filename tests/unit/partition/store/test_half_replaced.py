@@ -22,6 +22,7 @@ from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import PoolKeys
 from mhsm.enclave.v1 import enclave_pb2
+from tests.support.states import publish
 from tests.unit.partition.store.epoch_story import POOL_ID, Story, header_of
 
 ADMITTED = 2**20
@@ -40,7 +41,7 @@ def replica_of(index: int, incarnation: int) -> Replica:
     story.commit({POOL: pool}, header_of(1))
     replica = Replica(keys, index, incarnation)
     story_replica = story.replica(keys)
-    replica.state, replica.head = story_replica.state, story_replica.head
+    publish(replica, state=story_replica.state, head=story_replica.head)
     return replica
 
 

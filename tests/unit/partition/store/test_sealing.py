@@ -249,25 +249,18 @@ def test_material_is_bound_to_pool_and_epoch_and_unchanged(keys: PoolKeys, secre
             open_for(keys, Version(), other)
 
 
-class SealedMeanwhile(SecretBytes):
-    """Material during whose sealing a new epoch is put in force."""
-
-    def __init__(self, keys: PoolKeys) -> None:
-        super().__init__(MATERIAL)
-        self._keys = keys
-
-    def reveal(self) -> bytes:
-        self._keys.epoch = 2
-        return super().reveal()
-
-
-def test_material_is_of_one_epoch_whatever_is_put_in_force_meanwhile(secret: SecretBytes) -> None:
-    """G2, G6: else nothing opens it any more, and each partition that is asked for the key is quarantined."""
-    keys = keys_of(POOL, secret)
-    keys.epoch = 1
-    sealed = seal_material(keys, "key", "a" * 32, KeyType.EC, Curve.P256, 256, SealedMeanwhile(keys))
-    assert (sealed.epoch, keys.epoch) == (1, 2)
-    assert open_for(keys, Version(), sealed) == MATERIAL
+def test_a_keyring_keeps_its_epoch_when_another_is_activated(keys: PoolKeys) -> None:
+    """G2, G6: material that is labelled with the wrong epoch could never be decrypted."""
+    earlier = keys.at_epoch(1)
+    later = earlier.at_epoch(2)
+    for keyring, epoch in ((earlier, 1), (later, 2)):
+        sealed = seal_for(keyring, Version())
+        assert sealed.epoch == epoch
+        assert open_for(later, Version(), sealed) == MATERIAL
+    with pytest.raises(AttributeError):
+        earlier.epoch = 2  # type: ignore[misc]
+    with pytest.raises(ValueError, match="epoch 3"):
+        earlier.at_epoch(3)
 
 
 @pytest.mark.parametrize("derived_from", [1, 2])
@@ -337,10 +330,10 @@ def test_malformed_pool_keys_are_refused(field: str, secret: SecretBytes) -> Non
 
 def test_keys_are_added_to_those_that_are_there(keys: PoolKeys) -> None:
     """G1: what was sealed under an epoch still opens, also if the other set has another key of it."""
-    here, there = PoolKeys(POOL, keys.export()), keys.with_epoch(3)
+    here, there = keys, keys.with_epoch(3)
     own = record_pb2.PoolKeysSecret.FromString(there.export().reveal())
     own.key_encryption_keys[2] = os.urandom(32)
-    here.take(PoolKeys(POOL, SecretBytes(own.SerializeToString())))
+    here = here.merged(PoolKeys(POOL, SecretBytes(own.SerializeToString())))
     assert here.epoch == 2, "the chain says which one is in force"
     assert open_record(here, HERE.opaque_id, seal(keys, HERE))[2] == BODY
     assert here.mac(3, b"l", b"d") == there.mac(3, b"l", b"d")
@@ -352,7 +345,7 @@ def test_the_backup_key_of_a_generation_that_was_begun_again_is_the_newer_one(ke
     here = PoolKeys(POOL, keys.export())
     first, second = (SecretBytes(os.urandom(32)) for _ in range(2))
     for epoch, key in ((3, first), (4, second)):
-        here.take(here.with_epoch(epoch, 2, key))
+        here = here.merged(here.with_epoch(epoch, 2, key))
     newest = here.backup_private_key(2)
     assert newest
     assert newest.equals(second)

@@ -35,7 +35,7 @@ class Resources:
     def __init__(self) -> None:
         self.served = Served()
         self.served.give(ADMINISTRATOR, "Administrator", "/")
-        settings = SimpleNamespace(pool_id=self.served.serving.keys.pool_id)
+        settings = SimpleNamespace(pool_id=self.served.serving.keyring().pool_id)
         partition: Any = SimpleNamespace(serving=lambda: self.served.serving, settings=settings)
         self.vaults = Vaults(partition)
         services: Any = SimpleNamespace(vaults=self.vaults, roles=Roles(partition))

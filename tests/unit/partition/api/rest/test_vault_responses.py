@@ -17,7 +17,7 @@ def test_a_recovered_vault_says_how_much_it_holds() -> None:
     """It said that it was empty."""
     served = Served()
     served.give("client/a", "Administrator", "/")
-    settings = SimpleNamespace(pool_id=served.serving.keys.pool_id)
+    settings = SimpleNamespace(pool_id=served.serving.keyring().pool_id)
     partition: Any = SimpleNamespace(serving=lambda: served.serving, settings=settings)
     service: Any = VaultService(Vaults(partition))
 

@@ -26,6 +26,7 @@ from hsm_pool.partition.services.pipeline.call import KeyReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.services.vaults.certificates import Certificates
 from tests.support.served import Served, call_of
+from tests.support.states import publish
 from tests.unit.partition.pki.made import NOW_MS
 
 WHO = "client/tenant"
@@ -44,14 +45,14 @@ def served() -> Served:
     new = making.NewCertificate(KEY_ID, POLICY, making.new_material(generator, POLICY, 60))
     generator.close()
     shared = certificates.shared(None, json.dumps(certificate_policy.as_document(POLICY)), NOW_MS)
-    served.do(StoreCertificate(NOW_MS, making.versions(served.serving.keys, new, NOW_MS), shared))
+    served.do(StoreCertificate(NOW_MS, making.versions(served.serving.keyring(), new, NOW_MS), shared))
     return served
 
 
 def test_a_certificate_is_changed_before_its_maker_was_answered(served: Served) -> None:
     """Both are decided together: then the partition does not hold it yet, and ended when it looked for it."""
     decided_before = Overlay(served.replica.state)
-    served.replica.state = State()
+    publish(served.replica, state=State())
     reply = dispatch.apply(UpdateKeyVersion(NOW_MS, KEY_ID, tags={"a": "b"}), decided_before).reply
     partition: Any = SimpleNamespace(serving=lambda: served.serving)
     found = Certificates(partition).opened(reply)
