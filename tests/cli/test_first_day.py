@@ -1,6 +1,6 @@
-"""What a new user meets: a start that he interrupts, a pool that he moves or copies, a port that is taken.
+"""Problems that a new user meets: an interrupted start, a moved or copied pool, a port that is in use.
 
-One pool goes through all of it. The processes are real, and each command ends with its cause and the way on.
+The processes are real. Each command that fails must name the cause and the next step.
 """
 
 from __future__ import annotations
@@ -34,13 +34,21 @@ def starting(directory: Path) -> int:
     return until(supervisor, 120, "a pool that is starting")
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """Give the place of the pool; whatever runs there in the end is stopped."""
+    """A parent directory for pools, which are stopped after the test."""
     directory = tmp_path_factory.mktemp("first-day")
     yield directory
     for pool in directory.iterdir():
         mhsm("down", "--data-dir", str(pool), check=False)
+
+
+@pytest.fixture
+def running(place: Path) -> Path:
+    """The data directory of a running pool."""
+    directory = place / "running"
+    mhsm("up", "--attended", "--data-dir", str(directory))
+    return directory
 
 
 @pytest.fixture
@@ -99,9 +107,10 @@ def test_an_interrupted_start_ends_what_it_started_and_leaves_the_directory_whol
 
 
 @pytest.mark.full
-def test_a_moved_pool_starts_without_what_was_there_when_it_was_made(place: Path) -> None:
+def test_a_moved_pool_starts_without_what_was_there_when_it_was_made(running: Path) -> None:
     """Neither the checkout with its etcd nor the old place is there; and options are not ignored."""
-    made, moved = place / "made", place / "moved"
+    made, moved = running, running.with_name("moved")
+    mhsm("down", "--data-dir", str(made))
     made.rename(moved)
     for file in moved.glob("nodes/*/node.json"):
         node = json.loads(file.read_text())
@@ -124,28 +133,27 @@ def test_a_moved_pool_starts_without_what_was_there_when_it_was_made(place: Path
 
 
 @pytest.mark.full
-def test_a_copy_of_a_running_pool_is_told_whose_ports_it_has(place: Path) -> None:
-    moved, copy = place / "moved", place / "copy"
+def test_a_copy_of_a_running_pool_is_told_whose_ports_it_has(running: Path) -> None:
+    copy = running.with_name("copy")
     # What the controller is just writing may be gone before it is copied.
-    shutil.copytree(moved, copy, symlinks=True, ignore=shutil.ignore_patterns("*.new"))
+    shutil.copytree(running, copy, symlinks=True, ignore=shutil.ignore_patterns("*.new"))
     refused = mhsm("up", "--data-dir", str(copy), check=False)
     assert refused.returncode == 5
-    assert f"is taken by the pool in {moved}: a copy of a pool has its ports" in refused.stderr
+    assert f"is taken by the pool in {running}: a copy of a pool has its ports" in refused.stderr
     assert supervisor_process_id(copy) is None
     asked = mhsm("key", "list", "--data-dir", str(copy), check=False)
     assert (asked.returncode, "it is a copy of" in asked.stderr) == (5, True)
 
 
 @pytest.mark.full
-def test_after_a_crash_a_command_says_at_once_that_the_pool_does_not_run(place: Path) -> None:
+def test_after_a_crash_a_command_says_at_once_that_the_pool_does_not_run(running: Path) -> None:
     """And a port that somebody took meanwhile is named, with who has it, before anything is started."""
-    moved = place / "moved"
-    connection = json.loads((moved / "connection.json").read_text())
-    supervisor = supervisor_process_id(moved)
+    connection = json.loads((running / "connection.json").read_text())
+    supervisor = supervisor_process_id(running)
     assert supervisor
     os.kill(supervisor, signal.SIGKILL)
-    until(lambda: supervisor_process_id(moved) is None, 60, "the end of the supervisor")
-    asked = mhsm("key", "list", "--data-dir", str(moved), check=False)
+    until(lambda: supervisor_process_id(running) is None, 60, "the end of the supervisor")
+    asked = mhsm("key", "list", "--data-dir", str(running), check=False)
     assert (asked.returncode, "its supervisor has ended" in asked.stderr) == (5, True)
     port = int(connection["partitions"][1]["endpoint"].rpartition(":")[2])
 
@@ -156,10 +164,10 @@ def test_after_a_crash_a_command_says_at_once_that_the_pool_does_not_run(place: 
             return None
 
     with until(taken, 60, "the port of the killed partition"):
-        refused = mhsm("up", "--data-dir", str(moved), check=False)
+        refused = mhsm("up", "--data-dir", str(running), check=False)
     assert refused.returncode == 5
     assert f"port 127.0.0.1:{port} is taken by process {os.getpid()}" in refused.stderr
-    assert supervisor_process_id(moved) is None
+    assert supervisor_process_id(running) is None
 
 
 @pytest.mark.full
@@ -169,7 +177,7 @@ def test_a_demo_that_is_interrupted_before_its_pool_runs_leaves_no_process(
     tmp_path: Path, module: str, number: signal.Signals
 ) -> None:
     kept = tmp_path / "kept"
-    command = begun(f"hsm_pool.{module}", "--keep", str(kept))
+    command = begun(f"hsm_pool.tools.{module}", "--keep", str(kept))
     starting(kept / ("pool" if module == "demo" else "pool-a"))
     assert len(processes_of(kept)) > 2
     command.send_signal(number)

@@ -106,7 +106,8 @@ def test_a_change_of_officers_refuses_officers_and_quorums(pool: RunningPool, de
                 with pytest.raises(InvalidField) as refused:
                     begin(case.certificates_der, case.required, 1)
                 assert refused.value.metadata["field"] == "officer_certificates_der", (verb, name)
-                assert case.said in refused.value.message, (verb, name)
+                expected = case.said if case.certificates_der else "the new officers' certificates"
+                assert expected in refused.value.message, (verb, name)
                 assert client.get_ceremony(1) is None
                 assert pool.ceremony_child(1) is None
     by_command = ("RSA-1024", "a key in two certificates", "two officers", "a quorum of more than there are")

@@ -7,6 +7,7 @@ installed package start it from scratch.
 
 from __future__ import annotations
 
+import importlib.util
 import multiprocessing
 import os
 import subprocess
@@ -18,28 +19,29 @@ from pathlib import Path
 _FROM_SCRATCH = frozenset({"up", "down", "chaos", "demo", "rehearse", "ceremony", "machines", "setup"})
 """Commands that start or stop other processes."""
 _PRELOADED = (
-    "attest_command",
-    "audit_commands",
-    "backup_commands",
-    "certificate_commands",
-    "crypto_commands",
-    "env_commands",
-    "failures",
-    "key_commands",
-    "main",
-    "role_commands",
-    "run_command",
-    "running",
-    "secret_commands",
-    "security_domain_commands",
-    "status_command",
-    "vault_commands",
+    "hsm_pool.cli.access.role_commands",
+    "hsm_pool.cli.audit.audit_commands",
+    "hsm_pool.cli.backup.backup_commands",
+    "hsm_pool.cli.certificates.certificate_commands",
+    "hsm_pool.cli.common.failures",
+    "hsm_pool.cli.common.runner",
+    "hsm_pool.cli.keys.crypto_commands",
+    "hsm_pool.cli.keys.key_commands",
+    "hsm_pool.cli.main",
+    "hsm_pool.cli.pool.env_commands",
+    "hsm_pool.cli.pool.run_command",
+    "hsm_pool.cli.pool.status_command",
+    "hsm_pool.cli.security_domain.attest_command",
+    "hsm_pool.cli.security_domain.security_domain_commands",
+    "hsm_pool.cli.vaults.secret_commands",
+    "hsm_pool.cli.vaults.vault_commands",
+    "hsm_pool.client.pool",
 )
+# The fork server ignores modules that it cannot import, and every command would silently become slow.
+assert all(map(importlib.util.find_spec, _PRELOADED)), "a preloaded module does not exist"
 _PYTHONPATH = os.environ.get("PYTHONPATH")
 _context = multiprocessing.get_context("forkserver")
-_context.set_forkserver_preload(
-    [__name__, "hsm_pool.client.pool", *(f"hsm_pool.cli.{name}" for name in _PRELOADED)]
-)
+_context.set_forkserver_preload([__name__, *_PRELOADED])
 
 
 def run(arguments: Sequence[str], cwd: Path | None, timeout: float) -> subprocess.CompletedProcess[str]:

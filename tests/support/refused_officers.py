@@ -42,7 +42,7 @@ def refused_officers(officers: list[TestOfficer]) -> dict[str, RefusedOfficers]:
     renewed = certificate(officers[0].key)
     number, quorum, same = "3 to 10 officers", "the quorum must be between 2 and", "have the same key"
     return {
-        "no officers": RefusedOfficers([], 2, "officers are"),
+        "no officers": RefusedOfficers([], 2, number),
         "two officers": RefusedOfficers(good[:2], 2, number),
         "twelve officers": RefusedOfficers(good * 4, 2, number),
         "a quorum of none": RefusedOfficers(good, 0, quorum),
