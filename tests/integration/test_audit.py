@@ -40,7 +40,9 @@ DIGEST = hashlib.sha256(b"text").digest()
 def records(pool: RunningPool, index: int) -> list[dict[str, Any]]:
     """Return the records of a partition's log as they lie on its disk."""
     directory = pool.directory / f"nodes/{index}/audit"
-    return [json.loads(record) for _, record in query.records_from(directory, 0)]
+    lines = [record for _, record in query.records_from(directory, 0)]
+    assert all(lines), "the log contains an empty record"
+    return [json.loads(line) for line in lines]
 
 
 def matching(pool: RunningPool, index: int, **fields: Any) -> list[dict[str, Any]]:

@@ -252,6 +252,7 @@ def test_a_download_may_be_repeated_and_replaced_until_its_first_poll(
     lost, wanted = download_body(officers, 2), download_body(others, 3)
     made, again = accepted(client, lost), accepted(client.at(1), lost)
     assert made.value == again.value, "the same request, at any partition: the same file"
+    assert "SERVING" not in new_pool.states()
     new_pool.await_states(["PROVISIONED"] * 3)  # the third partition may still be taking the keys
     with new_pool.client() as user, pytest.raises(Exception, match="not active"):
         user.create_key("early", **EC)

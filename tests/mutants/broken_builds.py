@@ -41,7 +41,6 @@ _PROOF = "tests/unit/partition/audit/test_proof.py"
 _REVOKED = "tests/unit/partition/store/test_revoked_epochs.py"
 _ROTATION = "tests/integration/test_share_rotation.py"
 _REST = "tests/integration/test_rest_security_domain.py"
-_REST_KEYS = "tests/integration/test_rest_keys.py"
 _REPLACED = f"{_REST}::test_a_download_may_be_repeated_and_replaced_until_its_first_poll"
 _NOT_QUARANTINED = r"not within .*'QUARANTINED'\], now \[.*'SERVING'\]"
 """A partition still serves when the wait for its quarantine ends."""
@@ -196,7 +195,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        token = wrap_to_officer(officer.public_key, officer.thumbprint, canonical(share))\n",
         "        wrap_to_officer(officer.public_key, officer.thumbprint, canonical(share))\n"
         "        token = mnemonic\n",
-        ("tests/integration/test_guarantees.py::test_the_security_domain_file_holds_no_share",),
+        ("tests/unit/security_domain/test_file.py::test_the_file_holds_no_share",),
     ),
     BrokenBuild(
         "a partition gets the security domain's root from its ceremonies and keeps it",
@@ -1983,7 +1982,9 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/store/replica.py",
         "        if cached is not None and self.unchanged(cached):\n",
         "        if cached is not None:\n",
-        (f"{_REST_KEYS}::test_a_change_holds_for_the_next_request_at_every_partition",),
+        (
+            "tests/unit/partition/store/test_chain.py::test_a_cached_read_is_repeated_after_its_record_changes",
+        ),
     ),
     BrokenBuild(
         "a token is believed although its issuer's keys may have changed",

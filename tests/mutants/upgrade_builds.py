@@ -19,7 +19,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
                 'self._pool["needs_quorum"]',
             ),
         ),
-        fails_with="mhsm up .* ended with",
+        fails_with="mhsm up .*KeyError: .*needs_quorum",
     ),
     BrokenBuild(
         "the format of a pool is not looked at",

@@ -305,6 +305,7 @@ def test_a_payload_that_contradicts_its_header_is_refused(
 
 def test_the_file_holds_no_share(ten: list[TestOfficer], file: bytes) -> None:
     """G3: neither words nor values stand in it, and officers' private keys even less."""
+    assert [len(segments(entry)) for entry in container.parse(file).officers] == [5] * 3, "not compact JWEs"
     for officer in ten[:3]:
         words = own_words(file, officer)
         assert not quotes(file.decode(), words)

@@ -275,6 +275,20 @@ def test_a_limit_is_refused_when_all_that_was_counted_is_stable(keys: PoolKeys) 
         assert (replica.awaited(reads, refusal) <= replica.tracker.stable_sequence) is not renewed
 
 
+def test_a_cached_read_is_repeated_after_its_record_changes(keys: PoolKeys) -> None:
+    """G2: a cached result does not outlive the records that it was computed from."""
+    _, replica = history(keys)
+    name = key_name("cached")
+    for number in range(2):
+        record = KeyRecord("cached", (f"{number:032x}",))
+        transaction = chain.build_transaction(
+            keys, 0, replica.head, replica.table, {name: record}, [b"audit"]
+        )
+        replica.apply(revision_of(transaction, 10 + number))
+        replica._fresh_until = boot_time() + 60
+        assert replica.consult(lambda view: view.get(name), Deadline.after(60), "cache key").value == record
+
+
 def test_a_replica_keeps_nothing_of_a_removed_record(keys: PoolKeys) -> None:
     """Memory does not grow with keys that were made and purged; one of the same name may come again."""
     made, replica = history(keys)

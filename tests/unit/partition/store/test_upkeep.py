@@ -167,7 +167,7 @@ def test_versions_that_lose_data_by_it_are_never_defragmented(
     upkeep: StoreUpkeep, members: list[Member], version: str
 ) -> None:
     for member in members:
-        member.version = version
+        member.version, member.quick = version, True
     upkeep._make_room()
     assert not any(member.begun.is_set() for member in members)
 

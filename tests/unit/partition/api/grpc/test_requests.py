@@ -77,7 +77,6 @@ def test_a_unary_client_sees_no_difference(server: Server) -> None:
 def test_calls_that_never_send_their_request_end_and_leave_their_threads(server: Server) -> None:
     """More silent calls than threads: all end long before their deadlines, and others are served."""
     silent = threading.Event()
-    ended: list[grpc.StatusCode] = []
 
     def nothing() -> Iterator[bytes]:
         silent.wait(_SECONDS)
@@ -85,11 +84,13 @@ def test_calls_that_never_send_their_request_end_and_leave_their_threads(server:
 
     for _ in range(3):
         calls = [server.channel.stream_unary(_METHOD).future(nothing(), timeout=_SECONDS) for _ in range(2)]
-        ended += [call.code() for call in calls]
+        # The server cancels and rejects a call at the same time: gRPC sends whichever comes first.
+        assert {call.code() for call in calls} <= {
+            grpc.StatusCode.CANCELLED,
+            grpc.StatusCode.INVALID_ARGUMENT,
+        }
         for _ in calls:
             assert server.noted.acquire(timeout=_SECONDS)
-    # The server's end of a call and its refusal leave at once: gRPC sends whichever comes first.
-    assert set(ended) <= {grpc.StatusCode.CANCELLED, grpc.StatusCode.INVALID_ARGUMENT}, "not their deadlines"
     silent.set()
     assert [type(entry) for entry in server.got] == [RequestLost] * 6
     until(lambda: answered(server), _SECONDS, "a call in time")
