@@ -12,8 +12,7 @@ from typing import Any
 from benchmarks.bench_pool import BenchmarkPool
 from benchmarks.request import Request, Sender
 from benchmarks.summaries import summary
-from hsm_pool.client import tokens
-from hsm_pool.identity import development_client
+from hsm_pool.client import development_client, tokens
 
 CONNECTIONS = (1, 16)
 _PATH = "/keys/benchmark-p256/sign?api-version=2026-04-01"

@@ -1,15 +1,20 @@
-"""The Managed HSM pool simulator.
+"""The Managed HSM pool simulator. A package imports only from packages below it in this table.
 
-==============  ======================================================================================
-partition/      all that runs inside the HSM boundary, and the only part that attestation measures
-node/           node agent, supervisor and pool creation; never sees a secret
-cloud/          the gateway, sign-in and Resource Manager: Azure's host names on this machine
-client/         the Python clients (public: docs/python.md)
-cli/            the mhsm command
-tools/          demo, rehearsal, ceremony runner, publishing of firmware
-==============  ======================================================================================
+==========  ==========================================================================================
+cli/        The mhsm command.
+testing/    pytest fixtures for programs that use a Managed HSM.
+tools/      The demo, rehearsal, ceremony runner, chaos tests and firmware publishing.
+node/       Provisioning, the supervisor and the node agent. Never sees the pool's keys or shares.
+identity/   The development token issuer and attestation authority, and the backup courier.
+cloud/      The gateway, sign-in and Resource Manager: Azure's host names on this machine.
+pkcs11/     The PKCS #11 server.
+client/     The Python clients (docs/python.md), and the files through which programs find a pool.
+partition/  The code that runs inside the HSM boundary.
+common/     The code that partitions share with other packages.
+==========  ==========================================================================================
 
-Start reading at :mod:`hsm_pool.partition`.
+Attestation measures ``partition/``, ``common/`` and the modules in this directory. Start reading at
+:mod:`hsm_pool.partition`.
 """
 
 from hsm_pool.common import former_names

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
+PARTITIONS: Final = 3
+"""Partitions of a pool, as in Azure Managed HSM."""
+
 KEY_ID_LENGTH_MAX: Final = 127
 """Characters of a key id (Azure Key Vault, service limits)."""
 
@@ -60,6 +63,9 @@ BATCH_ITEMS_RSA_MAX: Final = 32
 
 PAYLOAD_BYTES_MAX: Final = 64 * 1024
 """Bytes of one plaintext, ciphertext or additional data."""
+
+GCM_CALLER_IV_BYTES: Final = range(8, 129)
+"""Lengths of an AES-GCM IV that a PKCS #11 application chooses; Java's default is 16."""
 
 WRAPPED_KEY_BYTES_MAX: Final = 1024
 """Bytes of a key to wrap with AES-KW; more than any key of this pool."""

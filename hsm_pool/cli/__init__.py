@@ -1,1 +1,5 @@
-"""The mhsm command."""
+"""The mhsm command.
+
+``main`` lists the commands and imports each on first use. Each other package holds the commands of one topic;
+``common/`` holds the options, output and error handling that they share.
+"""

@@ -15,8 +15,8 @@ from hsm_pool.client import stubs
 from hsm_pool.client.calls import Call
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.pool import Pool
+from hsm_pool.common.audit_export import PEERS_AFTER
 from hsm_pool.errors import MHSMError
-from hsm_pool.partition.audit.files import PEERS_AFTER
 from mhsm.audit.v1 import audit_pb2
 
 T = TypeVar("T")

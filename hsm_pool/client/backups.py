@@ -15,8 +15,7 @@ from hsm_pool.client.calls import Call
 from hsm_pool.client.locations import Location, local_path, open_location
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import BackupRefused, InvalidField, KeyExists, LimitExceeded, RestoreState
-from hsm_pool.limits import BACKUP_MANIFEST_BYTES_MAX, BACKUP_PART_BYTES_MAX
-from hsm_pool.partition.core.cluster.membership import PARTITIONS
+from hsm_pool.limits import BACKUP_MANIFEST_BYTES_MAX, BACKUP_PART_BYTES_MAX, PARTITIONS
 from mhsm.backup.v1 import backup_pb2
 from mhsm.keys.v1 import keys_pb2
 

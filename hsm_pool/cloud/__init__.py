@@ -1,6 +1,6 @@
 """The local cloud: lets programs use the pool under Azure's production host names (docs/run.md).
 
-All of it runs outside the HSM boundary.
+All of it runs outside the HSM boundary. :mod:`hsm_pool.node.supervision.local_cloud` starts its processes.
 
 ==========================  =========================================================================
 gateway, routes             The CONNECT proxy, and its routing table.
@@ -8,8 +8,7 @@ api, messages               The HTTP handlers in the token issuer's process. The
 entra, principals           Sign-in and managed identity, like Microsoft Entra ID.
 graph                       Principal lookups, like Microsoft Graph.
 resource_manager/           Resource groups and Managed HSMs, like Azure Resource Manager.
-supervision, hosted_pool    The supervisor's part: runs the gateway and one pool for each Managed HSM.
-settings, certificates      What is stored in the data directory.
+settings                    What is stored in the data directory.
 environment, az_profile     The variables and files that ``mhsm run`` gives to a program.
 ==========================  =========================================================================
 """

@@ -15,6 +15,7 @@ import structlog
 from joserfc.jwk import ECKey
 
 from hsm_pool import limits
+from hsm_pool.client import development_client
 from hsm_pool.cloud import routes
 from hsm_pool.cloud.entra import Entra
 from hsm_pool.cloud.graph import Graph
@@ -30,7 +31,6 @@ from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.http_requests import RequestHandler
 from hsm_pool.common.settings import TokenIssuerSettings
 from hsm_pool.errors import InvalidField
-from hsm_pool.identity import development_client
 
 FIRST_POOL_GROUP: Final = "mhsm"
 _SECRET_KEY_FILE: Final = "principal-secret"  # noqa: S105 - a file name

@@ -18,8 +18,8 @@ from joserfc.errors import JoseError
 from joserfc.jwk import ECKey
 
 from hsm_pool import limits
+from hsm_pool.client import development_client
 from hsm_pool.common import azure_hosts
-from hsm_pool.identity import development_client
 
 OWNERS: Final = (development_client.NAME, "administrator")
 """The principals that may change resource groups and Managed HSMs."""

@@ -8,11 +8,13 @@ from pathlib import Path
 from typing import Final
 
 from hsm_pool import limits
+from hsm_pool.client.data_directory import POOL_FORMAT, DirectoryRefused, pool_settings
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.node.provisioning.data_directory import POOL_FORMAT, DirectoryRefused, pool_settings
 
 FILE: Final = "cloud.json"
+API_CERTIFICATE: Final = "cloud.pem"
+"""In the token issuer's directory: the certificate for sign-in, Resource Manager and Graph, with its key."""
 DEFAULT_NAME: Final = "mhsm"
 HSM_NAME_RULE: Final = "3 to 24 letters, digits and single hyphens, starting with a letter, not ending with -"
 GUID: Final = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")

@@ -17,16 +17,16 @@ from pathlib import Path
 from typing import Any, Literal, TypeVar
 
 from hsm_pool import limits
+from hsm_pool.common import host_names
 from hsm_pool.common.moved_directory import relocated
 from hsm_pool.errors import InvalidField
-from hsm_pool.partition.core.keys import host_names
 
 REST_SOCKET = "MHSM_REST_SOCKET"
 """Environment variable with the descriptor of the inherited REST socket that all partitions share."""
+ISSUER_TENANT = "adfs"
+"""The built-in issuer's tenant: the only one for which Azure's identity libraries skip instance discovery."""
 
 T = TypeVar("T")
-_PARTITIONS_MAX = 3
-"""Partitions of a pool (Azure Managed HSM has three)."""
 _LOOPBACK = frozenset({"127.0.0.1", "localhost", "::1"})
 _PORT_MAX = 65_535
 
@@ -250,7 +250,7 @@ class PartitionSettings:
         if len(issuers) < len(self.attestation_authorities):
             raise ValueError("attestation_authorities must not name an issuer twice")
         _check_range("attestation_authorities", len(issuers), 0, limits.ATTESTATION_AUTHORITIES_MAX)
-        _check_range("partition_count", self.partition_count, 1, _PARTITIONS_MAX)
+        _check_range("partition_count", self.partition_count, 1, limits.PARTITIONS)
         _check_range("index", self.index, 0, self.partition_count - 1)
         _check_range(
             "recoverable_days",
@@ -306,7 +306,7 @@ class NodeSettings:
     firmware: FirmwareSettings | None
 
     def __post_init__(self) -> None:
-        _check_range("index", self.index, 0, _PARTITIONS_MAX - 1)
+        _check_range("index", self.index, 0, limits.PARTITIONS - 1)
 
 
 def is_address(host: str) -> bool:

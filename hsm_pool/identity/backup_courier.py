@@ -15,8 +15,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
+from hsm_pool.common.backup_job import BackupJob, Status
 from hsm_pool.errors import MHSMError
-from hsm_pool.partition.services.admin.backup_jobs import BackupJob, Status
 
 JOB_SECONDS_MAX: Final = 3_000.0
 """Job timeout, shorter than a token's lifetime. An overdue job fails at once and stops after its step."""

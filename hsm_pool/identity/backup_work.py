@@ -18,7 +18,7 @@ from hsm_pool.client.connection import Connection, PartitionConnection
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
 from hsm_pool.identity.backup_courier import JOB_SECONDS_MAX
-from hsm_pool.partition.core.cluster.membership import PARTITIONS
+from hsm_pool.limits import PARTITIONS
 from mhsm.enclave.v1 import enclave_pb2
 
 

@@ -38,16 +38,18 @@ from joserfc.errors import JoseError
 from joserfc.jwk import ECKey
 
 from hsm_pool import limits
-from hsm_pool.cloud import certificates
+from hsm_pool.client import development_client
+from hsm_pool.client.development_client import object_id as object_id  # noqa: PLC0414 - re-exported
 from hsm_pool.cloud.api import CloudApi, CloudHandler
+from hsm_pool.cloud.settings import API_CERTIFICATE
 from hsm_pool.common import azure_hosts, logs
 from hsm_pool.common import settings as settings_module
+from hsm_pool.common.backup_job import JOBS_PATH
 from hsm_pool.common.http_requests import RequestHandler
 from hsm_pool.common.settings import TokenIssuerSettings, listened_on
-from hsm_pool.identity import attestation_authority, azure_directory, development_client
+from hsm_pool.identity import attestation_authority, azure_directory
 from hsm_pool.identity.attestation_authority import AttestationAuthority
 from hsm_pool.identity.backup_courier import BackupCourier, TooManyJobs
-from hsm_pool.identity.development_client import object_id as object_id  # noqa: PLC0414 - re-exported
 from hsm_pool.identity.issuer_files import (
     ATTESTATION_KEY,
     KEYS_PATH,
@@ -55,7 +57,6 @@ from hsm_pool.identity.issuer_files import (
     load_or_create_key,
     new_key,
 )
-from hsm_pool.partition.services.admin.backup_jobs import JOBS_PATH
 
 TOKEN_PATH = "/token"  # noqa: S105 - a path
 CREDENTIALS_PATH = "/credentials"
@@ -208,9 +209,7 @@ class _Server(HTTPServer):
         self._context = context
         if cloud:
             cloud_context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-            cloud_context.load_cert_chain(
-                Path(identity.certificate_file).with_name(certificates.API_CERTIFICATE)
-            )
+            cloud_context.load_cert_chain(Path(identity.certificate_file).with_name(API_CERTIFICATE))
             azure_hosts.select_by_server_name(context, cloud_context)
 
     def process_request(self, request: Any, client_address: Any) -> None:

@@ -9,9 +9,9 @@ from typing import Final
 
 from joserfc.jwk import ECKey
 
+from hsm_pool.client.data_directory import pool_settings
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.regular_files import read_own_file
-from hsm_pool.node.provisioning.data_directory import pool_settings
 
 KEYS_PATH: Final = "/keys"
 """Where the issuer publishes its key set."""

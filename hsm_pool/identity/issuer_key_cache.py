@@ -18,9 +18,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from hsm_pool import limits
+from hsm_pool.client.data_directory import DirectoryRefused, pool_settings
 from hsm_pool.common.atomic_write import remove_temporary_files, write_atomically
 from hsm_pool.common.regular_files import give_directory, read_own_file
-from hsm_pool.node.provisioning.data_directory import DirectoryRefused, pool_settings
 
 POOL_FIELD: Final = "issuer_keys"
 """The field of pool.json that holds a :class:`KeySource`."""

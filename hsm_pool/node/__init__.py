@@ -1,6 +1,9 @@
-"""Code that provisions and runs partitions from outside the trust boundary.
+"""Provisions and runs partitions from outside the trust boundary, without access to their keys.
 
-:mod:`~hsm_pool.node.provisioning.layout` creates a pool's directories, :mod:`~hsm_pool.node.supervisor` keeps
-a machine's processes running, and :mod:`~hsm_pool.node.supervision.agent` runs one partition and its store
-member. None of them sees the key material that partitions hold.
+- ``provisioning/`` creates a pool's directories, certificates and settings.
+- ``supervision/`` starts, isolates and restarts processes. Its ``agent`` runs a partition and an etcd member.
+- ``etcd/`` finds, installs and runs etcd.
+
+The entry points are ``supervisor`` (all processes of a machine), ``__main__`` (one node agent),
+``hosted_pool`` (a Managed HSM that Resource Manager created) and ``readiness`` (a probe).
 """

@@ -22,28 +22,33 @@ from typing import Any, Final, NamedTuple
 import structlog
 
 from hsm_pool import limits
+from hsm_pool.client import development_client
 from hsm_pool.client.connection import CONNECTION_FORMAT, SUPERVISOR_LOCK
+from hsm_pool.client.data_directory import POOL_FORMAT, DirectoryRefused, nodes_here, pool_settings
 from hsm_pool.cloud import settings as cloud_settings
-from hsm_pool.cloud.supervision import LocalCloud
 from hsm_pool.common import logs
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.settings import NodeSettings, PartitionSettings, RestSettings, TokenSettings
-from hsm_pool.identity import development_client
+from hsm_pool.common.settings import (
+    ISSUER_TENANT,
+    NodeSettings,
+    PartitionSettings,
+    RestSettings,
+    TokenSettings,
+)
 from hsm_pool.identity.issuer_key_cache import KeyCache, stored_source
 from hsm_pool.node.etcd import etcd_binary
 from hsm_pool.node.provisioning import ports, server_certificates
-from hsm_pool.node.provisioning.data_directory import POOL_FORMAT, DirectoryRefused, nodes_here, pool_settings
 from hsm_pool.node.provisioning.grpc_settings import grpc_settings
 from hsm_pool.node.provisioning.machines import Machines, to_others
 from hsm_pool.node.supervision import ownership
 from hsm_pool.node.supervision import users as users_module
 from hsm_pool.node.supervision.bind_mounts import PathNotReachable, refresh_mounts
+from hsm_pool.node.supervision.local_cloud import LocalCloud
 from hsm_pool.node.supervision.processes import Child, RunAs, SignalPipe, next_wait_seconds
 from hsm_pool.node.supervision.sandbox import NoSandbox, sandboxed
 from hsm_pool.node.supervision.shared_port import CHECK_SECONDS, SharedPort
 from hsm_pool.node.supervision.users import NotSeparated, Users
-from hsm_pool.partition.api.rest.challenge import TENANT
 from hsm_pool.pkcs11 import pins
 
 fast_imports.imported()
@@ -361,7 +366,7 @@ class Supervisor:
             "url": self._pool_url(settings.rest),
             "ca_file": str(self._directory / "pki" / "client-ca.crt"),
             "authority": settings.tokens.issuer,
-            "tenant_id": TENANT,
+            "tenant_id": ISSUER_TENANT,
             "client_id": development_client.object_id(self._pool["pool_id"], development_client.NAME),
             "client_secret": development_client.client_secret(self._directory / "token-issuer"),
         }

@@ -7,11 +7,11 @@ from collections.abc import Callable
 
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.partition.api.grpc.listening import listening
-from hsm_pool.partition.api.grpc.peer_client import PeerCosigning, PeerHealing
 from hsm_pool.partition.api.grpc.server import PlaneServers
 from hsm_pool.partition.api.rest.server import rest_server
 from hsm_pool.partition.ceremony.ceremonies import Ceremonies
 from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.runtime.peer_client import PeerCosigning, PeerHealing
 from hsm_pool.partition.services.registry import Services
 from hsm_pool.partition.store.etcd_client import EtcdClient
 from hsm_pool.partition.store.leases import system_time_ms

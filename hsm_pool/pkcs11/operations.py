@@ -9,7 +9,6 @@ from cryptography.hazmat.primitives import hashes
 
 from hsm_pool import limits
 from hsm_pool.common.key_kinds import Curve
-from hsm_pool.partition.crypto.operations import GCM_CALLER_IV_BYTES
 from hsm_pool.pkcs11 import public_operations
 from hsm_pool.pkcs11.block_ciphers import Blocks
 from hsm_pool.pkcs11.constants import Attribute, KeyType, Mechanism, ObjectClass, ReturnValue
@@ -324,7 +323,7 @@ def rsa_algorithm(mechanism: AskedMechanism) -> str:
 
 def _gcm(mechanism: AskedMechanism) -> tuple[bytes, bytes]:
     (iv, data), (_, tag_bits) = mechanism.octets, mechanism.numbers
-    fits = (not iv or len(iv) in GCM_CALLER_IV_BYTES) and len(data) <= limits.PAYLOAD_BYTES_MAX
+    fits = (not iv or len(iv) in limits.GCM_CALLER_IV_BYTES) and len(data) <= limits.PAYLOAD_BYTES_MAX
     if tag_bits != 8 * _TAG_BYTES or not fits:
         raise Refused(ReturnValue.MECHANISM_PARAM_INVALID)
     return iv, data

@@ -11,8 +11,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 
-from hsm_pool.cli.common.exit_codes import ETCD_UNUSABLE, reason_in
 from hsm_pool.client import azure_environment
+from hsm_pool.client.command_failures import ETCD_UNUSABLE, reason_in
 from hsm_pool.client.connection import Connection, RestConnection, load_connection
 from hsm_pool.client.pool import Pool
 

@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from hsm_pool.cli.common.exit_codes import STILL_STARTING, UNREACHABLE, reason_in
+from hsm_pool.client.command_failures import STILL_STARTING, UNREACHABLE, reason_in
 from hsm_pool.tools.interruption import held_back
 
 

@@ -13,8 +13,8 @@ import pytest
 from click.testing import CliRunner
 
 from hsm_pool.cli.tools.chaos_command import chaos
+from hsm_pool.client.data_directory import DirectoryRefused
 from hsm_pool.errors import PermissionDenied
-from hsm_pool.node.provisioning.data_directory import DirectoryRefused
 
 _GIBIBYTE = 1024**3
 

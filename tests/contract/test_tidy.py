@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import graphlib
 import re
 import runpy
 import subprocess
@@ -53,6 +54,20 @@ def test_helpers_stand_in_modules_without_tests() -> None:
                 names = [name for name in names if ".test_" in name]
                 found += [f"{path.relative_to(ROOT)}: {name}" for name in names]
     assert found == []
+
+
+def test_core_modules_have_no_import_cycle() -> None:
+    """The import contracts skip the core, because its topic packages depend on each other."""
+    imports: dict[str, set[str]] = {}
+    for path in (ROOT / "hsm_pool" / "partition" / "core").rglob("*.py"):
+        names = imports[".".join(path.relative_to(ROOT).with_suffix("").parts)] = set()
+        for node in ast.walk(ast.parse(path.read_text())):
+            if isinstance(node, ast.ImportFrom):
+                names |= {str(node.module), *(f"{node.module}.{alias.name}" for alias in node.names)}
+            elif isinstance(node, ast.Import):
+                names |= {alias.name for alias in node.names}
+    assert imports
+    graphlib.TopologicalSorter(imports).prepare()  # raises CycleError
 
 
 def test_no_lock_file_with_addresses() -> None:

@@ -11,9 +11,9 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any, cast
 
+from hsm_pool.client import development_client
+from hsm_pool.client.data_directory import ADMISSION_POLICY
 from hsm_pool.common import settings
-from hsm_pool.identity import development_client
-from hsm_pool.node.provisioning.data_directory import ADMISSION_POLICY
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.provisioning.machines import Machines, operators_connection, to_others
 from hsm_pool.partition.attestation import admission_policy

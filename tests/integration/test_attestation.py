@@ -37,9 +37,9 @@ from hsm_pool.partition.attestation.evidence import (
     exchange_key_report_data,
     measurement,
 )
-from hsm_pool.partition.attestation.healing import HealAttempt
 from hsm_pool.partition.attestation.key_attestation import KeyAttestation
 from hsm_pool.partition.attestation.verifier import Expected, TrustAnchors, Verifier
+from hsm_pool.partition.runtime.healing import HealAttempt
 from mhsm.keys.v1 import keys_pb2
 from mhsm.peer.v1 import peer_pb2, peer_pb2_grpc
 from security_domain.encoding import decode

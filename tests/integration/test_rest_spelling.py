@@ -13,11 +13,11 @@ from unittest.mock import MagicMock
 import pytest
 from joserfc.jwk import ECKey
 
+from hsm_pool.common.backup_job import BackupJob
+from hsm_pool.common.router import Router
 from hsm_pool.partition.api.rest.resource_routes import ResourceRoutes
-from hsm_pool.partition.api.rest.router import Router
 from hsm_pool.partition.api.rest.server import all_routes, all_vault_routes
 from hsm_pool.partition.core.access.vault_access import SECRETS_USER
-from hsm_pool.partition.services.admin.backup_jobs import BackupJob
 from security_domain.encoding import encode
 from tests.in_process.pool import InProcessPool
 from tests.integration.rejected_requests import cases

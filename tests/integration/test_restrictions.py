@@ -23,7 +23,7 @@ from hsm_pool import limits
 from hsm_pool.client import tokens
 from hsm_pool.node.provisioning.pki import Authority
 from hsm_pool.partition.core.access.vault_access import PERMISSIONS, SECRETS_USER
-from hsm_pool.partition.services.external_keys.external_keys import ExternalKeys
+from hsm_pool.partition.services.keys.external.external_keys import ExternalKeys
 from security_domain.encoding import decode, encode
 from tests.in_process.pool import InProcessPool
 from tests.support.rest_client import Reply, RestClient, download_body

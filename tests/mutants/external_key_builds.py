@@ -5,8 +5,8 @@ from __future__ import annotations
 from tests.mutants.broken_build import BrokenBuild
 
 _KEYS = "tests/unit/partition/services/test_external_keys.py"
-_SERVICE = "hsm_pool/partition/services/external_keys/external_keys.py"
-_PROXY = "hsm_pool/partition/services/external_keys/external_key_proxy.py"
+_SERVICE = "hsm_pool/partition/services/keys/external/external_keys.py"
+_PROXY = "hsm_pool/partition/services/keys/external/external_key_proxy.py"
 
 BROKEN_BUILDS = (
     BrokenBuild(

@@ -5,8 +5,8 @@ from __future__ import annotations
 from functools import cache
 from typing import Any, cast
 
+from hsm_pool.common.router import NoSuchMethod, NoSuchPath, Router
 from hsm_pool.partition.api.http.messages import HttpRequest
-from hsm_pool.partition.api.rest.router import NoSuchMethod, NoSuchPath, Router
 from hsm_pool.partition.api.rest.server import all_routes
 from hsm_pool.partition.services.registry import Services
 from hsm_pool.tools.openapi.document import Nobody, openapi_document

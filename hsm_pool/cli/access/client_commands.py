@@ -12,8 +12,8 @@ from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.options import data_directory_option, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
+from hsm_pool.client.data_directory import pool_settings
 from hsm_pool.node.provisioning import client_renewal
-from hsm_pool.node.provisioning.data_directory import pool_settings
 from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]{0,63}")

@@ -35,10 +35,10 @@ from hsm_pool.client import audit_calls
 from hsm_pool.client.audit_calls import EXPORT_FILE, ROOT_FILE, partition_directory
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
+from hsm_pool.limits import PARTITIONS
 from hsm_pool.partition.audit.checkpoint import Note
 from hsm_pool.partition.audit.files import parse_json
 from hsm_pool.partition.audit.verify import Report, Verifier
-from hsm_pool.partition.core.cluster.membership import PARTITIONS
 from mhsm.audit.v1 import audit_pb2
 
 _POLL_SECONDS = 0.5

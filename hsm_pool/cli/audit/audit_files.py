@@ -10,7 +10,7 @@ from cryptography import x509
 
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.input_files import named, read_bounded
-from hsm_pool.node.provisioning.data_directory import OWNER_ROOT
+from hsm_pool.client.data_directory import OWNER_ROOT
 from hsm_pool.partition.audit.checkpoint import CheckpointInvalid, Note
 from hsm_pool.partition.audit.files import parse_json
 from security_domain import certificates

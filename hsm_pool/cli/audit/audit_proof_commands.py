@@ -23,10 +23,10 @@ from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client import audit_calls
 from hsm_pool.client.pool import Pool
+from hsm_pool.limits import PARTITIONS
 from hsm_pool.partition.audit.checkpoint import Checkpoint, CheckpointInvalid, Note, SignerKey
 from hsm_pool.partition.audit.proof import Consistency, Inclusion, Proof
 from hsm_pool.partition.audit.tree import ProofRefused
-from hsm_pool.partition.core.cluster.membership import PARTITIONS
 from mhsm.audit.v1 import audit_pb2
 
 _POLL_SECONDS = 0.2

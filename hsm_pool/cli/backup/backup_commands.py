@@ -19,7 +19,7 @@ from hsm_pool.client import backup_calls, backups
 from hsm_pool.client.locations import open_location
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import RestoreState
-from hsm_pool.partition.core.cluster.membership import PARTITIONS
+from hsm_pool.limits import PARTITIONS
 from hsm_pool.tools.interruption import interruptible
 from mhsm.backup.v1 import backup_pb2
 

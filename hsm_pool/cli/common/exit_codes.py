@@ -9,20 +9,18 @@ an error as one object in the last line, ``{"error": {"message", "reason", "defi
 
 from __future__ import annotations
 
-import json
 from typing import Any, NoReturn
 
 import click
 
 from hsm_pool.cli.common.suggestions import print_next_steps, with_pool_options
 from hsm_pool.cli.common.terminal import echo
+from hsm_pool.client import command_failures
 
-FAILED, USAGE, LOCKED, QUORUM, UNREACHABLE, VERIFICATION, UNKNOWN, INTERRUPTED = 1, 2, 3, 4, 5, 6, 7, 130
+FAILED, USAGE, LOCKED, QUORUM, VERIFICATION, UNKNOWN, INTERRUPTED = 1, 2, 3, 4, 6, 7, 130
+UNREACHABLE = command_failures.UNREACHABLE
 NO_VERDICT = 8
 """``mhsm chaos`` itself failed. Other commands use 1 for that; there 1 means "invalid"."""
-
-STILL_STARTING, ETCD_UNUSABLE = "STILL_STARTING", "ETCD_UNUSABLE"
-"""Reasons of failures of ``mhsm up``."""
 
 
 class Failure(click.ClickException):
@@ -59,11 +57,3 @@ def fail(message: str, following: str = "", exit_code: int = FAILED, *, reason: 
     failure = Failure(message, following, exit_code)
     failure.reason = reason
     raise failure
-
-
-def reason_in(stderr: str) -> str:
-    """Return the reason from the standard error of a command that failed with ``--json``, or ""."""
-    try:
-        return str(json.loads(stderr.splitlines()[-1])["error"]["reason"])
-    except (ValueError, LookupError, TypeError):
-        return ""

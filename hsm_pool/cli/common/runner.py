@@ -15,8 +15,8 @@ from hsm_pool.cli.common.exit_codes import FAILED, INTERRUPTED, Failure
 from hsm_pool.cli.common.suggestions import COMMAND, hint_lines
 from hsm_pool.cli.common.terminal import escape
 from hsm_pool.client.connection import NoClient, NoConnection
+from hsm_pool.client.data_directory import DirectoryRefused
 from hsm_pool.errors import MHSMError
-from hsm_pool.node.provisioning.data_directory import DirectoryRefused
 from security_domain.errors import SecurityDomainError
 
 F = TypeVar("F", bound=Callable[..., Any])

@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from hsm_pool.cli.common.any_case import AnyCase
+from hsm_pool.cli.common.attribute_options import TIME, tags_of, utc
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import named, read_bounded, read_utf8
@@ -17,7 +18,6 @@ from hsm_pool.cli.common.options import connect, request_id_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.prompts import confirm_by_name
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.cli.keys.key_options import TIME, tags_of, utc
 from hsm_pool.cli.keys.key_output import (
     CURVES,
     OPERATIONS,

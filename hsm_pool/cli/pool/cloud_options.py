@@ -12,11 +12,11 @@ import click
 
 from hsm_pool import limits
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
+from hsm_pool.client import development_client
 from hsm_pool.client.connection import Connection, GatewayConnection, OnlyRuns, load_running
 from hsm_pool.client.tokens import NoIssuer
 from hsm_pool.cloud import environment
 from hsm_pool.cloud import settings as cloud_settings
-from hsm_pool.identity import development_client
 
 F = TypeVar("F", bound=Callable[..., Any])
 _RETRY_SECONDS = 0.2

@@ -18,10 +18,10 @@ from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo, write_exact
 from hsm_pool.cli.pool import cloud_options
+from hsm_pool.client import development_client
 from hsm_pool.client.azure_environment import AZ_DIRECTORY, VAULT_DOMAIN, variables
 from hsm_pool.client.connection import Connection, NoClient, OnlyRuns, RestConnection, load_running
 from hsm_pool.errors import InvalidField, MHSMError, VaultNotFound
-from hsm_pool.identity import development_client
 
 _CHECK_SECONDS = 5.0
 _CLOUD = "MHSM"

@@ -13,7 +13,7 @@ from hsm_pool.cli.common.options import json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.pool.up_command import new_pool, up
-from hsm_pool.node.provisioning.data_directory import PARTITIONS
+from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.provisioning.machines import FIRST_PORT, FIRST_PORT_MAX, Machines
 
 _NEW_POOL_OPTIONS: Final = {

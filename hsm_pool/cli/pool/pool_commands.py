@@ -13,7 +13,8 @@ from hsm_pool.cli.common.exit_codes import FAILED, UNREACHABLE, fail
 from hsm_pool.cli.common.options import data_directory_option, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.client.connection import NoConnection, load_running
-from hsm_pool.node.provisioning.data_directory import PARTITIONS, DirectoryRefused, nodes_here, pool_settings
+from hsm_pool.client.data_directory import DirectoryRefused, nodes_here, pool_settings
+from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.supervision.process_facts import signal_own, supervisor_process_id
 
 _DOWN_SECONDS = 40.0

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from hsm_pool.cli.common.exit_codes import STILL_STARTING
 from hsm_pool.cli.pool import start_failures
+from hsm_pool.client.command_failures import STILL_STARTING
 from hsm_pool.client.connection import Connection, NoConnection, load_connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.cloud import settings as cloud_settings

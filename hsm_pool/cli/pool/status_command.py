@@ -28,6 +28,7 @@ from hsm_pool.cli.common.terminal import echo, escape
 from hsm_pool.cli.pool import start_failures
 from hsm_pool.cli.security_domain import ceremony_progress
 from hsm_pool.cli.security_domain.ceremony_progress import purpose
+from hsm_pool.client import data_directory
 from hsm_pool.client.connection import Connection, NoConnection, load_connection, load_running
 from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.client.pool import Pool
@@ -35,7 +36,6 @@ from hsm_pool.common import etcd_versions
 from hsm_pool.common.regular_files import read_own_file
 from hsm_pool.errors import Cause, MHSMError
 from hsm_pool.identity import issuer_key_cache
-from hsm_pool.node.provisioning import data_directory
 from hsm_pool.node.supervision import process_facts
 from mhsm.backup.v1 import backup_pb2
 from mhsm.enclave.v1 import enclave_pb2

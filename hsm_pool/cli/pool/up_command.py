@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal
 import click
 from click.core import ParameterSource
 
-from hsm_pool.cli.common.exit_codes import ETCD_UNUSABLE, FAILED, INTERRUPTED, LOCKED, UNREACHABLE, fail
+from hsm_pool.cli.common.exit_codes import FAILED, INTERRUPTED, LOCKED, UNREACHABLE, fail
 from hsm_pool.cli.common.input_files import named, read_value
 from hsm_pool.cli.common.options import data_directory_option, json_option
 from hsm_pool.cli.common.output import report
@@ -21,6 +21,8 @@ from hsm_pool.cli.common.terminal import echo, escape
 from hsm_pool.cli.pool import pool_start, start_failures, up_cloud
 from hsm_pool.cli.pool.setup_command import find_or_fetch_etcd
 from hsm_pool.cli.security_domain.ceremony_progress import download_command
+from hsm_pool.client import data_directory
+from hsm_pool.client.command_failures import ETCD_UNUSABLE
 from hsm_pool.client.connection import load_connection
 from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.common.settings import AttestationAuthority, TraceSettings, check_external_key_manager
@@ -35,7 +37,7 @@ from hsm_pool.limits import (
     VERSIONS_PER_KEY_MAX,
 )
 from hsm_pool.node.etcd import etcd_binary
-from hsm_pool.node.provisioning import data_directory, ports
+from hsm_pool.node.provisioning import ports
 from hsm_pool.node.supervision.process_facts import supervisor_process_id
 from hsm_pool.tools.interruption import interruptible
 from mhsm.enclave.v1 import enclave_pb2

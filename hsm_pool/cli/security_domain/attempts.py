@@ -22,7 +22,7 @@ from hsm_pool.cli.security_domain.ceremony_progress import purpose, stage
 from hsm_pool.cli.security_domain.evidence_files import Anchors
 from hsm_pool.client.connection import load_connection
 from hsm_pool.errors import EvidenceRefused
-from hsm_pool.node.provisioning.data_directory import PARTITIONS
+from hsm_pool.limits import PARTITIONS
 from hsm_pool.partition.attestation.evidence import exchange_key_report_data
 from hsm_pool.partition.attestation.verifier import Expected, claimed_pool_id
 from mhsm.evidence.v1 import evidence_pb2

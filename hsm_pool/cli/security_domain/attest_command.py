@@ -16,7 +16,7 @@ from hsm_pool.cli.common.options import common_options, connect
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.security_domain.attempts import EXISTING_FILE, NEW_FILE
 from hsm_pool.cli.security_domain.evidence_files import Anchors, anchor_options, decode, encode
-from hsm_pool.node.provisioning.data_directory import PARTITIONS
+from hsm_pool.limits import PARTITIONS
 from hsm_pool.partition.attestation.claims import Claims
 from hsm_pool.partition.attestation.evidence import client_report_data
 from hsm_pool.partition.attestation.verifier import Expected

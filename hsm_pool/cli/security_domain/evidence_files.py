@@ -16,9 +16,9 @@ from cryptography.hazmat.primitives import serialization
 
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.input_files import named, read_bounded
+from hsm_pool.client import data_directory
 from hsm_pool.client.connection import NoConnection, load_connection
 from hsm_pool.errors import EvidenceRefused
-from hsm_pool.node.provisioning import data_directory
 from hsm_pool.partition.attestation import admission_policy as admission
 from hsm_pool.partition.attestation.claims import Claims
 from hsm_pool.partition.attestation.verifier import Expected, TrustAnchors, Verifier, claimed_pool_id

@@ -19,7 +19,7 @@ from hsm_pool.cli.common.exit_codes import FAILED, INTERRUPTED, NO_VERDICT, UNKN
 from hsm_pool.cli.common.options import json_option
 from hsm_pool.cli.common.runner import failure_of, typed_errors
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.node.provisioning.data_directory import DirectoryRefused
+from hsm_pool.client.data_directory import DirectoryRefused
 
 if TYPE_CHECKING:
     from hsm_pool.tools.chaos.plan import Plan

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from hsm_pool.cli.common.attribute_options import TIME, utc
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import read_bounded, read_text
 from hsm_pool.cli.common.lazy import Deferred, LazyGroup
@@ -17,7 +18,6 @@ from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.plain_table import print_table
 from hsm_pool.cli.common.prompts import confirm_by_name
 from hsm_pool.cli.common.terminal import write_exact
-from hsm_pool.cli.keys.key_options import TIME, utc
 from hsm_pool.cli.vaults.vault_objects import (
     document,
     in_vault,

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from hsm_pool.cli.common.attribute_options import tags_of
 from hsm_pool.cli.common.options import caller_options
-from hsm_pool.cli.keys.key_options import tags_of
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message

@@ -10,8 +10,8 @@ from urllib.parse import quote
 
 from hsm_pool import limits
 from hsm_pool.cloud.messages import Request, Response
+from hsm_pool.common import request_schema
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.partition.api.rest import restrictions
 
 SUBSCRIPTION: Final = "/subscriptions/<subscription>"
 GROUP: Final = f"{SUBSCRIPTION}/resourceGroups/<group>"
@@ -32,13 +32,13 @@ class Call:
         """The resource id of the subscription. Every subscription id names the same one."""
         return f"/subscriptions/{quote(self.names['subscription'], safe='')}"
 
-    def body(self, schema: restrictions.Schema) -> JsonFields:
+    def body(self, schema: request_schema.Schema) -> JsonFields:
         """Return the request's JSON object.
 
         Raises:
             InvalidField: It is malformed, or has a restriction that would be ignored.
         """
-        return JsonFields(restrictions.checked(self.request.json(), schema))
+        return JsonFields(request_schema.checked(self.request.json(), schema))
 
 
 @dataclass(frozen=True, slots=True)

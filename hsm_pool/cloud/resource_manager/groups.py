@@ -18,7 +18,7 @@ from hsm_pool.cloud.resource_manager.calls import GROUP, SUBSCRIPTION, Call, Rou
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.managed_hsms import ManagedHsms
 from hsm_pool.cloud.resource_manager.state import Group, Resources, Store
-from hsm_pool.partition.api.rest.restrictions import Schema
+from hsm_pool.common.request_schema import Schema
 
 _NAME: Final = re.compile(r"[-\w.()]{0,89}[-\w()]")
 _SCHEMA: Final = Schema("id", "name", "type", "location", "tags", "managedBy", "properties")

@@ -21,7 +21,7 @@ from hsm_pool.cloud.routes import Status
 from hsm_pool.cloud.settings import GUID
 from hsm_pool.common import azure_hosts
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.partition.api.rest.restrictions import Schema, Unsupported
+from hsm_pool.common.request_schema import Schema, Unsupported
 
 TYPE: Final = "Microsoft.KeyVault/managedHSMs"
 SCHEMA: Final = Schema(

@@ -21,7 +21,7 @@ from hsm_pool.cloud.routes import Routes, Status
 from hsm_pool.cloud.settings import HSM_NAME_RULE, is_hsm_name
 from hsm_pool.common import azure_hosts
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.partition.api.rest.restrictions import Schema
+from hsm_pool.common.request_schema import Schema
 
 _PROVIDER: Final = f"{SUBSCRIPTION}/providers/Microsoft.KeyVault"
 _IN_GROUP: Final = f"{GROUP}/providers/{documents.TYPE}"

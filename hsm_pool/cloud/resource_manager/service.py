@@ -14,7 +14,7 @@ from hsm_pool.cloud.resource_manager.groups import Groups
 from hsm_pool.cloud.resource_manager.managed_hsms import ManagedHsms
 from hsm_pool.cloud.resource_manager.state import Store
 from hsm_pool.common import azure_subscription
-from hsm_pool.partition.api.rest.router import NoSuchMethod, NoSuchPath, Router
+from hsm_pool.common.router import NoSuchMethod, NoSuchPath, Router
 
 _PROVIDERS: Final = {
     "Microsoft.KeyVault": ("vaults", "deletedVaults", "managedHSMs", "deletedManagedHSMs"),

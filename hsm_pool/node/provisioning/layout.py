@@ -15,6 +15,16 @@ from typing import Any, Literal
 from joserfc.jwk import ECKey
 
 from hsm_pool import limits
+from hsm_pool.client import development_client
+from hsm_pool.client.data_directory import (
+    ADMISSION_POLICY,
+    MACHINE_FORMAT,
+    OWNER_ROOT,
+    PLATFORM_ROOT,
+    POOL_FORMAT,
+    DirectoryRefused,
+)
+from hsm_pool.client.development_client import object_id
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.settings import (
     AttestationAuthority,
@@ -33,19 +43,10 @@ from hsm_pool.common.settings import (
     TokenSettings,
     TraceSettings,
 )
-from hsm_pool.identity import attestation_authority, development_client
-from hsm_pool.identity.development_client import object_id
+from hsm_pool.identity import attestation_authority
 from hsm_pool.identity.issuer_files import ATTESTATION_KEY, KEYS_PATH, SIGNING_KEY, new_key
 from hsm_pool.identity.issuer_key_cache import POOL_FIELD, KeyCache, KeySource
-from hsm_pool.node.provisioning.data_directory import (
-    ADMISSION_POLICY,
-    MACHINE_FORMAT,
-    OWNER_ROOT,
-    PARTITIONS,
-    PLATFORM_ROOT,
-    POOL_FORMAT,
-    DirectoryRefused,
-)
+from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.provisioning.machines import Machines, Ports, operators_connection, to_others
 from hsm_pool.node.provisioning.pki import POOL_VALIDITY, SHORT_VALIDITY, Authority
 from hsm_pool.node.provisioning.ports import REST_PORT_FILE, reserve_new

@@ -6,13 +6,12 @@ import re
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
+from hsm_pool.client import development_client
 from hsm_pool.client.connection import CONNECTION_FORMAT
 from hsm_pool.common.secret import SecretBytes
-from hsm_pool.common.settings import PartitionSettings, is_address
-from hsm_pool.identity import development_client
-from hsm_pool.node.provisioning.data_directory import PARTITIONS
+from hsm_pool.common.settings import ISSUER_TENANT, PartitionSettings, is_address
+from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.provisioning.grpc_settings import grpc_settings
-from hsm_pool.partition.api.rest.challenge import TENANT
 
 FIRST_PORT: Final = 7300
 FIRST_PORT_MAX: Final = 65_500
@@ -142,7 +141,7 @@ def operators_connection(
             "url": f"https://{machines.name or machines.addresses[0]}:{port}",
             "ca_file": "pki/client-ca.crt",
             "authority": development.issuer,
-            "tenant_id": TENANT,
+            "tenant_id": ISSUER_TENANT,
             "client_id": development_client.object_id(pool["pool_id"], development_client.NAME),
             "client_secret": client_secret,
         },

@@ -9,12 +9,13 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from hsm_pool.client import data_directory
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.regular_files import read_own_file
 from hsm_pool.common.settings import PartitionSettings, TokenIssuerSettings, listened_on
-from hsm_pool.node.provisioning import data_directory, port_reservations
+from hsm_pool.node.provisioning import port_reservations
 
 REST_PORT_FILE = "rest-port"
 """In the data directory: the port of the pool's URL, which all partitions share."""

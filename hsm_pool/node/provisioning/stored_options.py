@@ -12,10 +12,10 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
 
+from hsm_pool.client.data_directory import NODE_SETTINGS, nodes_here, pool_settings
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.regular_files import read_own_file
 from hsm_pool.identity.issuer_key_cache import POOL_FIELD
-from hsm_pool.node.provisioning.data_directory import NODE_SETTINGS, nodes_here, pool_settings
 from hsm_pool.node.provisioning.layout import NewPool, OwnIssuer
 
 _FILE_BYTES_MAX = 1024 * 1024

@@ -22,7 +22,7 @@ from typing import Final
 
 import structlog
 
-from hsm_pool.node.provisioning.data_directory import PARTITIONS
+from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.provisioning.ports import first_taken
 from hsm_pool.node.supervision.processes import state_of
 

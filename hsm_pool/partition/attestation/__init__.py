@@ -1,1 +1,1 @@
-"""Attestation of a partition's code and peers: evidence, healing, sandboxing and firmware images."""
+"""Creates and verifies evidence about a partition's code and keys."""

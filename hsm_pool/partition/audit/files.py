@@ -26,8 +26,6 @@ from security_domain.versions import other_version
 RECORDS = "records-"
 CHECKPOINTS = "checkpoints-"
 PEERS = "peers.json"
-PEERS_AFTER = "peers-after.json"
-"""In an export: a second copy of peers.json, read after the logs, so no cosignature in them is newer."""
 FORMAT = 1
 _WHOLE_NUMBER_MAX = 2**63 - 1
 

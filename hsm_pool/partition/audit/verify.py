@@ -15,6 +15,8 @@ from typing import Any
 
 from cryptography import x509
 
+from hsm_pool.common.audit_export import PEERS_AFTER
+from hsm_pool.limits import PARTITIONS
 from hsm_pool.partition.audit import files, lost_logs
 from hsm_pool.partition.audit.checkpoint import (
     FIRST_PREVIOUS,
@@ -34,7 +36,6 @@ from hsm_pool.partition.audit.retention import Claims
 from hsm_pool.partition.audit.signers import Signers
 from hsm_pool.partition.audit.tree import Tree, leaf_hash
 from hsm_pool.partition.audit.witness import read_peers
-from hsm_pool.partition.core.cluster.membership import PARTITIONS
 
 _OWN = "the log"
 """Source of a log's own checkpoints."""
@@ -170,7 +171,7 @@ class Verifier:
             for path in files.listed(directory, files.CHECKPOINTS):
                 lines = [line for line in files.read_lines(path) if line.startswith(b'{"signer"')]
                 documents.extend(files.parse(line, path.name)["signer"] for line in lines)
-            for name in (files.PEERS, files.PEERS_AFTER):
+            for name in (files.PEERS, PEERS_AFTER):
                 if (directory / name).exists():
                     documents.extend(
                         key for entry in read_peers(directory / name) for key in entry["signers"]
@@ -207,7 +208,7 @@ class Verifier:
     def _check_witnesses(self, directories: dict[int, Path]) -> None:
         """Compare each witness's stored checkpoints with its cosignatures, after the logs were read."""
         for witness, directory in sorted(directories.items()):
-            path = directory / files.PEERS_AFTER
+            path = directory / PEERS_AFTER
             known = self._read_witnessed(witness, path if path.exists() else directory / files.PEERS)
             for what in self._cosignatures.forgotten(witness, known):
                 self._find(witness, what)

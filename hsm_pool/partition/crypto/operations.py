@@ -28,8 +28,6 @@ from hsm_pool.errors import (
 from hsm_pool.partition.crypto.loaded_keys import ECKey, LoadedKey, MLDSAKey, MLKEMKey, OctKey, RSAKey
 
 GCM_NONCE_BYTES = 12
-GCM_CALLER_IV_BYTES = range(8, 129)
-"""Lengths of an IV that a PKCS #11 application chooses; Java's default is 16."""
 GCM_TAG_BYTES = 16
 AES_BLOCK_BYTES = 16
 _PKCS1V15_BYTES = 11
@@ -194,8 +192,8 @@ def encrypt_with_iv(
     _check_payload("plaintext", plaintext, additional_data)
     if algorithm.scheme is not Scheme.AES_GCM or not isinstance(key, OctKey):
         raise _unsupported(algorithm)
-    if len(iv) not in GCM_CALLER_IV_BYTES:
-        lengths = f"{GCM_CALLER_IV_BYTES[0]} to {GCM_CALLER_IV_BYTES[-1]}"
+    if len(iv) not in limits.GCM_CALLER_IV_BYTES:
+        lengths = f"{limits.GCM_CALLER_IV_BYTES[0]} to {limits.GCM_CALLER_IV_BYTES[-1]}"
         raise InvalidField(f"a GCM IV must be {lengths} bytes long", field="initialization_vector")
     return _gcm_encrypt(key, iv, plaintext, additional_data)
 
@@ -214,7 +212,7 @@ def decrypt_with_iv(
     if algorithm.scheme is not Scheme.AES_GCM or not isinstance(key, OctKey):
         raise _unsupported(algorithm)
     iv, tag = data.initialization_vector, data.authentication_tag
-    if len(iv) not in GCM_CALLER_IV_BYTES or len(tag) != GCM_TAG_BYTES:
+    if len(iv) not in limits.GCM_CALLER_IV_BYTES or len(tag) != GCM_TAG_BYTES:
         raise DecryptionFailed
     try:
         return key.gcm.decrypt(iv, data.ciphertext + tag, additional_data)

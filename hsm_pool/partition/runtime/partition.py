@@ -39,7 +39,6 @@ from hsm_pool.errors import (
     PoolLocked,
 )
 from hsm_pool.partition.attestation.evidence import Attester
-from hsm_pool.partition.attestation.healing import HealGiver, PeerSilent
 from hsm_pool.partition.attestation.verifier import TrustAnchors, Verifier
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.audit.trail import AuditTrail
@@ -50,6 +49,7 @@ from hsm_pool.partition.crypto.key_generation import KeyGenerator
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.runtime.activation import first_transaction
 from hsm_pool.partition.runtime.firmware import PartitionFirmware
+from hsm_pool.partition.runtime.healing import HealGiver, PeerSilent
 from hsm_pool.partition.runtime.serving import Serving
 from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.etcd_client import Ambiguous, Conflict, EtcdClient

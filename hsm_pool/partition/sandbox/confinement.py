@@ -20,9 +20,8 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.common import cloud_identity
+from hsm_pool.common import cloud_identity, host_names
 from hsm_pool.common.settings import Identity, NodeSettings, PartitionSettings
-from hsm_pool.partition.core.keys import host_names
 from hsm_pool.partition.sandbox import landlock
 from hsm_pool.partition.sandbox.landlock import LandlockUnavailable
 

@@ -11,9 +11,9 @@ from hsm_pool.partition.services.admin.pool import PoolStatus
 from hsm_pool.partition.services.admin.pool_settings import PoolSettings
 from hsm_pool.partition.services.admin.roles import Roles
 from hsm_pool.partition.services.admin.security_domain import SecurityDomain
-from hsm_pool.partition.services.external_keys.external_endpoints import ExternalEndpoints
-from hsm_pool.partition.services.external_keys.external_keys import ExternalKeys
 from hsm_pool.partition.services.keys.crypto import Crypto
+from hsm_pool.partition.services.keys.external.external_endpoints import ExternalEndpoints
+from hsm_pool.partition.services.keys.external.external_keys import ExternalKeys
 from hsm_pool.partition.services.keys.key_creation import KeyMaking
 from hsm_pool.partition.services.keys.key_release import KeyReleases
 from hsm_pool.partition.services.keys.keys import Keys

@@ -271,7 +271,7 @@ class Leases:
         second-fastest of the three clocks. Returns None if fewer than two clocks were reported recently.
         """
         with self.condition:
-            offset = agreed_clock_offset(self._recent_clocks(), membership.PARTITIONS)
+            offset = agreed_clock_offset(self._recent_clocks(), limits.PARTITIONS)
         return None if offset is None else int((offset + boot_time()) * 1000)
 
     def lease_remaining(self) -> float:

@@ -7,12 +7,12 @@ from collections import deque
 from typing import Any
 from unittest.mock import MagicMock
 
+from hsm_pool.common.router import NoSuchMethod, NoSuchPath, Router
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.http.connection import Connection
 from hsm_pool.partition.api.http.messages import HttpRequest, HttpResponse
 from hsm_pool.partition.api.rest.call import RestCall
 from hsm_pool.partition.api.rest.challenge import Challenge
-from hsm_pool.partition.api.rest.router import NoSuchMethod, NoSuchPath, Router
 from hsm_pool.partition.api.rest.server import all_routes, all_vault_routes
 from hsm_pool.partition.api.rest.vault_hosts import vault_of
 from tests.fuzz.target import Parser, Target

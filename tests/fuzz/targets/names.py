@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from hsm_pool.common import host_names
 from hsm_pool.errors import InvalidField
 from hsm_pool.node.provisioning import machines
 from hsm_pool.partition.audit import query
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.certificates import distinguished_names
-from hsm_pool.partition.core.keys import host_names
 from hsm_pool.partition.core.objects import rotation
 from hsm_pool.partition.services.pipeline import values
 from tests.fuzz.target import Parser, Target, as_text

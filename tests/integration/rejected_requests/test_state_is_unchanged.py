@@ -9,10 +9,10 @@ from typing import Any, cast
 
 import pytest
 
+from hsm_pool.common.backup_job import BackupJob
 from hsm_pool.partition.api.rest.resource_routes import ResourceRoutes
 from hsm_pool.partition.api.rest.server import all_routes, all_vault_routes
 from hsm_pool.partition.core.model import VaultRecord
-from hsm_pool.partition.services.admin.backup_jobs import BackupJob
 from hsm_pool.partition.services.registry import Services
 from hsm_pool.tools.openapi.document import Nobody
 from tests.integration.rejected_requests.cases import (

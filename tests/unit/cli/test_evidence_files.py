@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from hsm_pool.cli.security_domain.evidence_files import Anchors
+from hsm_pool.client import data_directory
 from hsm_pool.errors import EvidenceRefused, FirmwareRefused
-from hsm_pool.node.provisioning import data_directory
 from hsm_pool.partition.attestation import admission_policy as admission
 from hsm_pool.partition.attestation.verifier import Expected
 from hsm_pool.partition.firmware.slots import Slots

@@ -8,9 +8,9 @@ import pytest
 
 from hsm_pool.cli.common.exit_codes import Failure
 from hsm_pool.cli.pool import up_cloud
+from hsm_pool.client.data_directory import DirectoryRefused
 from hsm_pool.cloud import settings
 from hsm_pool.node.provisioning import ports
-from hsm_pool.node.provisioning.data_directory import DirectoryRefused
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from tests.support.running_pool import mhsm
 

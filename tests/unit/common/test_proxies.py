@@ -31,9 +31,9 @@ from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.supervision import exit_notice, partition_admission
 from hsm_pool.node.supervision.exit_notice import ExitNotices
 from hsm_pool.node.supervision.partition_admission import AdmissionWatch
-from hsm_pool.partition.api.grpc import peer_client
-from hsm_pool.partition.api.grpc.peer_client import PeerCosigning
 from hsm_pool.partition.observability.traces import Tracing
+from hsm_pool.partition.runtime import peer_client
+from hsm_pool.partition.runtime.peer_client import PeerCosigning
 from hsm_pool.partition.store import etcd_client
 from hsm_pool.partition.store.etcd_client import Ambiguous, EtcdClient
 from hsm_pool.partition.tokens.issuer_keys import IssuerKeys

@@ -12,7 +12,7 @@ from __future__ import annotations
 import threading
 from collections import Counter
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import grpc
 from google.protobuf.descriptor import FieldDescriptor
@@ -28,9 +28,6 @@ from hsm_pool.partition.firmware.image import VERSION_MAX
 from hsm_pool.partition.services.pipeline import operations
 from hsm_pool.partition.services.pipeline.authorization import Caller
 from hsm_pool.partition.services.pipeline.operations import Kind
-
-if TYPE_CHECKING:
-    from hsm_pool.partition.api.grpc.gate import GrpcCall
 
 _SAFE_INTEGER_MAX: Final = 2**53 - 1
 """The largest integer that every JSON parser represents exactly (RFC 8259, section 6)."""
@@ -183,7 +180,7 @@ class EnclaveGuard(grpc.ServerInterceptor):
             return handler
         parse = handler.request_deserializer
 
-        def call(data: bytes, grpc_call: GrpcCall) -> Any:
+        def call(data: bytes, grpc_call: Any) -> Any:
             _check_metadata(grpc_call.context)
             reply = handler.unary_unary(_parse_strictly(data, parse), grpc_call)
             check(reply)

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from hsm_pool.partition.api.grpc import convert
 from hsm_pool.partition.api.grpc.contract_errors import contract_errors
-from hsm_pool.partition.ceremony.ceremony_attempts import Ceremony
-from hsm_pool.partition.services.admin.security_domain import SecurityDomain
+from hsm_pool.partition.services.admin.security_domain import Ceremony, SecurityDomain
 from hsm_pool.partition.services.pipeline.call import Call
 from mhsm.security_domain.v1 import security_domain_pb2
 from security_domain import container

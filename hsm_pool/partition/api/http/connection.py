@@ -20,8 +20,7 @@ import orjson
 
 from hsm_pool import limits
 from hsm_pool.common.http_requests import split_target
-from hsm_pool.partition.api.http.messages import HttpRequest, HttpResponse
-from hsm_pool.partition.api.rest.errors import body
+from hsm_pool.partition.api.http.messages import HttpRequest, HttpResponse, error_body
 from hsm_pool.partition.deadline import boot_time
 
 _STORED_HEADERS: Final = frozenset({b"authorization", b"host", b"traceparent"})
@@ -326,7 +325,7 @@ class Connection(asyncio.Protocol):
         if self._answering or self._requests or self._ended:
             self.close()
             return
-        response = HttpResponse(status, {}, orjson.dumps(body(code, message)))
+        response = HttpResponse(status, {}, orjson.dumps(error_body(code, message)))
         self._transport.write(_serialize(response, keep_alive=False))
         # Closing now would lose the response for a client that is still sending, so read and discard.
         self._ended = True

@@ -81,3 +81,8 @@ class HttpResponse(NamedTuple):
     status: int
     headers: Mapping[str, str]
     body: bytes = b""
+
+
+def error_body(code: str, message: str) -> dict[str, object]:
+    """Return an error body in Azure's format."""
+    return {"error": {"code": code, "message": message}}

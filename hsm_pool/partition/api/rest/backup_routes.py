@@ -6,11 +6,12 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from hsm_pool import limits
+from hsm_pool.common.backup_job import BackupJob
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.rest.call import POLL_SOON, Response, RestCall, Route
 from hsm_pool.partition.api.rest.errors import code_of
-from hsm_pool.partition.services.admin.backup_jobs import BackupJob, Kind, Storage
+from hsm_pool.partition.services.admin.backup_jobs import Kind, Storage
 from hsm_pool.partition.services.registry import Services
 
 _SERVICE: Final = "/mhsm.backup.v1.BackupJobs/"

@@ -13,11 +13,12 @@ from urllib.parse import quote
 import orjson
 
 from hsm_pool import limits
+from hsm_pool.common import request_schema
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.request_bounds import load_json
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.http.messages import HttpRequest
-from hsm_pool.partition.api.rest import restrictions, spelling
+from hsm_pool.partition.api.rest import spelling
 from hsm_pool.partition.api.rest.challenge import HOST
 from hsm_pool.partition.core.commands import Reply
 from hsm_pool.partition.core.objects.places import ObjectKind
@@ -183,7 +184,7 @@ class RestCall:
         more = {_SKIP_TOKEN: encode(last.encode()), **copied}
         return Response({"value": items, "nextLink": self.url(path, **more)})
 
-    def members(self, schema: restrictions.Schema | None = None) -> JsonFields:
+    def members(self, schema: request_schema.Schema | None = None) -> JsonFields:
         """Return the JSON object of the request, to be read field by field; see :mod:`spelling`.
 
         Args:
@@ -194,7 +195,7 @@ class RestCall:
                 ignored.
         """
         body = self.body()
-        return JsonFields(spelling.normalize(restrictions.checked(body, schema) if schema else body))
+        return JsonFields(spelling.normalize(request_schema.checked(body, schema) if schema else body))
 
     def body(self) -> dict[str, Any]:
         """Return the JSON object of the request as it was sent. Routes use :meth:`members`.

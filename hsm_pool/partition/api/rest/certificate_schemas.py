@@ -1,10 +1,10 @@
-"""Request schemas of the certificate routes; see :mod:`restrictions`."""
+"""Request schemas of the certificate routes; see :mod:`hsm_pool.common.request_schema`."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from hsm_pool.partition.api.rest.restrictions import Schema, Unsupported
+from hsm_pool.common.request_schema import Schema, Unsupported
 from hsm_pool.partition.core.certificates import certificate_policy_fields
 from hsm_pool.partition.core.certificates.certificate_policy_fields import Fields
 

@@ -9,8 +9,6 @@ from hsm_pool.common import azure_hosts
 from hsm_pool.partition.api.rest.vault_hosts import vault_of
 from hsm_pool.partition.tokens import audiences
 
-TENANT: Final = "adfs"
-"""The built-in issuer's tenant: the only one for which Azure's identity libraries skip instance discovery."""
 HOST: Final = re.compile(r"([A-Za-z0-9.-]{1,253}|\[[0-9A-Fa-f:.]{2,45}\])(:\d{1,5})?", re.ASCII)
 """Valid Host header values. The header is validated because responses echo it."""
 

@@ -13,11 +13,11 @@ from typing import Any, Final
 
 import orjson
 
+from hsm_pool.common.router import NoSuchMethod, NoSuchPath, Router
 from hsm_pool.errors import AuditUnavailable, MHSMError, Overloaded, RequestError, Unauthenticated
-from hsm_pool.partition.api.http.messages import HttpRequest, HttpResponse
+from hsm_pool.partition.api.http.messages import HttpRequest, HttpResponse, error_body
 from hsm_pool.partition.api.rest import errors, vault_errors
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
-from hsm_pool.partition.api.rest.router import NoSuchMethod, NoSuchPath, Router
 from hsm_pool.partition.api.rest.vault_hosts import vault_of
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.deadline import Deadline, WouldBlock, boot_time
@@ -207,7 +207,7 @@ def _router(routes: Sequence[Route]) -> Router[Route]:
 
 
 def _plain_error(status: int, code: str, message: str, **headers: str) -> HttpResponse:
-    return _json_response(errors.body(code, message), status, headers, uuid.uuid4().hex)
+    return _json_response(error_body(code, message), status, headers, uuid.uuid4().hex)
 
 
 def _json_response(

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from hsm_pool.errors import MHSMError, RoleAssignmentExists
+from hsm_pool.partition.api.http.messages import error_body
 from hsm_pool.partition.audit.record import http_status
 from hsm_pool.partition.core.access.roles import vault_of_scope
 
@@ -38,7 +39,7 @@ def body_of(error: MHSMError, correlation_id: str) -> dict[str, object]:
 
     An error for which Azure has no known code uses its reason as the code.
     """
-    return body(code_of_error(error), f"{error.message} (Activity ID: {correlation_id})")
+    return error_body(code_of_error(error), f"{error.message} (Activity ID: {correlation_id})")
 
 
 def code_of_error(error: MHSMError) -> str:
@@ -51,8 +52,3 @@ def code_of_error(error: MHSMError) -> str:
 def code_of(reason: str) -> str:
     """Convert a reason such as KEY_NOT_FOUND to Azure's style, KeyNotFound."""
     return reason.title().replace("_", "")
-
-
-def body(code: str, message: str) -> dict[str, object]:
-    """Return an error body."""
-    return {"error": {"code": code, "message": message}}

@@ -15,7 +15,7 @@ from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.rest import restrictions
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
 from hsm_pool.partition.core.model import ExternalKeyManagerRecord
-from hsm_pool.partition.services.external_keys.external_keys import Connection
+from hsm_pool.partition.services.keys.external.external_keys import Connection
 from hsm_pool.partition.services.pipeline.mutations import retry_on_conflict
 from hsm_pool.partition.services.registry import Services
 

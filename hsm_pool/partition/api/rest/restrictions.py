@@ -1,54 +1,12 @@
-"""Makes sure that a restriction in a request body is enforced or rejected, never dropped.
-
-Unknown fields are ignored, so that newer clients keep working. That must not apply to a field that narrows
-access or strengthens a key. Before a route reads a body, :func:`checked` compares it with the route's schema:
-
-- A known field is recognized in any letter case, and null means absent.
-- A restriction that the simulator cannot enforce is rejected.
-- A restriction in the wrong place or under another spelling (``keyOps``, ``not_before``) is rejected.
-
-Source: the request models of Azure Key Vault (data plane and management) and Microsoft.Authorization.
-"""
+"""Request schemas of the REST routes; see :mod:`hsm_pool.common.request_schema`."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from hsm_pool import limits
-from hsm_pool.errors import InvalidField
+from hsm_pool.common.request_schema import Schema, Unsupported
 
-_NAME_LENGTH_MAX: Final = 64
-"""The maximum length of a caller's field name in an error message."""
-
-
-@dataclass(frozen=True, slots=True)
-class Unsupported:
-    """A restriction that is not enforced. Only an empty value or its ``default`` is accepted."""
-
-    reason: str
-    default: str = ""
-
-
-class Schema:
-    """The known fields of a JSON object, or of each object in a list.
-
-    Args:
-        plain: Fields whose content is not examined.
-        values_max: How many fields and list items a whole body of this schema may have.
-        nested: Fields with a schema of their own, and unsupported ones.
-    """
-
-    def __init__(
-        self, *plain: str, values_max: int = limits.REST_BODY_VALUES_MAX, **nested: Schema | Unsupported
-    ) -> None:
-        self.plain = frozenset(plain)
-        self.values_max = values_max
-        fields: dict[str, Schema | Unsupported | None] = {**dict.fromkeys(plain), **nested}
-        self.by_lower_name = {name.lower(): (name, rule) for name, rule in fields.items()}
-
-
-_UNKNOWN: Final = Schema()
 _READ_ONLY: Final = ("id", "name", "type")
 
 # -- keys and secrets ------------------------------------------------------------------------
@@ -141,97 +99,3 @@ SECURITY_DOMAIN_DOWNLOAD: Final = Schema("certificates", "required")
 EKM_CONNECTION: Final = Schema(
     "host", "path_prefix", "server_ca_certificates", "server_subject_common_name", "connectivity_mode"
 )
-
-
-def _folded(name: str) -> str:
-    return name.lower().replace("_", "").replace("-", "")
-
-
-_RESTRICTIONS: Final = frozenset(
-    map(
-        _folded,
-        (
-            *(*_VALIDITY, "exportable", "external_key", "release_policy", "immutable", "Hsm"),
-            *("kty", "key_size", "public_exponent", "crv", "key_ops", "aad", "nonce", "enc"),
-            *("lifetimeActions", "expiryTime", "timeAfterCreate", "timeBeforeExpiry"),
-            *("scope", "condition", "delegatedManagedIdentityResourceId"),
-            *("assignableScopes", "notActions", "notDataActions"),
-            *("accessPolicies", "applicationId", "enableRbacAuthorization", "tokenBindingParameters"),
-            *("networkAcls", "defaultAction", "ipRules", "publicNetworkAccess"),
-            *("enablePurgeProtection", "softDeleteRetentionInDays"),
-            *("required", "server_subject_common_name", "connectivity_mode"),
-            # The names that Azure's SDKs and command line give to the fields above.
-            *("expires", "expires_on", "expires_in", "not_before", "key_operations", "key_type", "curve"),
-            *("size", "hardware_protected", "rotation_policy", "quorum"),
-        ),
-    )
-)
-_HARMLESS: Final = {
-    "enabled": True,
-    **dict.fromkeys(("immutable", "hsm", "hardwareprotected", "enablepurgeprotection"), False),
-}
-"""Flag values that impose no restriction."""
-
-
-def checked(body: dict[str, Any], schema: Schema) -> dict[str, Any]:
-    """Return a request body with the schema's spelling of known fields, and without those that are null.
-
-    Raises:
-        InvalidField: The body has a restriction that would be ignored, or is too large or too deeply nested.
-    """
-    if body.keys() <= schema.plain and set(map(type, body.values())) == {str}:
-        return body  # the usual cryptographic request
-    result: dict[str, Any] = _Walk(schema.values_max).value(body, schema, "", 0)
-    return result
-
-
-class _Walk:
-    """A single pass over a request body, with limits on its size and depth."""
-
-    def __init__(self, values_max: int) -> None:
-        self._values_max = self._remaining = values_max
-
-    def value(self, value: Any, schema: Schema | None, path: str, depth: int) -> Any:
-        if not isinstance(value, dict | list):
-            return value
-        self._remaining -= len(value)
-        if self._remaining < 0 or depth >= limits.REST_BODY_DEPTH_MAX:
-            limit = f"{self._values_max} values in {limits.REST_BODY_DEPTH_MAX} levels"
-            raise InvalidField(f"the request body must have at most {limit}", field="")
-        if schema is None:
-            for item in value.values() if isinstance(value, dict) else value:
-                self.value(item, None, path, depth + 1)
-            return value
-        if isinstance(value, dict):
-            return self._object(value, schema, path, depth + 1)
-        return [self.value(item, schema, f"{path}[{index}]", depth + 1) for index, item in enumerate(value)]
-
-    def _object(self, fields: dict[str, Any], schema: Schema, path: str, depth: int) -> dict[str, Any]:
-        result: dict[str, Any] = {}
-        for given, value in fields.items():
-            if value is None:
-                continue
-            name, rule = schema.by_lower_name.get(given.lower()) or (given, _UNKNOWN)
-            field = f"{path}.{given[:_NAME_LENGTH_MAX]}" if path else given[:_NAME_LENGTH_MAX]
-            if name in result:
-                raise InvalidField(f"{field} must not be given twice", field=field)
-            if isinstance(rule, Unsupported):
-                if not (
-                    _is_empty(value) or (isinstance(value, str) and value.lower() == rule.default.lower())
-                ):
-                    raise InvalidField(f"{field} must not be set: {rule.reason}", field=field)
-                continue
-            if rule is _UNKNOWN and _restricts(given, value):
-                problem = "would be ignored here: check its spelling and its position in the request"
-                raise InvalidField(f"{field} {problem}", field=field)
-            result[name] = self.value(value, rule, field, depth)
-        return result
-
-
-def _is_empty(value: Any) -> bool:
-    return isinstance(value, str | list | dict) and not value
-
-
-def _restricts(name: str, value: Any) -> bool:
-    folded = _folded(name)
-    return folded in _RESTRICTIONS and not _is_empty(value) and value is not _HARMLESS.get(folded)

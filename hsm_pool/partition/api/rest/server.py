@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 from hsm_pool.common import cloud_identity
-from hsm_pool.common.settings import PartitionSettings, RestSettings, TokenSettings, listened_on
+from hsm_pool.common.settings import (
+    ISSUER_TENANT,
+    PartitionSettings,
+    RestSettings,
+    TokenSettings,
+    listened_on,
+)
 from hsm_pool.partition.api.http.http_server import HttpServer
 from hsm_pool.partition.api.rest.backup_routes import BackupRoutes
 from hsm_pool.partition.api.rest.call import Route
 from hsm_pool.partition.api.rest.certificate_routes import CertificateRoutes
-from hsm_pool.partition.api.rest.challenge import TENANT, Challenge
+from hsm_pool.partition.api.rest.challenge import Challenge
 from hsm_pool.partition.api.rest.crypto_routes import CryptoRoutes
 from hsm_pool.partition.api.rest.dispatcher import Front
 from hsm_pool.partition.api.rest.external_endpoint_routes import ExternalEndpointRoutes
@@ -44,7 +50,7 @@ def rest_server(
     bearers = Bearers(token_verifier(settings, tokens))
     cloud = cloud_identity.load(settings)
     own_issuer = settings.has_development_issuer
-    authority = f"{tokens.issuer}/{TENANT}" if own_issuer else rest.authority
+    authority = f"{tokens.issuer}/{ISSUER_TENANT}" if own_issuer else rest.authority
     challenge = Challenge(
         authority, tokens.audience, any_resource=own_issuer, cloud_tenant_id=cloud.tenant_id if cloud else ""
     )

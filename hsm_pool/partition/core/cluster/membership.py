@@ -17,6 +17,7 @@ from hsm_pool.errors import (
     PartitionReplaced,
     PartitionServes,
 )
+from hsm_pool.limits import PARTITIONS
 from hsm_pool.partition.core.commands import (
     ActivateFirmware,
     AdmitPartition,
@@ -46,8 +47,6 @@ reach ADMISSIONS_MAX, and the disk space that replacements leave behind stays bo
 SERVING_MIN = 2
 """The number of partitions that keep serving regardless of the controller's requests (guarantee G5)."""
 
-PARTITIONS = 3
-"""The number of partitions in a pool, as in Azure Managed HSM."""
 
 MembershipCommand = (
     DrainPartition

@@ -17,7 +17,7 @@ from hsm_pool.partition.audit.lost_logs import log_id_of
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.audit.retention import KeptFrom
 from hsm_pool.partition.audit.trail import AuditTrail
-from hsm_pool.partition.core.cluster import epochs, membership
+from hsm_pool.partition.core.cluster import epochs
 from hsm_pool.partition.core.commands import AdvanceRestore, Command, HoldEpoch, NoteCheckpoint
 from hsm_pool.partition.core.model import (
     RESTORE,
@@ -122,7 +122,7 @@ class Housekeeper(PeriodicJob):
     def _recorded_logs(self) -> dict[str, _RecordedLog]:
         """Return the audit log states recorded on the chain, keyed by log ID."""
         found = {}
-        for index in range(membership.PARTITIONS):
+        for index in range(limits.PARTITIONS):
             record = self._replica.state.get(checkpoint_name(index))
             if isinstance(record, CheckpointRecord):
                 checkpoint = Note.parse(record.checkpoint).checkpoint

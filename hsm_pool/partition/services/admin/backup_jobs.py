@@ -14,16 +14,15 @@ from dataclasses import asdict, dataclass, field
 from typing import Any, Final, Literal
 
 from hsm_pool.common import issuer_server
+from hsm_pool.common.backup_job import JOBS_PATH, BackupJob
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.errors import BackupJobNotFound, CourierMissing, CourierUnavailable, Overloaded
 
-JOBS_PATH: Final = "/backup-jobs"
 _SECONDS: Final = 5.0
 _BYTES_MAX: Final = 64 * 1024
 _JOB_ID: Final = re.compile(r"[0-9a-f]{32}")
 
 Kind = Literal["check_backup", "backup", "check_restore", "restore", "restore_key"]
-Status = Literal["InProgress", "Succeeded", "Failed"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,22 +33,6 @@ class Storage:
     shared_access_signature: str = field(repr=False)
     managed_identity: bool
     """Whether to authenticate with the pool's managed identity."""
-
-
-@dataclass(frozen=True, slots=True)
-class BackupJob:
-    """The current status of a backup or restore job."""
-
-    job_id: str
-    status: Status
-    started_at: int
-    """Unix seconds, as is ``ended_at``."""
-    ended_at: int | None
-    folder_url: str
-    """The URL of the backup's folder; empty until the backup is complete."""
-    error_reason: str
-    """Empty unless the job failed; then the reason of an error in :mod:`hsm_pool.errors`."""
-    error_message: str
 
 
 class BackupJobs:

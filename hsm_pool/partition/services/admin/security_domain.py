@@ -7,7 +7,8 @@ from dataclasses import dataclass
 
 from hsm_pool.errors import CeremonyState, InvalidField
 from hsm_pool.partition.ceremony.ceremonies import Ceremonies
-from hsm_pool.partition.ceremony.ceremony_attempts import Ceremony, Purpose
+from hsm_pool.partition.ceremony.ceremony_attempts import Ceremony as Ceremony  # noqa: PLC0414 - a result type
+from hsm_pool.partition.ceremony.ceremony_attempts import Purpose
 from hsm_pool.partition.ceremony.unverified_download import UnprovedDownload
 from hsm_pool.partition.runtime.partition import Partition, PartitionState
 from hsm_pool.partition.services.pipeline import values

@@ -19,8 +19,8 @@ from hsm_pool.partition.crypto import operations
 from hsm_pool.partition.crypto.loaded_keys import LoadedKey
 from hsm_pool.partition.crypto.operations import EncryptedData as EncryptedData  # noqa: PLC0414 - exported
 from hsm_pool.partition.runtime.partition import Partition
-from hsm_pool.partition.services.external_keys.external_keys import ExternalKeys
-from hsm_pool.partition.services.keys import named_keys
+from hsm_pool.partition.services.keys.external.external_keys import ExternalKeys
+from hsm_pool.partition.services.pipeline import named_keys
 from hsm_pool.partition.services.pipeline.call import Call, KeyReference
 
 _PRIVATE = frozenset({KeyOperation.SIGN, KeyOperation.DECRYPT, KeyOperation.UNWRAP_KEY})

@@ -11,8 +11,8 @@ from hsm_pool.partition.core.objects import lifecycle
 from hsm_pool.partition.core.state import View
 from hsm_pool.partition.crypto import key_transport
 from hsm_pool.partition.runtime.partition import Partition
-from hsm_pool.partition.services.keys import named_keys
 from hsm_pool.partition.services.keys.release_payload import Dialect, encrypted_key, released_key
+from hsm_pool.partition.services.pipeline import named_keys
 from hsm_pool.partition.services.pipeline.call import Call, KeyReference
 from hsm_pool.partition.tokens.attestation import AttestationVerifier
 from security_domain.encoding import canonical

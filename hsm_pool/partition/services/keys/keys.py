@@ -36,8 +36,7 @@ from hsm_pool.partition.core.objects.places import ObjectKind
 from hsm_pool.partition.core.state import State, View
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.services.admin.backups import Backups
-from hsm_pool.partition.services.keys import named_keys
-from hsm_pool.partition.services.pipeline import mutations, values
+from hsm_pool.partition.services.pipeline import mutations, named_keys, values
 from hsm_pool.partition.services.pipeline.call import Call, KeyReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.services.pipeline.pages import Page

@@ -17,9 +17,9 @@ from hsm_pool.partition.core.state import View
 from hsm_pool.partition.crypto import operations
 from hsm_pool.partition.crypto.loaded_keys import LoadedKey
 from hsm_pool.partition.runtime.partition import Partition
-from hsm_pool.partition.services.keys import named_keys
 from hsm_pool.partition.services.keys.crypto import Use
 from hsm_pool.partition.services.keys.release_payload import Dialect, encrypted_key
+from hsm_pool.partition.services.pipeline import named_keys
 from hsm_pool.partition.services.pipeline.call import Call
 from hsm_pool.partition.tokens.attestation import AttestationVerifier
 from security_domain.encoding import canonical, encode

@@ -17,9 +17,9 @@ from hsm_pool.partition.core.state import View
 from hsm_pool.partition.crypto.key_generation import KeyMaterial
 from hsm_pool.partition.pki import certificate_files
 from hsm_pool.partition.runtime.partition import Partition
-from hsm_pool.partition.services.keys import key_creation, named_keys
+from hsm_pool.partition.services.keys import key_creation
 from hsm_pool.partition.services.keys.key_creation import NewVersion
-from hsm_pool.partition.services.pipeline import mutations
+from hsm_pool.partition.services.pipeline import mutations, named_keys
 from hsm_pool.partition.services.pipeline.call import Call, KeyReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 

@@ -15,10 +15,10 @@ from typing import Any
 
 import pytest
 
+from hsm_pool.client.data_directory import DirectoryRefused, is_pool, pool_settings
 from hsm_pool.common import settings
 from hsm_pool.common.settings import NodeSettings, PartitionSettings
 from hsm_pool.identity.issuer import object_id
-from hsm_pool.node.provisioning.data_directory import DirectoryRefused, is_pool, pool_settings
 from hsm_pool.node.provisioning.layout import ExternalStore, NewPool, OwnIssuer, provision
 from tests.support.running_pool import mhsm
 

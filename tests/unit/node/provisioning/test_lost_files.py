@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-from hsm_pool.node.provisioning import data_directory
+from hsm_pool.client import data_directory
 
 
 def test_identities_and_settings_that_are_gone_are_named(tmp_path: Path) -> None:

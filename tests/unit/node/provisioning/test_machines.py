@@ -12,11 +12,11 @@ from cryptography import x509
 
 from hsm_pool.cli.main import mhsm
 from hsm_pool.client.connection import load_running
+from hsm_pool.client.data_directory import DirectoryRefused, nodes_here, pool_settings
 from hsm_pool.common import settings
 from hsm_pool.common.settings import NodeSettings, PartitionSettings, listened_on
 from hsm_pool.node.etcd.store_member import command_of
 from hsm_pool.node.provisioning import ports
-from hsm_pool.node.provisioning.data_directory import DirectoryRefused, nodes_here, pool_settings
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.provisioning.machines import Machines, is_host
 

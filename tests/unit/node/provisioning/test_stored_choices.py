@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
+from hsm_pool.client.data_directory import pool_settings
 from hsm_pool.common import settings
 from hsm_pool.common.settings import AttestationAuthority, NodeSettings, PartitionSettings, TraceSettings
-from hsm_pool.node.provisioning.data_directory import pool_settings
 from hsm_pool.node.provisioning.layout import ExternalStore, NewPool, OwnIssuer, provision
 from hsm_pool.node.provisioning.stored_options import FixedChoice, changed_files, store
 

@@ -23,13 +23,13 @@ from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import EvidenceRefused
 from hsm_pool.node.provisioning.pki import POOL_VALIDITY, Authority, private_key_pem
 from hsm_pool.partition.attestation import admission_policy as admission
-from hsm_pool.partition.attestation import healing
 from hsm_pool.partition.attestation.claims import Claims, DebugStatus
 from hsm_pool.partition.attestation.evidence import Signer, debug_status, report_data
-from hsm_pool.partition.attestation.healing import HealAttempt, HealGiver
 from hsm_pool.partition.attestation.verifier import Expected, TrustAnchors, Verifier
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.firmware.image import SECURITY_VERSION
+from hsm_pool.partition.runtime import healing
+from hsm_pool.partition.runtime.healing import HealAttempt, HealGiver
 from hsm_pool.partition.store.sealing import PoolKeys
 from mhsm.evidence.v1 import evidence_pb2
 from mhsm.peer.v1 import peer_pb2

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from hsm_pool.common.audit_export import PEERS_AFTER
 from hsm_pool.errors import CheckpointRefused
 from hsm_pool.partition.audit import files, query
 from hsm_pool.partition.audit.checkpoint import Note, origin, signer_of
@@ -233,7 +234,7 @@ def test_a_removal_while_an_export_is_read_is_no_cut(logs: ThreeLogs, tmp_path: 
     assert _first(logs) > 0
     shutil.copytree(logs.log_directory(0), export / "nodes/0/audit")
     for index in range(3):
-        after = export / f"nodes/{index}/audit/{files.PEERS_AFTER}"
+        after = export / f"nodes/{index}/audit/{PEERS_AFTER}"
         shutil.copyfile(logs.log_directory(index) / files.PEERS, after)
     # The first one's own peers were read before the other logs, too.
     (export / f"nodes/0/audit/{files.PEERS}").unlink()

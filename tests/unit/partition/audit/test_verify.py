@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from hsm_pool.common.audit_export import PEERS_AFTER
 from hsm_pool.partition.audit import files
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.audit.verify import Report, Verifier
@@ -302,7 +303,7 @@ def test_an_export_of_a_running_pool_knows_its_newest_cosignatures(tmp_path: Pat
     finally:
         logs.close()
     path = logs.log_directory(1) / files.PEERS
-    path.rename(path.with_name(files.PEERS_AFTER))
+    path.rename(path.with_name(PEERS_AFTER))
     path.write_bytes(before)
     report = verify(logs.directory, logs.pool_id)
     assert report.ok, _texts(report)

@@ -12,12 +12,12 @@ from hsm_pool.common.secret import SecretBytes
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.errors import Cause, EvidenceRefused
 from hsm_pool.node.provisioning.layout import NewPool, provision
-from hsm_pool.partition.attestation.healing import PeerSilent
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core.model import POOL, PoolRecord
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.firmware.image import SECURITY_VERSION
 from hsm_pool.partition.firmware.slots import Slots
+from hsm_pool.partition.runtime.healing import PeerSilent
 from hsm_pool.partition.runtime.partition import Partition, PartitionState
 from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.chain import Head, TableDigest

@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from hsm_pool import limits
+from hsm_pool.common import host_names
 from hsm_pool.errors import (
     AlgorithmNotSupported,
     DecryptionFailed,
@@ -44,7 +45,6 @@ from hsm_pool.partition.core.commands import (
     UpdateKeyVersion,
     UpdateRotationPolicy,
 )
-from hsm_pool.partition.core.keys import host_names
 from hsm_pool.partition.core.model import (
     EXTERNAL_ENDPOINTS,
     KeyOperation,
@@ -53,10 +53,10 @@ from hsm_pool.partition.core.model import (
     principal_name,
 )
 from hsm_pool.partition.core.objects import lifecycle
-from hsm_pool.partition.services.external_keys import external_key_identity, external_key_proxy
-from hsm_pool.partition.services.external_keys.external_endpoints import ExternalEndpoints
-from hsm_pool.partition.services.external_keys.external_keys import Connection, ExternalKeys
 from hsm_pool.partition.services.keys.crypto import Crypto, Use
+from hsm_pool.partition.services.keys.external import external_key_identity, external_key_proxy
+from hsm_pool.partition.services.keys.external.external_endpoints import ExternalEndpoints
+from hsm_pool.partition.services.keys.external.external_keys import Connection, ExternalKeys
 from hsm_pool.partition.services.keys.key_creation import NewVersion
 from hsm_pool.partition.services.pipeline.call import Call, KeyReference
 from hsm_pool.partition.services.pipeline.mutations import Request

@@ -10,11 +10,11 @@ from urllib.parse import quote
 import orjson
 import pytest
 
+from hsm_pool.common.router import Router
 from hsm_pool.errors import StoreUnavailable
 from hsm_pool.partition.api.http.messages import HttpRequest
 from hsm_pool.partition.api.rest.call import RestCall
 from hsm_pool.partition.api.rest.resource_routes import ResourceRoutes
-from hsm_pool.partition.api.rest.router import Router
 from hsm_pool.partition.core.access.vault_access import SECRETS_USER
 from hsm_pool.partition.core.commands import AdvanceVaultPurge, CreateRoleAssignment, CreateVault, Networks
 from hsm_pool.partition.core.model import AccessPolicy, RoleAssignment, VaultRecord, vault_name

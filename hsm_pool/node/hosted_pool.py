@@ -1,6 +1,6 @@
 """Starts the pool of a Managed HSM that Resource Manager created, provisioning it first if it is new.
 
-``python -m hsm_pool.cloud.hosted_pool --first-pool D --name NAME``. The process then becomes that pool's
+``python -m hsm_pool.node.hosted_pool --first-pool D --name NAME``. The process then becomes that pool's
 supervisor.
 """
 
@@ -13,14 +13,13 @@ import sys
 from pathlib import Path
 
 from hsm_pool import limits
-from hsm_pool.cloud import certificates
+from hsm_pool.client import data_directory, development_client
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.settings import NodeSettings
-from hsm_pool.identity import development_client
 from hsm_pool.node.etcd import etcd_binary
-from hsm_pool.node.provisioning import data_directory, layout
+from hsm_pool.node.provisioning import cloud_certificates, layout
 from hsm_pool.node.supervision.process_facts import supervisor_process_id
 
 
@@ -63,7 +62,7 @@ def main() -> None:
         if not data_directory.is_pool(directory):
             provision(first_pool, directory, hsm)
         cloud_settings.store(directory, cloud_settings.CloudSettings(name=hsm.name, hosted=True))
-        certificates.issue_for_hosted_pool(first_pool, directory, hsm.name)
+        cloud_certificates.issue_for_hosted_pool(first_pool, directory, hsm.name)
     except (
         OSError,
         state.StateUnreadable,

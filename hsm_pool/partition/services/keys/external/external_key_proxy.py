@@ -19,8 +19,8 @@ from dataclasses import dataclass
 from typing import Any, Final, cast
 
 from hsm_pool import limits
+from hsm_pool.common.host_names import Endpoint
 from hsm_pool.errors import ExternalKeyManagerRefused, ExternalKeyManagerUnavailable
-from hsm_pool.partition.core.keys.host_names import Endpoint
 from hsm_pool.partition.deadline import Deadline
 
 API_VERSION: Final = "0.1-preview"

@@ -13,8 +13,8 @@ from hsm_pool.common.rpc_errors import from_rpc
 from hsm_pool.common.settings import PartitionSettings, Peer
 from hsm_pool.errors import EvidenceRefused, PartitionStarting, PoolLocked
 from hsm_pool.partition.attestation.evidence import Attester, certificate_key
-from hsm_pool.partition.attestation.healing import HealAttempt, PeerSilent
 from hsm_pool.partition.attestation.verifier import Verifier
+from hsm_pool.partition.runtime.healing import HealAttempt, PeerSilent
 from hsm_pool.partition.store.sealing import PoolKeys
 from mhsm.peer.v1 import peer_pb2, peer_pb2_grpc
 

@@ -7,16 +7,15 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from hsm_pool.cloud.settings import API_CERTIFICATE
 from hsm_pool.common import azure_hosts, cloud_identity
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.identity.issuer_files import SIGNING_KEY, load_or_create_key, tenant_id_of
-from hsm_pool.node.provisioning.data_directory import PARTITIONS
+from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
 
 CA_CERTIFICATE: Final = "pki/cloud-ca.crt"
 _CA_KEY: Final = "pki/cloud-ca.key"
-API_CERTIFICATE: Final = "cloud.pem"
-"""In the token issuer's directory: the certificate for sign-in, Resource Manager and Graph, with its key."""
 
 
 def issue_for_first_pool(directory: Path, hsm_name: str) -> None:

@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from hsm_pool import limits
+from hsm_pool.common import host_names
 from hsm_pool.common.algorithms import RSA_SIZES_BITS
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.common.settings import PartitionSettings
@@ -40,7 +41,7 @@ from hsm_pool.partition.core.commands import (
     ExternalKeyManagerReply,
     Reply,
 )
-from hsm_pool.partition.core.keys import external_endpoints, external_keys, host_names
+from hsm_pool.partition.core.keys import external_endpoints, external_keys
 from hsm_pool.partition.core.model import (
     EXTERNAL_KEY_MANAGER,
     Curve,
@@ -54,9 +55,9 @@ from hsm_pool.partition.core.state import View
 from hsm_pool.partition.crypto.key_generation import KeyMaterial
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
-from hsm_pool.partition.services.external_keys import external_key_identity
-from hsm_pool.partition.services.external_keys.external_key_proxy import Proxy, client_context
 from hsm_pool.partition.services.keys import key_creation
+from hsm_pool.partition.services.keys.external import external_key_identity
+from hsm_pool.partition.services.keys.external.external_key_proxy import Proxy, client_context
 from hsm_pool.partition.services.keys.key_creation import NewVersion
 from hsm_pool.partition.services.pipeline import mutations
 from hsm_pool.partition.services.pipeline.call import Call

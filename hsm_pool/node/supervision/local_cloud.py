@@ -17,7 +17,8 @@ from typing import Any, Final
 import structlog
 
 from hsm_pool import limits
-from hsm_pool.cloud import certificates, routes
+from hsm_pool.client.data_directory import DirectoryRefused
+from hsm_pool.cloud import routes
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.cloud.entra import MANAGED_IDENTITY_PATH
 from hsm_pool.cloud.resource_manager import state
@@ -26,8 +27,8 @@ from hsm_pool.common import azure_hosts
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.settings import PartitionSettings, TokenIssuerSettings
 from hsm_pool.identity.issuer_files import tenant_id_of
-from hsm_pool.node.provisioning import ports
-from hsm_pool.node.provisioning.data_directory import PARTITIONS, DirectoryRefused
+from hsm_pool.limits import PARTITIONS
+from hsm_pool.node.provisioning import cloud_certificates, ports
 from hsm_pool.node.supervision import partition_states
 from hsm_pool.node.supervision.processes import Child, RunAs
 
@@ -67,7 +68,7 @@ class _HostedPool:
     def __init__(self, first_pool: Path, name: str) -> None:
         self._directory = cloud_settings.hosted_directory(first_pool, name)
         self._directory.parent.mkdir(mode=0o711, exist_ok=True)
-        command = [sys.executable, "-m", "hsm_pool.cloud.hosted_pool", f"--first-pool={first_pool}"]
+        command = [sys.executable, "-m", "hsm_pool.node.hosted_pool", f"--first-pool={first_pool}"]
         self.child = Child(name, [*command, f"--name={name}"], self._directory.parent, _BACKOFF_SECONDS)
         self.kill_at: float | None = None
         """Set while it is stopping."""
@@ -113,7 +114,7 @@ class LocalCloud:
         self._tenant_id = tenant_id_of(directory)
         issuer = settings_module.load(TokenIssuerSettings, directory / "token-issuer/token-issuer.json")
         self._issuer_endpoint = issuer.endpoint
-        certificates.issue_for_first_pool(directory, settings.hsm_name)
+        cloud_certificates.issue_for_first_pool(directory, settings.hsm_name)
         first_pool = routes.FirstPool(
             settings.hsm_name,
             ports.rest_port(directory) or 0,
@@ -165,7 +166,7 @@ class LocalCloud:
         """Return the ``gateway`` object of connection.json."""
         return {
             "proxy_url": f"http://127.0.0.1:{self._settings.proxy_port}",
-            "ca_file": str(self._directory / certificates.CA_CERTIFICATE),
+            "ca_file": str(self._directory / cloud_certificates.CA_CERTIFICATE),
             "tenant_id": self._tenant_id,
             "subscription_id": self._tenant_id,
             "hsm_name": self._settings.hsm_name,

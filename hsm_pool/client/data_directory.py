@@ -22,9 +22,9 @@ import json
 from pathlib import Path
 from typing import Any
 
+from hsm_pool.limits import PARTITIONS
 from security_domain.versions import other_version
 
-PARTITIONS = 3
 PLATFORM_ROOT = "pki/platform-root.crt"
 OWNER_ROOT = "pki/owner-root.crt"
 ADMISSION_POLICY = "policy/admission-policy.json"

@@ -10,7 +10,7 @@ from hsm_pool.partition.core.commands import ChangeExternalEndpoint, ExternalEnd
 from hsm_pool.partition.core.keys import external_endpoints
 from hsm_pool.partition.core.model import ExternalEndpoint, ExternalEndpointChange, ExternalEndpointsRecord
 from hsm_pool.partition.runtime.partition import Partition
-from hsm_pool.partition.services.external_keys.external_keys import check_reachable, committed
+from hsm_pool.partition.services.keys.external.external_keys import check_reachable, committed
 from hsm_pool.partition.services.pipeline.call import Call
 
 

@@ -1,0 +1,26 @@
+"""The status of a backup job, as the backup courier reports it to partitions."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final, Literal
+
+JOBS_PATH: Final = "/backup-jobs"
+
+Status = Literal["InProgress", "Succeeded", "Failed"]
+
+
+@dataclass(frozen=True, slots=True)
+class BackupJob:
+    """The current status of a backup or restore job."""
+
+    job_id: str
+    status: Status
+    started_at: int
+    """Unix seconds, as is ``ended_at``."""
+    ended_at: int | None
+    folder_url: str
+    """The URL of the backup's folder; empty until the backup is complete."""
+    error_reason: str
+    """Empty unless the job failed; then the reason of an error in :mod:`hsm_pool.errors`."""
+    error_message: str
