@@ -24,7 +24,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "the format of a pool is not looked at",
         "upgrade",
-        "hsm_pool/node/provisioning/data_directory.py",
+        "hsm_pool/client/data_directory.py",
         "    if form not in (POOL_FORMAT, MACHINE_FORMAT):\n",
         "    if form is None:\n",
         ("tests/upgrade/test_newer_pool.py::test_a_newer_pool_is_refused_by_name",),
