@@ -1,26 +1,25 @@
-# For three officers, two of whom open the security domain: a proof ends with the second share, so
-# that the third officer proves his together with the first one. For other numbers copy this file.
+# For three officers with a quorum of two. A proof ends with the second share, so the third officer
+# takes part in a second proof, together with the first. For other numbers, copy this file.
 title: Yearly proof that the officers can open the security domain
 purpose: >-
-  Every officer proves, while the pool serves, that he still has his key and that it opens his share.
-  Nothing of the pool changes. In the room: the operator, a witness and
-  the officers.
+  Every officer proves that they still have their key and that it decrypts their share. The pool
+  keeps serving and does not change. Participants: the operator, a witness and the officers.
 parameters:
   - {name: officer_1_key, prompt: Key file of officer 1, kind: path, default: officers/officer-1.key}
   - {name: officer_2_key, prompt: Key file of officer 2, kind: path, default: officers/officer-2.key}
   - {name: officer_3_key, prompt: Key file of officer 3, kind: path, default: officers/officer-3.key}
-  - {name: security_domain, prompt: Security-domain file in force, kind: path, default: security-domain.json}
+  - {name: security_domain, prompt: Current security-domain file, kind: path, default: security-domain.json}
   - {name: attempt, prompt: First attempt file to write, kind: path, default: yearly-proof-attempt.json}
   - {name: second_attempt, prompt: Second attempt file to write, kind: path, default: yearly-proof-attempt-2.json}
 steps:
   - actor: witness
     action: >-
-      Compares the words of this plan, shown above, with those on the printed copy, and notes who is
+      Compares the fingerprint words of this plan, shown above, with those on the printed copy, and notes who is
       in the room.
     expected: All eight words are the same; the operator and three officers are present.
   - actor: witness
     action: >-
-      Compares the words of the security-domain file with those in the transcript of the last
+      Compares the fingerprint words of the security-domain file with those in the transcript of the last
       ceremony.
     inputs: ["{security_domain}"]
     expected: They are the same.
@@ -29,15 +28,15 @@ steps:
     command: [mhsm, security-domain, verify, --output, "{attempt}", --data-dir, "{data_directory}"]
     outputs: ["{attempt}"]
     expected_output: waits for 2 shares
-    expected: The pool waits for two shares; the witness writes down the words of the exchange key.
+    expected: The pool waits for two shares; the witness records the fingerprint words of the exchange key.
   - actor: officer 1
-    action: Proves that his key opens his share.
+    action: Proves that their key decrypts their share.
     command: [mhsm, security-domain, submit-share, --attempt, "{attempt}", --security-domain, "{security_domain}", --officer-key, "{officer_1_key}", --data-dir, "{data_directory}"]
     inputs: ["{security_domain}", "{attempt}"]
     expected_output: 1 of 2 shares
     expected: The share is accepted.
   - actor: officer 2
-    action: Proves that his key opens his share.
+    action: Proves that their key decrypts their share.
     command: [mhsm, security-domain, submit-share, --attempt, "{attempt}", --security-domain, "{security_domain}", --officer-key, "{officer_2_key}", --data-dir, "{data_directory}"]
     inputs: ["{security_domain}", "{attempt}"]
     expected_output: a quorum can open the security domain
@@ -47,15 +46,15 @@ steps:
     command: [mhsm, security-domain, verify, --output, "{second_attempt}", --data-dir, "{data_directory}"]
     outputs: ["{second_attempt}"]
     expected_output: waits for 2 shares
-    expected: The pool waits for two shares; the witness writes down the words of the exchange key.
+    expected: The pool waits for two shares; the witness records the fingerprint words of the exchange key.
   - actor: officer 3
-    action: Proves that his key opens his share.
+    action: Proves that their key decrypts their share.
     command: [mhsm, security-domain, submit-share, --attempt, "{second_attempt}", --security-domain, "{security_domain}", --officer-key, "{officer_3_key}", --data-dir, "{data_directory}"]
     inputs: ["{security_domain}", "{second_attempt}"]
     expected_output: 1 of 2 shares
     expected: The share is accepted.
   - actor: officer 1
-    action: Proves that his key opens his share.
+    action: Proves that their key decrypts their share.
     command: [mhsm, security-domain, submit-share, --attempt, "{second_attempt}", --security-domain, "{security_domain}", --officer-key, "{officer_1_key}", --data-dir, "{data_directory}"]
     inputs: ["{security_domain}", "{second_attempt}"]
     expected_output: a quorum can open the security domain
@@ -64,7 +63,7 @@ steps:
     action: Shows that no proof is left open.
     command: [mhsm, security-domain, status, --data-dir, "{data_directory}"]
     expected_output: no ceremony is under way
-    expected: No ceremony is under way any more.
+    expected: No ceremony is in progress.
   - actor: operator
     action: Shows that the pool serves as before.
     command: [mhsm, status, --data-dir, "{data_directory}"]
