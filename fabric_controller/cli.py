@@ -106,7 +106,7 @@ def _render(document: dict[str, Any], picture: Picture, work: Work, now_ms: int)
     Console(width=None if sys.stdout.isatty() else WIDTH_OF_NO_TERMINAL).print(table)
     for view in picture.partitions:
         if view.failure is not None:
-            echo(f"partition {view.index}: no answer ({view.failure.code})")
+            echo(f"partition {view.index}: no response ({view.failure.code})")
     if picture.housekeeper is not None:
         echo(f"housekeeping: partition {picture.housekeeper}")
     controller = document["controller"]
@@ -167,12 +167,17 @@ def status(settings: FabricSettings, *, watch: bool, as_json: bool) -> None:
             if not watch:
                 raise
     if picture.answering_count == 0:
-        fail("no partition answers", "mhsm up\nmhsm-fabric status", EXIT_UNREACHABLE)
+        fail("no partition responds", "mhsm up\nmhsm-fabric status", EXIT_UNREACHABLE)
     if not isinstance(found, Journal):
         fail_for_damage(settings, found)
     lines = suggestions(picture, work)
     if document["controller"] is None or not document["controller"]["alive"]:
-        lines = ["goals make no progress while no controller runs", "mhsm up", HUNG, *lines]
+        lines = [
+            "restarts, patches and replacements make no progress until the controller runs",
+            "mhsm up",
+            HUNG,
+            *lines,
+        ]
     if lines and not watch and not as_json:
         suggest("\n".join(lines))
 

@@ -128,7 +128,7 @@ def _load_settings(settings_file: Path | None, data_directory: Path | None) -> F
     from fabric_controller.settings import SettingsError, load
 
     if settings_file is not None and data_directory is not None:
-        raise click.UsageError("--settings and --data-dir exclude each other")
+        raise click.UsageError("--settings and --data-dir cannot be combined")
     path = settings_file or (data_directory or _default_data_directory()) / "fabric" / "fabric.json"
     try:
         return load(path)
@@ -239,7 +239,7 @@ def look(settings: FabricSettings, client: EnclaveClient) -> Picture:
     """Return the pool's current state, or exit with an error if no partition responds."""
     picture = see(settings, client)
     if picture.answering_count == 0:
-        fail("no partition answers", "mhsm up\nmhsm-fabric status", EXIT_UNREACHABLE)
+        fail("no partition responds", "mhsm up\nmhsm-fabric status", EXIT_UNREACHABLE)
     return picture
 
 

@@ -171,7 +171,9 @@ def _ask_before_replacing(settings: FabricSettings, view: PartitionView, *, dry_
     with contextlib.closing(open_journal(settings)) as journal:
         if not view.answering or view.state_name == State.QUARANTINED or half_replaced(view, journal.work):
             return
-    question = f"partition {view.index} answers and is {view.condition}; put its disk aside and replace it?"
+    question = (
+        f"partition {view.index} still responds and is {view.condition}; move its data aside and replace it?"
+    )
     if dry_run:
         echo(f"it would ask: {question}", err=True)
     else:
@@ -204,7 +206,7 @@ def _incarnations(picture: Picture, partitions: tuple[int, ...]) -> dict[int, in
     for partition in partitions:
         status = picture.view(partition).status
         if status is None:
-            fail(f"partition {partition} does not answer", "mhsm-fabric status", EXIT_UNREACHABLE)
+            fail(f"partition {partition} does not respond", "mhsm-fabric status", EXIT_UNREACHABLE)
         incarnations[partition] = status.incarnation
     return incarnations
 

@@ -171,7 +171,7 @@ class Journal:
                 return fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
                 if time.monotonic() >= deadline:
-                    raise JournalHeld("another process holds the journal") from None
+                    raise JournalHeld("another process has locked the controller's journal") from None
                 pause.wait(_LOCK_POLL_SECONDS)
 
     def append(self, entry: Entry) -> Work:

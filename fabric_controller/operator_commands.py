@@ -245,7 +245,7 @@ def _await_successor(settings: FabricSettings, client: EnclaveClient, holder: in
 def _check_answering(view: PartitionView) -> None:
     """End a command to a partition that does not answer, before anything is sent."""
     if not view.answering:
-        fail(f"partition {view.index} does not answer", "mhsm-fabric status", EXIT_UNREACHABLE)
+        fail(f"partition {view.index} does not respond", "mhsm-fabric status", EXIT_UNREACHABLE)
 
 
 COMMANDS: Final = (drain, resume, failover, halt)

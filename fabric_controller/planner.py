@@ -165,7 +165,7 @@ def _plan_replacement(goal: Replacement, picture: Picture, work: Work, now_ms: i
             # The new one counts as drained until it is resumed.
             return _attempt(Verb.RESUME, dead, work, now_ms)
     elif dead.serving:
-        return Halt(f"partition {dead.index} serves: there is nothing to replace")
+        return Halt(f"partition {dead.index} is serving: there is nothing to replace")
     sent = [attempt for attempt in work.attempts if attempt.verb is Verb.HEAL]
     if admitted(dead, goal) or (sent and sent[-1].code == OK):
         reason = f"a new partition {dead.index} was admitted and does not serve yet: {dead.condition}"

@@ -174,11 +174,11 @@ def way_out(picture: Picture, work: Work, besides: int | None) -> Iterator[str]:
             if others_suffice:
                 yield f"mhsm-fabric replace {view.index}"
         elif view.state_name == State.LOCKED and others_suffice:
-            yield f"partition {view.index} gets no keys although others serve; {log} says why"
+            yield f"partition {view.index} cannot get the pool's keys from the others; see {log}"
             yield f"mhsm-fabric replace {view.index}"
         elif not view.answering:
             logs = f"{log} and node-agent-{view.index}.log beside it"
-            yield f"partition {view.index} does not answer: {logs} say why; if its disk was lost, replace it"
+            yield f"partition {view.index} does not respond: see {logs}; if its disk was lost, replace it"
 
 
 def after_a_halt(picture: Picture, work: Work) -> list[str]:

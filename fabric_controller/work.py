@@ -143,26 +143,26 @@ def goal_entry(goal: Goal) -> dict[str, Any]:
 def _whole(value: Any, maximum: int) -> int:
     # bool is a kind of int in Python, not in JSON.
     if not isinstance(value, int) or isinstance(value, bool) or not 0 <= value <= maximum:
-        raise ValueError("value must be an integer within range")
+        raise ValueError("a numeric field of a journal entry must be an integer within range")
     return value
 
 
 def _text(value: Any) -> str:
     # The value is shown on operators' terminals, so reject control characters.
     if not isinstance(value, str) or len(value) > TEXT_LENGTH_MAX or not value.isprintable():
-        raise ValueError("value must be a printable string within the length limit")
+        raise ValueError("a text field of a journal entry must be printable and within the length limit")
     return value
 
 
 def _partition(value: Any, pool: Collection[int]) -> int:
     if _whole(value, max(pool)) not in pool:
-        raise ValueError("value must be a partition of this pool")
+        raise ValueError("a journal entry must refer to a partition of this pool")
     return int(value)
 
 
 def _partitions(value: Any, pool: Collection[int]) -> tuple[int, ...]:
     if not isinstance(value, list) or len(set(value)) != len(value):
-        raise ValueError("value must be a list of distinct partitions")
+        raise ValueError("the partitions of a journal entry must be a list without duplicates")
     return tuple(_partition(index, pool) for index in value)
 
 

@@ -45,7 +45,7 @@ class Cause(Enum):
     )
     STORE_CORRUPT = (
         "the store is corrupt: its members hold different data, and none accepts writes until it is repaired "
-        '("A corrupt store" on the page of mhsm help trouble)'
+        '(see "A corrupt store" in mhsm help trouble)'
     )
 
 

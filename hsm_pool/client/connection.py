@@ -171,9 +171,9 @@ def load_running(path: Path) -> Connection:
         return connection  # a saved copy, for a pool that has no supervisor or is on another machine
     if _is_same(home, written_in):
         if is_locked(lock) is False:
-            raise NoConnection("the pool does not run: its supervisor has ended")
+            raise NoConnection("the pool is not running: its supervisor has exited")
     elif (home / "pool.json").is_file() and written_in.is_dir():
-        raise NoConnection(f"the pool in {home} does not run: it is a copy of {written_in}")
+        raise NoConnection(f"the pool in {home} is not running: it is a copy of {written_in}")
     return connection
 
 
@@ -243,6 +243,6 @@ def load_connection(path: Path) -> Connection:
             gateway=GatewayConnection(**gateway) if gateway else None,
         )
     except OSError:
-        raise NoConnection(f"{file} is not there: the pool does not run") from None
+        raise NoConnection(f"{file} does not exist: the pool is not running") from None
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
         raise NoConnection(f"{file} is not a connection file") from None

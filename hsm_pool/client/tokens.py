@@ -48,7 +48,7 @@ def development_authority(connection: Connection) -> str:
         NoIssuer: The pool has no development issuer.
     """
     if connection.token_issuer is None:
-        raise NoIssuer("this pool has no token issuer and no attestation authority of its own")
+        raise NoIssuer("this pool has no built-in token issuer or attestation authority")
     return DEVELOPMENT_AUTHORITY
 
 
@@ -68,7 +68,7 @@ def _post(connection: Connection, path: str, content: dict[str, Any]) -> dict[st
     if connection.only_runs:
         raise OnlyRuns
     if connection.token_issuer is None:
-        raise NoIssuer("this pool has no token issuer and no attestation authority of its own")
+        raise NoIssuer("this pool has no built-in token issuer or attestation authority")
     administrator = connection.clients["administrator"]
     ca_file = connection.client_ca_file
     identity = Identity(administrator.certificate_file, administrator.key_file, ca_file)

@@ -49,7 +49,7 @@ class PoolClosed(ClientError):
     code = "FAILED_PRECONDITION"
 
     def __init__(self) -> None:
-        super().__init__("this client of the pool is closed")
+        super().__init__("this client is closed")
 
 
 class CallRefused(ClientError):

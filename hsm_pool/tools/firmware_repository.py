@@ -130,10 +130,12 @@ class Repository:
         targets = self._newest("targets").signed
         known = images_of(targets)
         if known and published.manifest.version <= max(known):
-            raise FirmwareRefused(f"version {max(known)} is published: a new version must be higher")
+            raise FirmwareRefused(f"version {max(known)} is already published: a new version must be higher")
         least = max((image.manifest.security_version for image in known.values()), default=0)
         if published.manifest.security_version < least:
-            raise FirmwareRefused(f"security version {least} is published: a new one must not be lower")
+            raise FirmwareRefused(
+                f"security version {least} is already published: a new one must not be lower"
+            )
         name = target_path(published.manifest.version)
         target = TargetFile.from_data(name, content, ["sha256", "sha512"])
         target.unrecognized_fields["custom"] = {

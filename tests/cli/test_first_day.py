@@ -100,7 +100,7 @@ def test_an_interrupted_start_ends_what_it_started_and_leaves_the_directory_whol
     command.send_signal(signal.SIGINT)
     _, said = command.communicate(timeout=120)
     assert command.returncode == 130, said
-    assert "interrupted: the pool is stopped; nothing of it is lost" in said
+    assert "interrupted: the pool is stopped; no data is lost" in said
     assert f"next: mhsm up --data-dir {made}" in said
     assert processes_of(made) == []
     assert (made / "pool.json").is_file()
@@ -139,7 +139,7 @@ def test_a_copy_of_a_running_pool_is_told_whose_ports_it_has(running: Path) -> N
     shutil.copytree(running, copy, symlinks=True, ignore=shutil.ignore_patterns("*.new"))
     refused = mhsm("up", "--data-dir", str(copy), check=False)
     assert refused.returncode == 5
-    assert f"is taken by the pool in {running}: a copy of a pool has its ports" in refused.stderr
+    assert f"is taken by the pool in {running}: a copied pool has the same ports" in refused.stderr
     assert supervisor_process_id(copy) is None
     asked = mhsm("key", "list", "--data-dir", str(copy), check=False)
     assert (asked.returncode, "it is a copy of" in asked.stderr) == (5, True)
@@ -154,7 +154,7 @@ def test_after_a_crash_a_command_says_at_once_that_the_pool_does_not_run(running
     os.kill(supervisor, signal.SIGKILL)
     until(lambda: supervisor_process_id(running) is None, 60, "the end of the supervisor")
     asked = mhsm("key", "list", "--data-dir", str(running), check=False)
-    assert (asked.returncode, "its supervisor has ended" in asked.stderr) == (5, True)
+    assert (asked.returncode, "its supervisor has exited" in asked.stderr) == (5, True)
     port = int(connection["partitions"][1]["endpoint"].rpartition(":")[2])
 
     def taken() -> socket.socket | None:

@@ -88,7 +88,7 @@ def test_what_is_more_than_a_file_is_refused_by_name(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     ended = CliRunner().invoke(mhsm, command)
-    assert (ended.exit_code, "cannot go to standard output" in ended.stderr) == (2, True), ended.stderr
+    assert (ended.exit_code, "cannot write to standard output" in ended.stderr) == (2, True), ended.stderr
     assert not list(tmp_path.iterdir())
 
 

@@ -155,7 +155,7 @@ def test_an_unlock_where_the_disk_was_lost_ends_with_where_to_unlock_instead(
         up = mhsm("up", *of_pool, check=False)
         assert up.returncode == 5, up
         for told in (up.stderr, mhsm("status", *of_pool, check=False).stdout):
-            assert "the disks of partitions 0, 1 are lost, and with them the pool" in told
+            assert "the disks of partitions 0, 1 are lost, so the pool cannot be repaired" in told
     finally:
         pool.down()
 

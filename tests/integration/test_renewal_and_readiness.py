@@ -41,7 +41,7 @@ def test_a_pool_is_ready_only_after_activation(
     assert readiness.problems(pool.directory) == [f"partition {index} is provisioned" for index in range(3)]
     pool.activate(officers[:3], 2)
     until(lambda: not readiness.problems(pool.directory), 60, "ready")
-    assert "does not run" in readiness.problems(pool.directory / "nosuch")[0]
+    assert "is not running" in readiness.problems(pool.directory / "nosuch")[0]
 
 
 @pytest.mark.parametrize(

@@ -130,7 +130,7 @@ def mhsm_fabric(pool: RunningPool, *arguments: str, seconds: float = 200) -> sub
             timeout=seconds,
             check=False,
         )
-        silent = re.search(r"partition \d does not answer|no partition answers", completed.stderr)
+        silent = re.search(r"partition \d does not respond|no partition responds", completed.stderr)
         if completed.returncode != EXIT_UNREACHABLE or not silent:
             break
     return completed

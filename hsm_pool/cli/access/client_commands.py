@@ -75,7 +75,7 @@ def renew(name: str | None, everyone: bool, data_dir: Path, as_json: bool) -> No
     if name is not None and not _NAME.fullmatch(name):
         fail("a client's name must have 1-64 characters of 0-9 a-z A-Z and hyphen")
     if not (data_dir / "pool.json").is_file():
-        fail(f"{data_dir} is not a pool's data directory", "--data-dir names the pool")
+        fail(f"{data_dir} is not a pool's data directory", "use --data-dir to select the pool")
     try:
         names = [name] if name else client_renewal.client_names(data_dir)
         renewals = [client_renewal.prepare(data_dir, entry) for entry in names]

@@ -38,12 +38,12 @@ def role_group() -> None:
 
 @role_group.group("definition")
 def definition_group() -> None:
-    """Built-in roles, and custom roles of data actions."""
+    """Manage built-in and custom role definitions."""
 
 
 @role_group.group("assignment")
 def assignment_group() -> None:
-    """Roles given to principals."""
+    """Manage role assignments."""
 
 
 @definition_group.command("list")
@@ -77,7 +77,9 @@ def show_definition(role: str, **common: Any) -> None:
     "--not-data-action", "not_data_actions", multiple=True, help="Data action to exclude; repeatable."
 )
 @click.option("--description", default="")
-@click.option("--id", "role_definition_id", default="", help="GUID; replaces the custom role of that id.")
+@click.option(
+    "--id", "role_definition_id", default="", help="GUID of the role; replaces a custom role that has it."
+)
 @request_id_option
 @_as_administrator
 def create_definition(
@@ -112,7 +114,7 @@ def delete_definition(role: str, request_id: str, **common: Any) -> None:
 
 @assignment_group.command("create")
 @click.option("--role", required=True, help="Name or GUID.")
-@click.option("--assignee", required=True, help="client/NAME of a certificate, or a GUID of a token.")
+@click.option("--assignee", required=True, help="client/NAME, or the object ID (GUID) in a token.")
 @_scope
 @click.option("--name", default="", help="GUID of the assignment; a new one by default.")
 @request_id_option
@@ -134,7 +136,7 @@ def create_assignment(role: str, assignee: str, scope: str, **options: Any) -> N
     default="",
     help="/ or /keys for the whole pool, /keys/NAME for one key, /vaults/NAME for a vault; all by default.",
 )
-@click.option("--assignee", default="", help="Only this principal's.")
+@click.option("--assignee", default="", help="Only the assignments of this principal.")
 @_as_administrator
 def list_assignments(scope: str, assignee: str, **common: Any) -> None:
     """List the role assignments, at a scope or all."""

@@ -104,7 +104,7 @@ def _follow(pool: Pool, index: int, following: dict[int, int], *, as_json: bool)
 @click.option("--until", "until_time", default="", help="ISO 8601 in UTC, exclusive.")
 @click.option("--operation", "operation_name", default="", help="An operationName, such as KeySign.")
 @click.option(
-    "--caller", "identity", default="", help="As shown, such as client/application, or the whole URI."
+    "--caller", "identity", default="", help="A caller, such as client/application, or its full URI."
 )
 @click.option("--key", "key_name", default="", help="Name of a key.")
 @click.option("--result", "result_type", type=click.Choice(["Success", "Failed"]), default=None)

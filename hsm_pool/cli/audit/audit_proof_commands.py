@@ -147,7 +147,7 @@ def _consistency(pool: Pool, partition: int, kept: Path) -> Proof:
         )
     if old.size > newest.size:
         _refuse(
-            f"the log was cut: it has {newest.size} records, the checkpoint in {kept} covers {old.size}",
+            f"the log was truncated: it has {newest.size} records, but {kept} covers {old.size}",
             f"mhsm audit verify --anchor {kept}",
         )
     note, signers = _await_cosigned(pool, partition, old.size)

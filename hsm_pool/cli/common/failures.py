@@ -50,17 +50,17 @@ _NOT_ACTIVATED = (
 )
 _STOP = "stop: find out who produced it; mhsm help attestation"
 _OTHER_MEASUREMENT = (
-    "it runs another version than this machine: --firmware-repository, a copy that you have from the "
-    f"publisher, or --policy\nif it is not published there, {_STOP}"
+    "the partition runs a different version of mhsm: pass --firmware-repository with the publisher's "
+    f"repository, or --policy\nif it is not published there, {_STOP}"
 )
 _ALWAYS: dict[type[Exception], tuple[str, int]] = {
     PoolStarts: ("mhsm up waits until it is ready\nmhsm up\nmhsm down ends it\nmhsm down", UNREACHABLE),
-    NoConnection: ("--data-dir names the pool\nmhsm up", UNREACHABLE),
-    OnlyRuns: ("--data-dir names the operator's directory\nmhsm help machines", FAILED),
+    NoConnection: ("use --data-dir to select the pool\nmhsm up", UNREACHABLE),
+    OnlyRuns: ("use --data-dir to select the operator's directory\nmhsm help machines", FAILED),
     NoClient: ("mhsm client create --help", FAILED),
     PoolLocked: ("mhsm security-domain init-recovery --output attempt.json", LOCKED),
     QuorumMissing: ("mhsm security-domain submit-share --help", QUORUM),
-    SubmissionRefused: ("each officer's own certificate and key, once", QUORUM),  # on this machine
+    SubmissionRefused: ("give each officer's own certificate and key, once", QUORUM),  # on this machine
     AlreadyActivated: ("mhsm status", FAILED),
     CeremonyState: ("mhsm security-domain status\nmhsm status", FAILED),
     SignatureInvalid: ("", VERIFICATION),

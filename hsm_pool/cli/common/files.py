@@ -48,7 +48,7 @@ def write_new(path: Path, content: bytes, mode: int = 0o600) -> None:
 def reject_stdout(context: click.Context, parameter: click.Parameter, value: T) -> T:  # noqa: ARG001
     """Option callback that rejects ``-`` for an output that consists of several files."""
     if str(value) == "-":
-        raise click.BadParameter("more than one file is written: it cannot go to standard output")
+        raise click.BadParameter("this command writes several files, so it cannot write to standard output")
     return value
 
 

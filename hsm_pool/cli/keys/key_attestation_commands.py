@@ -79,7 +79,7 @@ def verify_attestation(
     if name != named_claims["sub"]:
         raise EvidenceRefused(f"{file} names {name}, but its attestation is for {named_claims['sub']}")
     if public_key is not None and _digest(public_key) != claims.public_key:
-        raise EvidenceRefused(f"{public_key} is not the public half of the attested key")
+        raise EvidenceRefused(f"{public_key} does not match the attested public key")
     report(
         {"verified": True, "claims": named_claims},
         as_json=as_json,

@@ -180,9 +180,7 @@ def create(name: str, type_name: str, curve: str | None, size: int | None, **opt
         f"mhsm key public-key {name} --output {name}.pem" if created.public_key_der else "mhsm key list"
     )
     if has_expired(created.attributes):
-        following = (
-            f"it has expired already: it only verifies, decrypts, unwraps and is released\n{following}"
-        )
+        following = f"the key has expired: it can only verify, decrypt, unwrap and be released\n{following}"
     show_key(created, options, f"created {created.name}", following)
 
 
@@ -388,7 +386,7 @@ def public_key(name: str, output: Path, **common: Any) -> None:
     with connect(common) as pool:
         found = pool.get_key(resource(name, common["vault"]))
     if not found.public_key_der:
-        fail(f"{found.name} is a symmetric key and has no public half", "")
+        fail(f"{found.name} is a symmetric key and has no public key", "")
     from cryptography.hazmat.primitives import serialization
 
     pem = serialization.load_der_public_key(found.public_key_der).public_bytes(

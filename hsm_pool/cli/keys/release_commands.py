@@ -176,5 +176,5 @@ def release(
         {"output": str(output), "encryption_algorithm": encryption_algorithm},
         as_json=common["as_json"],
         text=f"wrote {output}: {key_name}, encrypted to the attested environment",
-        following="how the environment opens it: mhsm help key-release",
+        following="to decrypt it in the environment, see mhsm help key-release",
     )

@@ -66,5 +66,5 @@ def secure_unwrap(
         {"output": str(output), "algorithm": algorithm},
         as_json=common["as_json"],
         text=f"wrote {output}: the key in {file}, encrypted to the attested environment",
-        following="how the environment opens it: mhsm help key-release",
+        following="to decrypt it in the environment, see mhsm help key-release",
     )

@@ -96,7 +96,7 @@ def kill(partition: int, what: str, signal_name: str, data_dir: Path, as_json: b
             f"partition {partition} runs on {entry.endpoint.rpartition(':')[0]}", "run the same command there"
         )
     if not sent:
-        fail(f"nothing of partition {partition} is running", "mhsm status", FAILED)
+        fail(f"no process of partition {partition} is running", "mhsm status", FAILED)
     report(
         {"partition": partition, "signal": signal_name, "process_ids": sent},
         as_json=as_json,

@@ -220,7 +220,7 @@ class PoolStart:
         locked = enclave_pb2.PARTITION_STATE_LOCKED
         if locked in states and len({*states, *_states_elsewhere(connection)} - {None}) > 1:
             # One partition may unseal or heal a moment later than the first: then it is not locked.
-            return None, f"partition {states.index(locked)} gets the keys of the others"
+            return None, f"partition {states.index(locked)} is getting the pool's keys from its peers"
         return states, ""
 
 

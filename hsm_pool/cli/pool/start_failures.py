@@ -43,10 +43,13 @@ def taken(port: TakenPort, *, is_rest_port: bool = False) -> tuple[str, str]:
         )
     if port.data_directory:
         text = f"port {port.endpoint} is taken by the pool in {port.data_directory}"
-        copy = "a copy of a pool has its ports, so only one of them runs at a time"
+        copy = "a copied pool has the same ports as the original, so only one can run at a time"
         return f"{text}: {copy}", f"stop that one first: mhsm down --data-dir {port.data_directory}"
     if port.process_id is None:
-        return f"port {port.endpoint} is taken by another process", f"who: ss -ltnp 'sport = :{port.port}'"
+        return (
+            f"port {port.endpoint} is taken by another process",
+            f"to find the process: ss -ltnp 'sport = :{port.port}'",
+        )
     return (
         f"port {port.endpoint} is taken by process {port.process_id} ({port.command})",
         "a pool keeps the ports that it was created with: stop that process",
@@ -63,9 +66,7 @@ def lost_pool(connection: Connection) -> str | None:
     lost = [str(entry.index) for entry in connection.partitions if entry.store_disk_lost]
     if 2 * len(lost) <= len(connection.partitions):
         return None
-    return (
-        f"the disks of partitions {', '.join(lost)} are lost, and with them the pool: nothing replaces them"
-    )
+    return f"the disks of partitions {', '.join(lost)} are lost, so the pool cannot be repaired"
 
 
 def process_failure(connection: Connection) -> str | None:

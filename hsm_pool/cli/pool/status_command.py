@@ -81,7 +81,7 @@ _RESPONSE_FIELDS = (
     "ceremony_child_hardening",
 )
 """JSON fields that come from the partition itself, and are null while it does not respond."""
-_STORE_DISK_LOST = "the disk of its store member is lost: it stays out until the partition is replaced"
+_STORE_DISK_LOST = "the disk of its store member is lost: the member is down until the partition is replaced"
 _PUT_BACK = "restore a copy (firmware/root.json is the same in all nodes): a replacement does not recreate it"
 _SILENT_SECONDS_SHOWN = 20
 """A round of the controller takes 13 s at most."""

@@ -103,7 +103,7 @@ _SILENT_SECONDS = 10.0
     "tokens",
     default="development",
     show_default=True,
-    help="Whose bearer tokens are accepted: development (a small issuer of the pool's own), none, or a JSON "
+    help="Issuer of the accepted bearer tokens: development (built into the pool), none, or a JSON "
     "file with issuer, audience, keys (a file or https URL; omit it for OpenID discovery), keys_ca_file "
     "and keys_refresh_seconds.",
 )
@@ -329,7 +329,7 @@ def _start(directory: Path, *, as_json: bool) -> tuple[pool_start.PoolStart, lis
             return start, start.await_ready()
         except KeyboardInterrupt:
             if start.end():
-                fail("interrupted: the pool is stopped; nothing of it is lost", "mhsm up", INTERRUPTED)
+                fail("interrupted: the pool is stopped; no data is lost", "mhsm up", INTERRUPTED)
             if start.joined:
                 fail("interrupted: the pool is still starting", "mhsm status\nmhsm down", INTERRUPTED)
             raise

@@ -130,7 +130,7 @@ def run(
     except PlanRefused as error:
         fail(f"{plan_name}: {error}", "mhsm ceremony run --help", exit_codes.USAGE)
     except IdentityRefused as error:
-        fail(str(error), "--data-dir names the pool whose administrator signs")
+        fail(str(error), "use --data-dir to select the pool whose administrator signs")
     except NoConnection as error:
         raise failure_of(error) from None
 
@@ -142,7 +142,7 @@ def _run(
     connection = load_connection(data_dir)
     files = connection.clients.get("administrator")
     if files is None:
-        raise IdentityRefused("the connection file names no administrator")
+        raise IdentityRefused("the connection file has no administrator certificate")
     identity = transcript.load_identity(
         read_bounded(Path(files.certificate_file), transcript.PEM_BYTES_MAX),
         read_bounded(Path(files.key_file), transcript.PEM_BYTES_MAX),

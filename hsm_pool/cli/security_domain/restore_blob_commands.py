@@ -90,7 +90,7 @@ def restore_blob(
     except SubmissionRefused as error:
         fail(
             f"{azure_file}, {files[error.officer]}: {error}",
-            "each officer's own certificate and key, once",
+            "give each officer's own certificate and key, once",
             QUORUM,
         )
     write_new(output, blob)

@@ -85,7 +85,10 @@ def fetch_file(
     if azure_output and not ceremony.azure_security_domain_file:
         fail("this pool has no file in Azure's format: its domain was recovered without one", "")
     if not ceremony.security_domain_file:
-        fail("the file is in Azure's document until a quorum has opened it", "use the document itself")
+        fail(
+            "the file is encrypted inside Azure's document until a quorum has decrypted it",
+            "use the document itself",
+        )
     write_new(output, ceremony.security_domain_file)
     if azure_output:
         write_new(azure_output, ceremony.azure_security_domain_file)
@@ -95,7 +98,8 @@ def fetch_file(
     fingerprint = words(ceremony.security_domain_file)
     if stage(ceremony) == "old quorum":
         echo(
-            "warning: this is the file in force; the new one exists when the old quorum is complete", err=True
+            "warning: this is the current file; the new one is created when the old quorum is complete",
+            err=True,
         )
     report(
         {"output": str(output), "file": file, "words": fingerprint},

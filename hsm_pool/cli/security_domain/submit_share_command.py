@@ -45,7 +45,7 @@ _NEW_FILE_PURPOSES = frozenset({submission.ACTIVATION, submission.NEW_GENERATION
 """Ceremonies that create a new file, so the officers to approve are those listed in the file."""
 _DOMAIN_FILE_HINT = "--security-domain is the file that download or fetch-file wrote"
 _RIGHT_FILE = (
-    "use the file whose officers submit now: --security-domain\n"
+    "use the file of the officers who must submit now: --security-domain\n"
     "mhsm security-domain fetch-file --partition {partition} --output FILE"
 )
 
@@ -57,7 +57,7 @@ _RIGHT_FILE = (
     "domain_file",
     type=EXISTING_FILE,
     default=None,
-    help="The security-domain file, or the document of Azure's format.",
+    help="The security-domain file, in the native or Azure format.",
 )
 @click.option("--officer-key", "key_file", type=EXISTING_FILE, default=None)
 @click.option(
@@ -65,13 +65,17 @@ _RIGHT_FILE = (
     "certificate_file",
     type=EXISTING_FILE,
     default=None,
-    help="Needed with a document of Azure's format, which holds no certificates.",
+    help="Required with a file in Azure's format, which holds no certificates.",
 )
 @click.option(
     "--output", type=NEW_FILE, default=None, help="Write the submission to this file; works offline."
 )
 @click.option(
-    "--submission", "submission_file", type=EXISTING_FILE, default=None, help="Submit what --output wrote."
+    "--submission",
+    "submission_file",
+    type=EXISTING_FILE,
+    default=None,
+    help="Submit a file that was written with --output.",
 )
 @click.option(
     "--yes", is_flag=True, help="Do not ask for confirmation before the share is decrypted or sent."
@@ -147,7 +151,7 @@ def _make_submission(
     file = read_json(domain_file, DOCUMENT_BYTES_MAX, _DOMAIN_FILE_HINT)
     if azure_document.is_document(file):
         if certificate_file is None:
-            raise click.UsageError("a document of Azure's format needs --officer-certificate, too")
+            raise click.UsageError("a file in Azure's format also requires --officer-certificate")
         return _make_azure_submission(attempt, (domain_file, file), key_file, certificate_file, yes=yes)
     with named(domain_file, _DOMAIN_FILE_HINT):
         domain = container.parse(file)

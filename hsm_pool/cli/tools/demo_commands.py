@@ -40,7 +40,11 @@ def demo(seconds: float, seed: int | None, keep: Path | None, as_json: bool) -> 
 
 @click.command()
 @click.option(
-    "--keys", type=click.IntRange(1, KEYS_MAX), default=2000, show_default=True, help="Keys in the lost pool."
+    "--keys",
+    type=click.IntRange(1, KEYS_MAX),
+    default=2000,
+    show_default=True,
+    help="Number of keys in the pool that is destroyed.",
 )
 @_seed
 @_keep

@@ -142,7 +142,7 @@ def update(name: str, networks: tuple[str, ...], **options: Any) -> None:
 
 @vault_group.command("set-policy")
 @click.argument("name")
-@click.option("--assignee", required=True, help="client/NAME of a certificate, or a GUID of a token.")
+@click.option("--assignee", required=True, help="client/NAME, or the object ID (GUID) in a token.")
 @click.option(
     "--permission",
     "permissions",

@@ -69,7 +69,7 @@ def _data_of_deb(content: bytes) -> bytes:
         if header.startswith(b"data.tar"):
             return content[position : position + size]
         position += size + size % 2
-    raise ValueError("no data member")
+    raise ValueError("the .deb archive has no data.tar member")
 
 
 def _from_tar(content: bytes) -> bytes | None:

@@ -106,7 +106,7 @@ def _from_apt(work: Path, say: Callable[[str], None]) -> bytes:
 def _from_conda(work: Path, say: Callable[[str], None]) -> bytes:
     """Return conda-forge's etcd, verified against the pinned checksum before it is ever run."""
     if platform.machine() not in CONDA_BUILDS:
-        raise NotFetched(f"no build is known for {platform.machine()}")
+        raise NotFetched(f"no etcd build is known for {platform.machine()}")
     package, sha256 = CONDA_BUILDS[platform.machine()]
     names = [*_CONDA_CLIENTS, *filter(None, map(os.environ.get, _CONDA_VARIABLES))]
     client = next(filter(None, map(shutil.which, names)), None)

@@ -112,7 +112,7 @@ def _external_store(stored: _Stored, wanted: NewPool) -> None:
     assert store
     for agent, partition in zip(stored.agents, stored.partitions, strict=True):
         if agent["store_member"] is not None:
-            raise FixedChoice("--external-store", "with store members of its own")
+            raise FixedChoice("--external-store", "with its own etcd members")
         files = {name: getattr(store, name) for name in ("certificate_file", "key_file", "ca_file")}
         partition["store"].update(endpoints=list(store.endpoints), identity=files)
 

@@ -90,7 +90,9 @@ class Checkpoint:
             CheckpointInvalid: The number is not the next, the previous digest differs, or the log shrank.
         """
         if self.number != before.number + 1:
-            raise CheckpointInvalid(f"checkpoint {self.number} follows {before.number}: some were dropped")
+            raise CheckpointInvalid(
+                f"checkpoint {self.number} follows {before.number}: the checkpoints between them were dropped"
+            )
         if self.previous != before.digest:
             raise CheckpointInvalid(
                 f"checkpoint {self.number} does not contain the digest of the previous checkpoint"

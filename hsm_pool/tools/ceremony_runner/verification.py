@@ -286,7 +286,9 @@ def _check_entries(document: Mapping[str, Any], plan: Plan) -> dict[str, Any]:
 
 def _check_link(entry: Mapping[str, Any], index: int, previous: Mapping[str, Any]) -> None:
     if entry.get("index") != index or entry.get("previous_digest") != sha256(canonical(previous)):
-        raise TranscriptRefused(f"entry {index} does not follow the one before: dropped, added or changed")
+        raise TranscriptRefused(
+            f"entry {index} does not follow the previous one: an entry was dropped, added or changed"
+        )
 
 
 def _check_step(entry: Mapping[str, Any], number: int, step: Step) -> None:

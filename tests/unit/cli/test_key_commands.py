@@ -187,7 +187,7 @@ def test_a_key_that_is_made_expired_is_said_to_be(servers: Servers) -> None:
     create = ("key", "create", "k", "--type", "oct")
     dead, alive = (run(servers, *create, "--expires", date) for date in ("2020-01-01", "2999-01-01"))
     assert "oct-256, expired\n" in dead.stdout
-    assert "hint: it has expired already" in dead.stderr
+    assert "hint: the key has expired" in dead.stderr
     assert "oct-256, enabled\n" in alive.stdout
     assert "hint" not in alive.stderr
     early = run(servers, *create, "--not-before", "2999-01-01")

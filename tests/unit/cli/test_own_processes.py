@@ -94,7 +94,7 @@ def test_a_stranger_that_has_a_recorded_id_gets_no_signal(tmp_path: Path, superv
     ):
         completed = mhsm("kill", "1", "--data-dir", str(directory))
         assert is_alive(stranger)
-        said = "nothing of partition 1 is running" if supervised else "its supervisor has ended"
+        said = "no process of partition 1 is running" if supervised else "its supervisor has exited"
         assert said in completed.stderr
         assert completed.returncode == (1 if supervised else 5)
 
@@ -114,5 +114,5 @@ def test_status_says_that_the_pool_does_not_run_when_its_supervisor_was_killed(t
     with left_behind(tmp_path / "pool", os.getpid(), supervised=False) as directory:
         completed = mhsm("status", "--data-dir", str(directory))
         assert completed.returncode == 5
-        assert "mhsm: the pool does not run: its supervisor has ended\n" in completed.stderr
+        assert "mhsm: the pool is not running: its supervisor has exited\n" in completed.stderr
         assert f"next: mhsm up --data-dir {directory}\n" in completed.stderr

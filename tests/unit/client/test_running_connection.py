@@ -39,7 +39,7 @@ def test_a_pool_whose_supervisor_was_killed_is_not_waited_for(directory: Path) -
     with supervised(directory):
         assert load_running(directory).data_directory == str(directory)
     for path in (directory, directory / "connection.json"):
-        with pytest.raises(NoConnection, match="its supervisor has ended"):
+        with pytest.raises(NoConnection, match="its supervisor has exited"):
             Pool.connect(path)
 
 
@@ -47,7 +47,7 @@ def test_a_pool_that_is_starting_is_told_from_one_that_does_not_run(directory: P
     (directory / "connection.json").unlink()
     with supervised(directory), pytest.raises(PoolStarts, match="the pool is starting"):
         load_running(directory)
-    with pytest.raises(NoConnection, match="the pool does not run") as ended:
+    with pytest.raises(NoConnection, match="the pool is not running") as ended:
         load_running(directory)
     assert not isinstance(ended.value, PoolStarts)
 
@@ -73,5 +73,5 @@ def test_two_that_ask_at_once_do_not_take_each_other_for_a_supervisor(directory:
         pass
     with (directory / "supervisor.lock").open() as asking:
         fcntl.flock(asking, fcntl.LOCK_SH)
-        with pytest.raises(NoConnection, match="its supervisor has ended"):
+        with pytest.raises(NoConnection, match="its supervisor has exited"):
             load_running(directory)

@@ -413,7 +413,7 @@ def test_a_pool_with_one_partition_out(partitions: Partitions, tmp_path: Path) -
             "mhsm-fabric: partition 0 runs version 3, and firmware cannot be downgraded",
         )
         code, message, suggested = ends("replace", "1", *option)
-        assert ("answers and is DRAINED" in message, code) == (True, 0 if option else 2)
+        assert ("still responds and is DRAINED" in message, code) == (True, 0 if option else 2)
     for command in (("restart", "0"), ("patch", "4")):
         code, message, suggested = ends(*command, "--dry-run")
         assert (code, suggested) == (1, resumed_first)

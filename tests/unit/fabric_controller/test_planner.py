@@ -434,7 +434,7 @@ def test_a_replacement_that_fails_is_asked_of_another_one_and_halts_in_the_end()
 
 
 def test_g5_nothing_is_replaced_while_it_serves_or_while_fewer_than_two_do() -> None:
-    assert replacement(Pool(), 1, 1).step() == Halt("partition 1 serves: there is nothing to replace")
+    assert replacement(Pool(), 1, 1).step() == Halt("partition 1 is serving: there is nothing to replace")
     pool = Pool()
     pool.end(0, rounds=10_000)
     pool.end(1, rounds=10_000)

@@ -98,7 +98,7 @@ def test_a_binary_with_another_checksum_is_neither_run_nor_kept(programs: Path, 
 
 
 @pytest.mark.parametrize(
-    ("machine", "reason"), [("x86_64", "were not found"), ("aarch64", "no build is known")]
+    ("machine", "reason"), [("x86_64", "were not found"), ("aarch64", "no etcd build is known")]
 )
 def test_without_a_source_it_says_what_to_install(
     monkeypatch: pytest.MonkeyPatch, machine: str, reason: str

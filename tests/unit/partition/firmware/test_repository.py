@@ -284,7 +284,7 @@ def test_the_publisher_cannot_publish_wrongly(publisher: Publisher) -> None:
     with pytest.raises(FirmwareRefused):
         publisher.repository.renew_root([keys / "offline-1.key"])
     publisher.publish(6, b"image 6", 2)
-    with pytest.raises(FirmwareRefused, match="security version 2 is published"):
+    with pytest.raises(FirmwareRefused, match="security version 2 is already published"):
         publisher.publish(7, b"image 7", 1)
     assert publisher.repository.images().keys() == {5, 6}
     assert publisher.source.fetch(6)[1] == b"image 6"
