@@ -193,7 +193,7 @@ def settled(pool: RunningPool, older: int) -> bool:
 
 BAD_IMAGES = {
     3: (
-        "hsm_pool/partition/runtime/partition.py",
+        "hsm_pool/partition/runtime/lifecycle.py",
         "_log = structlog.get_logger()",
         "raise RuntimeError('bad image')",
     ),

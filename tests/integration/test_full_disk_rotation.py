@@ -69,7 +69,7 @@ def test_a_partition_confirms_a_new_key_only_after_it_is_sealed(pool, monkeypatc
             with pytest.raises(CeremonyState, match="not every serving partition"):
                 administrator.rotate_key_encryption_key(0)
             proposed = pool_record(peer).next_epoch
-            assert not peer.hold_epoch(proposed)
+            assert not peer.key_search.hold_epoch(proposed)
             assert attempted.is_set()
             assert (pool_record(peer).epoch, 1 in pool_record(peer).holders) == (epoch, False)
         until(lambda: is_sealed(peer, proposed), 60, "the seal")

@@ -8,6 +8,7 @@ _MEMBERS = "tests/unit/node/etcd/test_starting_members.py"
 _CLIENT = "tests/unit/partition/store/test_etcd_client.py"
 _UNOPENED = "tests/unit/partition/store/test_unopened.py"
 _UPKEEP = "tests/unit/partition/store/test_upkeep.py"
+_LIFECYCLE = "tests/unit/partition/runtime/test_lifecycle.py"
 
 BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
@@ -94,11 +95,27 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a partition confirms an epoch key that is not in its seal",
         "G1",
-        "hsm_pool/partition/runtime/partition.py",
-        "        return self._retry_seal()\n",
-        "        return True\n",
+        "hsm_pool/partition/runtime/key_search.py",
+        "            return self._lifecycle.flush_seal()\n",
+        "            return True\n",
         (
             "tests/integration/test_full_disk_rotation.py::test_a_partition_confirms_a_new_key_only_after_it_is_sealed",
         ),
+    ),
+    BrokenBuild(
+        "a key is added although its seal was not written",
+        "G1",
+        "hsm_pool/partition/runtime/lifecycle.py",
+        "        if failure := self._status.seal_failure:\n",
+        "        if failure := None:\n",
+        (f"{_LIFECYCLE}::test_a_failed_write_of_the_seal_is_reported_and_retried",),
+    ),
+    BrokenBuild(
+        "a quarantine during adoption leaves the replica running",
+        "G6",
+        "hsm_pool/partition/runtime/lifecycle.py",
+        "        if self._quarantine:\n",
+        "        if False:\n",
+        (f"{_LIFECYCLE}::test_a_quarantine_during_adoption_stops_the_new_replica",),
     ),
 )

@@ -32,8 +32,9 @@ from hsm_pool.partition.ceremony.ceremony_attempts import (
     Purpose,
 )
 from hsm_pool.partition.ceremony.ceremony_completion import complete
-from hsm_pool.partition.runtime.partition import Partition, PartitionState
-from hsm_pool.partition.store import chain
+from hsm_pool.partition.runtime import pool_header
+from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.runtime.status import PartitionState
 from hsm_pool.partition.store.committer import Requester
 from mhsm.ceremony.v1 import ceremony_pb2
 from mhsm.pool.v1 import pool_pb2
@@ -88,14 +89,16 @@ class Ceremonies:
         """
         digest = request_digest(certificates_der, required, request_id)
         with self._lock:
-            if self._partition.unconfirmed:
-                raise CeremonyState(self._partition.refusal().message)
-            known = self._partition.activated_by(digest)
+            status = self._partition.status
+            if status.unconfirmed:
+                raise CeremonyState(status.refusal().message)
+            known = self._partition.activation.activated_by(digest)
             if known is not None:
                 return _completed(known)
-            if self._partition.state is PartitionState.STARTING:
-                raise self._partition.refusal()
-            if self._partition.state is not PartitionState.PROVISIONED:
+            status = self._partition.status  # the read of the store may have taken seconds
+            if status.state is PartitionState.STARTING:
+                raise status.refusal()
+            if status.state is not PartitionState.PROVISIONED:
                 raise AlreadyActivated("the pool is already active")
             attempt = self._attempts.live()
             if attempt and attempt.request_digest == digest:
@@ -125,10 +128,10 @@ class Ceremonies:
             CeremonyState: The pool is neither locked nor new, or a ceremony is in progress.
         """
         with self._lock:
-            partition = self._partition
-            header = partition.header
+            status = self._partition.status
+            header = status.header
             sealed, azure_file = record_pb2.SealedEpoch(), b""
-            if partition.state is PartitionState.LOCKED and header is not None:
+            if status.state is PartitionState.LOCKED and header is not None:
                 if file and file != header.security_domain_file:
                     raise InvalidField(
                         "security_domain_file must be omitted: a locked pool has its own file",
@@ -136,14 +139,14 @@ class Ceremonies:
                     )
                 file, azure_file = header.security_domain_file, header.azure_security_domain_file
                 sealed = header.sealed_epoch
-            elif partition.state is not PartitionState.PROVISIONED or partition.unconfirmed:
+            elif status.state is not PartitionState.PROVISIONED or status.unconfirmed:
                 raise CeremonyState(
                     "recovery requires a locked pool or a new pool that has not been activated"
                 )
             elif file:
                 file, azure_file = _split_by_format(file)
             attempt = self._open(Purpose.RECOVERY, file, azure_file, sealed, give_keys=True)
-            attempt.new_pool = partition.state is PartitionState.PROVISIONED
+            attempt.new_pool = status.state is PartitionState.PROVISIONED
             return attempt.snapshot()
 
     def verify(self) -> Ceremony:
@@ -181,7 +184,7 @@ class Ceremonies:
                 new_officers=certificates_der,
                 new_required=required,
             )
-            attempt.old_header_digest = chain.value_digest(epochs.header_value(header))
+            attempt.old_header_digest = pool_header.digest(header)
             return attempt.snapshot()
 
     def new_generation(self, certificates_der: list[bytes], required: int) -> Ceremony:
@@ -205,7 +208,7 @@ class Ceremonies:
             )
             request = ceremony_pb2.CeremonyRequest(create=create)
             attempt = self._attempts.begin(Purpose.NEW_GENERATION, attempt_id, request)
-            attempt.old_header_digest = chain.value_digest(epochs.header_value(header))
+            attempt.old_header_digest = pool_header.digest(header)
             return attempt.snapshot()
 
     def rotate_key_encryption_key(self, requester: Requester) -> int:

@@ -13,7 +13,8 @@ from hsm_pool.partition.attestation.evidence import exchange_key_report_data
 from hsm_pool.partition.ceremony.ceremony_start import start_child
 from hsm_pool.partition.ceremony.parent import CeremonyChild
 from hsm_pool.partition.deadline import boot_time
-from hsm_pool.partition.runtime.partition import Partition, PartitionState
+from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.runtime.status import PartitionState
 from mhsm.ceremony.v1 import ceremony_pb2
 from mhsm.evidence.v1 import evidence_pb2
 from mhsm.pool.v1 import pool_pb2

@@ -11,9 +11,9 @@ from hsm_pool.partition.ceremony import epochs
 from hsm_pool.partition.ceremony.ceremony_attempts import Attempt, Purpose
 from hsm_pool.partition.core.commands import ReplaceSecurityDomain
 from hsm_pool.partition.deadline import Deadline
+from hsm_pool.partition.runtime import pool_header
 from hsm_pool.partition.runtime.partition import Partition
-from hsm_pool.partition.store import chain
-from hsm_pool.partition.store.committer import Mutation, Requester
+from hsm_pool.partition.store.committer import Requester
 from hsm_pool.partition.store.sealing import PoolKeys
 from mhsm.ceremony.v1 import ceremony_pb2
 from mhsm.record.v1 import record_pb2
@@ -37,7 +37,7 @@ def complete(
     match attempt.purpose:
         case Purpose.RECOVERY if result.pool_keys_secret:
             keys = PoolKeys(partition.settings.pool_id, SecretBytes(result.pool_keys_secret))
-            partition.adopt(keys, "quorum")
+            partition.lifecycle.adopt(keys, "quorum")
         case Purpose.ACTIVATION | Purpose.RECOVERY:
             backup_key, digest = SecretBytes(result.backup_private_key), attempt.request_digest
             new = epochs.NewDomain(attempt.file, attempt.azure_file, backup_key, digest)
@@ -54,14 +54,9 @@ def complete(
 
 def _replace(partition: Partition, attempt: Attempt, requester: Requester) -> None:
     """Commit the new security domain file, unless the header changed after the ceremony started."""
-    serving = partition.holding_keys()
-    if serving is None:
-        raise partition.refusal()
     header = record_pb2.PoolHeader()
     header.CopyFrom(epochs.active_header(partition))
     header.security_domain_file = attempt.file
     header.azure_security_domain_file = attempt.azure_file
-    value = epochs.header_value(header)
-    command = ReplaceSecurityDomain(attempt.old_header_digest, chain.value_digest(value))
-    mutation = Mutation(command, requester.access, requester.operation, value)
-    serving.committer.submit(mutation, Deadline.after(limits.MUTATION_SECONDS_MAX))
+    command = ReplaceSecurityDomain(attempt.old_header_digest, pool_header.digest(header))
+    epochs.commit_header(partition, command, header, requester, Deadline.after(limits.MUTATION_SECONDS_MAX))

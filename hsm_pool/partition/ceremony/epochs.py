@@ -14,11 +14,11 @@ from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import CeremonyState
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core.cluster.epochs import held_by_enough
-from hsm_pool.partition.core.commands import ActivateEpoch, Command, ProposeEpoch
+from hsm_pool.partition.core.commands import ActivateEpoch, ProposeEpoch, ReplaceSecurityDomain
 from hsm_pool.partition.deadline import Deadline
+from hsm_pool.partition.runtime import pool_header
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
-from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.committer import Mutation, Requester
 from hsm_pool.partition.store.sealing import PoolKeys
 from mhsm.record.v1 import record_pb2
@@ -68,7 +68,7 @@ def begin(partition: Partition, new: NewDomain, operation: Operation, *, unconfi
         azure_security_domain_file=new.azure_file,
         unconfirmed=unconfirmed,
     )
-    partition.activate(header, keys, operation)
+    partition.activation.activate(header, keys, operation)
 
 
 def rotate(
@@ -86,16 +86,18 @@ def rotate(
         CeremonyState: A concurrent change interfered, or a serving partition did not receive the key.
         CommitUnknown: The final commit timed out. The pool's status shows whether it took effect.
     """
-    serving, old = partition.serving_or_unconfirmed(), partition.header
+    status = partition.status
+    serving, old = status.serving_or_unconfirmed(), status.header
     assert old is not None
-    old_header_digest = old_header_digest or chain.value_digest(header_value(old))
+    old_header_digest = old_header_digest or pool_header.digest(old)
     pool = serving.replica.state.pool()
     epoch = max(pool.epoch, pool.next_epoch) + 1
     generation = new.domain.generation if new else 0
     keys = serving.keyring().with_epoch(epoch, generation, new.backup_key if new else None)
     # Store the key only after the proposal commits: two partitions may have proposed the same epoch.
-    _commit(serving, requester, ProposeEpoch(epoch, partition.settings.index))
-    partition.keep(keys)
+    proposal = Mutation(ProposeEpoch(epoch, partition.settings.index), requester.access, requester.operation)
+    serving.committer.submit(proposal, Deadline.after(limits.MUTATION_SECONDS_MAX))
+    partition.lifecycle.add_keys(keys)
     _await_holders(serving, epoch)
     header = record_pb2.PoolHeader()
     header.CopyFrom(old)
@@ -107,13 +109,11 @@ def rotate(
         header.activation_request_digest = new.request_digest or header.activation_request_digest
     domain = new.domain if new else container.parse(header.security_domain_file)
     header.sealed_epoch.CopyFrom(sealed(domain, keys, epoch))
-    value = header_value(header)
     replica = serving.replica
     with replica.condition:
         holding_leases, drained = replica.lease_holders(), replica.state.pool().drained
-    new_header_digest = chain.value_digest(value)
-    command = ActivateEpoch(epoch, holding_leases, drained, old_header_digest, new_header_digest)
-    _commit(serving, requester, command, value)
+    command = ActivateEpoch(epoch, holding_leases, drained, old_header_digest, pool_header.digest(header))
+    commit_header(partition, command, header, requester, Deadline.after(limits.MUTATION_SECONDS_MAX))
     return epoch
 
 
@@ -136,15 +136,36 @@ def active_header(partition: Partition) -> record_pb2.PoolHeader:
     Raises:
         MHSMError: The pool is not active, or locked; the error says which.
     """
-    header = partition.header
-    if partition.holding_keys() is None or header is None or header.unconfirmed:
-        raise partition.refusal()
-    return header
+    status = partition.status
+    if status.holding_keys() is None or status.header is None or status.unconfirmed:
+        raise status.refusal()
+    return status.header
 
 
-def header_value(header: record_pb2.PoolHeader) -> bytes:
-    """Serialize a header exactly as it is stored."""
-    return header.SerializeToString(deterministic=True)
+def commit_header(
+    partition: Partition,
+    command: ActivateEpoch | ReplaceSecurityDomain,
+    header: record_pb2.PoolHeader,
+    requester: Requester,
+    deadline: Deadline,
+) -> None:
+    """Commit a new header and wait until the partition's status shows it.
+
+    Raises:
+        CeremonyState: The pool changed concurrently. The status shows the header that was committed instead.
+        CommitUnknown: The commit timed out. The pool's status shows whether it took effect.
+    """
+    status = partition.status
+    serving = status.holding_keys()
+    if serving is None:
+        raise status.refusal()
+    mutation = Mutation(command, requester.access, requester.operation, pool_header.serialize(header))
+    try:
+        serving.committer.submit(mutation, deadline)
+    except CeremonyState:
+        partition.lifecycle.await_header()
+        raise
+    partition.lifecycle.await_header()
 
 
 def _await_holders(serving: Serving, epoch: int) -> None:
@@ -160,8 +181,3 @@ def _await_holders(serving: Serving, epoch: int) -> None:
     with replica.condition:
         if not replica.condition.wait_for(held, limits.EPOCH_HOLD_SECONDS):
             raise CeremonyState("not every serving partition received the new key-encryption key in time")
-
-
-def _commit(serving: Serving, requester: Requester, command: Command, header: bytes = b"") -> None:
-    mutation = Mutation(command, requester.access, requester.operation, header)
-    serving.committer.submit(mutation, Deadline.after(limits.MUTATION_SECONDS_MAX))

@@ -27,9 +27,10 @@ from hsm_pool.partition.ceremony.ceremony_start import start_child
 from hsm_pool.partition.core.cluster.epochs import HOLDERS_MIN
 from hsm_pool.partition.core.commands import ReplaceSecurityDomain
 from hsm_pool.partition.deadline import Deadline
-from hsm_pool.partition.runtime.partition import Partition, PartitionState
-from hsm_pool.partition.store import chain
-from hsm_pool.partition.store.committer import Mutation, Requester
+from hsm_pool.partition.runtime import pool_header
+from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.runtime.status import PartitionState, Status
+from hsm_pool.partition.store.committer import Requester
 from mhsm.ceremony.v1 import ceremony_pb2
 from mhsm.record.v1 import record_pb2
 
@@ -44,6 +45,7 @@ class UnprovedDownload:
         self._partition = partition
         self._ceremonies = ceremonies
         self._lock = threading.Lock()
+        """Serializes downloads, each of which runs a child process."""
 
     def download(
         self, certificates_der: Sequence[bytes], required: int, requester: Requester, deadline: Deadline
@@ -70,17 +72,18 @@ class UnprovedDownload:
         """
         digest = request_digest(certificates_der, required, _WITHOUT_PROOFS)
         with self._lock:
-            header = self._header()
+            status = self._partition.status
+            header = self._header(status)
             if header is None:
                 self._create_first(certificates_der, required, digest, requester)
-            elif self._partition.holding_keys() is None:
-                raise self._missing_keys_error()
+            elif status.holding_keys() is None:
+                raise _missing_keys_error(status)
             elif not header.unconfirmed:
                 raise AlreadyActivated("the pool is already active")
             elif header.activation_request_digest != digest:
                 self._replace(header, certificates_der, required, digest, requester)
             self._await_holders(deadline)
-            current = self._header()
+            current = self._header(self._partition.status)
         if current is None or current.activation_request_digest != digest:
             raise CeremonyState("another download has replaced this one; start again")
         return current
@@ -103,12 +106,12 @@ class UnprovedDownload:
             AvailabilityError: This partition cannot commit now. Nothing was changed.
             CommitUnknown: The store did not respond in time. Poll again.
         """
-        header = self._header()
+        status = self._partition.status
+        header = self._header(status)
         if header is None:
             raise NotActivated("no security domain was downloaded")
-        serving = self._partition.holding_keys()
-        if serving is None:
-            raise self._missing_keys_error()
+        if status.holding_keys() is None:
+            raise _missing_keys_error(status)
         if not header.unconfirmed:
             return True
         if generation is not None and generation != header.generation:
@@ -116,40 +119,26 @@ class UnprovedDownload:
         confirmed = record_pb2.PoolHeader()
         confirmed.CopyFrom(header)
         confirmed.unconfirmed = False
-        value = epochs.header_value(confirmed)
-        command = ReplaceSecurityDomain(
-            chain.value_digest(epochs.header_value(header)), chain.value_digest(value)
-        )
-        mutation = Mutation(command, requester.access, requester.operation, value)
+        command = ReplaceSecurityDomain(pool_header.digest(header), pool_header.digest(confirmed))
         try:
-            serving.committer.submit(mutation, deadline)
+            epochs.commit_header(self._partition, command, confirmed, requester, deadline)
         except CeremonyState:
             # A concurrent poll may have confirmed the download first.
-            if self._partition.unconfirmed:
+            if self._partition.status.unconfirmed:
                 raise
             return True
         return False
 
-    def _header(self) -> record_pb2.PoolHeader | None:
+    def _header(self, status: Status) -> record_pb2.PoolHeader | None:
         """Return the header verified by the chain or, without the pool's keys, the one in the store."""
-        partition = self._partition
-        return partition.header if partition.holding_keys() else partition.stored_header()
-
-    def _missing_keys_error(self) -> MHSMError:
-        """Return the error for a partition that lacks the keys and so cannot show or confirm a download.
-
-        The stored header cannot be trusted without the keys. An attacker who controls the store could have
-        planted their own domain, and the administrator would then unlock the pool with it (G4).
-        """
-        if self._partition.state is PartitionState.PROVISIONED:
-            return CommitUnknown("this partition has not received the pool's keys yet; retry the request")
-        return self._partition.refusal()
+        return status.header if status.holding_keys() else self._partition.activation.stored_header()
 
     def _create_first(
         self, certificates_der: Sequence[bytes], required: int, digest: bytes, requester: Requester
     ) -> None:
-        if self._partition.state is not PartitionState.PROVISIONED:
-            raise self._partition.refusal()
+        status = self._partition.status
+        if status.state is not PartitionState.PROVISIONED:
+            raise status.refusal()
         if self._ceremonies.current() is not None:
             raise CeremonyState(IN_PROGRESS)
         new = self._create_domain(1, certificates_der, required, digest)
@@ -171,7 +160,7 @@ class UnprovedDownload:
         The commit requires the header to be unchanged, so a poll that arrives first wins.
         """
         new = self._create_domain(header.generation + 1, certificates_der, required, digest)
-        old_header_digest = chain.value_digest(epochs.header_value(header))
+        old_header_digest = pool_header.digest(header)
         epochs.rotate(self._partition, requester, old_header_digest, new)
 
     def _create_domain(
@@ -197,9 +186,10 @@ class UnprovedDownload:
 
     def _await_holders(self, deadline: Deadline) -> None:
         """Wait until a second partition holds the keys, so that any one partition may crash."""
-        serving = self._partition.holding_keys()
+        status = self._partition.status
+        serving = status.holding_keys()
         if serving is None:
-            raise self._partition.refusal()
+            raise status.refusal()
         replica = serving.replica
         with replica.condition:
             held = replica.condition.wait_for(
@@ -207,3 +197,14 @@ class UnprovedDownload:
             )
         if not held:
             raise CommitUnknown("no other partition has received the pool's keys yet; retry the request")
+
+
+def _missing_keys_error(status: Status) -> MHSMError:
+    """Return the error for a partition that lacks the keys and so cannot show or confirm a download.
+
+    The stored header cannot be trusted without the keys. An attacker who controls the store could have
+    planted their own domain, and the administrator would then unlock the pool with it (G4).
+    """
+    if status.state is PartitionState.PROVISIONED:
+        return CommitUnknown("this partition has not received the pool's keys yet; retry the request")
+    return status.refusal()

@@ -30,7 +30,8 @@ from prometheus_client.metrics_core import Metric
 from hsm_pool.common.http_requests import RequestHandler
 from hsm_pool.partition.audit import record
 from hsm_pool.partition.observability.calls import GRPC
-from hsm_pool.partition.runtime.partition import Partition, PartitionState
+from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.runtime.status import PartitionState
 from hsm_pool.partition.services.pipeline.admission import CallQueues
 from hsm_pool.partition.services.pipeline.operations import OPERATIONS, Kind, Load, audit_name
 

@@ -1,15 +1,93 @@
-"""Builds the first transaction in a pool's chain, which creates the pool record and the initial roles."""
+"""Activates a pool: commits its header and its first transaction, with the pool record and initial roles."""
 
 from __future__ import annotations
 
 import uuid
 
 from hsm_pool.common.settings import PartitionSettings
+from hsm_pool.errors import AlreadyActivated, CommitUnknown
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core.access import role_management, roles
 from hsm_pool.partition.core.model import POOL, PoolRecord, Record, RecordName, RoleAssignment
+from hsm_pool.partition.runtime import pool_header
+from hsm_pool.partition.runtime.lifecycle import Lifecycle
 from hsm_pool.partition.store import chain
+from hsm_pool.partition.store.etcd_client import Ambiguous, Conflict, EtcdClient
 from hsm_pool.partition.store.sealing import PoolKeys
+from mhsm.record.v1.record_pb2 import PoolHeader
+
+_ATTEMPTS_MAX = 10
+_RETRY_SECONDS = 0.3
+
+
+class Activation:
+    """Reads and creates the pool's header in the store, on the caller's thread. Thread-safe."""
+
+    def __init__(self, settings: PartitionSettings, store: EtcdClient, lifecycle: Lifecycle) -> None:
+        self._settings = settings
+        self._store = store
+        self._lifecycle = lifecycle
+
+    def activated_by(self, request_digest: bytes) -> PoolHeader | None:
+        """Return the pool's header if this request activated the pool, or None if it is not activated.
+
+        Raises:
+            AlreadyActivated: A different request activated the pool.
+            CommitUnknown: The store is not responding.
+        """
+        header = self.stored_header()
+        if header is not None and header.activation_request_digest != request_digest:
+            raise AlreadyActivated("the pool is already active")
+        return header
+
+    def stored_header(self) -> PoolHeader | None:
+        """Read the pool's header from the store, or return None if there is none.
+
+        Raises:
+            CommitUnknown: The store is not responding.
+            Tampered: The header is unreadable or belongs to another pool.
+        """
+        value = self._read_header()
+        return None if value is None else pool_header.parse(value, self._settings.pool_id)
+
+    def _read_header(self) -> bytes | None:
+        for _ in range(_ATTEMPTS_MAX):
+            try:
+                return self._store.get(chain.HEADER_KEY)
+            except Ambiguous:
+                if self._lifecycle.closing.wait(_RETRY_SECONDS):
+                    break
+        raise CommitUnknown("the store is not responding; retry the request with the same request_id")
+
+    def activate(self, header: PoolHeader, keys: PoolKeys, operation: Operation) -> None:
+        """Commit the first transaction of the chain together with the header, and start serving.
+
+        Args:
+            header: The new header, with the security domain file.
+            keys: The pool keys that the header's epochs seal.
+            operation: The audit record.
+
+        Raises:
+            AlreadyActivated: Another activation came first.
+            CommitUnknown: The store did not respond in time.
+        """
+        value = pool_header.serialize(header)
+        puts = {**first_transaction(self._settings, value, keys, operation).puts, chain.HEADER_KEY: value}
+        # The compare-and-swap makes retries safe: at most one header is ever committed.
+        for _ in range(_ATTEMPTS_MAX):
+            try:
+                result = self._store.transact(chain.HEADER_KEY, None, puts)
+            except Ambiguous:
+                # A restarting store fails at once. Giving up would make all officers submit again.
+                if self._lifecycle.closing.wait(_RETRY_SECONDS):
+                    break
+                continue
+            if isinstance(result, Conflict) and self._read_header() != value:
+                raise AlreadyActivated("the pool is already active")
+            operation.on_chain = True
+            self._lifecycle.adopt(keys, "activation", header)
+            return
+        raise CommitUnknown("the store did not respond; retry the request with the same request_id")
 
 
 def first_transaction(

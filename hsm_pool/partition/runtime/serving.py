@@ -56,6 +56,9 @@ class Serving:
         self.replica.on_removed = self._evict
         self.replica.on_header = on_header
         self.replica.on_loaded = on_loaded
+
+    def start(self) -> None:
+        """Start following the store and running the background jobs."""
         self._follower.start()
         self._housekeeper.start()
         self._due_work.start()

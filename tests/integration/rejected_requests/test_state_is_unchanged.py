@@ -204,7 +204,7 @@ def test_a_rejected_download_or_upload_changes_nothing(make_api_pool, officers):
     def check(pool: Any, route: RouteKey, body: dict[str, Any]) -> RestClient:
         def state() -> tuple[Any, Any]:
             ceremony = pool.servers[0].services.security_domain.current()
-            return pool.servers[0].partition.stored_header(), ceremony and ceremony.attempt_id
+            return pool.servers[0].partition.activation.stored_header(), ceremony and ceremony.attempt_id
 
         with (
             contextlib.closing(RestSession(pool, "administrator")) as session,

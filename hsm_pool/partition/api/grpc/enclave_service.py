@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from hsm_pool.partition.runtime.partition import PartitionState
+from hsm_pool.partition.runtime.status import PartitionState
 from hsm_pool.partition.services.admin.controller import Commands, Stamp
 from hsm_pool.partition.services.pipeline.call import Call
 from mhsm.enclave.v1 import enclave_pb2

@@ -381,7 +381,7 @@ class Backups:
     # -- shared --------------------------------------------------------------------------
 
     def _domain(self) -> Domain:
-        header = self._partition.header
+        header = self._partition.status.header
         assert header is not None
         domain = container.parse(header.security_domain_file)
         return Domain(domain.pool_id, domain.generation)

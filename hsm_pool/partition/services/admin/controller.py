@@ -24,8 +24,9 @@ from hsm_pool.partition.core.commands import (
 from hsm_pool.partition.firmware.running import running
 from hsm_pool.partition.runtime.admissions import admit
 from hsm_pool.partition.runtime.command_counter import CommandCounter
-from hsm_pool.partition.runtime.partition import Partition, PartitionState
+from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
+from hsm_pool.partition.runtime.status import PartitionState
 from hsm_pool.partition.services.pipeline.call import Call
 from hsm_pool.partition.store.committer import Mutation
 

@@ -10,8 +10,9 @@ from hsm_pool.errors import Cause, InvalidField
 from hsm_pool.partition.attestation.evidence import client_report_data
 from hsm_pool.partition.ceremony.ceremonies import Ceremonies
 from hsm_pool.partition.core.model import CheckpointRecord, checkpoint_name
-from hsm_pool.partition.runtime.partition import Partition, PartitionState
+from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
+from hsm_pool.partition.runtime.status import PartitionState
 from hsm_pool.partition.sandbox import hardening
 from mhsm.evidence.v1 import evidence_pb2
 from security_domain import container
@@ -71,27 +72,28 @@ class PoolStatus:
 
         Serving partitions do. While none can serve, partition 0 does, so a ceremony stays on one partition.
         """
-        partition = self._partition
-        if partition.state is PartitionState.SERVING:
-            return partition.serving().replica.lease_remaining() > 0
-        nobody = partition.state is PartitionState.PROVISIONED or partition.cause is Cause.NOBODY_HOLDS_KEYS
-        return nobody and partition.settings.index == 0
+        status = self._partition.status
+        if status.runtime and status.state is PartitionState.SERVING:
+            return status.runtime.replica.lease_remaining() > 0
+        nobody = status.state is PartitionState.PROVISIONED or status.cause is Cause.NOBODY_HOLDS_KEYS
+        return nobody and self._partition.settings.index == 0
 
     def status(self) -> PartitionStatus:
         """Return the partition's current status."""
         partition, audit = self._partition, self._partition.audit
         store = partition.store.nearest_status()
-        cause = Cause.STORE_CORRUPT if store and store.corrupt else partition.cause
+        status = partition.status
+        cause = Cause.STORE_CORRUPT if store and store.corrupt else status.cause
         cosigned = audit.history.newest_cosigned
-        header, serving = partition.header, partition.holding_keys()
+        header, serving = status.header, status.holding_keys()
         return PartitionStatus(
-            state=partition.state,
-            reason=cause.value if cause else partition.reason,
+            state=status.state,
+            reason=cause.value if cause else status.reason,
             cause=cause,
             incarnation=partition.state_directory.incarnation,
             sealing=partition.settings.sealing,
             store_version=store.version if store else "",
-            recovery_path=partition.recovery_path,
+            recovery_path=status.recovery_path,
             required=container.parse(header.security_domain_file).required if header is not None else 0,
             accepted_shares=self._ceremonies.accepted_shares,
             audit_records=audit.log.size,

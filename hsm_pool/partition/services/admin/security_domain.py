@@ -10,7 +10,8 @@ from hsm_pool.partition.ceremony.ceremonies import Ceremonies
 from hsm_pool.partition.ceremony.ceremony_attempts import Ceremony as Ceremony  # noqa: PLC0414 - a result type
 from hsm_pool.partition.ceremony.ceremony_attempts import Purpose
 from hsm_pool.partition.ceremony.unverified_download import UnprovedDownload
-from hsm_pool.partition.runtime.partition import Partition, PartitionState
+from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.runtime.status import PartitionState
 from hsm_pool.partition.services.pipeline import values
 from hsm_pool.partition.services.pipeline.call import Call
 from security_domain.azure.items import DOCUMENT_BYTES_MAX

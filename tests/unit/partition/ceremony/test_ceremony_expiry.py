@@ -9,7 +9,7 @@ from hsm_pool.errors import CeremonyState
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.ceremony import ceremonies, ceremony_attempts
 from hsm_pool.partition.core.access.roles import Access, DataAction
-from hsm_pool.partition.runtime.partition import PartitionState
+from hsm_pool.partition.runtime.status import PartitionState, Status
 from hsm_pool.partition.store.committer import Requester
 from security_domain.submission import ACTIVATION, make_submission
 from tests.support.provisioned_partition import provisioned
@@ -66,7 +66,7 @@ def test_an_expired_exchange_key_is_gone(monkeypatch: pytest.MonkeyPatch) -> Non
         again = held.download([officer.certificate_der for officer in officers], 2, "r" * 36)
         assert again.exchange_public_key != begun.exchange_public_key
         assert again.file != begun.file, "nothing of the first attempt is left"
-        partition.state = PartitionState.SERVING  # another partition was activated meanwhile
+        partition.status = Status(PartitionState.SERVING)  # another partition was activated meanwhile
         assert held.current() is None
     finally:
         held.close()

@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-from typing import Any
-
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.ceremony.ceremonies import Ceremonies
 from hsm_pool.partition.core.access.roles import Access, DataAction
-from hsm_pool.partition.runtime.partition import PartitionState
 from hsm_pool.partition.store.committer import Requester
-from mhsm.evidence.v1 import evidence_pb2
-from mhsm.record.v1 import record_pb2
 from security_domain import container, domain
 from security_domain.submission import SHARE_ROTATION, make_submission, officers_digest
+from tests.support.provisioned_partition import activated
 from tests.support.running_pool import make_officers
 
 ACCESS = Access(("client/administrator",), DataAction.SECURITY_DOMAIN_UPLOAD)
@@ -23,14 +18,7 @@ def test_the_old_officer_who_decides_a_change_is_named() -> None:
     """With his share the new file is made, and nobody has submitted for that one yet."""
     old, new = make_officers(3), make_officers(3)
     file = domain.create("p" * 32, 1, [officer.certificate_der for officer in old], 2).file
-    partition: Any = SimpleNamespace(
-        state=PartitionState.SERVING,
-        settings=SimpleNamespace(pool_id="p" * 32, index=0),
-        attester=SimpleNamespace(attest=lambda *_: evidence_pb2.Evidence()),
-        header=record_pb2.PoolHeader(security_domain_file=file),
-        holding_keys=object,
-    )
-    held = Ceremonies(partition)
+    held = Ceremonies(activated(file))
     try:
         begun = held.rotate_shares([officer.certificate_der for officer in new], 2)
         detail = officers_digest(begun.new_officers, 2)

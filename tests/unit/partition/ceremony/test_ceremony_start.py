@@ -14,11 +14,11 @@ import pytest
 from hsm_pool.errors import CeremonyState, PartitionStarting
 from hsm_pool.partition.ceremony.ceremonies import Ceremonies
 from hsm_pool.partition.ceremony.ceremony_start import start_child
-from hsm_pool.partition.runtime.partition import PartitionState
+from hsm_pool.partition.runtime.status import PartitionState, Status
 from hsm_pool.partition.sandbox import confinement
 from hsm_pool.partition.sandbox.confinement import HeldFiles
 from mhsm.ceremony.v1 import ceremony_pb2
-from tests.support.provisioned_partition import provisioned
+from tests.support.provisioned_partition import with_status
 
 
 @pytest.fixture
@@ -84,10 +84,7 @@ def test_a_refusal_restarts_nothing(program: Path, signals: list[tuple[int, int]
 
 def test_a_partition_that_still_starts_does_not_call_the_pool_active() -> None:
     """It does not know yet; who asks again is told."""
-    partition = provisioned()
-    partition.state = PartitionState.STARTING
-    partition.refusal = lambda: PartitionStarting("this partition is starting")
-    held = Ceremonies(partition)
+    held = Ceremonies(with_status(Status(PartitionState.STARTING)))
     try:
         with pytest.raises(PartitionStarting):
             held.download([], 2, "r" * 36)

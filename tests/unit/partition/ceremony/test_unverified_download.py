@@ -8,6 +8,7 @@ has the whole.
 from __future__ import annotations
 
 import threading
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -17,6 +18,7 @@ from hsm_pool.errors import CeremonyState
 from hsm_pool.partition.ceremony.ceremonies import request_digest
 from hsm_pool.partition.ceremony.unverified_download import _WITHOUT_PROOFS, UnprovedDownload
 from hsm_pool.partition.deadline import Deadline
+from hsm_pool.partition.runtime.status import PartitionState, Status
 from mhsm.record.v1 import record_pb2
 
 MINE, OTHER = [b"my officers"], [b"somebody else's officers"]
@@ -35,16 +37,14 @@ class Partition:
     """Holds the keys; its header becomes the other one while an answer waits for a second holder."""
 
     def __init__(self, first: record_pb2.PoolHeader, then: record_pb2.PoolHeader) -> None:
-        self.header, self._then = first, then
-        self.unconfirmed = True
+        self._then = then
         self._replica = SimpleNamespace(condition=threading.Condition(), serving=self._serving)
+        runtime = cast("Any", SimpleNamespace(replica=self._replica))
+        self.status = Status(PartitionState.SERVING, header=first, runtime=runtime)
 
     def _serving(self) -> frozenset[int]:
-        self.header = self._then
+        self.status = replace(self.status, header=self._then)
         return frozenset((0, 1))
-
-    def holding_keys(self) -> Any:
-        return SimpleNamespace(replica=self._replica)
 
 
 def download(first: record_pb2.PoolHeader, then: record_pb2.PoolHeader) -> record_pb2.PoolHeader:

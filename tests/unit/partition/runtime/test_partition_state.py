@@ -1,8 +1,12 @@
-"""State of a partition when its keys arrive while it still looks for them."""
+"""A real partition whose key search runs one step at a time, with a fake store and fake peers."""
 
 from __future__ import annotations
 
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -14,11 +18,12 @@ from hsm_pool.errors import Cause, EvidenceRefused
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core.model import POOL, PoolRecord
-from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.firmware.image import SECURITY_VERSION
 from hsm_pool.partition.firmware.slots import Slots
+from hsm_pool.partition.runtime import key_search, pool_header
 from hsm_pool.partition.runtime.healing import PeerSilent
-from hsm_pool.partition.runtime.partition import Partition, PartitionState
+from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.runtime.status import PartitionState
 from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.chain import Head, TableDigest
 from hsm_pool.partition.store.etcd_client import Ambiguous, Committed
@@ -26,176 +31,161 @@ from hsm_pool.partition.store.sealing import PoolKeys
 from mhsm.peer.v1 import peer_pb2
 from mhsm.record.v1 import record_pb2
 from security_domain import domain
-from tests.support.running_pool import make_officers
+from tests.support.running_pool import TestOfficer
 from tests.unit.partition.firmware.publisher import Publisher
 
 HEADER = b"header"
 
 
 def no_peer_cosigns(index: int, request: peer_pb2.CosignRequest) -> peer_pb2.CosignResponse:
-    """Nobody else runs here."""
     raise PoolUnreachable("the peers do not run")
 
 
-def test_keys_that_arrive_while_peers_are_asked_are_not_forgotten(tmp_path: Path) -> None:
-    """G1: activation (or a quorum) brings the keys in one thread while another finds no peer with them."""
-    directory = tmp_path / "pool"
-    new = NewPool(attended=True, recoverable_days=90, etcd_binary="etcd")
-    pool_id = provision(directory, new)
-    chosen = settings.load(PartitionSettings, directory / "nodes/0/partition.json")
-    keys = PoolKeys.generate(pool_id, 1, SecretBytes(bytes(32)))
+def nobody_has_the_keys() -> None: ...
 
-    def peers_know_nothing_but_a_quorum_unlocks(*_: object) -> None:
-        partition.adopt(keys, "quorum")
 
-    partition = Partition(chosen, peers_know_nothing_but_a_quorum_unlocks, no_peer_cosigns)
+class Harness:
+    """Partition 0 of a new pool. ``peers`` is called in place of a request to the peers."""
+
+    def __init__(self, directory: Path, **choices: Any) -> None:
+        new = NewPool(attended=True, recoverable_days=90, etcd_binary="etcd", **choices)
+        self.pool_id = provision(directory, new)
+        chosen = settings.load(PartitionSettings, directory / "nodes/0/partition.json")
+        self.keys = PoolKeys.generate(self.pool_id, 1, SecretBytes(bytes(32)))
+        self.peers: Callable[[], None] = nobody_has_the_keys
+        self.partition = Partition(chosen, lambda *_: self.peers(), no_peer_cosigns)
+
+    def store_header(self, officers: list[TestOfficer], generation: int = 1) -> record_pb2.PoolHeader:
+        certificates = [officer.certificate_der for officer in officers]
+        file = domain.create(self.pool_id, generation, certificates, 2).file
+        header = record_pb2.PoolHeader(pool_id=self.pool_id, security_domain_file=file)
+        self.partition.store.get = lambda _: pool_header.serialize(header)
+        return header
+
+    def search(self, at: float = 0.0) -> PartitionState:
+        """Search once at this time on the boot clock, and return the state afterwards."""
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(key_search, "boot_time", lambda: at)
+            self.partition.key_search.search_once()
+        return self.partition.state
+
+
+@contextmanager
+def running(directory: Path, **choices: Any) -> Iterator[Harness]:
+    harness = Harness(directory, **choices)
+    harness.partition.lifecycle.start()
     try:
-        partition.header = record_pb2.PoolHeader(pool_id=pool_id)
-        # It has looked for longer than it takes to call the pool locked.
-        partition._healing_since = 0.0
-        partition._step()
-        assert partition.state is PartitionState.SERVING
-        assert partition.holding_keys() is not None
-        # The same, one moment later: the header is seen only after the keys were adopted.
-        partition._step()
-        assert partition.state is PartitionState.SERVING
+        yield harness
     finally:
-        partition.close()
+        harness.partition.close()
 
 
-def test_a_pool_is_locked_as_soon_as_all_say_that_nobody_has_its_keys(tmp_path: Path) -> None:
-    """While a peer is silent it may have them: that one is asked for longer."""
-    directory = tmp_path / "pool"
-    pool_id = provision(directory, NewPool(attended=True, recoverable_days=90, etcd_binary="etcd"))
-    chosen = settings.load(PartitionSettings, directory / "nodes/0/partition.json")
+@pytest.fixture
+def harness(tmp_path: Path) -> Iterator[Harness]:
+    with running(tmp_path / "pool") as started:
+        yield started
 
-    def silent(*_: object) -> None:
+
+def test_keys_that_arrive_while_peers_are_asked_are_not_forgotten(harness, officers) -> None:
+    """G1: a quorum hands over the keys while the search is blocked on a peer, which then has none."""
+    harness.store_header(officers)
+    harness.search(0)
+    asked, release = threading.Event(), threading.Event()
+
+    def slow_peer() -> None:
+        asked.set()
+        assert release.wait(60)
+
+    harness.peers = slow_peer
+    search = threading.Thread(target=harness.search, args=(60,))
+    search.start()
+    try:
+        assert asked.wait(60)
+        harness.partition.lifecycle.adopt(harness.keys, "quorum")
+        assert harness.partition.state is PartitionState.SERVING
+    finally:
+        release.set()
+        search.join()
+    assert harness.partition.state is PartitionState.SERVING
+    assert harness.search(61) is PartitionState.SERVING
+
+
+def test_a_pool_is_locked_as_soon_as_all_say_that_nobody_has_its_keys(harness, officers) -> None:
+    """A silent peer may have the keys, so it gets more time."""
+
+    def silent() -> None:
         raise PeerSilent
 
-    def nobody_has_them(*_: object) -> None: ...
-
-    partition = Partition(chosen, nobody_has_them, no_peer_cosigns)
-    try:
-        partition.header = record_pb2.PoolHeader(pool_id=pool_id)
-        partition._step()
-        assert partition.state is PartitionState.HEALING, "one answer may have come a moment too early"
-        partition._healing_since = boot_time() - 0.5
-        partition._heal_from_peers = silent
-        partition._step()
-        assert partition.state is PartitionState.HEALING
-        partition._heal_from_peers = nobody_has_them
-        partition._step()
-        assert partition.state is PartitionState.LOCKED
-    finally:
-        partition.close()
+    harness.store_header(officers)
+    assert harness.search(0) is PartitionState.HEALING, "a peer may be about to get the keys"
+    harness.peers = silent
+    assert harness.search(0.5) is PartitionState.HEALING
+    harness.peers = nobody_has_the_keys
+    assert harness.search(0.5) is PartitionState.LOCKED
 
 
 def test_firmware_below_the_floor_never_holds_a_lease(tmp_path: Path) -> None:
-    """G5: what was just loaded says that this partition must not serve; before its first renewal."""
+    """G5: the partition is quarantined when it loads the pool record, before its first renewal."""
     (tmp_path / "publisher").mkdir()
     repository = Publisher(tmp_path / "publisher").directory
-    directory = tmp_path / "pool"
-    new = NewPool(attended=True, recoverable_days=90, etcd_binary="etcd", firmware_repository=repository)
-    pool_id = provision(directory, new)
-    chosen = settings.load(PartitionSettings, directory / "nodes/0/partition.json")
-    keys = PoolKeys.generate(pool_id, 1, SecretBytes(bytes(32)))
-    pool = PoolRecord(header_digest=chain.value_digest(HEADER), security_version_floor=SECURITY_VERSION + 1)
-    genesis = Head(0, chain.genesis_digest(pool_id), b"")
-    made = chain.build_transaction(keys, 1, genesis, TableDigest(), {POOL: pool}, [b"audit"])
-    table = {**made.puts, chain.HEADER_KEY: HEADER}
-    partition = Partition(chosen, lambda *_: None, no_peer_cosigns)
-    try:
-        partition.adopt(keys, "seal")
-        serving = partition.holding_keys()
-        assert serving is not None
-        serving.replica.on_header = lambda _: None
-        serving.replica.load(1, table, None)
+    with running(tmp_path / "pool", firmware_repository=repository) as harness:
+        partition = harness.partition
+        floor = SECURITY_VERSION + 1
+        pool = PoolRecord(header_digest=chain.value_digest(HEADER), security_version_floor=floor)
+        genesis = Head(0, chain.genesis_digest(harness.pool_id), b"")
+        first = chain.build_transaction(harness.keys, 1, genesis, TableDigest(), {POOL: pool}, [b"audit"])
+        partition.lifecycle.adopt(harness.keys, "seal")
+        replica = partition.serving().replica
+        replica.on_header = lambda _: None
+        replica.load(1, {**first.puts, chain.HEADER_KEY: HEADER}, None)
         assert partition.state is PartitionState.QUARANTINED
-        assert "below the pool's security version" in partition.reason
-        assert Slots(directory / "nodes/0/firmware").floor() == 0, "what it cannot obey it does not note"
-    finally:
-        partition.close()
+        assert replica.stopped
+        assert "below the pool's security version" in partition.status.reason
+        assert Slots(tmp_path / "pool/nodes/0/firmware").floor() == 0, "an unmet floor is not persisted"
 
 
-def test_a_partition_that_is_refused_does_not_call_for_a_quorum(tmp_path: Path) -> None:
+def test_a_partition_that_is_refused_does_not_call_for_a_quorum(harness, officers) -> None:
     """While others hold the keys the pool is not locked: an empty disk calls for a replacement."""
-    directory = tmp_path / "pool"
-    pool_id = provision(directory, NewPool(attended=True, recoverable_days=90, etcd_binary="etcd"))
-    chosen = settings.load(PartitionSettings, directory / "nodes/2/partition.json")
-    keys = PoolKeys.generate(pool_id, 1, SecretBytes(bytes(32)))
 
-    def refused(*_: object) -> None:
-        raise EvidenceRefused("the evidence is of an earlier start of the partition than was seen")
+    def refused() -> None:
+        raise EvidenceRefused("the evidence is from an earlier incarnation")
 
-    def nobody_has_them(*_: object) -> None: ...
-
-    partition = Partition(chosen, refused, no_peer_cosigns)
-    try:
-        partition.header = record_pb2.PoolHeader(pool_id=pool_id)
-        partition._healing_since = 0.0
-        partition._step()
-        assert (partition.state, partition.cause) == (PartitionState.LOCKED, Cause.DISK_IS_EMPTY)
-        assert "quorum" not in partition.refusal().message
-        partition.state_directory.write_head(keys, 7, bytes(32))
-        partition._step()
-        assert "evidence" in partition.reason
-        assert partition.cause is Cause.EVIDENCE_REFUSED
-        assert "quorum" not in partition.refusal().message
-        partition._heal_from_peers = nobody_has_them
-        partition._step()
-        assert "a quorum must unlock it" in partition.reason
-        assert "a quorum of officers" in partition.refusal().message
-    finally:
-        partition.close()
+    partition, harness.peers = harness.partition, refused
+    harness.store_header(officers)
+    harness.search(0)
+    assert (harness.search(60), partition.status.cause) == (PartitionState.LOCKED, Cause.DISK_IS_EMPTY)
+    assert "quorum" not in partition.refusal().message
+    partition.state_directory.write_head(harness.keys, 7, bytes(32))
+    harness.search(61)
+    assert "evidence" in partition.status.reason
+    assert partition.status.cause is Cause.EVIDENCE_REFUSED
+    assert "quorum" not in partition.refusal().message
+    harness.peers = nobody_has_the_keys
+    harness.search(62)
+    assert "a quorum must unlock it" in partition.status.reason
+    assert "a quorum of officers" in partition.refusal().message
 
 
-def test_a_locked_partition_is_unlocked_with_the_newest_security_domain(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """G4: others changed officers and keys while it was refused, and died: it knew the old ones only."""
-    directory = tmp_path / "pool"
-    pool_id = provision(directory, NewPool(attended=True, recoverable_days=90, etcd_binary="etcd"))
-    chosen = settings.load(PartitionSettings, directory / "nodes/0/partition.json")
-    certificates = [officer.certificate_der for officer in make_officers(3)]
-    old, new = (
-        record_pb2.PoolHeader(
-            pool_id=pool_id, security_domain_file=domain.create(pool_id, generation, certificates, 2).file
-        )
-        for generation in (1, 2)
-    )
-    partition = Partition(chosen, lambda *_: None, no_peer_cosigns)
-    try:
-        for header in (old, new):
-            monkeypatch.setattr(partition.store, "get", lambda _, now=header: now.SerializeToString())
-            partition._healing_since = 0.0
-            partition._step()
-            assert partition.state is PartitionState.LOCKED
-            assert partition.header == header
-    finally:
-        partition.close()
+def test_a_locked_partition_is_unlocked_with_the_newest_security_domain(harness, officers) -> None:
+    """G4: the other partitions changed the officers and keys while this one was locked, and then died."""
+    old = harness.store_header(officers, 1)
+    harness.search(0)
+    assert (harness.search(60), harness.partition.status.header) == (PartitionState.LOCKED, old)
+    new = harness.store_header(officers, 2)
+    assert (harness.search(61), harness.partition.status.header) == (PartitionState.LOCKED, new)
 
 
-def test_a_ceremony_outlives_a_moment_without_a_store(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """G4: its last share activates the pool, or was given in vain like all before it."""
-    directory = tmp_path / "pool"
-    pool_id = provision(directory, NewPool(attended=True, recoverable_days=90, etcd_binary="etcd"))
-    chosen = settings.load(PartitionSettings, directory / "nodes/0/partition.json")
-    keys = PoolKeys.generate(pool_id, 1, SecretBytes(bytes(32)))
-    partition = Partition(chosen, lambda *_: None, no_peer_cosigns)
-    back_at = boot_time() + 1
+def test_a_ceremony_outlives_a_moment_without_a_store(harness) -> None:
+    """G4: if the last share failed, all officers would have to submit again."""
+    failures = [Ambiguous("UNAVAILABLE")] * 2
 
     def transact(*_: object, **__: object) -> Committed:
-        if boot_time() < back_at:
-            raise Ambiguous("UNAVAILABLE")
+        if failures:
+            raise failures.pop()
         return Committed(1)
 
-    try:
-        monkeypatch.setattr(partition.store, "transact", transact)
-        partition.activate(
-            record_pb2.PoolHeader(pool_id=pool_id), keys, Operation("", "client/administrator")
-        )
-        assert partition.holding_keys() is not None
-    finally:
-        partition.close()
+    harness.partition.store.transact = transact
+    header = record_pb2.PoolHeader(pool_id=harness.pool_id)
+    harness.partition.activation.activate(header, harness.keys, Operation("", "client/administrator"))
+    assert harness.partition.holding_keys() is not None
+    assert harness.partition.status.header == header

@@ -16,7 +16,8 @@ from hsm_pool.partition.core.cluster.membership import half_replaced
 from hsm_pool.partition.core.model import POOL, Admission, PoolRecord
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.runtime.command_counter import CommandCounter
-from hsm_pool.partition.runtime.partition import Partition, PartitionState
+from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.runtime.status import PartitionState
 from hsm_pool.partition.services.admin.controller import Commands
 from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.replica import Replica

@@ -23,7 +23,7 @@ from hsm_pool.partition.core.model import POOL, Admission, PoolRecord
 from hsm_pool.partition.core.state import State
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.runtime.command_counter import CommandCounter
-from hsm_pool.partition.runtime.partition import PartitionState
+from hsm_pool.partition.runtime.status import PartitionState
 from hsm_pool.partition.services.admin import controller
 from hsm_pool.partition.services.pipeline.authorization import Caller
 from hsm_pool.partition.services.pipeline.operations import Kind
@@ -69,7 +69,7 @@ class Partition:
         self._serving = SimpleNamespace(
             replica=replica,
             committer=committer,
-            keys=object(),
+            keyring=object,
             now_ms=lambda: time.time_ns() // 1_000_000,
         )
         self.state_directory = SimpleNamespace(incarnation=1)

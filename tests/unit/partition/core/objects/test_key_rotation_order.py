@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-from typing import Any
-
 import pytest
 
 from hsm_pool.errors import CeremonyState, MHSMError, NotActivated, PoolLocked
@@ -12,11 +9,10 @@ from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.ceremony import epochs
 from hsm_pool.partition.ceremony.ceremonies import Ceremonies
 from hsm_pool.partition.core.access.roles import Access, DataAction
-from hsm_pool.partition.runtime.partition import PartitionState
+from hsm_pool.partition.runtime.status import PartitionState, Status
 from hsm_pool.partition.store.committer import Requester
-from mhsm.evidence.v1 import evidence_pb2
-from mhsm.record.v1 import record_pb2
 from security_domain import domain
+from tests.support.provisioned_partition import activated, with_status
 from tests.support.running_pool import make_officers
 
 REQUESTER = Requester(
@@ -31,14 +27,7 @@ def test_no_key_is_rotated_while_a_ceremony_is_open(monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(epochs, "rotate", lambda *_: rotated.append(_) or 2)
     certificates = [officer.certificate_der for officer in make_officers(3)]
     file = domain.create("p" * 32, 1, certificates, 2).file
-    partition: Any = SimpleNamespace(
-        state=PartitionState.SERVING,
-        settings=SimpleNamespace(pool_id="p" * 32, index=0),
-        attester=SimpleNamespace(attest=lambda *_: evidence_pb2.Evidence()),
-        header=record_pb2.PoolHeader(security_domain_file=file),
-        holding_keys=object,
-    )
-    held = Ceremonies(partition)
+    held = Ceremonies(activated(file))
     try:
         begun = held.new_generation(certificates, 2)
         with pytest.raises(CeremonyState, match="in progress on this partition"):
@@ -51,11 +40,12 @@ def test_no_key_is_rotated_while_a_ceremony_is_open(monkeypatch: pytest.MonkeyPa
         held.close()
 
 
-@pytest.mark.parametrize("why", [NotActivated("not active"), PoolLocked("locked")])
-def test_what_needs_an_active_pool_says_why_it_is_none(why: MHSMError) -> None:
+@pytest.mark.parametrize(
+    ("state", "error"), [(PartitionState.PROVISIONED, NotActivated), (PartitionState.LOCKED, PoolLocked)]
+)
+def test_what_needs_an_active_pool_says_why_it_is_none(state: PartitionState, error: type[MHSMError]) -> None:
     """The commands end with 3, as every other one does there."""
-    partition: Any = SimpleNamespace(header=None, holding_keys=lambda: None, refusal=lambda: why)
-    held = Ceremonies(partition)
+    held = Ceremonies(with_status(Status(state)))
     for begin in (held.verify, lambda: held.rotate_key_encryption_key(REQUESTER)):
-        with pytest.raises(type(why)):
+        with pytest.raises(error):
             begin()

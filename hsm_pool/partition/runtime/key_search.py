@@ -1,0 +1,146 @@
+"""Looks for the pool's header and keys in the store, the platform seal and the peers.
+
+These lookups can take seconds, so they never run on the lifecycle thread. They report their results to it.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+
+from hsm_pool.errors import Cause, CeremonyState, CommitUnknown, EvidenceRefused
+from hsm_pool.partition.deadline import boot_time
+from hsm_pool.partition.runtime import pool_header
+from hsm_pool.partition.runtime.healing import PeerSilent
+from hsm_pool.partition.runtime.lifecycle import Lifecycle
+from hsm_pool.partition.runtime.platform_seal import PlatformSeal
+from hsm_pool.partition.runtime.status import HeaderRead, KeysNotFound, PartitionState, StoreUnreachable
+from hsm_pool.partition.store import chain
+from hsm_pool.partition.store.etcd_client import Ambiguous, EtcdClient
+from hsm_pool.partition.store.sealing import PoolKeys, Tampered
+from hsm_pool.partition.store.state_file import StateDirectory
+
+_POLL_SECONDS = 0.3
+_HEALING_SECONDS = 2.0
+"""How long to retry an unresponsive peer before reporting LOCKED. Retries continue after that."""
+
+
+class KeySearch:
+    """Runs a thread that looks for the pool's keys until the partition has them or its lifecycle closes.
+
+    Args:
+        pool_id: The pool's ID.
+        lifecycle: Receives the results.
+        store: The store client.
+        state_directory: Shows whether this partition has ever applied the chain.
+        seal: The platform seal, or None in an attended pool.
+        fetch_from_peers: Returns keys that include an epoch (0 for any), or None if no peer has them. It
+            raises EvidenceRefused or PeerSilent if a peer may have them.
+        on_waiting: Called when the partition can only wait for the store or the officers.
+    """
+
+    def __init__(
+        self,
+        pool_id: str,
+        lifecycle: Lifecycle,
+        store: EtcdClient,
+        state_directory: StateDirectory,
+        seal: PlatformSeal | None,
+        fetch_from_peers: Callable[[int], PoolKeys | None],
+        on_waiting: Callable[[], None],
+    ) -> None:
+        self._pool_id = pool_id
+        self._lifecycle = lifecycle
+        self._store = store
+        self._state_directory = state_directory
+        self._seal = seal
+        self._fetch_from_peers = fetch_from_peers
+        self._on_waiting = on_waiting
+        self._thread = threading.Thread(target=self._run, name="key-search", daemon=True)
+
+    def start(self) -> None:
+        """Start the thread."""
+        self._thread.start()
+
+    def join(self) -> None:
+        """Wait for the thread to exit. Close the lifecycle first."""
+        if self._thread.is_alive():
+            self._thread.join()
+
+    def hold_epoch(self, epoch: int) -> bool:
+        """Fetch a proposed epoch's key on the calling thread, and return whether this partition holds it.
+
+        A key counts only once it is in the platform seal. Otherwise an unattended pool could activate a key
+        that it would not have after a restart (G1).
+        """
+        runtime = self._lifecycle.status.runtime
+        if runtime is None:
+            return False
+        if runtime.keyring().holds(epoch):
+            return self._lifecycle.flush_seal()
+        try:
+            keys = self._fetch_from_peers(epoch)
+            if keys is not None:
+                self._lifecycle.add_keys(keys)
+        except (EvidenceRefused, PeerSilent, CeremonyState):
+            return False
+        return keys is not None
+
+    def _run(self) -> None:
+        while self._lifecycle.status.needs_keys:
+            self.search_once()
+            if self._lifecycle.closing.wait(_POLL_SECONDS):
+                return
+
+    def search_once(self) -> None:
+        """Make one attempt to read the pool's header and obtain the keys."""
+        try:
+            self._read_header()
+        except Tampered as error:
+            self._lifecycle.quarantine(str(error))
+        status = self._lifecycle.status
+        if status.needs_keys and status.header is not None:
+            self._find_keys(status.header.sealed_epoch.epoch)
+        status = self._lifecycle.status
+        if status.needs_keys and status.phase is not PartitionState.HEALING:
+            self._on_waiting()
+
+    def _read_header(self) -> None:
+        """Read the header at first, and again while locked: others may have changed it before they died."""
+        status = self._lifecycle.status
+        if status.header is not None and status.phase is not PartitionState.LOCKED:
+            return
+        # Check this before reading the store, because a concurrent local activation also writes a head.
+        has_head = self._state_directory.has_head()
+        try:
+            value = self._store.get(chain.HEADER_KEY)
+        except Ambiguous:
+            if status.header is None:
+                self._lifecycle.send(StoreUnreachable())
+            return
+        if value is not None:
+            self._lifecycle.send(HeaderRead(pool_header.parse(value, self._pool_id)))
+        elif status.header is None:
+            if has_head:
+                raise Tampered("the store has lost the pool header")
+            self._lifecycle.send(HeaderRead(None))
+
+    def _find_keys(self, epoch: int) -> None:
+        # If no peer has the keys, ask once more: one of them may be about to get the keys.
+        cause, grace_seconds = Cause.NOBODY_HOLDS_KEYS, _POLL_SECONDS
+        keys, path = self._seal.read() if self._seal else None, "seal"
+        try:
+            # A seal written before a missed rotation lacks the current epoch, so ask the peers instead.
+            if keys is None or not keys.holds(epoch):
+                keys, path = self._fetch_from_peers(0), "peer"
+        except PeerSilent:
+            keys, grace_seconds = None, _HEALING_SECONDS
+        except EvidenceRefused:
+            keys, grace_seconds = None, _HEALING_SECONDS
+            cause = Cause.EVIDENCE_REFUSED if self._state_directory.has_head() else Cause.DISK_IS_EMPTY
+        if keys is None:
+            self._lifecycle.send(KeysNotFound(cause, boot_time(), grace_seconds))
+        else:
+            with suppress(CommitUnknown):  # the next attempt finds the keys again
+                self._lifecycle.adopt(keys, path)

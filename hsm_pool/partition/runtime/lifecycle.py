@@ -1,0 +1,245 @@
+"""The lifecycle thread: the only writer of a partition's status, keyring and platform seal.
+
+Other threads read the published status without a lock, and request changes through a bounded queue. The
+thread never waits for the store, a peer or another thread's result, so its callers cannot deadlock with it.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+
+import structlog
+
+from hsm_pool.errors import CeremonyState, CommitUnknown
+from hsm_pool.partition.runtime import pool_header
+from hsm_pool.partition.runtime.platform_seal import PlatformSeal
+from hsm_pool.partition.runtime.serving import Serving
+from hsm_pool.partition.runtime.status import (
+    Event,
+    HeaderApplied,
+    Quarantined,
+    RuntimeCreated,
+    Status,
+    transition,
+)
+from hsm_pool.partition.store.sealing import PoolKeys
+from mhsm.record.v1.record_pb2 import PoolHeader
+
+_log = structlog.get_logger()
+_QUEUE_MAX = 32
+_WAIT_SECONDS = 10.0
+"""How long a caller waits for the thread. Only a stalled disk makes it take that long."""
+_SEAL_RETRY_SECONDS = 1.0
+
+
+@dataclass(frozen=True, slots=True)
+class _Adopt:
+    keys: PoolKeys
+    recovery_path: str
+    header: PoolHeader | None
+
+
+@dataclass(frozen=True, slots=True)
+class _AddKeys:
+    keys: PoolKeys
+
+
+@dataclass(frozen=True, slots=True)
+class _RetrySeal:
+    pass
+
+
+_Message = Event | _Adopt | _AddKeys | _RetrySeal
+
+
+@dataclass(slots=True)
+class _Request:
+    message: _Message
+    handled: bool = False
+
+
+class Lifecycle:
+    """Runs the lifecycle thread. Thread-safe, but a caller must not hold the replica's lock.
+
+    Args:
+        index: The partition's index.
+        seal: The platform seal, or None in an attended pool.
+        create_runtime: Creates a runtime from the pool's keys and the recovery path, without starting it.
+    """
+
+    def __init__(
+        self, index: int, seal: PlatformSeal | None, create_runtime: Callable[[PoolKeys, str], Serving]
+    ) -> None:
+        self._index = index
+        self._seal = seal
+        self._create_runtime = create_runtime
+        self._status = Status()
+        self._quarantine: Quarantined | None = None
+        """Set once, by any thread. Readers apply it themselves, so a busy lifecycle cannot delay it."""
+        self._queue: deque[_Request] = deque()
+        self._changed = threading.Condition()
+        """Guards the queue. Notified when a request is queued or handled."""
+        self.closing = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="lifecycle", daemon=True)
+
+    def start(self) -> None:
+        """Start the thread."""
+        self._thread.start()
+
+    def close(self) -> None:
+        """Reject new requests, handle the queued ones, then stop the thread and the runtime."""
+        with self._changed:
+            self.closing.set()
+            self._changed.notify_all()
+        if self._thread.is_alive():
+            self._thread.join()
+        if self._status.runtime:
+            self._status.runtime.close()
+
+    @property
+    def status(self) -> Status:
+        """The current status. Read it once for each decision, because the next read may differ."""
+        status, quarantine = self._status, self._quarantine
+        return status if quarantine is None else transition(status, quarantine)
+
+    def send(self, message: _Message) -> bool:
+        """Queue a message and wait for it to take effect.
+
+        Returns:
+            False if the queue is full or closed, or if the wait timed out. A queued message is still handled.
+        """
+        request = _Request(message)
+        with self._changed:
+            if isinstance(message, HeaderApplied):
+                # The follower does not resend a header, so the newest one always gets a slot.
+                self._queue = deque(old for old in self._queue if not isinstance(old.message, HeaderApplied))
+            elif len(self._queue) >= _QUEUE_MAX:
+                return False
+            if self.closing.is_set():
+                return False
+            self._queue.append(request)
+            self._changed.notify_all()
+            return self._changed.wait_for(lambda: request.handled, _WAIT_SECONDS)
+
+    def quarantine(self, reason: str) -> None:
+        """Stop serving for the rest of this process's life (G6). This does not wait for the thread."""
+        with self._changed:
+            self._quarantine = self._quarantine or Quarantined(reason)
+            self._changed.notify_all()
+        if runtime := self._status.runtime:
+            runtime.replica.stop()
+
+    def adopt(self, keys: PoolKeys, recovery_path: str, header: PoolHeader | None = None) -> None:
+        """Start serving with the pool's keys, unless the partition already has them or is quarantined.
+
+        Args:
+            keys: The pool's keys.
+            recovery_path: Where they came from.
+            header: The header that this partition has just committed, if it activated the pool.
+
+        Raises:
+            CommitUnknown: The thread did not respond in time. The partition's status shows the outcome.
+        """
+        if not self.send(_Adopt(keys, recovery_path, header)):
+            raise CommitUnknown(f"partition {self._index} did not load the pool's keys in time")
+
+    def add_keys(self, keys: PoolKeys) -> None:
+        """Add keys to the keyring and to the platform seal of a partition that has a runtime.
+
+        Raises:
+            CeremonyState: The keys are not in the seal, so they must not be activated (G1).
+        """
+        if not self.send(_AddKeys(keys)):
+            raise CeremonyState(f"partition {self._index} did not store the new key in time; start again")
+        if failure := self._status.seal_failure:
+            raise CeremonyState(
+                f"partition {self._index} cannot write its platform seal: {failure}; "
+                "free disk space and start again"
+            )
+
+    def flush_seal(self) -> bool:
+        """Retry a failed write of the seal. Return whether it has every key that the keyring had before."""
+        return self.send(_RetrySeal()) and not self._status.seal_failure
+
+    def await_header(self) -> None:
+        """Wait until the status has the header that the replica has applied.
+
+        A commit can return before the follower has delivered the transaction's header.
+
+        Raises:
+            CommitUnknown: The header was not published in time.
+        """
+
+        def is_current() -> bool:
+            status = self.status
+            serving = status.holding_keys()
+            if serving is None or status.header is None:
+                return True
+            return pool_header.digest(status.header) == serving.replica.state.pool().header_digest
+
+        with self._changed:
+            if not self._changed.wait_for(is_current, _WAIT_SECONDS):
+                raise CommitUnknown(f"partition {self._index} did not load the pool's new header in time")
+
+    # -- the lifecycle thread ------------------------------------------------------------
+
+    def _run(self) -> None:
+        while request := self._next_request():
+            self._handle(request.message)
+            with self._changed:
+                request.handled = True
+                self._changed.notify_all()
+
+    def _next_request(self) -> _Request | None:
+        """Wait for a request, or for the time to retry the seal. Return None after :meth:`close`."""
+        with self._changed:
+            timeout = _SEAL_RETRY_SECONDS if self._status.seal_failure else None
+            self._changed.wait_for(lambda: self._queue or self.closing.is_set(), timeout)
+            if self._queue:
+                return self._queue.popleft()
+            return None if self.closing.is_set() else _Request(_RetrySeal())
+
+    def _handle(self, message: _Message) -> None:
+        match message:
+            case _Adopt():
+                if self.status.needs_keys:
+                    self._start_runtime(message)
+            case _AddKeys(keys):
+                assert self._status.runtime is not None
+                self._status.runtime.replica.add_keys(keys)
+                self._reseal()
+            case _RetrySeal():
+                if self._status.seal_failure:
+                    self._reseal()
+            case _:
+                self._publish(transition(self._status, message))
+
+    def _start_runtime(self, adopt: _Adopt) -> None:
+        failure = "" if adopt.recovery_path == "seal" else self._write_seal(adopt.keys)
+        runtime = self._create_runtime(adopt.keys, adopt.recovery_path)
+        status = transition(self._status, RuntimeCreated(runtime, adopt.recovery_path, adopt.header))
+        # Publish before starting, so that a quarantine by one of the runtime's threads finds the replica.
+        self._publish(replace(status, seal_failure=failure))
+        if self._quarantine:
+            runtime.replica.stop()
+        runtime.start()
+        _log.info("serving", recovery_path=adopt.recovery_path)
+
+    def _reseal(self) -> None:
+        assert self._status.runtime is not None
+        failure = self._write_seal(self._status.runtime.keyring())
+        self._publish(replace(self._status, seal_failure=failure))
+
+    def _write_seal(self, keys: PoolKeys) -> str:
+        failure = self._seal.write(keys) if self._seal else ""
+        if failure and not self._status.seal_failure:
+            _log.error("the platform seal cannot be written", reason=failure)
+        return failure
+
+    def _publish(self, status: Status) -> None:
+        if status.phase is not self._status.phase:
+            _log.info("state", state=status.phase.name, reason=status.detail)
+        self._status = status

@@ -1,0 +1,39 @@
+"""The platform seal, from which a partition of an unattended pool gets the keys after a restart."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from hsm_pool.common.secret import SecretBytes
+from hsm_pool.partition.store.sealing import PoolKeys
+from hsm_pool.partition.store.state_file import StateDirectory
+
+
+class PlatformSeal:
+    """The pool's keys on the local disk. Only the lifecycle thread writes; any thread may read.
+
+    Args:
+        storage: Encrypts the seal and replaces its file atomically.
+        sealing_key: Returns the platform's sealing key.
+        pool_id: The pool whose keys are sealed.
+    """
+
+    def __init__(self, storage: StateDirectory, sealing_key: Callable[[], SecretBytes], pool_id: str) -> None:
+        self._storage = storage
+        self._sealing_key = sealing_key
+        self._pool_id = pool_id
+
+    def read(self) -> PoolKeys | None:
+        """Return the sealed keys, or None if the seal is missing or belongs to another platform."""
+        return self._storage.read_seal(self._sealing_key(), self._pool_id)
+
+    def write(self, keys: PoolKeys) -> str:
+        """Replace the seal. Return why that failed, or "" if it succeeded.
+
+        A full disk must not end the process, which may hold the only copy of the keys.
+        """
+        try:
+            self._storage.write_seal(self._sealing_key(), keys)
+        except OSError as error:
+            return error.strerror or type(error).__name__
+        return ""

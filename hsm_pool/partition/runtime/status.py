@@ -1,0 +1,223 @@
+"""The status of a partition, and the pure function that computes its transitions.
+
+::
+
+    STARTING ─► PROVISIONED ──activation──► SERVING ◄─► DRAINED
+        │            │ (another partition activated)  ▲
+        └────────────┴──► HEALING ◄─► LOCKED ──quorum─┘      any ──► QUARANTINED
+
+In HEALING, the partition tries to get the pool's keys from the platform seal (if the pool has one) and from
+each peer. LOCKED means that this failed: either no peer has the keys, so a quorum must unlock the pool, or
+the peers that have them reject this partition. The status's cause tells which.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from enum import Enum
+
+from hsm_pool.errors import (
+    Cause,
+    MHSMError,
+    NotActivated,
+    PartitionDrained,
+    PartitionQuarantined,
+    PartitionStarting,
+    PoolLocked,
+)
+from hsm_pool.partition.runtime.serving import Serving
+from mhsm.record.v1.record_pb2 import PoolHeader
+
+_REPLACED = "this partition was replaced by a newly admitted one and no longer serves"
+
+
+class PartitionState(Enum):
+    """The state of a partition. The values match mhsm.enclave.v1.PartitionState."""
+
+    STARTING = 1
+    PROVISIONED = 2
+    HEALING = 3
+    LOCKED = 4
+    SERVING = 5
+    DRAINED = 6
+    QUARANTINED = 7
+
+
+@dataclass(frozen=True, slots=True)
+class Status:
+    """The lifecycle of a partition at one moment. The header must not be modified."""
+
+    phase: PartitionState = PartitionState.STARTING
+    """The state without regard to a drain or an unconfirmed download; see :attr:`state`."""
+    detail: str = ""
+    locked_cause: Cause | None = None
+    header: PoolHeader | None = None
+    """The chain's header once the replica has loaded it. Before that, the store's, which is unverified."""
+    runtime: Serving | None = None
+    """Set once, when the keys arrive. Use :meth:`holding_keys`, which respects a quarantine."""
+    recovery_path: str = ""
+    """Where the keys came from: "activation", "peer", "seal" or "quorum"."""
+    seal_failure: str = ""
+    """Why the platform seal lacks keys that are in the keyring; "" if it is up to date."""
+    healing_since: float | None = None
+    """When the first search for the keys failed, on the boot clock."""
+
+    @property
+    def needs_keys(self) -> bool:
+        """Whether the partition would start serving if it got the pool's keys."""
+        return self.runtime is None and self.phase is not PartitionState.QUARANTINED
+
+    @property
+    def state(self) -> PartitionState:
+        """The state that clients see, which takes a drain or an unconfirmed download into account."""
+        if self.phase is PartitionState.SERVING and self.unconfirmed:
+            return PartitionState.PROVISIONED
+        if self.phase is PartitionState.SERVING and self.runtime and self.runtime.replica.drained:
+            return PartitionState.DRAINED
+        return self.phase
+
+    @property
+    def unconfirmed(self) -> bool:
+        """Whether the pool is inactive because the status of its download has not been polled yet."""
+        return self.header is not None and self.header.unconfirmed
+
+    @property
+    def cause(self) -> Cause | None:
+        """The machine-readable cause of a locked or unconfirmed state, or None."""
+        if self.state is PartitionState.PROVISIONED and self.unconfirmed:
+            return Cause.DOWNLOADED_OVER_REST
+        return self.locked_cause if self.phase is PartitionState.LOCKED else None
+
+    @property
+    def reason(self) -> str:
+        """A human-readable explanation of the state, or "" if there is none."""
+        if self.cause is not None:
+            return self.cause.value
+        serving = self.holding_keys()
+        if serving and serving.replica.index in serving.replica.half_replaced():
+            return _REPLACED
+        return self.detail
+
+    def holding_keys(self) -> Serving | None:
+        """Return the runtime, even if the partition is drained, or None if it does not have the keys."""
+        return self.runtime if self.phase is PartitionState.SERVING else None
+
+    def serving(self) -> Serving:
+        """Return the active runtime.
+
+        Raises:
+            MHSMError: The partition is not serving. The error gives the reason.
+        """
+        if self.runtime and self.state is PartitionState.SERVING:
+            return self.runtime
+        raise self.refusal()
+
+    def serving_or_unconfirmed(self) -> Serving:
+        """Return the active runtime, even if the pool's download is not confirmed yet.
+
+        Raises:
+            MHSMError: The partition is not serving for another reason, which the error gives.
+        """
+        serving = self.holding_keys()
+        return serving if serving and self.unconfirmed else self.serving()
+
+    def refusal(self) -> MHSMError:
+        """Return the typed error that explains why the partition is not serving."""
+        match self.state:
+            case PartitionState.PROVISIONED if self.unconfirmed:
+                cause = Cause.DOWNLOADED_OVER_REST
+                return NotActivated(f"the pool is not active: {cause.value}", cause=cause.name)
+            case PartitionState.PROVISIONED:
+                return NotActivated("the pool is not active: download its security domain first")
+            case PartitionState.LOCKED if self.locked_cause is Cause.NOBODY_HOLDS_KEYS:
+                return PoolLocked("the pool is locked: a quorum of officers must unlock it")
+            case PartitionState.LOCKED:
+                return PoolLocked(
+                    "this partition is locked: the partitions that hold the pool's keys refuse to share them"
+                )
+            case PartitionState.QUARANTINED:
+                return PartitionQuarantined(f"this partition is quarantined: {self.detail}")
+            case PartitionState.DRAINED:
+                return PartitionDrained("this partition is drained; use another partition")
+            case _:
+                return PartitionStarting("this partition is starting")
+
+
+@dataclass(frozen=True, slots=True)
+class StoreUnreachable:
+    """No store member responded to a read of the header."""
+
+
+@dataclass(frozen=True, slots=True)
+class HeaderRead:
+    """The store returned this unverified header, or None because the pool was never activated."""
+
+    header: PoolHeader | None
+
+
+@dataclass(frozen=True, slots=True)
+class KeysNotFound:
+    """Neither the seal nor a peer provided the keys."""
+
+    cause: Cause
+    at: float
+    grace_seconds: float
+    """How long after the first failed search this result makes the partition LOCKED."""
+
+
+@dataclass(frozen=True, slots=True)
+class RuntimeCreated:
+    """The partition has the keys. ``header`` is set if it has just activated the pool."""
+
+    runtime: Serving
+    recovery_path: str
+    header: PoolHeader | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class HeaderApplied:
+    """The replica has applied this header and verified it against the chain."""
+
+    header: PoolHeader
+
+
+@dataclass(frozen=True, slots=True)
+class Quarantined:
+    """The partition must not serve for the rest of this process's life (G6)."""
+
+    reason: str
+
+
+Event = StoreUnreachable | HeaderRead | KeysNotFound | RuntimeCreated | HeaderApplied | Quarantined
+
+
+def transition(status: Status, event: Event) -> Status:
+    """Return the status after an event."""
+    match event:
+        case _ if status.phase is PartitionState.QUARANTINED:
+            pass
+        case Quarantined(reason):
+            status = replace(status, phase=PartitionState.QUARANTINED, detail=reason)
+        case HeaderApplied(header):
+            status = replace(status, header=header)
+        case _ if status.runtime is not None:
+            pass  # an activation or a quorum supplied the keys while a search was in progress
+        case RuntimeCreated(runtime, path, header):
+            header = status.header if header is None else header
+            status = Status(PartitionState.SERVING, header=header, runtime=runtime, recovery_path=path)
+        case StoreUnreachable():
+            status = replace(status, detail="no store member is responding")
+        case HeaderRead(None):
+            detail = "the security domain has not been downloaded yet"
+            status = replace(status, phase=PartitionState.PROVISIONED, detail=detail)
+        case HeaderRead(header) if status.phase is PartitionState.LOCKED:
+            status = replace(status, header=header)
+        case HeaderRead(header):
+            detail = "looking for a peer that holds the pool's keys"
+            status = replace(status, phase=PartitionState.HEALING, detail=detail, header=header)
+        case KeysNotFound(cause, at, grace_seconds):
+            since = at if status.healing_since is None else status.healing_since
+            status = replace(status, healing_since=since)
+            if at - since >= grace_seconds:
+                status = replace(status, phase=PartitionState.LOCKED, detail=cause.value, locked_cause=cause)
+    return status
