@@ -253,6 +253,7 @@ def test_a_download_may_be_repeated_and_replaced_until_its_first_poll(
     made, again = accepted(client, lost), accepted(client.at(1), lost)
     assert made.value == again.value, "the same request, at any partition: the same file"
     assert "SERVING" not in new_pool.states()
+    assert new_pool.states()[:2] == ["PROVISIONED"] * 2, "both hold the keys, and neither serves yet"
     new_pool.await_states(["PROVISIONED"] * 3)  # the third partition may still be taking the keys
     with new_pool.client() as user, pytest.raises(Exception, match="not active"):
         user.create_key("early", **EC)
