@@ -7,6 +7,7 @@ import contextlib
 import itertools
 import json
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -16,8 +17,8 @@ from cryptography import x509
 from hsm_pool.cli.certificates.certificate_commands import certificate_group
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.core.certificates import certificate_policy, certificate_policy_fields
-from hsm_pool.partition.core.commands import ChangeCertificate, SetIssuer, StoreCertificate
-from hsm_pool.partition.pki import certificate_files, certificates
+from hsm_pool.partition.core.commands import ChangeCertificate, SetIssuer, StoreCertificate, UpdateVault
+from hsm_pool.partition.pki import certificate_creation, certificate_files, certificates
 from tests.support.rest_client import Reply
 from tests.support.rest_session import RestSession
 from tests.support.running_pool import mhsm
@@ -411,6 +412,53 @@ def test_concurrent_issuer_updates_are_both_kept(web, other, before_commit):
     before_commit(SetIssuer, lambda: other.ok("PATCH", "", nested("attributes.enabled", False), kind))
     issuer = web.ok("PATCH", "", nested("credentials.account_id", "7"), kind)
     assert (issuer["attributes"]["enabled"], issuer["credentials"]) == (False, {"account_id": "7"})
+
+
+def test_deleting_an_issuer_returns_what_was_deleted(web, other, before_commit):
+    kind = "certificates/issuers"
+    web.ok("PUT", "", {"provider": "Test"}, kind)
+    before_commit(UpdateVault, lambda: other.ok("PATCH", "", nested("credentials.account_id", "7"), kind))
+    assert web.ok("DELETE", kind=kind).get("credentials") == {"account_id": "7"}
+
+
+def test_deleting_an_operation_returns_what_was_deleted(web, other, before_commit):
+    x5c = [signed_for(web.create(EXTERNAL)["csr"])]
+    before_commit(ChangeCertificate, lambda: other.ok("POST", "/pending/merge", {"x5c": x5c}))
+    assert web.ok("DELETE", "/pending")["status"] == "completed"
+    assert web.send("GET", "/pending").status == 404
+
+
+def test_a_conflict_does_not_generate_a_second_key(web, other, before_commit, monkeypatch):
+    web.create()
+    generate, calls = certificate_creation.new_material, []
+    monkeypatch.setattr(
+        certificate_creation, "new_material", lambda *args: calls.append(1) or generate(*args)
+    )
+    before_commit(
+        StoreCertificate, lambda: other.ok("PATCH", "/policy", nested("x509_props.subject", "CN=new"))
+    )
+    web.ok("POST", "/create", {})
+    assert (web.x509.subject.rfc4514_string(), len(calls)) == ("CN=new", 1)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("kind", "method", "suffix", "body"),
+    [
+        ("certificates", "POST", "/create", {"policy": BASE}),
+        ("keys", "POST", "/create", {"kty": "EC"}),
+        ("secrets", "PUT", "", {"value": "v"}),
+    ],
+)
+def test_eight_concurrent_writers_each_add_a_version(api_pool, web, kind, method, suffix, body):
+    def write(number: int) -> None:
+        name = web.name.upper() if number % 2 else web.name
+        with contextlib.closing(RestSession(api_pool, "owner")) as own:
+            own.ok(method, f"/{kind}/{name}{suffix}", body, vault="kv1")
+
+    with ThreadPoolExecutor(8) as threads:
+        list(threads.map(write, range(8)))
+    assert len(web.ok("GET", "/versions", kind=kind)["value"]) == 8
 
 
 @pytest.mark.parametrize("api", ["REST", "gRPC"])

@@ -16,7 +16,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from hsm_pool import limits
 from hsm_pool.errors import KeyChanged, MHSMError
-from hsm_pool.partition.core import dispatch, idempotency
+from hsm_pool.partition.core import dispatch, idempotency, read_sets
 from hsm_pool.partition.core.commands import (
     Command,
     CreateKeyVersion,
@@ -259,14 +259,12 @@ class CoreMachine(RuleBasedStateMachine):
         command = self.rotation(key)
         self.both(command, lambda: self.reference.rotate(key, command.version_id, self.now_ms))
 
-    def rotation(self, key: str, replaces: str = "") -> RotateKey:
+    def rotation(self, key: str) -> RotateKey:
         self.made += 1
         version_id = f"{self.made:032x}"
         sealed = SealedMaterial(1, version_id[:12].encode(), b"sealed")
         called = self.reference.called(key)
-        return RotateKey(
-            self.now_ms, called, version_id, KeyType.OCT, Curve.NONE, 128, b"", sealed, replaces=replaces
-        )
+        return RotateKey(self.now_ms, called, version_id, KeyType.OCT, Curve.NONE, 128, b"", sealed)
 
     @rule(holders=st.integers(1, 3), until=st.sampled_from([0, 1, 2, 100]))
     def keep_house(self, holders: int, until: int) -> None:
@@ -276,21 +274,25 @@ class CoreMachine(RuleBasedStateMachine):
         assert position == ""
         assert {action.key_id for action in actions} == self.reference.due(self.now_ms)
         for action in actions[:until]:
-            done = 0
+            done, read_set = 0, {}
+            if isinstance(action, rotation.RotationDue):
+                read = partial(rotation.still_due, key_id=action.key_id, now_ms=self.now_ms)
+                _, read_set = read_sets.capture(self.overlay, read)
             for _ in range(holders):
                 if isinstance(action, rotation.PurgeDue):
                     purge = partial(self.reference.purge, action.key_id, self.now_ms)
-                    done += self.wanted(PurgeDueKey(self.now_ms, action.key_id), purge)
+                    done += self.wanted(PurgeDueKey(self.now_ms, action.key_id), purge, read_set)
                 else:
-                    command = self.rotation(action.key_id, action.newest.version_id)
+                    command = self.rotation(action.key_id)
                     rotate = partial(self.reference.rotate, command.key_id, command.version_id, self.now_ms)
-                    done += self.wanted(command, rotate)
+                    done += self.wanted(command, rotate, read_set)
             assert done == 1, action
         self.commit()
 
-    def wanted(self, command: Command, model: Callable[[], object]) -> bool:
+    def wanted(self, command: Command, model: Callable[[], object], read_set: read_sets.ReadSet) -> bool:
         """Let the core decide something due; the reference follows when it is done."""
         try:
+            read_sets.validate(self.overlay, read_set)
             dispatch.apply(command, Overlay(self.overlay))
         except MHSMError as error:
             assert error.reason in {"KEY_CHANGED", "DELETED_KEY_NOT_FOUND"}

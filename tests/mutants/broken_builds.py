@@ -1904,9 +1904,9 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a due rotation is not compared with the key it was found for",
         "G1",
-        "hsm_pool/partition/core/objects/lifecycle.py",
-        "        command.replaces != newest.version_id\n        or not rotation.rotation_due(key, newest, command.time_ms, pool_limits.versions_max(view, key.key_id))\n",
-        "        False\n",
+        "hsm_pool/partition/core/objects/rotation.py",
+        "(newest := _due_version(view, key, now_ms))",
+        "(newest := view.get(version_name(key_id, key.version_ids[-1])))",
         (f"{_DUE}::test_a_rotation_is_due_at_its_date_and_once",),
     ),
     BrokenBuild(

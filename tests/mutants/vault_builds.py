@@ -83,4 +83,14 @@ BROKEN_BUILDS = (
         "",
         ("tests/integration/test_certificate_requests.py::test_a_pending_key_does_not_become_exportable",),
     ),
+    BrokenBuild(
+        "the committer does not validate the read set",
+        "G1",
+        "hsm_pool/partition/store/committer.py",
+        "read_sets.validate(scratch, mutation.read_set)",
+        "pass",
+        (
+            "tests/integration/test_certificate_requests.py::test_a_cancel_does_not_overwrite_a_completed_merge",
+        ),
+    ),
 )

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from hsm_pool.partition.core import dispatch
+from collections.abc import Callable
+
+from hsm_pool.partition.core import dispatch, read_sets
 from hsm_pool.partition.core.commands import CreateKeyVersion
 from hsm_pool.partition.core.model import Curve, KeyOperation, KeyType, SealedMaterial
+from hsm_pool.partition.core.objects import rotation
 from hsm_pool.partition.core.state import State
 
 MATERIAL = SealedMaterial(1, b"n" * 12, b"c" * 32)
@@ -29,3 +32,14 @@ def run(state: State, command: object) -> object:
     outcome = dispatch.apply(command, state)  # type: ignore[arg-type]
     state.apply(outcome.changes)
     return outcome.reply
+
+
+def begin_due(state: State, key_id: str, now_ms: int) -> Callable[[object], object]:
+    """Read a due key as the background job does; return a function that commits a command on that read."""
+    _, read_set = read_sets.capture(state, lambda view: rotation.still_due(view, key_id, now_ms))
+
+    def commit(command: object) -> object:
+        read_sets.validate(state, read_set)
+        return run(state, command)
+
+    return commit

@@ -7,7 +7,7 @@ from typing import Any, cast
 
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.partition.audit.record import Operation
-from hsm_pool.partition.core import dispatch
+from hsm_pool.partition.core import dispatch, read_sets
 from hsm_pool.partition.core.commands import Command, CreateRoleAssignment
 from hsm_pool.partition.core.model import KeyOperation, KeyReleasePolicy, KeyVersionRecord, RoleAssignment
 from hsm_pool.partition.core.state import Overlay
@@ -49,6 +49,7 @@ class Served:
     def submit(self, mutation: Mutation, until: Deadline) -> bytes:
         """Stand for the committer."""
         del until
+        read_sets.validate(self.replica.snapshot.state, mutation.read_set)
         return mutation.encode_reply(self.do(mutation.command))
 
     def hold(

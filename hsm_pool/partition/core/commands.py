@@ -117,11 +117,7 @@ class UpdateRotationPolicy:
 
 @dataclass(frozen=True, slots=True)
 class RotateKey:
-    """Adds a version with new key material of the same type and size as the latest version.
-
-    ``replaces`` is "" for an on-demand rotation. For a scheduled rotation it is the version that was found
-    due. The schedule is checked again at commit, and the command is rejected if a newer version exists.
-    """
+    """Adds a version with new key material of the same type and size as the latest version."""
 
     time_ms: int
     key_id: str
@@ -131,7 +127,6 @@ class RotateKey:
     size_bits: int
     public_key_der: bytes
     sealed_material: SealedMaterial
-    replaces: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -339,8 +334,6 @@ class ChangeExternalKeyManager:
 
     connection: ExternalKeyManagerRecord | None
     must_exist: bool
-    made_from: ExternalKeyManagerRecord | None = None
-    """The connection that a partial update was merged with; the command fails if it has changed since."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -374,8 +367,6 @@ class UpdateVault:
     """Replace the issuers with the same names. An empty string deletes the issuer."""
     replace_policies: bool = False
     """Whether to remove all access policies that are not in ``policies``."""
-    made_from: VaultRecord | None = None
-    """The record that this update was based on. The command is rejected if it has changed since."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -416,14 +407,7 @@ class StoreCertificate:
     versions: tuple[KeyVersionRecord, ...]
     """The certificate version, followed by its key and secret versions if it has been issued."""
     certificate: CertificateRecord
-    completes: str = ""
-    """The request id of the pending operation that this version completes."""
-    replaces: str = ""
-    """For auto-renewal: the version that was found due. This is checked again at commit."""
-    keeps_policy: bool = False
-    """Whether to keep the stored policy, which may have changed while the version was being created."""
-    policy_before: str = ""
-    """The stored policy that the version depends on: rejected if its key properties have changed since."""
+    """The new policy and operation. A pending operation is completed if this has the same request id."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -433,11 +417,9 @@ class ChangeCertificate:
     time_ms: int
     key_id: str
     policy: str | None = None
-    policy_before: str = ""
-    """The policy that this update was based on. The command is rejected if it has changed since."""
     operation: PendingCertificate | None = None
     forget: bool = False
-    """Whether to delete the operation instead of updating it."""
+    """Whether to delete the operation instead of updating it. The reply then shows what was deleted."""
 
 
 @dataclass(frozen=True, slots=True)

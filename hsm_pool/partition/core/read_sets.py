@@ -2,14 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from typing import TypeVar
 
 from hsm_pool.errors import KeyChanged
 from hsm_pool.partition.core.model import Record, RecordName
-from hsm_pool.partition.core.state import View
+from hsm_pool.partition.core.state import Overlay, View
 
+T = TypeVar("T")
 ReadSet = Mapping[RecordName, Record | None]
 """The records that were read, by name. None stands for a record that did not exist."""
+
+
+def capture(view: View, read: Callable[[View], T]) -> tuple[T, ReadSet]:
+    """Run a read, and return its result with the records that it looked up by name."""
+    tracked = Overlay(view)
+    value = read(tracked)
+    return value, {name: view.get(name) for name in tracked.reads}
 
 
 def validate(view: View, read_set: ReadSet) -> None:

@@ -144,27 +144,18 @@ def new_material(generator: KeyGenerator, policy: CertificatePolicy, timeout_sec
     return generator.generate(props.key_type, props.curve, size_bits, timeout_seconds=timeout_seconds)
 
 
-def next_material(
-    keys: PoolKeys,
-    generator: KeyGenerator,
-    policy: CertificatePolicy,
-    before: Sequence[KeyVersionRecord],
-    timeout_seconds: float,
-) -> KeyMaterial:
-    """Return the key for the next version: the previous key if the policy reuses it, or a new one.
+def reusable_material(
+    keys: PoolKeys, policy: CertificatePolicy, before: Sequence[KeyVersionRecord]
+) -> KeyMaterial | None:
+    """Return the previous version's key if the policy reuses it, or None if a new key is needed.
 
     The policy may have changed. The previous key is not reused if its type or size differs, if it was not
     exportable and now would be, or if it is a software key and the policy requires an HSM key.
 
     Args:
         keys: The pool's encryption keys.
-        generator: Generates a new key if needed.
         policy: The policy of the next version.
         before: The key and secret records of the previous version, if there is one.
-        timeout_seconds: The timeout for key generation.
-
-    Raises:
-        Overloaded: Key generation timed out.
     """
     props = policy.key_props
     if props.reuse_key and len(before) == 2:
@@ -177,7 +168,7 @@ def next_material(
         weaker = props.hsm and key.software
         if same_kind and not weaker and (not props.exportable or _includes_private_key(keys, secret)):
             return material_of(keys, key)
-    return new_material(generator, policy, timeout_seconds)
+    return None
 
 
 def _includes_private_key(keys: PoolKeys, secret: KeyVersionRecord) -> bool:
@@ -238,7 +229,7 @@ def renewal(
     policy = certificate_policy.of_json(key.certificate.policy)
     certificate_issuers.check_issuer(vault, policy.issuer.name)
     x509.check(policy)
-    material = next_material(keys, generator, policy, before, timeout_seconds)
+    material = reusable_material(keys, policy, before) or new_material(generator, policy, timeout_seconds)
     new = NewCertificate(
         key.key_id,
         policy,
@@ -251,7 +242,4 @@ def renewal(
     )
     operation = PendingCertificate(uuid.uuid4().hex, new.version_id, certificates.COMPLETED)
     shared = replace(key.certificate, pending=operation)
-    records = versions(keys, new, now_ms)
-    return StoreCertificate(
-        now_ms, records, shared, replaces=newest.version_id, keeps_policy=True, policy_before=shared.policy
-    )
+    return StoreCertificate(now_ms, versions(keys, new, now_ms), shared)

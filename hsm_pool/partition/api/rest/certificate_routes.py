@@ -22,6 +22,7 @@ from hsm_pool.partition.core.commands import (
     VaultReply,
     VersionReply,
 )
+from hsm_pool.partition.core.model import VaultRecord
 from hsm_pool.partition.core.objects.places import ObjectKind
 from hsm_pool.partition.services.pipeline import values
 from hsm_pool.partition.services.registry import Services
@@ -134,10 +135,7 @@ class CertificateRoutes(ObjectRoutes):
         return Response(self._certificates.change_operation(request.call, self._named(request), mutation))
 
     def _delete_operation(self, request: RestCall) -> Response:
-        before = documents.operation(
-            request, self._certificates.operation(request.call, self._named(request))
-        )
-        mutation = request.mutation(lambda _: before)
+        mutation = request.mutation(self._operation_renderer(request))
         return Response(
             self._certificates.change_operation(request.call, self._named(request), mutation, forget=True)
         )
@@ -164,10 +162,7 @@ class CertificateRoutes(ObjectRoutes):
     # -- contacts and issuers ------------------------------------------------------------
 
     def _contacts(self, request: RestCall) -> Response:
-        found = self._certificates.vault(request.call).contacts
-        if not found:
-            raise CertificateNotFound("Contacts not found", what="Contacts")
-        return Response(documents.contacts(request, found))
+        return Response(_contacts_document(request, self._certificates.vault(request.call)))
 
     def _set_contacts(self, request: RestCall) -> Response:
         given = certificate_issuers.given_contacts(request.members())
@@ -176,10 +171,9 @@ class CertificateRoutes(ObjectRoutes):
         return Response(self._certificates.change_vault(request.call, change, mutation))
 
     def _delete_contacts(self, request: RestCall) -> Response:
-        before = self._contacts(request)
-        change = UpdateVault(request.call.vault, contacts="")
-        mutation = request.mutation(lambda _: before.value or {})
-        return Response(self._certificates.change_vault(request.call, change, mutation))
+        return self._delete_from_vault(
+            request, UpdateVault(request.call.vault, contacts=""), _contacts_document
+        )
 
     def _issuers(self, request: RestCall) -> Response:
         issuers = self._certificates.vault(request.call).issuers
@@ -187,10 +181,7 @@ class CertificateRoutes(ObjectRoutes):
         return request.page("/certificates/issuers", items, "")
 
     def _issuer(self, request: RestCall) -> Response:
-        vault, name = self._certificates.vault(request.call), request.names["name"]
-        if name.lower() not in vault.issuers:
-            raise CertificateNotFound("Issuer not found", what="CertificateIssuer")
-        return Response(documents.issuer(request, vault, name))
+        return Response(_issuer_document(request, self._certificates.vault(request.call)))
 
     def _set_issuer(self, request: RestCall) -> Response:
         return self._store_issuer(request, values.key_id(request.names["name"], "name"), replace=True)
@@ -210,10 +201,36 @@ class CertificateRoutes(ObjectRoutes):
         return Response(self._certificates.change_vault(request.call, change, request.mutation(render)))
 
     def _delete_issuer(self, request: RestCall) -> Response:
-        before = self._issuer(request)
         change = UpdateVault(request.call.vault, issuers={request.names["name"].lower(): ""})
-        self._certificates.change_vault(request.call, change, request.mutation(lambda _: {}))
-        return before
+        return self._delete_from_vault(request, change, _issuer_document)
+
+    def _delete_from_vault(
+        self, request: RestCall, change: UpdateVault, describe: Callable[[RestCall, VaultRecord], Document]
+    ) -> Response:
+        """Delete the contacts or an issuer, and respond with exactly what was deleted."""
+        deleted: Document = {}
+
+        def prepare(vault: VaultRecord) -> UpdateVault:
+            nonlocal deleted
+            deleted = describe(request, vault)
+            return change
+
+        return Response(
+            self._certificates.modify_vault(request.call, prepare, request.mutation(lambda _: deleted))
+        )
 
     def _operation_renderer(self, request: RestCall) -> Callable[[Reply], Document]:
         return lambda reply: documents.operation(request, self._certificates.opened(reply))
+
+
+def _contacts_document(request: RestCall, vault: VaultRecord) -> Document:
+    if not vault.contacts:
+        raise CertificateNotFound("Contacts not found", what="Contacts")
+    return documents.contacts(request, vault.contacts)
+
+
+def _issuer_document(request: RestCall, vault: VaultRecord) -> Document:
+    name = request.names["name"]
+    if name.lower() not in vault.issuers:
+        raise CertificateNotFound("Issuer not found", what="CertificateIssuer")
+    return documents.issuer(request, vault, name)

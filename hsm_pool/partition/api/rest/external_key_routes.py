@@ -16,7 +16,6 @@ from hsm_pool.partition.api.rest import restrictions
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
 from hsm_pool.partition.core.model import ExternalKeyManagerRecord
 from hsm_pool.partition.services.keys.external.external_keys import Connection
-from hsm_pool.partition.services.pipeline.mutations import retry_on_conflict
 from hsm_pool.partition.services.registry import Services
 
 _SERVICE: Final = "/mhsm.external_keys.v1.ExternalKeyManagerService/"
@@ -46,20 +45,17 @@ class ExternalKeyRoutes:
 
     def _create(self, request: RestCall) -> Response:
         connection = _connection(request.members(restrictions.EKM_CONNECTION))
-        return Response(_document(self._external_keys.connect(request.call, connection, anew=True)))
+        return Response(_document(self._external_keys.connect(request.call, connection)))
 
     def _update(self, request: RestCall) -> Response:
         """Change the fields that the request has; an empty string removes an optional one."""
         given = request.members(restrictions.EKM_CONNECTION)
         _connection(given)  # a malformed request is rejected before any state is read
 
-        def update() -> Response:
-            before = self._external_keys.connection(request.call)
-            connection = _connection(JsonFields({**_document(before), **given.value}))
-            changed = self._external_keys.connect(request.call, connection, anew=False, made_from=before)
-            return Response(_document(changed))
+        def merge(stored: ExternalKeyManagerRecord) -> Connection:
+            return _connection(JsonFields({**_document(stored), **given.value}))
 
-        return retry_on_conflict(update)
+        return Response(_document(self._external_keys.update_connection(request.call, merge)))
 
     def _delete(self, request: RestCall) -> Response:
         return Response(_document(self._external_keys.disconnect(request.call)))

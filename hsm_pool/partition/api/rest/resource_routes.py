@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
 from typing import Any, Final
 
 from hsm_pool.common import azure_subscription
@@ -20,9 +19,8 @@ from hsm_pool.partition.api.rest.call import Response, RestCall, Route
 from hsm_pool.partition.api.rest.resource_roles import ResourceRoleRoutes
 from hsm_pool.partition.core.commands import Networks, Reply, VaultReply
 from hsm_pool.partition.core.model import VaultRecord
-from hsm_pool.partition.services.pipeline.mutations import retry_on_conflict
 from hsm_pool.partition.services.registry import Services
-from hsm_pool.partition.services.vaults.vaults import NewVault, VaultChange
+from hsm_pool.partition.services.vaults.vaults import NewVault, Recovery, VaultChange
 
 _VAULTS: Final = "/mhsm.vaults.v1.VaultService/"
 _TENANT: Final = "/mhsm.resources.v1.ResourceManager/ListSubscriptions"
@@ -140,10 +138,7 @@ class ResourceRoutes:
         return Response({"nameAvailable": False, "reason": "AlreadyExists", "message": message})
 
     def _load_vault(self, request: RestCall, *, deleted: bool = False) -> VaultRecord:
-        found = self._vaults.get(request.call, request.names["name"]).vault
-        if found.deleted != deleted:
-            raise VaultNotFound(f"{'soft-deleted ' * deleted}vault {found.name} was not found")
-        return found
+        return _require(request, self._vaults.get(request.call, request.names["name"]).vault, deleted=deleted)
 
     def _get(self, request: RestCall) -> Response:
         return Response(self._document(request, self._load_vault(request)))
@@ -153,22 +148,20 @@ class ResourceRoutes:
 
     def _put(self, request: RestCall) -> Response:
         """Create or recover a vault, or replace the settings of an existing one."""
-        body, name, mutation = (
-            request.members(restrictions.VAULT),
-            request.names["name"],
-            self._mutation(request),
-        )
-        properties = body.members("properties")
+        body, name = request.members(restrictions.VAULT), request.names["name"]
+        mutation, properties = self._mutation(request), body.members("properties")
         vault_restrictions.check_request(properties, properties)
-        if properties.text("createMode").lower() == "recover":
-            vault_restrictions.check_recovery(properties, self._load_vault(request, deleted=True))
-            return Response(self._vaults.recover(request.call, name, mutation))
-        change = _replacement(request, body)
-        try:
-            found = self._load_vault(request)
-        except VaultNotFound:
+
+        def decide(stored: VaultRecord | None) -> NewVault | VaultChange | Recovery:
+            if properties.text("createMode").lower() == "recover":
+                vault_restrictions.check_recovery(properties, _require(request, stored, deleted=True))
+                return Recovery()
+            change = _replacement(request, body)
+            if stored and not stored.deleted:
+                vault_restrictions.check_update(properties, stored)
+                return change
             role_based = documents.role_based(request, properties)
-            new = NewVault(
+            return NewVault(
                 name,
                 properties.number("softDeleteRetentionInDays"),
                 change.purge_protection or False,
@@ -180,9 +173,8 @@ class ResourceRoutes:
                 change.resource or "",
                 verbatim_policies=True,
             )
-            return Response(self._vaults.create(request.call, new, mutation))
-        vault_restrictions.check_update(properties, found)
-        return Response(self._vaults.update(request.call, name, change, mutation))
+
+        return Response(self._vaults.modify(request.call, name, decide, mutation))
 
     def _patch(self, request: RestCall) -> Response:
         """Update only the fields that the request contains."""
@@ -213,14 +205,13 @@ class ResourceRoutes:
         return self._change(request, change)
 
     def _change(self, request: RestCall, change: Callable[[VaultRecord], VaultChange]) -> Response:
-        """Apply a read-modify-write change to a vault, and retry if another request changed it first."""
-
-        def attempt() -> Response:
-            found = self._load_vault(request)
-            update = replace(change(found), made_from=found)
-            return Response(self._vaults.update(request.call, found.name, update, self._mutation(request)))
-
-        return retry_on_conflict(attempt)
+        """Update an existing vault with a change that is built from its stored record."""
+        name, mutation = request.names["name"], self._mutation(request)
+        return Response(
+            self._vaults.modify(
+                request.call, name, lambda stored: change(_require(request, stored)), mutation
+            )
+        )
 
     def _delete(self, request: RestCall) -> Response:
         self._vaults.delete(request.call, request.names["name"], request.mutation(lambda _: {}))
@@ -239,6 +230,15 @@ class ResourceRoutes:
             return self._document(request, reply.vault) if reply.vault else {}
 
         return request.mutation(render)
+
+
+def _require(request: RestCall, stored: VaultRecord | None, *, deleted: bool = False) -> VaultRecord:
+    """Return the request's vault if it exists and is soft-deleted or not, as required."""
+    if stored is None:
+        raise VaultNotFound(f"there is no vault {request.names['name'].lower()}")
+    if stored.deleted != deleted:
+        raise VaultNotFound(f"{'soft-deleted ' * deleted}vault {stored.name} was not found")
+    return stored
 
 
 def _replacement(request: RestCall, body: JsonFields) -> VaultChange:

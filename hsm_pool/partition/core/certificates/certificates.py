@@ -10,20 +10,20 @@ from __future__ import annotations
 import json
 from dataclasses import replace
 
-from hsm_pool.errors import CertificateInProgress, CertificateNotFound, InvalidField, KeyChanged, KeyExists
-from hsm_pool.partition.core.certificates import certificate_issuers
+from hsm_pool.errors import CertificateInProgress, CertificateNotFound, KeyChanged, KeyExists
 from hsm_pool.partition.core.cluster import restore
 from hsm_pool.partition.core.commands import CertificateReply, ChangeCertificate, StoreCertificate
 from hsm_pool.partition.core.model import (
     CertificateRecord,
     KeyRecord,
     KeyVersionRecord,
+    PendingCertificate,
     Record,
     RecordName,
     key_name,
     version_name,
 )
-from hsm_pool.partition.core.objects import key_names, places, pool_limits, rotation, vaults
+from hsm_pool.partition.core.objects import key_names, places, pool_limits, vaults
 from hsm_pool.partition.core.objects.places import ObjectKind
 from hsm_pool.partition.core.state import Changes, View
 
@@ -58,6 +58,29 @@ def has_come(version: KeyVersionRecord) -> bool:
     return version.expires_ms != 0
 
 
+def operation_of(
+    view: View, key: KeyRecord, request_id: str = ""
+) -> tuple[PendingCertificate, KeyVersionRecord]:
+    """Return a certificate's latest operation and its version, or the latest version if that is gone.
+
+    Raises:
+        CertificateNotFound: The certificate has no operation, or its id is not the given ``request_id``.
+    """
+    pending = key.certificate.pending if key.certificate else None
+    if pending is None or request_id not in {"", pending.request_id}:
+        raise no_operation(key.key_id)
+    version = view.get(version_name(key.key_id, pending.version_id))
+    version = version or view.get(version_name(key.key_id, key.version_ids[-1]))
+    assert isinstance(version, KeyVersionRecord)
+    return pending, version
+
+
+def no_operation(key_id: str) -> CertificateNotFound:
+    """Build Azure's error for a certificate that has no matching operation."""
+    name = places.name_of(key_id)
+    return CertificateNotFound(f"Pending Certificate not found: {name}", what="PendingCertificate")
+
+
 def apply(command: StoreCertificate | ChangeCertificate, view: View) -> tuple[CertificateReply, Changes]:
     """Validate a certificate command and return its reply and record changes.
 
@@ -75,8 +98,6 @@ def _store(command: StoreCertificate, view: View) -> tuple[CertificateReply, Cha
     retention = vaults.retention_of(view, version.key_id)
     key = key_names.find(view, version.key_id)
     if key is None:
-        if command.replaces or command.completes or command.policy_before:
-            raise KeyChanged(f"{places.called(version.key_id)} no longer exists")
         for kind in (ObjectKind.KEY, ObjectKind.SECRET):
             other = key_names.find(view, places.linked(version.key_id, kind))
             if other is not None:
@@ -84,8 +105,7 @@ def _store(command: StoreCertificate, view: View) -> tuple[CertificateReply, Cha
                 raise KeyExists(f"the name is already used by {places.called(other.key_id)}", state=state)
         pool_limits.check_keys(view, 3, version.key_id)
         key = KeyRecord(version.key_id, ())
-    _check(command, key, view)
-    _check_basis(command, key, view)
+    _check(command, key)
     changes: dict[RecordName, Record | None] = {}
     newest = view.get(version_name(key.key_id, key.version_ids[-1])) if key.version_ids else None
     if isinstance(newest, KeyVersionRecord) and not has_come(newest):
@@ -93,10 +113,7 @@ def _store(command: StoreCertificate, view: View) -> tuple[CertificateReply, Cha
         key = replace(key, version_ids=())
     if has_come(version) or not key.version_ids:
         key = replace(key, version_ids=(*key.version_ids, version.version_id))
-    shared = command.certificate
-    if command.keeps_policy and key.certificate:
-        shared = replace(key.certificate, pending=shared.pending)
-    key = replace(key, certificate=shared)
+    key = replace(key, certificate=command.certificate)
     changes[key_name(key.key_id)] = key
     changes[version_name(version.key_id, version.version_id)] = version
     for part in linked:
@@ -109,12 +126,12 @@ def _store(command: StoreCertificate, view: View) -> tuple[CertificateReply, Cha
     return CertificateReply(key, version, retention), changes
 
 
-def _check(command: StoreCertificate, key: KeyRecord, view: View) -> None:
+def _check(command: StoreCertificate, key: KeyRecord) -> None:
     """Check that a version may be stored now.
 
     Raises:
         KeyExists: The certificate is soft-deleted.
-        KeyChanged: The stored name differs in case, or the request or renewal is no longer current.
+        KeyChanged: The stored name differs in case.
         CertificateInProgress: Another certificate operation is pending.
     """
     if key.deleted:
@@ -122,38 +139,12 @@ def _check(command: StoreCertificate, key: KeyRecord, view: View) -> None:
     if key.key_id != command.versions[0].key_id:
         raise KeyChanged(f"the certificate's stored name is {places.name_of(key.key_id)}: try again")
     pending = key.certificate.pending if key.certificate else None
-    waits = pending is not None and pending.waits
-    if command.completes:
-        if not waits or pending is None or pending.request_id != command.completes:
-            raise KeyChanged("the certificate operation is no longer pending")
-    elif waits:
+    operation = command.certificate.pending
+    if pending and pending.waits and not (operation and operation.request_id == pending.request_id):
         raise CertificateInProgress(
             "A new key vault certificate can not be created or imported while a pending key vault "
             "certificate's status is inProgress."
         )
-    if command.replaces:
-        newest = view.get(version_name(key.key_id, key.version_ids[-1]))
-        if key.version_ids[-1] != command.replaces or not (
-            isinstance(newest, KeyVersionRecord) and rotation.renewal_due(key, newest, command.time_ms)
-        ):
-            raise KeyChanged(f"the renewal of {places.called(key.key_id)} is no longer due")
-
-
-def _check_basis(command: StoreCertificate, key: KeyRecord, view: View) -> None:
-    """Check again what was read before the key was generated, which can take seconds.
-
-    Raises:
-        KeyChanged: The key properties of the policy have changed.
-        InvalidField: The issuer has been disabled or deleted.
-    """
-    stored = key.certificate.policy if key.certificate else ""
-    if command.policy_before and _key_props(command.policy_before) != _key_props(stored):
-        raise KeyChanged(
-            f"the policy of {places.called(key.key_id)} was changed by another request: try again"
-        )
-    if command.certificate.pending and not command.completes:
-        vault = vaults.vault(view, places.vault_of(key.key_id))
-        certificate_issuers.check_issuer(vault, json.loads(command.certificate.policy)["issuer"]["name"])
 
 
 def _key_props(policy: str) -> dict[str, object]:
@@ -180,21 +171,11 @@ def _change(command: ChangeCertificate, view: View) -> tuple[CertificateReply, C
         raise CertificateNotFound(f"{places.called(command.key_id)} does not exist")
     record, changes = key.certificate, dict[RecordName, Record | None]()
     if command.policy is not None:
-        if command.policy_before not in {"", record.policy}:
-            raise KeyChanged(
-                f"the policy of {places.called(key.key_id)} was changed by another request: try again"
-            )
         _check_pending_key(record, command.policy)
         updated_ms = max(command.time_ms, record.policy_created_ms)
         record = replace(record, policy=command.policy, policy_updated_ms=updated_ms)
     if command.operation is not None:
-        pending = record.pending
-        if pending is None or pending.request_id != command.operation.request_id:
-            raise KeyChanged("the certificate operation was replaced or deleted by another request")
-        if not command.forget and not pending.waits:
-            raise InvalidField(
-                "the certificate operation has already finished", field="cancellation_requested"
-            )
+        pending, _ = operation_of(view, key)
         ended = command.forget or not command.operation.waits
         if pending.waits and ended and pending.version_id not in key.version_ids:
             changes[version_name(key.key_id, pending.version_id)] = None
@@ -203,9 +184,12 @@ def _change(command: ChangeCertificate, view: View) -> tuple[CertificateReply, C
     changes[key_name(key.key_id)] = changed
     if command.policy is not None:
         pool_limits.check_bytes(view, changes)
+    retention = vaults.retention_of(view, key.key_id)
+    if command.forget:
+        return CertificateReply(key, operation_of(view, key)[1], retention), changes
     version = view.get(version_name(key.key_id, key.version_ids[-1]))
     assert isinstance(version, KeyVersionRecord)
-    return CertificateReply(changed, version, vaults.retention_of(view, key.key_id)), changes
+    return CertificateReply(changed, version, retention), changes
 
 
 def shared(record: CertificateRecord | None, policy: str, time_ms: int) -> CertificateRecord:

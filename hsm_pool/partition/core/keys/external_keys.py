@@ -15,7 +15,6 @@ from hsm_pool.errors import (
     ExternalKeyManagerExists,
     ExternalKeyManagerMissing,
     InvalidField,
-    KeyChanged,
     OperationNotPermitted,
 )
 from hsm_pool.partition.core.commands import ChangeExternalKeyManager, ExternalKeyManagerReply
@@ -73,8 +72,6 @@ def apply(command: ChangeExternalKeyManager, view: View) -> tuple[ExternalKeyMan
         assert command.connection
         return ExternalKeyManagerReply(command.connection), {EXTERNAL_KEY_MANAGER: command.connection}
     before = connection(view)
-    if command.made_from is not None and command.made_from != before:
-        raise KeyChanged("the connection was changed by another request: try again")
     if command.connection is None:
         return ExternalKeyManagerReply(before), {EXTERNAL_KEY_MANAGER: None}
     # Keep the same client CA, which the external key manager already trusts.

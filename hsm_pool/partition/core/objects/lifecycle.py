@@ -401,15 +401,10 @@ def _update_rotation_policy(command: UpdateRotationPolicy, view: View) -> tuple[
 
 
 def _rotate(command: RotateKey, view: View) -> tuple[Reply, Changes]:
-    """Add a version like the latest. A scheduled rotation is rechecked, so it never happens twice."""
+    """Add a version like the latest, whose type and size the new material must have."""
     newest = rotatable_version(view, command.key_id)
     key = active_key(view, command.key_id)
     _check_sealed_for(key, command)
-    if command.replaces and (
-        command.replaces != newest.version_id
-        or not rotation.rotation_due(key, newest, command.time_ms, pool_limits.versions_max(view, key.key_id))
-    ):
-        raise KeyChanged(f"the rotation of {places.called(key.key_id)} is no longer due")
     if (newest.key_type, newest.curve, newest.size_bits) != (
         command.key_type,
         command.curve,

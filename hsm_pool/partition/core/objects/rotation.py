@@ -1,8 +1,8 @@
 """Pure logic for scheduled key work: rotation policies, automatic rotation and automatic purge.
 
 Source: Azure Managed HSM, key rotation and soft delete. A policy has at most one trigger: the age of the
-latest version, or a time before it expires. :func:`due_work` finds the work that is due. The resulting
-commands check again at commit, so the work is never done twice, even if two partitions run housekeeping or
+latest version, or a time before it expires. :func:`due_work` finds the work that is due. The transaction that
+does it reads :func:`still_due`, so the work is never done twice, even if two partitions run housekeeping or
 one fails partway (guarantee G1).
 
 Azure does not define the length of a month. Here a year is 365 days and a month is 30.
@@ -17,7 +17,7 @@ from functools import lru_cache
 from typing import Final
 
 from hsm_pool import limits
-from hsm_pool.errors import InvalidField
+from hsm_pool.errors import InvalidField, KeyChanged
 from hsm_pool.partition.core.certificates import certificate_policy
 from hsm_pool.partition.core.certificates.certificate_policy import CertificatePolicy
 from hsm_pool.partition.core.model import (
@@ -32,7 +32,7 @@ from hsm_pool.partition.core.model import (
     version_name,
 )
 from hsm_pool.partition.core.objects import places, pool_limits
-from hsm_pool.partition.core.state import State
+from hsm_pool.partition.core.state import State, View
 
 DAY_MS: Final = 24 * 3600 * 1000
 _DURATION = re.compile(r"P(?:([0-9]{1,5})Y)?(?:([0-9]{1,5})M)?(?:([0-9]{1,5})W)?(?:([0-9]{1,5})D)?")
@@ -169,10 +169,28 @@ def purge_due(key: KeyRecord, now_ms: int) -> bool:
     return key.deleted and now_ms >= key.scheduled_purge_time_ms
 
 
-def _vault_deleted(state: State, key_id: str) -> bool:
-    """Return whether a key is in a soft-deleted vault, where rotation waits until the vault is recovered."""
-    vault = state.get(vault_name(places.vault_of(key_id)))
-    return isinstance(vault, VaultRecord) and vault.deleted
+def _due_version(view: View, key: KeyRecord, now_ms: int) -> KeyVersionRecord | None:
+    """Return the latest version if it is due for rotation or renewal. Nothing in a deleted vault is due."""
+    newest = view.get(version_name(key.key_id, key.version_ids[-1]))
+    if not isinstance(newest, KeyVersionRecord) or not (
+        rotation_due(key, newest, now_ms, pool_limits.versions_max(view, key.key_id))
+        or renewal_due(key, newest, now_ms)
+    ):
+        return None
+    vault = view.get(vault_name(places.vault_of(key.key_id)))
+    return None if isinstance(vault, VaultRecord) and vault.deleted else newest
+
+
+def still_due(view: View, key_id: str, now_ms: int) -> tuple[KeyRecord, KeyVersionRecord]:
+    """Return a key or certificate that :func:`due_work` found, with its latest version.
+
+    Raises:
+        KeyChanged: It is no longer due for rotation or renewal.
+    """
+    key = view.get(key_name(key_id))
+    if isinstance(key, KeyRecord) and (newest := _due_version(view, key, now_ms)):
+        return key, newest
+    raise KeyChanged(f"{places.called(key_id)} is no longer due for a new version")
 
 
 def due_work(state: State, now_ms: int, after: str = "") -> tuple[list[DueAction], str]:
@@ -196,17 +214,9 @@ def due_work(state: State, now_ms: int, after: str = "") -> tuple[list[DueAction
         key = state.get(key_name(key_id))
         if not isinstance(key, KeyRecord):
             continue
-        newest = state.get(version_name(key_id, key.version_ids[-1]))
         if purge_due(key, now_ms):
             actions.append(PurgeDue(key_id))
-        elif (
-            isinstance(newest, KeyVersionRecord)
-            and (
-                rotation_due(key, newest, now_ms, pool_limits.versions_max(state, key_id))
-                or renewal_due(key, newest, now_ms)
-            )
-            and not _vault_deleted(state, key_id)
-        ):
+        elif newest := _due_version(state, key, now_ms):
             actions.append(RotationDue(key_id, newest))
         if len(actions) == limits.DUE_ACTIONS_PER_PASS:
             return actions, key_id

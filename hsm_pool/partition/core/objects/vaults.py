@@ -13,7 +13,6 @@ from hsm_pool import limits
 from hsm_pool.errors import (
     CertificateNotFound,
     InvalidField,
-    KeyChanged,
     LimitExceeded,
     PurgeProtected,
     VaultExists,
@@ -194,13 +193,10 @@ def _create(command: CreateVault, view: View) -> tuple[VaultReply, Changes]:
 
 def _update(command: UpdateVault, view: View) -> tuple[VaultReply, Changes]:
     found = vault(view, command.name)
-    if command.made_from is not None and command.made_from != found:
-        raise KeyChanged(f"vault {found.name} was changed by another request: try again")
     given = {
         name: value
         for name in UpdateVault.__slots__
-        if name not in {"name", "replace_policies", "made_from"}
-        and (value := getattr(command, name)) is not None
+        if name not in {"name", "replace_policies"} and (value := getattr(command, name)) is not None
     }
     if found.purge_protection:
         given["purge_protection"] = True

@@ -1,14 +1,15 @@
 """Scheduled work: purges keys whose retention period has ended and applies rotation policies (G1).
 
-The partition with the housekeeping role examines a bounded number of keys in each pass. The core checks each
-action again at commit time and rejects duplicate or outdated ones, so a rotation happens once and a recovered
-key is never purged. The current time is the one that a majority of the partitions agrees on. Without that
-agreement, nothing is due.
+The partition with the housekeeping role examines a bounded number of keys in each pass. Each action is
+validated again at commit, so a rotation happens once and a recovered key is never purged. The current time is
+the one that a majority of the partitions agrees on. Without that agreement, nothing is due.
 """
 
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
+from typing import TypeVar
 
 import structlog
 
@@ -16,41 +17,39 @@ from hsm_pool import limits
 from hsm_pool.errors import KeyChanged, LimitExceeded, MHSMError
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core.certificates import certificates
-from hsm_pool.partition.core.commands import PurgeDueKey, RotateKey, StoreCertificate
+from hsm_pool.partition.core.commands import Command, PurgeDueKey, RotateKey
 from hsm_pool.partition.core.model import (
     KeyRecord,
     KeyVersionRecord,
     VaultRecord,
-    key_name,
-    vault_name,
 )
 from hsm_pool.partition.core.objects import places, vaults
 from hsm_pool.partition.core.objects import rotation as core_rotation
 from hsm_pool.partition.core.objects.places import ObjectKind
 from hsm_pool.partition.core.objects.rotation import DueAction, PurgeDue
+from hsm_pool.partition.core.state import View
 from hsm_pool.partition.crypto.key_generation import KeyGenerator
 from hsm_pool.partition.deadline import Deadline, boot_time
 from hsm_pool.partition.pki import certificate_creation
 from hsm_pool.partition.runtime.jobs.periodic_job import PeriodicJob
+from hsm_pool.partition.store import transactions
 from hsm_pool.partition.store.committer import Committer, Mutation
 from hsm_pool.partition.store.replica import Replica, Stopped
 from hsm_pool.partition.store.sealing import PoolKeys, seal_material
 
+T = TypeVar("T")
 _log = structlog.get_logger()
 _PASS_SECONDS = 1.0
 _ROTATION_SECONDS = 15.0
 """The timeout for generating a key. A later pass retries after a timeout."""
 _SKIP_SECONDS = 3600.0
 """How long to skip keys whose rotation failed or hit a limit, because each attempt wastes a generated key."""
+_Renewable = tuple[VaultRecord, KeyRecord, KeyVersionRecord, list[KeyVersionRecord]]
+"""A certificate's vault, its record, its latest version, and that version's key and secret."""
 
 
 def rotation(
-    keys: PoolKeys,
-    generator: KeyGenerator,
-    newest: KeyVersionRecord,
-    time_ms: int,
-    timeout_seconds: float,
-    replaces: str = "",
+    keys: PoolKeys, generator: KeyGenerator, newest: KeyVersionRecord, time_ms: int, timeout_seconds: float
 ) -> RotateKey:
     """Build the command that rotates a key to a new version of the same kind as ``newest``.
 
@@ -76,7 +75,6 @@ def rotation(
             material.size_bits,
             material.material,
         ),
-        replaces=replaces,
     )
 
 
@@ -130,15 +128,13 @@ class DueWork(PeriodicJob):
         """Run one action and return its outcome: purged, rotated, changed or put_off."""
         try:
             if isinstance(action, PurgeDue):
-                self._submit(PurgeDueKey(now_ms, action.key_id), "KeyPurge")
+                mutation = self._mutation(PurgeDueKey(now_ms, action.key_id), "KeyPurge", action.key_id)
+                self._committer.submit(mutation, Deadline.after(limits.MUTATION_SECONDS_MAX))
                 return "purged"
-            newest = action.newest
             if places.kind_of(action.key_id) is ObjectKind.CERTIFICATE:
-                self._renew(newest, now_ms)
-                return "rotated"
-            keys = self._replica.snapshot.keys
-            command = rotation(keys, self._generator, newest, now_ms, _ROTATION_SECONDS, newest.version_id)
-            self._submit(command, "KeyRotateIfDue", command.version_id)
+                self._renew(action.key_id, now_ms)
+            else:
+                self._rotate(action.key_id, now_ms)
         except KeyChanged:
             return "changed"
         except LimitExceeded:
@@ -162,37 +158,43 @@ class DueWork(PeriodicJob):
             self._skipped.add((action.key_id, action.newest.version_id))
         return "put_off"
 
-    def _renew(self, newest: KeyVersionRecord, now_ms: int) -> None:
-        """Renew a certificate by storing a new version."""
-        state, key_id = self._replica.state, newest.key_id
-        with self._replica.condition:
-            vault, key = state.get(vault_name(places.vault_of(key_id))), state.get(key_name(key_id))
-            before = certificates.linked_versions(state, newest)
-        if not isinstance(vault, VaultRecord) or vault.deleted or not isinstance(key, KeyRecord):
-            return
-        command = certificate_creation.renewal(
-            self._replica.snapshot.keys,
-            self._generator,
-            vault,
-            key,
-            newest,
-            before,
-            now_ms,
-            _ROTATION_SECONDS,
-        )
-        self._submit(command, "CertificateRenew", command.versions[0].version_id, key_id)
+    def _rotate(self, key_id: str, now_ms: int) -> None:
+        """Add a version to a key if its rotation is still due."""
+        commands: dict[str, RotateKey] = {}  # by the version to replace, so that a retry generates no key
 
-    def _submit(
-        self,
-        command: PurgeDueKey | RotateKey | StoreCertificate,
-        name: str,
-        version_id: str = "",
-        key_id: str = "",
-    ) -> None:
-        if not isinstance(command, StoreCertificate):
-            key_id = command.key_id
+        def prepare(newest: KeyVersionRecord) -> Mutation:
+            if newest.version_id not in commands:
+                keys = self._replica.snapshot.keys
+                commands[newest.version_id] = rotation(
+                    keys, self._generator, newest, now_ms, _ROTATION_SECONDS
+                )
+            command = commands[newest.version_id]
+            return self._mutation(command, "KeyRotateIfDue", key_id, command.version_id)
+
+        self._transact(lambda view: core_rotation.still_due(view, key_id, now_ms)[1], prepare)
+
+    def _renew(self, key_id: str, now_ms: int) -> None:
+        """Add a version to a certificate if its renewal is still due."""
+
+        def read(view: View) -> _Renewable:
+            key, newest = core_rotation.still_due(view, key_id, now_ms)
+            vault = vaults.vault(view, places.vault_of(key_id))
+            return vault, key, newest, certificates.linked_versions(view, newest)
+
+        def prepare(found: _Renewable) -> Mutation:
+            keys = self._replica.snapshot.keys
+            command = certificate_creation.renewal(keys, self._generator, *found, now_ms, _ROTATION_SECONDS)
+            return self._mutation(command, "CertificateRenew", key_id, command.versions[0].version_id)
+
+        self._transact(read, prepare)
+
+    def _transact(self, read: Callable[[View], T], prepare: Callable[[T], Mutation]) -> None:
+        deadline = Deadline.after(_ROTATION_SECONDS + limits.MUTATION_SECONDS_MAX)
+        transactions.transact(self._replica, self._committer, read, prepare, deadline)
+
+    def _mutation(self, command: Command, name: str, key_id: str, version_id: str = "") -> Mutation:
+        """Return a mutation that is audited under ``name`` as an operation of this partition."""
         index = self._replica.index
-        identity = f"spiffe://{self._replica.keys.pool_id}/partition/{index}"
+        identity = f"spiffe://{self._replica.snapshot.keys.pool_id}/partition/{index}"
         operation = Operation(name, identity, partition=index, key_name=key_id, key_version=version_id)
-        mutation = Mutation(command, operation=operation)
-        self._committer.submit(mutation, Deadline.after(limits.MUTATION_SECONDS_MAX))
+        return Mutation(command, operation=operation)

@@ -25,7 +25,7 @@ from hsm_pool.partition.core.model import (
     KeyType,
     KeyVersionRecord,
 )
-from hsm_pool.partition.core.objects import key_names, lifecycle
+from hsm_pool.partition.core.objects import lifecycle
 from hsm_pool.partition.core.objects.places import ObjectKind, in_vault
 from hsm_pool.partition.core.state import View
 from hsm_pool.partition.crypto import key_transport
@@ -39,7 +39,6 @@ from hsm_pool.partition.services.pipeline.admission import CallQueues
 from hsm_pool.partition.services.pipeline.call import Call, KeyReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.services.pipeline.operations import Load
-from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import seal_material
 
 A = TypeVar("A")
@@ -173,6 +172,7 @@ class KeyMaking:
         def find(view: View) -> KeyVersionRecord:
             return lifecycle.rotatable_version(view, key.key_id)
 
+        # No read set: the core derives the version from the latest one, and checks its type and size.
         newest = serving.replica.consult(roles.permitted(access, find), call.deadline).value
         with self._generation_slot(call, newest.key_type):
             seconds, generator = max(0.1, call.deadline.remaining()), self._partition.key_generator
@@ -207,24 +207,27 @@ def commit(
     """
     version_id = os.urandom(16).hex()
     call.record.key_version = version_id
-    access = call.access_to_key(new.key)
 
-    def attempt() -> A:
-        command = _command(serving, new, material, operations, version_id, origin)
-        return mutations.commit(serving, call, access, command, request)
+    def read_name(view: View) -> str:
+        # This looks up no record, so concurrent writers of one key do not conflict and can share a batch.
+        names = view.spellings(new.key.key_id)
+        return next(iter(names)) if len(names) == 1 else new.key.key_id
 
-    return mutations.retry_on_conflict(attempt)
+    def prepare(key_id: str) -> CreateKeyVersion:
+        return _command(serving, new, key_id, material, operations, version_id, origin)
+
+    return mutations.transact(serving, call, call.access_to_key(new.key), read_name, prepare, request)
 
 
 def _command(
     serving: Serving,
     new: NewVersion,
+    key_id: str,
     material: KeyMaterial,
     operations: tuple[KeyOperation, ...],
     version_id: str,
     origin: KeyOrigin,
 ) -> CreateKeyVersion:
-    key_id = _stored_name(serving.replica, new.key.key_id)
     kind = material.key_type, material.curve, material.size_bits
     return CreateKeyVersion(
         time_ms=serving.now_ms(),
@@ -249,14 +252,6 @@ def _command(
         software=new.software,
         empty_tags=new.empty_tags,
     )
-
-
-def _stored_name(replica: Replica, key_id: str) -> str:
-    """Return the key's currently stored spelling. The core checks it again at commit."""
-    with replica.condition:
-        found = key_names.spellings(replica.state, key_id)
-    names = [record.key_id for record in found]
-    return names[0] if len(names) == 1 else key_id
 
 
 def imported_material(serving: Serving, call: Call, form: Form, data: bytes) -> KeyMaterial:

@@ -184,24 +184,23 @@ class Keys:
             MHSMError: The command is rejected.
         """
         serving, access = self._partition.serving(), call.access_to_key(key)
-        previous = mutations.answered(serving, call, access, request)
-        if previous is not None:
-            return previous
-        if exportable and not self.get(call, key).version.exportable:
-            raise InvalidField(
-                "exportable cannot be changed after a key is created", field="attributes.exportable"
-            )
-        if change.key_operations:
-
-            def find(view: View) -> KeyVersionRecord:
-                return named_keys.active_version(call, view, key)
-
-            version = serving.replica.consult(roles.permitted(access, find), call.deadline).value
-            algorithms.check_key_operations(version.key_type, version.size_bits, change.key_operations)
         fields = {name: getattr(change, name) for name in KeyChange.__slots__}
-        command = UpdateKeyVersion(serving.now_ms(), key.key_id, key.version_id, **fields)
-        call.record.changed = tuple(name for name, value in fields.items() if value is not None)
-        return mutations.commit(serving, call, access, command, request)
+
+        def read(view: View) -> KeyVersionRecord | None:
+            # Other updates are merged by the core, and must not conflict with each other.
+            return named_keys.active_version(call, view, key) if exportable or change.key_operations else None
+
+        def prepare(version: KeyVersionRecord | None) -> UpdateKeyVersion:
+            if version and exportable and not version.exportable:
+                raise InvalidField(
+                    "exportable cannot be changed after a key is created", field="attributes.exportable"
+                )
+            if version and change.key_operations:
+                algorithms.check_key_operations(version.key_type, version.size_bits, change.key_operations)
+            call.record.changed = tuple(name for name, value in fields.items() if value is not None)
+            return UpdateKeyVersion(serving.now_ms(), key.key_id, key.version_id, **fields)
+
+        return mutations.transact(serving, call, access, read, prepare, request)
 
     def delete(self, call: Call, key: KeyReference, request: Request[A]) -> A:
         """Soft-delete a key.

@@ -1,13 +1,12 @@
-"""Idempotent writes: a retry with the same request id gets the first response."""
+"""Commits the writes of requests. A retry with the same request id gets the first response."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final, Generic, TypeVar
 
-from hsm_pool.errors import KeyChanged, VersionsDiffer
+from hsm_pool.errors import VersionsDiffer
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core import idempotency
 from hsm_pool.partition.core.access import roles
@@ -22,16 +21,14 @@ from hsm_pool.partition.core.commands import (
     RotationPolicyReply,
     VersionReply,
 )
-from hsm_pool.partition.core.model import RequestRecord
 from hsm_pool.partition.core.state import View
 from hsm_pool.partition.runtime.serving import Serving
 from hsm_pool.partition.services.pipeline.call import Call
+from hsm_pool.partition.store import transactions
 from hsm_pool.partition.store.committer import Mutation
 
 A = TypeVar("A")
 T = TypeVar("T")
-_ATTEMPTS_MAX: Final = 5
-"""Maximum attempts when a write conflicts with another."""
 _VAULTS_AND_EXTERNAL_KEYS: Final = 1
 """The minimum record level at which a partition supports vaults and external keys."""
 _CLIENT_DETAILS: Final = 3
@@ -69,15 +66,10 @@ class Request(Generic[A]):
 
 def answered(serving: Serving, call: Call, access: Access, request: Request[A]) -> A | None:
     """Return the stored response if this request is a retry, so that expensive work can be skipped."""
-    key = request.key()
-    if key is None:
+    if request.key() is None:
         return None
-
-    def decide(view: View) -> RequestRecord | None:
-        return idempotency.answered_before(view, key, request.digest)
-
-    found = serving.replica.consult(roles.permitted(access, decide), call.deadline).value
-    return request.first_answer(call.record, found.reply) if found else None
+    stored = serving.replica.consult(_Write(serving, call, access, request).precheck, call.deadline).value
+    return None if stored is None else request.first_answer(call.record, stored)
 
 
 def check_known(serving: Serving, what: str) -> None:
@@ -98,43 +90,77 @@ def stores_client_details(serving: Serving) -> bool:
     return serving.replica.record_level() >= _CLIENT_DETAILS
 
 
-def retry_on_conflict(attempt: Callable[[], T]) -> T:
-    """Run a function that prepares and commits a change, and retry it after a write conflict.
-
-    Raises:
-        KeyChanged: Every attempt conflicted with another write.
-    """
-    for _ in range(_ATTEMPTS_MAX - 1):
-        with suppress(KeyChanged):
-            return attempt()
-    return attempt()
-
-
 def commit(serving: Serving, call: Call, access: Access, command: Command, request: Request[A]) -> A:
-    """Commit a command and return the API response."""
-    rendered: list[tuple[bytes, A]] = []
+    """Commit a command that depends on no earlier read, and return the API response."""
+    write = _Write(serving, call, access, request)
+    return write.response(serving.committer.submit(write.mutation(command), call.deadline))
 
-    def encode(reply: Reply) -> bytes:
+
+def transact(
+    serving: Serving,
+    call: Call,
+    access: Access,
+    read: Callable[[View], T],
+    prepare: Callable[[T], Command],
+    request: Request[A],
+) -> A:
+    """Commit a command that is built from stored records, and return the API response.
+
+    Each attempt authorizes the caller and looks for a stored response before it calls ``read``. See
+    :func:`hsm_pool.partition.store.transactions.transact` for the callbacks and errors.
+    """
+    write = _Write(serving, call, access, request)
+    stored = transactions.transact(
+        serving.replica,
+        serving.committer,
+        read,
+        lambda value: write.mutation(prepare(value)),
+        call.deadline,
+        write.precheck,
+    )
+    return write.response(stored)
+
+
+@dataclass(slots=True)
+class _Write(Generic[A]):
+    """Adds a request's authorization, audit record and response encoding to a command."""
+
+    serving: Serving
+    call: Call
+    access: Access
+    request: Request[A]
+    _rendered: tuple[bytes, A] | None = None
+
+    def precheck(self, view: View) -> bytes | None:
+        """Authorize the caller, and return the stored response if the request is a retry."""
+        roles.check(view, self.access)
+        key = self.request.key()
+        found = idempotency.answered_before(view, key, self.request.digest) if key else None
+        return found.reply if found else None
+
+    def mutation(self, command: Command) -> Mutation:
+        return Mutation(
+            command,
+            self.access,
+            self.call.record,
+            encode_reply=self._encode,
+            request_key=self.request.key(),
+            request_digest=self.request.digest,
+            time_ms=self.serving.now_ms(),
+        )
+
+    def response(self, stored: bytes) -> A:
+        """Return the API response. If a retry on another partition committed first, its response is used."""
+        if self._rendered and self._rendered[0] == stored:
+            return self._rendered[1]
+        return self.request.first_answer(self.call.record, stored)
+
+    def _encode(self, reply: Reply) -> bytes:
         """Build the response to store. The committer thread calls this again if it retries the command."""
-        _note(call.record, reply)
-        response = request.answer(reply)
-        rendered[:] = [(request.encode(response), response)]
-        return rendered[0][0]
-
-    mutation = Mutation(
-        command,
-        access,
-        call.record,
-        encode_reply=encode,
-        request_key=request.key(),
-        request_digest=request.digest,
-        time_ms=serving.now_ms(),
-    )
-    stored = serving.committer.submit(mutation, call.deadline)
-    # A retry on another partition may have committed first. Its stored response then takes precedence.
-    return (
-        rendered[0][1] if rendered and rendered[0][0] == stored else request.first_answer(call.record, stored)
-    )
+        _note(self.call.record, reply)
+        response = self.request.answer(reply)
+        self._rendered = self.request.encode(response), response
+        return self._rendered[0]
 
 
 def _note(record: Operation, reply: Reply) -> None:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any, TypeVar
 
-from hsm_pool.errors import CertificateNotFound, InvalidField
+from hsm_pool.errors import InvalidField
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.certificates import (
     certificate_issuers,
@@ -15,7 +16,7 @@ from hsm_pool.partition.core.certificates import (
     certificate_requests,
     certificates,
 )
-from hsm_pool.partition.core.certificates.certificate_policy import CertificatePolicy
+from hsm_pool.partition.core.certificates.certificate_policy import CertificatePolicy, KeyProperties
 from hsm_pool.partition.core.certificates.certificate_requests import ValidityLimit
 from hsm_pool.partition.core.commands import (
     CertificateReply,
@@ -35,7 +36,6 @@ from hsm_pool.partition.core.model import (
     PendingCertificate,
     Retention,
     VaultRecord,
-    version_name,
 )
 from hsm_pool.partition.core.objects import key_names, lifecycle, places, vaults
 from hsm_pool.partition.core.state import View
@@ -50,6 +50,10 @@ from hsm_pool.partition.services.pipeline.call import Call, KeyReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 
 A = TypeVar("A")
+_Predecessor = tuple[VaultRecord, KeyRecord | None, list[KeyVersionRecord]]
+"""What a new version builds on: the vault, the certificate if it exists, and its latest key and secret."""
+_Operation = tuple[KeyRecord, PendingCertificate, KeyVersionRecord]
+"""A certificate with its latest operation and that operation's version."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,14 +163,7 @@ class Certificates:
 
         def decide(view: View) -> CertificateReply:
             key = lifecycle.active_key(view, certificate.key_id)
-            pending = key.certificate.pending if key.certificate else None
-            if pending is None or (request_id and pending.request_id != request_id):
-                raise CertificateNotFound(
-                    f"Pending Certificate not found: {places.name_of(key.key_id)}", what="PendingCertificate"
-                )
-            version = view.get(version_name(key.key_id, pending.version_id))
-            if not isinstance(version, KeyVersionRecord):
-                version = lifecycle.version_of(view, key)
+            _, version = certificates.operation_of(view, key, request_id)
             return CertificateReply(key, version, vaults.retention_of(view, key.key_id))
 
         serving = self._partition.serving()
@@ -182,32 +179,36 @@ class Certificates:
             InvalidField: The policy is invalid or its issuer is unknown.
             MHSMError: The command is rejected.
         """
-        serving, access = self._partition.serving(), call.access_to_key(certificate)
-        previous = mutations.answered(serving, call, access, request)
-        if previous is not None:
-            return previous
+        serving = self._partition.serving()
+        generated: dict[KeyProperties, KeyMaterial] = {}
 
-        def attempt() -> A:
-            vault, stored, before = _read(serving, call, certificate)
-            policy = _policy(wanted, stored)
+        def generate(policy: CertificatePolicy) -> KeyMaterial:
+            """Generate a key, or reuse that of an attempt that conflicted: an RSA key can take seconds."""
+            if policy.key_props not in generated:
+                generator, seconds = self._partition.key_generator, max(0.1, call.deadline.remaining())
+                generated[policy.key_props] = certificate_creation.new_material(generator, policy, seconds)
+            return generated[policy.key_props]
+
+        def read(view: View) -> _Predecessor:
+            vault = vaults.vault(view, places.vault_of(certificate.key_id))
+            key = key_names.find(view, certificate.key_id)
+            if key is None or key.deleted:
+                return vault, key, []
+            return vault, key, certificates.linked_versions(view, lifecycle.version_of(view, key))
+
+        def prepare(found: _Predecessor) -> StoreCertificate:
+            (vault, key, linked), keys = found, serving.keyring()
+            policy = _policy(wanted, _stored_policy(key))
             certificate_issuers.check_issuer(vault, policy.issuer.name)
-            generator, seconds = self._partition.key_generator, max(0.1, call.deadline.remaining())
-            material = certificate_creation.next_material(
-                serving.keyring(), generator, policy, before, seconds
-            )
-            signing_request = x509.signing_request(
-                policy, certificate_creation.private_key(material.material)
-            )
-            chain = certificate_creation.issued(serving.keyring(), vault, policy, material, serving.now_ms())
-            new = _new(certificate, wanted, policy, material, chain, signing_request)
+            material = certificate_creation.reusable_material(keys, policy, linked) or generate(policy)
+            csr = x509.signing_request(policy, certificate_creation.private_key(material.material))
+            chain = certificate_creation.issued(keys, vault, policy, material, serving.now_ms())
+            new = _new(certificate, wanted, policy, material, chain, csr)
             status = certificates.COMPLETED if chain else certificates.IN_PROGRESS
             operation = PendingCertificate(uuid.uuid4().hex, new.version_id, status)
-            command = _store_command(serving, wanted, new, operation)
-            if wanted.policy is None:
-                command = replace(command, keeps_policy=True, policy_before=stored)
-            return _commit(serving, call, command, request)
+            return _store_command(serving, call, key, wanted, new, operation)
 
-        return mutations.retry_on_conflict(attempt)
+        return mutations.transact(serving, call, call.access_to_key(certificate), read, prepare, request)
 
     def import_certificate(
         self,
@@ -233,15 +234,15 @@ class Certificates:
         )
         derived = certificate_files.derived_policy(found)
 
-        def attempt() -> A:
-            stored = _read(serving, call, certificate)[1]
-            before = certificate_policy.of_json(stored) if stored else None
-            policy = certificate_requests.imported_policy(derived, wanted.policy or {}, before)
-            new = _new(certificate, wanted, policy, found.key, found.chain)
-            command = replace(_store_command(serving, wanted, new, None), policy_before=stored)
-            return _commit(serving, call, command, request)
+        def read(view: View) -> KeyRecord | None:
+            return key_names.find(view, certificate.key_id)
 
-        return mutations.retry_on_conflict(attempt)
+        def prepare(key: KeyRecord | None) -> StoreCertificate:
+            policy = certificate_requests.imported_policy(derived, wanted.policy or {}, _stored_policy(key))
+            new = _new(certificate, wanted, policy, found.key, found.chain)
+            return _store_command(serving, call, key, wanted, new, None)
+
+        return mutations.transact(serving, call, call.access_to_key(certificate), read, prepare, request)
 
     def merge(
         self, call: Call, certificate: KeyReference, x5c: Sequence[str], wanted: Wanted, request: Request[A]
@@ -254,39 +255,31 @@ class Certificates:
             MHSMError: The command is rejected.
         """
         serving = self._partition.serving()
-        previous = mutations.answered(serving, call, call.access_to_key(certificate), request)
-        if previous is not None:
-            return previous
 
-        def attempt() -> A:
-            waiting = self.operation(call, certificate)
-            pending, stored = waiting.shared.pending, waiting.shared.policy
-            if pending is None or not pending.waits:
-                name = places.name_of(certificate.key_id)
-                raise CertificateNotFound(f"Pending Certificate not found: {name}", what="PendingCertificate")
-            content = certificate_creation.content_of(serving.keyring(), waiting.version)
-            material = certificate_creation.material_of(
-                serving.keyring(), waiting.version, content.private_key
-            )
-            keep_order = waiting.version.keep_order
-            chain = certificate_files.merged(x5c, material.public_key_der, keep_order=keep_order)
+        def prepare(found: _Operation) -> StoreCertificate:
+            (key, pending, version), keys = found, serving.keyring()
+            policy = _stored_policy(key)
+            if policy is None or not pending.waits:
+                raise certificates.no_operation(certificate.key_id)
+            content = certificate_creation.content_of(keys, version)
+            material = certificate_creation.material_of(keys, version, content.private_key)
             new = NewCertificate(
                 certificate.key_id,
-                certificate_policy.of_json(stored),
+                policy,
                 material,
-                chain,
-                waiting.request,
+                certificate_files.merged(x5c, material.public_key_der, keep_order=version.keep_order),
+                content.request,
                 pending.version_id,
                 enabled=not content.disabled if wanted.enabled is None else wanted.enabled,
-                tags=wanted.tags or waiting.version.tags,
-                empty_tags=wanted.empty_tags or waiting.version.empty_tags,
-                keep_order=keep_order,
+                tags=wanted.tags or version.tags,
+                empty_tags=wanted.empty_tags or version.empty_tags,
+                keep_order=version.keep_order,
             )
-            command = _store_command(serving, wanted, new, replace(pending, status=certificates.COMPLETED))
-            command = replace(command, completes=pending.request_id, keeps_policy=True, policy_before=stored)
-            return _commit(serving, call, command, request)
+            completed = replace(pending, status=certificates.COMPLETED)
+            return _store_command(serving, call, key, wanted, new, completed)
 
-        return mutations.retry_on_conflict(attempt)
+        read = partial(_read_operation, certificate)
+        return mutations.transact(serving, call, call.access_to_key(certificate), read, prepare, request)
 
     # -- changing ------------------------------------------------------------------------
 
@@ -300,27 +293,24 @@ class Certificates:
             MHSMError: The command is rejected.
         """
         serving, access = self._partition.serving(), call.access_to_key(certificate)
-        previous = mutations.answered(serving, call, access, request)
-        if previous is not None:
-            return previous
         names = ("enabled", "tags", "policy")
         call.record.changed = tuple(name for name in names if getattr(change, name) is not None)
-
-        def attempt() -> A:
-            found, now_ms = self.get(call, certificate), serving.now_ms()
-            if change.validity:
-                change.validity.check(now_ms, found.version.not_before_ms, found.version.expires_ms)
-            command = UpdateKeyVersion(
-                now_ms,
-                certificate.key_id,
-                found.version.version_id,
-                enabled=change.enabled,
-                tags=change.tags,
-                certificate=_policy_command(found, change.policy, now_ms) if change.policy else None,
-            )
+        command = UpdateKeyVersion(serving.now_ms(), *certificate, enabled=change.enabled, tags=change.tags)
+        if not change.policy and not change.validity:
             return mutations.commit(serving, call, access, command, request)
 
-        return mutations.retry_on_conflict(attempt)
+        def read(view: View) -> tuple[KeyRecord, KeyVersionRecord]:
+            key = lifecycle.active_key(view, certificate.key_id)
+            return key, lifecycle.version_of(view, key, certificate.version_id)
+
+        def prepare(found: tuple[KeyRecord, KeyVersionRecord]) -> UpdateKeyVersion:
+            (key, version), now_ms = found, serving.now_ms()
+            if change.validity:
+                change.validity.check(now_ms, version.not_before_ms, version.expires_ms)
+            policy = _policy_command(key, change.policy, now_ms) if change.policy else None
+            return replace(command, time_ms=now_ms, certificate=policy)
+
+        return mutations.transact(serving, call, access, read, prepare, request)
 
     def update_policy(
         self, call: Call, certificate: KeyReference, given: Mapping[str, Any], request: Request[A]
@@ -332,15 +322,14 @@ class Certificates:
             MHSMError: The command is rejected.
         """
         serving = self._partition.serving()
-        previous = mutations.answered(serving, call, call.access_to_key(certificate), request)
-        if previous is not None:
-            return previous
-
-        def attempt() -> A:
-            command = _policy_command(self.get(call, certificate), given, serving.now_ms())
-            return mutations.commit(serving, call, call.access_to_key(certificate), command, request)
-
-        return mutations.retry_on_conflict(attempt)
+        return mutations.transact(
+            serving,
+            call,
+            call.access_to_key(certificate),
+            lambda view: lifecycle.active_key(view, certificate.key_id),
+            lambda key: _policy_command(key, given, serving.now_ms()),
+            request,
+        )
 
     def change_operation(
         self, call: Call, certificate: KeyReference, request: Request[A], *, forget: bool = False
@@ -352,16 +341,19 @@ class Certificates:
             InvalidField: The operation to cancel has already finished.
         """
         serving = self._partition.serving()
-        previous = mutations.answered(serving, call, call.access_to_key(certificate), request)
-        if previous is not None:
-            return previous
-        found = self.operation(call, certificate)
-        pending = found.shared.pending
-        assert pending is not None
-        if not forget:
-            pending = replace(pending, status=certificates.CANCELLED, cancellation_requested=True)
-        command = ChangeCertificate(serving.now_ms(), found.key.key_id, operation=pending, forget=forget)
-        return mutations.commit(serving, call, call.access_to_key(certificate), command, request)
+
+        def prepare(found: _Operation) -> ChangeCertificate:
+            key, pending, _ = found
+            if not forget:
+                if not pending.waits:
+                    raise InvalidField(
+                        "the certificate operation has already finished", field="cancellation_requested"
+                    )
+                pending = replace(pending, status=certificates.CANCELLED, cancellation_requested=True)
+            return ChangeCertificate(serving.now_ms(), key.key_id, operation=pending, forget=forget)
+
+        read = partial(_read_operation, certificate)
+        return mutations.transact(serving, call, call.access_to_key(certificate), read, prepare, request)
 
     # -- contacts and issuers ------------------------------------------------------------
 
@@ -379,56 +371,63 @@ class Certificates:
         return self._partition.serving().now_ms()
 
     def change_vault(self, call: Call, change: UpdateVault | SetIssuer, request: Request[A]) -> A:
-        """Change contacts or issuers.
+        """Change contacts or issuers. The core merges the change with the vault as it is at commit.
 
         Raises:
             MHSMError: The command is rejected.
         """
         return mutations.commit(self._partition.serving(), call, call.access(), change, request)
 
+    def modify_vault(
+        self, call: Call, prepare: Callable[[VaultRecord], UpdateVault], request: Request[A]
+    ) -> A:
+        """Change contacts or issuers in one transaction with reading them.
 
-def _read(
-    serving: Serving, call: Call, certificate: KeyReference
-) -> tuple[VaultRecord, str, list[KeyVersionRecord]]:
-    """Return the vault, the stored policy ("" if none), and the newest versions of the key and the secret."""
-
-    def decide(view: View) -> tuple[VaultRecord, str, list[KeyVersionRecord]]:
-        vault = vaults.vault(view, places.vault_of(certificate.key_id))
-        key = key_names.find(view, certificate.key_id)
-        if key is None or key.certificate is None:
-            return vault, "", []
-        linked = [] if key.deleted else certificates.linked_versions(view, lifecycle.version_of(view, key))
-        return vault, key.certificate.policy, linked
-
-    return serving.replica.consult(
-        roles.permitted(call.access_to_key(certificate), decide), call.deadline
-    ).value
+        Raises:
+            MHSMError: ``prepare`` raised it, or the command is rejected.
+        """
+        serving = self._partition.serving()
+        return mutations.transact(
+            serving, call, call.access(), lambda view: vaults.vault(view, call.vault), prepare, request
+        )
 
 
-def _policy(wanted: Wanted, stored: str) -> CertificatePolicy:
-    before = certificate_policy.of_json(stored) if stored else None
+def _read_operation(certificate: KeyReference, view: View) -> _Operation:
+    key = lifecycle.active_key(view, certificate.key_id)
+    return key, *certificates.operation_of(view, key)
+
+
+def _stored_policy(key: KeyRecord | None) -> CertificatePolicy | None:
+    return certificate_policy.of_json(key.certificate.policy) if key and key.certificate else None
+
+
+def _policy(wanted: Wanted, stored: CertificatePolicy | None) -> CertificatePolicy:
     if wanted.policy is not None:
-        return certificate_requests.new_policy(wanted.policy, before)
-    if before is None:
+        return certificate_requests.new_policy(wanted.policy, stored)
+    if stored is None:
         raise InvalidField("a new certificate needs a policy", field="policy")
-    return before
+    return stored
 
 
-def _policy_command(found: FoundCertificate, given: Mapping[str, Any], now_ms: int) -> ChangeCertificate:
-    stored = found.shared.policy
-    policy = certificate_requests.updated_policy(certificate_policy.of_json(stored), given, now_ms)
-    return ChangeCertificate(now_ms, found.key.key_id, certificate_policy.as_json(policy), stored)
+def _policy_command(key: KeyRecord, given: Mapping[str, Any], now_ms: int) -> ChangeCertificate:
+    stored = _stored_policy(key)
+    assert stored is not None
+    policy = certificate_requests.updated_policy(stored, given, now_ms)
+    return ChangeCertificate(now_ms, key.key_id, certificate_policy.as_json(policy))
 
 
 def _store_command(
-    serving: Serving, wanted: Wanted, new: NewCertificate, operation: PendingCertificate | None
+    serving: Serving,
+    call: Call,
+    key: KeyRecord | None,
+    wanted: Wanted,
+    new: NewCertificate,
+    operation: PendingCertificate | None,
 ) -> StoreCertificate:
     """Seal a version under the stored spelling of its name, and check the requested validity."""
     now_ms = serving.now_ms()
-    with serving.replica.condition:
-        known = key_names.spellings(serving.replica.state, new.key_id)
     versions = certificate_creation.versions(
-        serving.keyring(), replace(new, key_id=known[0].key_id) if known else new, now_ms
+        serving.keyring(), replace(new, key_id=key.key_id) if key else new, now_ms
     )
     for limit in (
         wanted.validity,
@@ -436,15 +435,12 @@ def _store_command(
     ):
         if limit:
             limit.check(now_ms, versions[0].not_before_ms, versions[0].expires_ms)
-    record = known[0].certificate if known else None
-    shared = certificates.shared(record, certificate_policy.as_json(new.policy), now_ms)
+    shared = key.certificate if key else None
+    # Compare parsed policies, because an older release may have stored the same policy as different JSON.
+    if shared is None or new.policy != _stored_policy(key):
+        shared = certificates.shared(shared, certificate_policy.as_json(new.policy), now_ms)
+    call.record.key_version = new.version_id
     return StoreCertificate(now_ms, versions, replace(shared, pending=operation))
-
-
-def _commit(serving: Serving, call: Call, command: StoreCertificate, request: Request[A]) -> A:
-    version = command.versions[0]
-    call.record.key_version = version.version_id
-    return mutations.commit(serving, call, call.access(roles.key_scope(version.key_id)), command, request)
 
 
 def _new(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import uuid
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from ipaddress import ip_network
@@ -27,7 +27,7 @@ from hsm_pool.partition.core.commands import (
 )
 from hsm_pool.partition.core.model import AccessPolicy, RoleAssignment, VaultRecord, bytes_about, vault_name
 from hsm_pool.partition.core.objects import vaults
-from hsm_pool.partition.core.state import State
+from hsm_pool.partition.core.state import State, View
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
 from hsm_pool.partition.services.pipeline import mutations, values
@@ -77,8 +77,11 @@ class VaultChange:
     purge_protection: bool | None = None
     addresses: Networks | None = None
     resource: str | None = None
-    made_from: VaultRecord | None = None
-    """The record that this update was based on. The update is rejected if it has changed since."""
+
+
+@dataclass(frozen=True, slots=True)
+class Recovery:
+    """A request to recover a soft-deleted vault."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,37 +108,8 @@ class Vaults:
             MHSMError: The command is rejected.
         """
         name = call.record.vault = checked_name(new.name)
-        days = new.recoverable_days or limits.RECOVERABLE_DAYS_MAX
-        if not limits.RECOVERABLE_DAYS_MIN <= days <= limits.RECOVERABLE_DAYS_MAX:
-            span = f"{limits.RECOVERABLE_DAYS_MIN}-{limits.RECOVERABLE_DAYS_MAX}"
-            raise InvalidField(f"recoverable_days must be {span}", field="recoverable_days")
-        administrators = list(dict.fromkeys(values.principal_id(entry) for entry in new.administrators))
-        policies = [*new.policies]
-        if not new.role_based:
-            policies += [AccessPolicy(entry, _EVERYTHING) for entry in administrators]
         serving = self._partition.serving()
-        mutations.check_known(serving, "vaults")
-        vault = VaultRecord(
-            name,
-            serving.now_ms(),
-            days,
-            new.purge_protection,
-            new.role_based,
-            _verbatim(serving, policies)
-            if new.verbatim_policies
-            else tuple(entry for entry in checked_policies(policies) if entry.permissions),
-            checked_networks(new.addresses),
-            resource=_checked_resource(new.resource),
-        )
-        if serving.replica.record_level() >= _AUTHORITIES:
-            vault = vault_authority.with_secret(serving.keyring(), vault, SecretBytes(os.urandom(KEY_BYTES)))
-        role, scope = VAULT_ADMINISTRATOR.role_definition_id, roles.vault_scope(name)
-        implicit = mutations.stores_client_details(serving) or None
-        assignments = tuple(
-            RoleAssignment(str(uuid.uuid4()), entry, role, scope, implicit=implicit)
-            for entry in (administrators if new.role_based else ())
-        )
-        return mutations.commit(serving, call, call.access(), CreateVault(vault, assignments), request)
+        return mutations.commit(serving, call, call.access(), _create_command(serving, name, new), request)
 
     def get(self, call: Call, name: str) -> FoundVault:
         """Return a vault, even if it is soft-deleted.
@@ -177,23 +151,38 @@ class Vaults:
         """
         name = call.record.vault = checked_name(name)
         serving = self._partition.serving()
-        policies = None
-        if change.policies is not None:
-            verbatim = change.replace_policies
-            policies = _verbatim(serving, change.policies) if verbatim else checked_policies(change.policies)
-        networks = change.addresses and Networks(checked_networks(change.addresses.networks))
-        resource = None if change.resource is None else _checked_resource(change.resource)
-        command = UpdateVault(
-            name,
-            change.role_based,
-            policies,
-            networks,
-            change.purge_protection,
-            resource,
-            replace_policies=change.replace_policies,
-            made_from=change.made_from,
-        )
-        return mutations.commit(serving, call, call.access(), command, request)
+        return mutations.commit(serving, call, call.access(), _update_command(serving, name, change), request)
+
+    def modify(
+        self,
+        call: Call,
+        name: str,
+        decide: Callable[[VaultRecord | None], NewVault | VaultChange | Recovery],
+        request: Request[A],
+    ) -> A:
+        """Create, update or recover a vault in one transaction, as ``decide`` chooses from its record.
+
+        ``decide`` gets soft-deleted vaults too, and is called again if another request changes the vault.
+
+        Raises:
+            MHSMError: ``decide`` raised it, or the command is rejected.
+        """
+        name = call.record.vault = checked_name(name)
+        serving = self._partition.serving()
+
+        def read(view: View) -> VaultRecord | None:
+            record = view.get(vault_name(name))
+            return record if isinstance(record, VaultRecord) else None
+
+        def prepare(stored: VaultRecord | None) -> vaults.VaultCommand:
+            wanted = decide(stored)
+            if isinstance(wanted, NewVault):
+                return _create_command(serving, name, wanted)
+            if isinstance(wanted, VaultChange):
+                return _update_command(serving, name, wanted)
+            return RecoverDeletedVault(name)
+
+        return mutations.transact(serving, call, call.access(), read, prepare, request)
 
     def delete(self, call: Call, name: str, request: Request[A]) -> A:
         """Soft-delete a vault.
@@ -237,6 +226,57 @@ class Vaults:
             while call.deadline.remaining() > 1 and is_purging():
                 serving.committer.submit(Mutation(AdvanceVaultPurge(name)), call.deadline)
         return response
+
+
+def _create_command(serving: Serving, name: str, new: NewVault) -> CreateVault:
+    days = new.recoverable_days or limits.RECOVERABLE_DAYS_MAX
+    if not limits.RECOVERABLE_DAYS_MIN <= days <= limits.RECOVERABLE_DAYS_MAX:
+        span = f"{limits.RECOVERABLE_DAYS_MIN}-{limits.RECOVERABLE_DAYS_MAX}"
+        raise InvalidField(f"recoverable_days must be {span}", field="recoverable_days")
+    administrators = list(dict.fromkeys(values.principal_id(entry) for entry in new.administrators))
+    policies = [*new.policies]
+    if not new.role_based:
+        policies += [AccessPolicy(entry, _EVERYTHING) for entry in administrators]
+    mutations.check_known(serving, "vaults")
+    vault = VaultRecord(
+        name,
+        serving.now_ms(),
+        days,
+        new.purge_protection,
+        new.role_based,
+        _verbatim(serving, policies)
+        if new.verbatim_policies
+        else tuple(entry for entry in checked_policies(policies) if entry.permissions),
+        checked_networks(new.addresses),
+        resource=_checked_resource(new.resource),
+    )
+    if serving.replica.record_level() >= _AUTHORITIES:
+        vault = vault_authority.with_secret(serving.keyring(), vault, SecretBytes(os.urandom(KEY_BYTES)))
+    role, scope = VAULT_ADMINISTRATOR.role_definition_id, roles.vault_scope(name)
+    implicit = mutations.stores_client_details(serving) or None
+    assignments = tuple(
+        RoleAssignment(str(uuid.uuid4()), entry, role, scope, implicit=implicit)
+        for entry in (administrators if new.role_based else ())
+    )
+    return CreateVault(vault, assignments)
+
+
+def _update_command(serving: Serving, name: str, change: VaultChange) -> UpdateVault:
+    policies = None
+    if change.policies is not None:
+        verbatim = change.replace_policies
+        policies = _verbatim(serving, change.policies) if verbatim else checked_policies(change.policies)
+    networks = change.addresses and Networks(checked_networks(change.addresses.networks))
+    resource = None if change.resource is None else _checked_resource(change.resource)
+    return UpdateVault(
+        name,
+        change.role_based,
+        policies,
+        networks,
+        change.purge_protection,
+        resource,
+        replace_policies=change.replace_policies,
+    )
 
 
 def checked_name(name: str) -> str:

@@ -9,6 +9,7 @@ import pytest
 
 from hsm_pool.errors import LimitExceeded
 from hsm_pool.partition.core.objects.rotation import RotationDue
+from hsm_pool.partition.core.state import State
 from hsm_pool.partition.runtime.jobs import scheduled_work
 from hsm_pool.partition.runtime.jobs.scheduled_work import DueWork
 
@@ -31,11 +32,11 @@ def test_a_key_is_rotated_once_that_is_possible_again(
 
     replica = SimpleNamespace(
         index=0,
-        keys=SimpleNamespace(pool_id="pool"),
         state=None,
-        snapshot=SimpleNamespace(state=None, keys=None),
+        snapshot=SimpleNamespace(state=None, keys=SimpleNamespace(pool_id="pool")),
         condition=threading.Condition(),
         lease_remaining=lambda: 1.0,
+        consult=lambda decide, _: SimpleNamespace(value=decide(State())),
         is_housekeeper=lambda: True,
         agreed_time_ms=lambda: 1,
     )
@@ -43,6 +44,7 @@ def test_a_key_is_rotated_once_that_is_possible_again(
     monkeypatch.setattr(
         scheduled_work.core_rotation, "due_work", lambda *_: ([RotationDue("signer", newest)], "")
     )
+    monkeypatch.setattr(scheduled_work.core_rotation, "still_due", lambda *_: (None, newest))
     monkeypatch.setattr(scheduled_work.vaults, "due", lambda *_: [])
     monkeypatch.setattr(scheduled_work, "rotation", lambda *_: newest)
     work = DueWork(replica, SimpleNamespace(submit=submit), None)  # type: ignore[arg-type]

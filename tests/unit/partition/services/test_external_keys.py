@@ -95,10 +95,14 @@ class Pool:
         self.keys = ExternalKeys(self.partition)
         self.crypto = Crypto(self.partition, self.keys)
 
-    def connect(self, host: str, authority: bytes, *, anew: bool = True, **more: str) -> None:
+    def connect(self, host: str, authority: bytes, *, update: bool = False, **more: str) -> None:
         self.settings.external_key_manager = host
         call = call_of(ADMINISTRATOR, SERVICE + "CreateEkmConnection")
-        self.keys.connect(call, Connection(host, [authority], **more), anew=anew)
+        connection = Connection(host, [authority], **more)
+        if not update:
+            self.keys.connect(call, connection)
+        else:
+            self.keys.update_connection(call, lambda _: connection)
 
     def create(self, name: str, external_key_id: str, vault: str = "") -> KeyVersionRecord:
         call = call_of(USER, "/mhsm.keys.v1.KeyService/CreateKey")
@@ -252,13 +256,13 @@ def test_a_pool_has_one_connection(pool: Pool, manager: ExternalKeyManager) -> N
     pool.create("a", "aes")
     with pytest.raises(ExternalKeyManagerExists):
         pool.connect(manager.host, authority)
-    pool.connect(manager.host, authority, anew=False, path_prefix="/api/v1")
+    pool.connect(manager.host, authority, update=True, path_prefix="/api/v1")
     assert pool.wrap("a", "A256KW")
     call = call_of(ADMINISTRATOR, SERVICE + "DeleteEkmConnection")
     assert pool.keys.disconnect(call).path_prefix == "/api/v1"
     for refused in (
         lambda: pool.keys.disconnect(call),
-        lambda: pool.connect(manager.host, authority, anew=False),
+        lambda: pool.connect(manager.host, authority, update=True),
         lambda: pool.wrap("a", "A256KW"),
         lambda: pool.create("b", "aes"),
     ):
@@ -272,11 +276,11 @@ def test_only_the_host_that_the_operator_named_is_reached(pool: Pool, manager: E
     connection = Connection("other.example.com", [authority])
     call = call_of(ADMINISTRATOR, SERVICE + "UpdateEkmConnection")
     with pytest.raises(InvalidField, match=f"may reach is {host}"):
-        pool.keys.connect(call, connection, anew=False)
+        pool.keys.update_connection(call, lambda _: connection)
     for allowed, words in ((None, "mhsm up --external-key-manager"), ("other:1", "may reach is other:1")):
         pool.settings.external_key_manager = allowed
         with pytest.raises(InvalidField, match=words):
-            pool.keys.connect(call, Connection(host, [authority]), anew=False)
+            pool.keys.update_connection(call, lambda _: Connection(host, [authority]))
         with pytest.raises(ExternalKeyManagerMissing, match=words):
             pool.create("a", "aes")
 
@@ -287,8 +291,8 @@ def test_the_connection_may_use_a_private_endpoint(pool: Pool, manager: External
     call = call_of(ADMINISTRATOR, SERVICE + "CreateEkmPrivateEndpoint")
     made = endpoints.create(call, "near", manager.host)
     assert endpoints.change_of(call, made.job_id) == made
-    pool.keys.connect(
-        call, Connection("near", [manager.server_ca_certificate], private_endpoint=True), anew=False
+    pool.keys.update_connection(
+        call, lambda _: Connection("near", [manager.server_ca_certificate], private_endpoint=True)
     )
     pool.create("a", "aes")
     assert pool.wrap("a", "A256KW")
@@ -307,15 +311,15 @@ def test_the_connection_may_use_a_private_endpoint(pool: Pool, manager: External
     endpoints.create(call, "second", manager.host)
     with pytest.raises(LimitExceeded):
         endpoints.create(call, "third", manager.host)
-    pool.connect(manager.host, manager.server_ca_certificate, anew=False)
+    pool.connect(manager.host, manager.server_ca_certificate, update=True)
     endpoints.delete(call, "near")
     assert [found.name for found in endpoints.all(call)] == ["second"]
     for missing in (
         lambda: endpoints.delete(call, "near"),
         lambda: endpoints.get(call, "near"),
         lambda: endpoints.change_of(call, "0" * 32),
-        lambda: pool.keys.connect(
-            call, Connection("near", [manager.server_ca_certificate], private_endpoint=True), anew=False
+        lambda: pool.keys.update_connection(
+            call, lambda _: Connection("near", [manager.server_ca_certificate], private_endpoint=True)
         ),
     ):
         with pytest.raises(ExternalKeyManagerMissing):
@@ -347,7 +351,7 @@ def test_a_connection_that_cannot_be_is_refused_by_its_field(
     given = {"host": manager.host, "server_ca_certificates": [manager.server_ca_certificate], **more}
     call = call_of(ADMINISTRATOR, SERVICE + "UpdateEkmConnection")
     with pytest.raises(InvalidField) as refused:
-        pool.keys.connect(call, Connection(**given), anew=False)
+        pool.keys.update_connection(call, lambda _: Connection(**given))
     assert refused.value.metadata == {"field": field}
     assert pool.keys.connection(call_of(ADMINISTRATOR, SERVICE + "GetEkmConnection")) is before
 
@@ -524,16 +528,16 @@ def test_who_is_not_certified_or_not_there_gives_a_typed_error(
     check = call_of(ADMINISTRATOR, SERVICE + "CheckEkmConnection")
     assert pool.keys.check(check)["api_version"] == external_key_proxy.API_VERSION
     other = x509.load_pem_x509_certificate(Authority("other").certificate_pem)
-    pool.connect(manager.host, other.public_bytes(serialization.Encoding.DER), anew=False)
+    pool.connect(manager.host, other.public_bytes(serialization.Encoding.DER), update=True)
     with pytest.raises(ExternalKeyManagerUnavailable, match="certificate is not accepted"):
         pool.keys.check(check)
     authority = manager.server_ca_certificate
-    pool.connect(manager.host, authority, anew=False, server_subject_common_name="other")
+    pool.connect(manager.host, authority, update=True, server_subject_common_name="other")
     with pytest.raises(ExternalKeyManagerUnavailable, match="does not match server_subject_common_name"):
         pool.keys.check(check)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         free = taken.getsockname()[1]
-    pool.connect(f"localhost:{free}", authority, anew=False)
+    pool.connect(f"localhost:{free}", authority, update=True)
     with pytest.raises(ExternalKeyManagerUnavailable, match="no connection"):
         pool.keys.check(check)
     release = threading.Event()

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 import threading
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
@@ -120,23 +120,37 @@ class ExternalKeys:
         decision = roles.permitted(call.access(), external_keys.connection)
         return self._partition.serving().replica.consult(decision, call.deadline).value
 
-    def connect(
-        self,
-        call: Call,
-        connection: Connection,
-        *,
-        anew: bool,
-        made_from: ExternalKeyManagerRecord | None = None,
-    ) -> ExternalKeyManagerRecord:
-        """Create the connection if ``anew`` is set; otherwise replace the existing one.
+    def connect(self, call: Call, connection: Connection) -> ExternalKeyManagerRecord:
+        """Create the connection.
 
         Raises:
             InvalidField: A setting is invalid, or partitions are not allowed to reach the host.
-            ExternalKeyManagerExists: The call creates a connection, but one already exists.
-            ExternalKeyManagerMissing: The call replaces the connection, but none exists.
-            KeyChanged: The stored connection is no longer ``made_from``.
+            ExternalKeyManagerExists: A connection already exists.
             VersionsDiffer: A partition runs a version that does not support external keys.
         """
+        return self._change(call, ChangeExternalKeyManager(self._record(connection), must_exist=False))
+
+    def update_connection(
+        self, call: Call, merge: Callable[[ExternalKeyManagerRecord], Connection]
+    ) -> ExternalKeyManagerRecord:
+        """Replace the connection with the settings that ``merge`` builds from the stored one.
+
+        Raises:
+            InvalidField: A setting is invalid, or partitions are not allowed to reach the host.
+            ExternalKeyManagerMissing: No connection is configured.
+            VersionsDiffer: A partition runs a version that does not support external keys.
+        """
+
+        def prepare(stored: ExternalKeyManagerRecord) -> ChangeExternalKeyManager:
+            return ChangeExternalKeyManager(self._record(merge(stored)), must_exist=True)
+
+        serving, replies = self._partition.serving(), list[Reply]()
+        mutations.transact(serving, call, call.access(), external_keys.connection, prepare, _collect(replies))
+        assert isinstance(replies[-1], ExternalKeyManagerReply)
+        return replies[-1].connection
+
+    def _record(self, connection: Connection) -> ExternalKeyManagerRecord:
+        """Validate connection settings and return the record to store."""
         serving = self._partition.serving()
         mutations.check_known(serving, "external keys")
         record = ExternalKeyManagerRecord(
@@ -149,7 +163,7 @@ class ExternalKeys:
         )
         if not record.private_endpoint:
             check_reachable(self._partition.settings, record.host, "host")
-        return self._change(call, ChangeExternalKeyManager(record, must_exist=not anew, made_from=made_from))
+        return record
 
     def disconnect(self, call: Call) -> ExternalKeyManagerRecord:
         """Delete the connection and return it. External keys remain but cannot be used.
@@ -330,13 +344,13 @@ class ExternalKeys:
 def committed(partition: Partition, call: Call, command: Command) -> Reply:
     """Commit a command that has no request id, as sent by Azure's clients, and return the core's reply."""
     replies: list[Reply] = []
-
-    def collect(reply: Reply) -> None:
-        replies.append(reply)
-
-    request = Request(lambda: None, b"", collect, lambda _: b"", lambda _: None)
-    mutations.commit(partition.serving(), call, call.access(), command, request)
+    mutations.commit(partition.serving(), call, call.access(), command, _collect(replies))
     return replies[-1]
+
+
+def _collect(replies: list[Reply]) -> Request[None]:
+    """Return a request without an id that appends the core's replies to a list."""
+    return Request(lambda: None, b"", replies.append, lambda _: b"", lambda _: None)
 
 
 def check_reachable(settings: PartitionSettings, host: str, field: str) -> None:

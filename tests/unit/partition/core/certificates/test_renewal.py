@@ -45,6 +45,7 @@ from hsm_pool.partition.crypto.key_generation import KeyGenerator
 from hsm_pool.partition.pki import certificate_creation as making
 from hsm_pool.partition.pki.certificate_creation import NewCertificate
 from hsm_pool.partition.store.sealing import PoolKeys
+from tests.support.core_commands import begin_due
 from tests.unit.partition.pki.made import NOW_MS, YEAR_MS
 
 KEY_ID = in_vault("kv1", ObjectKind.CERTIFICATE, "web")
@@ -101,11 +102,12 @@ def test_a_renewal_that_two_partitions_found_due_happens_once(
     assert [action.key_id for action in rotation.due_work(state, late)[0]] == [KEY_ID]
     assert rotation.due_work(state, NOW_MS + YEAR_MS * 7 // 10)[0] == []
     with pytest.raises(KeyChanged):
-        done(state, renewal(state, keys, generator, NOW_MS + YEAR_MS * 7 // 10))
+        rotation.still_due(state, KEY_ID, NOW_MS + YEAR_MS * 7 // 10)
     first, second = (renewal(state, keys, generator, late) for _ in range(2))
-    done(state, first)
+    commit = begin_due(state, KEY_ID, late)
+    commit(first)
     with pytest.raises(KeyChanged):
-        done(state, second)
+        commit(second)
     for kind in ObjectKind:
         key = state.get(key_name(places.linked(KEY_ID, kind)))
         assert isinstance(key, KeyRecord)
@@ -195,9 +197,13 @@ def test_a_policy_that_is_set_while_a_certificate_is_made_stays(
 ) -> None:
     """G1: an RSA key takes seconds; the policy of before came back with it."""
     made = renewal(state, keys, generator, NOW_MS + YEAR_MS)
+    commit = begin_due(state, KEY_ID, NOW_MS + YEAR_MS)
     changed = replace(POLICY, x509_props=replace(POLICY.x509_props, subject="CN=new"))
     text = json.dumps(certificate_policy.as_document(changed))
     done(state, ChangeCertificate(NOW_MS + 1, KEY_ID, text))
+    with pytest.raises(KeyChanged):
+        commit(made)
+    made = renewal(state, keys, generator, NOW_MS + YEAR_MS)
     done(state, made)
     key = state.get(key_name(KEY_ID))
     assert isinstance(key, KeyRecord)

@@ -52,14 +52,14 @@ from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.services.keys.keys import Keys
 from hsm_pool.partition.store import codec
 from mhsm.keys.v1 import keys_pb2
-from tests.support.core_commands import create, run
+from tests.support.core_commands import begin_due, create, run
 from tests.support.served import Served, call_of
 
 START_MS = 1_000
 RELEASE_POLICY = b'{"version":"1.0.0","anyOf":[{"authority":"a","allOf":[{"claim":"c","equals":1}]}]}'
 
 
-def rotate(key_id: str, version: int, time_ms: int, replaces: str = "", **changes: object) -> RotateKey:
+def rotate(key_id: str, version: int, time_ms: int, **changes: object) -> RotateKey:
     fields: dict[str, object] = {
         "time_ms": time_ms,
         "key_id": key_id,
@@ -69,7 +69,6 @@ def rotate(key_id: str, version: int, time_ms: int, replaces: str = "", **change
         "size_bits": 256,
         "public_key_der": b"another",
         "sealed_material": SealedMaterial(1, b"m" * 12, b"d" * 32),
-        "replaces": replaces,
     }
     return RotateKey(**{**fields, **changes})  # type: ignore[arg-type]
 
@@ -218,7 +217,7 @@ def test_a_key_of_a_vault_is_rotated_until_it_has_the_versions_of_a_vault() -> N
     at_ms = START_MS + 28 * DAY_MS
     (found,) = due(state, at_ms)
     assert isinstance(found, RotationDue)
-    run(state, rotate(key_id, 3, at_ms, found.newest.version_id))
+    begin_due(state, found.key_id, at_ms)(rotate(key_id, 3, at_ms))
     assert len(key_of(state, key_id).version_ids) == 3
 
 
@@ -241,30 +240,35 @@ def test_a_rotation_is_due_at_its_date_and_once() -> None:
     assert due(state, at_ms - 1) == []
     (first,) = due(state, at_ms)
     assert isinstance(first, RotationDue)
-    replaces = first.newest.version_id
-    run(state, rotate("a", 2, at_ms, replaces))
+    commit, commit_too = (begin_due(state, "a", at_ms) for _ in range(2))
+    commit(rotate("a", 2, at_ms))
     assert newest_of(state).created_ms == at_ms
     with pytest.raises(errors.KeyChanged):
-        run(state, rotate("a", 3, at_ms, replaces))
+        commit_too(rotate("a", 3, at_ms))
+    with pytest.raises(errors.KeyChanged, match="no longer due"):
+        rotation.still_due(state, "a", at_ms)
     assert len(key_of(state).version_ids) == 2
     assert due(state, at_ms) == []
     assert len(due(state, at_ms + 28 * DAY_MS)) == 1
 
 
-def test_a_rotation_found_due_under_an_old_policy_is_refused() -> None:
+@pytest.mark.parametrize(
+    "change",
+    [
+        UpdateRotationPolicy(START_MS, "a", RotationPolicy(time_after_create="P29D")),
+        UpdateRotationPolicy(START_MS, "a", RotationPolicy()),
+        DeleteKey(START_MS, "a"),
+    ],
+)
+def test_a_rotation_found_due_under_an_old_policy_is_refused(change: Command) -> None:
     state = with_policy(RotationPolicy(time_after_create="P28D"))
     at_ms = START_MS + 28 * DAY_MS
-    (found,) = due(state, at_ms)
-    assert isinstance(found, RotationDue)
-    run(state, UpdateRotationPolicy(START_MS, "a", RotationPolicy(time_after_create="P29D")))
+    commit = begin_due(state, "a", at_ms)
+    run(state, change)
     with pytest.raises(errors.KeyChanged):
-        run(state, rotate("a", 2, at_ms, found.newest.version_id))
-    run(state, UpdateRotationPolicy(START_MS, "a", RotationPolicy()))
-    with pytest.raises(errors.RotationPolicyMissing):
-        run(state, rotate("a", 2, at_ms, found.newest.version_id))
-    run(state, DeleteKey(START_MS, "a"))
-    with pytest.raises(errors.KeySoftDeleted):
-        run(state, rotate("a", 2, at_ms, found.newest.version_id))
+        commit(rotate("a", 2, at_ms))
+    with pytest.raises(errors.KeyChanged, match="no longer due"):
+        rotation.still_due(state, "a", at_ms)
 
 
 def test_a_rotation_before_expiry_needs_a_version_that_expires() -> None:
@@ -388,15 +392,18 @@ def test_whatever_the_clock_does_a_rotation_follows_its_version_by_the_policys_t
     for jump in jumps:
         now_ms = max(0, now_ms + jump)
         actions = due(state, now_ms)
+        commits = {
+            action.key_id: begin_due(state, action.key_id, now_ms)
+            for action in actions
+            if isinstance(action, RotationDue)
+        }
         for action in actions * holders:
             made += 1
-            command: Command = (
-                PurgeDueKey(now_ms, action.key_id)
-                if isinstance(action, PurgeDue)
-                else rotate(action.key_id, made, now_ms, action.newest.version_id)
-            )
             try:
-                run(state, command)
+                if isinstance(action, PurgeDue):
+                    run(state, PurgeDueKey(now_ms, action.key_id))
+                else:
+                    commits[action.key_id](rotate(action.key_id, made, now_ms))
             except (errors.KeyChanged, errors.DeletedKeyNotFound):
                 continue
         assert due(state, now_ms) == []

@@ -1,0 +1,67 @@
+"""Read-modify-write transactions with optimistic concurrency control, for requests and background jobs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from itertools import count
+from typing import Final, TypeVar
+
+from hsm_pool import limits
+from hsm_pool.errors import KeyChanged
+from hsm_pool.partition.core import read_sets
+from hsm_pool.partition.core.read_sets import ReadSet
+from hsm_pool.partition.core.state import View
+from hsm_pool.partition.deadline import Deadline
+from hsm_pool.partition.store.committer import Committer, Mutation
+from hsm_pool.partition.store.replica import Replica
+
+T = TypeVar("T")
+ATTEMPTS_MAX: Final = 4 * limits.MUTATIONS_RUNNING_MAX
+"""Each conflict means that another write committed, so this outlasts the running writes of all partitions."""
+
+
+def transact(
+    replica: Replica,
+    committer: Committer,
+    read: Callable[[View], T],
+    prepare: Callable[[T], Mutation],
+    deadline: Deadline,
+    precheck: Callable[[View], bytes | None] = lambda _: None,
+) -> bytes:
+    """Commit a mutation only if the records that it was built from are unchanged; retry on conflict.
+
+    Args:
+        replica: The state to read.
+        committer: Validates the read set and commits the mutation.
+        read: Looks up what the mutation depends on. Every record that it gets from the view joins the read
+            set, so it should get no others. Counts and listings are not tracked.
+        prepare: Builds the mutation from the result of ``read``. It runs once per attempt and may be slow.
+        deadline: When to stop retrying.
+        precheck: Runs before ``read`` on the same state, but outside the read set, for checks that the
+            committer repeats. If it returns a stored reply, nothing is committed.
+
+    Returns:
+        The encoded reply.
+
+    Raises:
+        KeyChanged: Every attempt conflicted with another write.
+        MHSMError: A callback raised it, or the commit failed. Neither is retried.
+    """
+
+    def decide(view: View) -> bytes | tuple[T, ReadSet]:
+        stored = precheck(view)
+        return read_sets.capture(view, read) if stored is None else stored
+
+    attempts = count(1)
+    while True:
+        found = replica.consult(decide, deadline).value
+        if isinstance(found, bytes):
+            return found
+        value, read_set = found
+        mutation = replace(prepare(value), read_set=read_set)
+        try:
+            return committer.submit(mutation, deadline)
+        except KeyChanged:
+            if next(attempts) == ATTEMPTS_MAX or not deadline.remaining():
+                raise
