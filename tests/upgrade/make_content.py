@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import importlib.util
 import json
 import os
 import shlex
@@ -326,6 +327,8 @@ def held(pool: Pool, administrator: Pool) -> dict[str, Any]:
 
 def make_vault_content(directory: Path, pool: Pool, administrator: Pool) -> dict[str, Any]:
     """Create vaults and PKCS #11 objects; return what gRPC, REST and PKCS #11 report."""
+    if not importlib.util.find_spec("tests.support"):  # this release keeps its helpers directly in tests/
+        sys.modules["tests.support"] = importlib.import_module("tests")
     # Files beside this script; they import modules that older releases lack.
     import rest_content
     import token_content
