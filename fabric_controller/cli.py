@@ -27,19 +27,19 @@ from fabric_controller.console import (
     echo,
     escape,
     fail,
-    fail_for_damage,
-    journal_or_damage,
+    fail_on_damaged_journal,
     open_client,
     open_journal,
-    see,
+    poll,
     show_error,
     suggest,
+    try_open_journal,
     with_settings,
 )
-from fabric_controller.journal import JournalDamaged, JournalHeld
+from fabric_controller.journal import JournalDamaged, JournalLocked
 
 if TYPE_CHECKING:
-    from fabric_controller.observe import Picture
+    from fabric_controller.observe import PoolSnapshot
     from fabric_controller.settings import FabricSettings
     from fabric_controller.work import Work
 
@@ -81,34 +81,34 @@ def serve(settings: FabricSettings) -> None:
         fail(f"{error.filename}: {error.strerror}", "check the paths in the settings file")
 
 
-def _render(document: dict[str, Any], picture: Picture, work: Work, now_ms: int) -> None:
+def _render(document: dict[str, Any], snapshot: PoolSnapshot, work: Work, now_ms: int) -> None:
     from rich.console import Console
     from rich.table import Table
     from rich.text import Text
 
     from fabric_controller.report import state_cell, work_line
 
-    count = len(picture.partitions)
-    title = Text(f"pool {document['pool_id']}: {picture.serving_count} of {count} serving")
+    count = len(snapshot.partitions)
+    title = Text(f"pool {document['pool_id']}: {snapshot.serving_count} of {count} serving")
     table = Table(title=title, title_justify="left")
     for heading in ("partition", "state", "serving", "firmware", "applied", "start"):
         table.add_column(heading, no_wrap=True)
-    for view in picture.partitions:
+    for view in snapshot.partitions:
         cells = ("-",) * 4
-        if view.status is not None and view.answering:
+        if view.status is not None and view.responding:
             cells = (
                 "yes" if view.serving else "no",
                 str(view.status.firmware_version or "installed"),
                 str(view.status.applied_sequence),
                 str(view.status.incarnation),
             )
-        table.add_row(str(view.index), state_cell(view, picture, work), *cells)
+        table.add_row(str(view.index), state_cell(view, snapshot, work), *cells)
     Console(width=None if sys.stdout.isatty() else WIDTH_OF_NO_TERMINAL).print(table)
-    for view in picture.partitions:
+    for view in snapshot.partitions:
         if view.failure is not None:
             echo(f"partition {view.index}: no response ({view.failure.code})")
-    if picture.housekeeper is not None:
-        echo(f"housekeeping: partition {picture.housekeeper}")
+    if snapshot.housekeeper is not None:
+        echo(f"housekeeping: partition {snapshot.housekeeper}")
     controller = document["controller"]
     if controller is not None:
         measures = ", ".join(controller["hardening"]).replace("_", " ") or "nothing"
@@ -116,7 +116,7 @@ def _render(document: dict[str, Any], picture: Picture, work: Work, now_ms: int)
             echo(f"controller: user {controller['user_id']}, hardened with {measures}")
         else:
             echo(f"controller: not running or hung (last seen {controller['last_seen']})")
-    line = work_line(picture, work, now_ms)
+    line = work_line(snapshot, work, now_ms)
     if line:
         echo(line)
 
@@ -133,13 +133,13 @@ def status(settings: FabricSettings, *, watch: bool, as_json: bool) -> None:
     """
     from fabric_controller.controller import running_controller, status_document
     from fabric_controller.journal import Journal
-    from fabric_controller.observe import blank
+    from fabric_controller.observe import initial_snapshot
     from fabric_controller.report import damaged_document, suggestions, work_document
     from fabric_controller.work import Work
 
-    picture, work = blank(settings.indexes), Work()
+    snapshot, work = initial_snapshot(settings.indexes), Work()
     pause = threading.Event()
-    found = journal_or_damage(settings)
+    found = try_open_journal(settings)
     journal = found if isinstance(found, Journal) else None
     with (
         open_client(settings) as client,
@@ -147,18 +147,18 @@ def status(settings: FabricSettings, *, watch: bool, as_json: bool) -> None:
     ):
         try:
             while True:
-                picture = see(settings, client, picture)
+                snapshot = poll(settings, client, snapshot)
                 now_ms = time.time_ns() // 1_000_000
                 work = journal.refresh() if journal else work
                 work_status = (
-                    work_document(picture, work, now_ms) if journal else damaged_document(str(found))
+                    work_document(snapshot, work, now_ms) if journal else damaged_document(str(found))
                 )
-                document = status_document(settings.pool_id, picture, work_status)
+                document = status_document(settings.pool_id, snapshot, work_status)
                 document["controller"] = running_controller(Path(settings.data_directory))
                 if as_json:
                     click.echo(json.dumps(document))
                 else:
-                    _render(document, picture, work, now_ms)
+                    _render(document, snapshot, work, now_ms)
                 if not watch:
                     break
                 pause.wait(WATCH_SECONDS)
@@ -166,11 +166,11 @@ def status(settings: FabricSettings, *, watch: bool, as_json: bool) -> None:
             # Ctrl-C is the normal way to end --watch, so it is not a failure.
             if not watch:
                 raise
-    if picture.answering_count == 0:
+    if snapshot.responding_count == 0:
         fail("no partition responds", "mhsm up\nmhsm-fabric status", EXIT_UNREACHABLE)
     if not isinstance(found, Journal):
-        fail_for_damage(settings, found)
-    lines = suggestions(picture, work)
+        fail_on_damaged_journal(settings, found)
+    lines = suggestions(snapshot, work)
     if document["controller"] is None or not document["controller"]["alive"]:
         lines = [
             "restarts, patches and replacements make no progress until the controller runs",
@@ -219,7 +219,7 @@ def main() -> None:
         sys.exit(error.exit_code)
     except BrokenPipeError:
         sys.exit(EXIT_FAILED)  # the reader closed the pipe
-    except JournalHeld:
+    except JournalLocked:
         fail("the journal is locked by a process that is hung", HUNG, EXIT_UNREACHABLE)
     except JournalDamaged as error:  # while the command ran
         fail(str(error), error.following)

@@ -17,7 +17,7 @@ import click
 if TYPE_CHECKING:
     from fabric_controller.enclave_client import EnclaveClient
     from fabric_controller.journal import Journal, JournalDamaged
-    from fabric_controller.observe import Picture
+    from fabric_controller.observe import PoolSnapshot
     from fabric_controller.settings import FabricSettings
 
 EXIT_FAILED: Final = 1
@@ -61,10 +61,12 @@ def _add_pool_option(lines: str) -> list[str]:
     context = click.get_current_context(silent=True)
     given = context.meta.get(_POOL_OPTION_KEY, "") if context else ""
 
-    def takes(line: str) -> bool:
+    def accepts_option(line: str) -> bool:
         return line.startswith("mhsm-fabric ") or (line.startswith("mhsm ") and "--data-dir" in given)
 
-    return [f"{x}{given}" if takes(x) and "--data-dir" not in x else x for x in lines.split("\n") if x]
+    return [
+        f"{x}{given}" if accepts_option(x) and "--data-dir" not in x else x for x in lines.split("\n") if x
+    ]
 
 
 def fail(
@@ -102,7 +104,7 @@ def show_error(
     return click.echo(json.dumps({"error": {**details, "next": commands, "hints": hints}}), err=True)
 
 
-def say(
+def print_result(
     text: str | list[str], document: dict[str, Any], *, as_json: bool, suggestion: str | None = None
 ) -> None:
     """Print a result as text, with suggestions on standard error, or as one JSON object."""
@@ -188,7 +190,7 @@ def open_client(settings: FabricSettings) -> EnclaveClient:
         fail(f"{error.filename}: {error.strerror}", "check identity in the settings file")
 
 
-def journal_or_damage(settings: FabricSettings) -> Journal | JournalDamaged:
+def try_open_journal(settings: FabricSettings) -> Journal | JournalDamaged:
     """Open the journal. If it is damaged, return the JournalDamaged error instead of raising it."""
     from fabric_controller.journal import Journal, JournalDamaged
 
@@ -202,45 +204,45 @@ def journal_or_damage(settings: FabricSettings) -> Journal | JournalDamaged:
 
 def open_journal(settings: FabricSettings) -> Journal:
     """Open the journal, or exit with an error if it is damaged."""
-    found = journal_or_damage(settings)
+    found = try_open_journal(settings)
     if isinstance(found, Exception):
-        fail_for_damage(settings, found)
+        fail_on_damaged_journal(settings, found)
     return found
 
 
-def fail_for_damage(settings: FabricSettings, damage: JournalDamaged) -> NoReturn:
+def fail_on_damaged_journal(settings: FabricSettings, error: JournalDamaged) -> NoReturn:
     """End a command because of a damaged journal."""
-    fail(f"{settings.data_directory}: {damage}", damage.following)
+    fail(f"{settings.data_directory}: {error}", error.following)
 
 
-def confirm(question: str) -> None:
+def confirm(prompt: str) -> None:
     """Prompt for confirmation. Exit if the user declines or standard input is not a terminal."""
     if not sys.stdin.isatty():
-        fail(f"{question}: cannot prompt without a terminal", "pass --yes to confirm", EXIT_USAGE)
-    if not click.confirm(escape(question), err=True):
+        fail(f"{prompt}: cannot prompt without a terminal", "pass --yes to confirm", EXIT_USAGE)
+    if not click.confirm(escape(prompt), err=True):
         fail("nothing was done", "mhsm-fabric status")
 
 
-def see(settings: FabricSettings, client: EnclaveClient, before: Picture | None = None) -> Picture:
+def poll(settings: FabricSettings, client: EnclaveClient, before: PoolSnapshot | None = None) -> PoolSnapshot:
     """Poll all partitions and return the pool's state. Takes at most two call deadlines.
 
     The poll is retried once if a partition does not respond. On a busy machine the first connection can
     exceed the deadline, and a partition can reject a status request under concurrent polling.
     """
-    from fabric_controller.observe import blank, observe
+    from fabric_controller.observe import initial_snapshot, observe
 
-    picture, _ = observe(before or blank(settings.indexes), client.get_status_of_all())
-    if picture.answering_count < len(settings.indexes):
-        picture, _ = observe(picture, client.get_status_of_all())
-    return picture
+    snapshot, _ = observe(before or initial_snapshot(settings.indexes), client.get_status_of_all())
+    if snapshot.responding_count < len(settings.indexes):
+        snapshot, _ = observe(snapshot, client.get_status_of_all())
+    return snapshot
 
 
-def look(settings: FabricSettings, client: EnclaveClient) -> Picture:
+def poll_or_exit(settings: FabricSettings, client: EnclaveClient) -> PoolSnapshot:
     """Return the pool's current state, or exit with an error if no partition responds."""
-    picture = see(settings, client)
-    if picture.answering_count == 0:
+    snapshot = poll(settings, client)
+    if snapshot.responding_count == 0:
         fail("no partition responds", "mhsm up\nmhsm-fabric status", EXIT_UNREACHABLE)
-    return picture
+    return snapshot
 
 
 def check_partition(settings: FabricSettings, partition: int) -> None:

@@ -26,8 +26,8 @@ import structlog
 from fabric_controller.enclave_client import EnclaveClient, EnclaveError
 from fabric_controller.hardening import harden, in_force
 from fabric_controller.issuing import issue
-from fabric_controller.journal import Journal, JournalHeld
-from fabric_controller.observe import Picture, as_document, blank, observe
+from fabric_controller.journal import Journal, JournalLocked
+from fabric_controller.observe import PoolSnapshot, as_document, initial_snapshot, observe
 from fabric_controller.own_files import open_own_file
 from fabric_controller.planner import Act, Done, Halt, plan
 from fabric_controller.report import work_document
@@ -59,7 +59,7 @@ class AlreadyRunningError(Exception):
     """Another controller holds the data directory."""
 
 
-def status_document(pool_id: str, picture: Picture, work: dict[str, Any]) -> dict[str, Any]:
+def status_document(pool_id: str, snapshot: PoolSnapshot, work: dict[str, Any]) -> dict[str, Any]:
     """Return the object of status.json and ``status --json``.
 
     It holds format version, pool, time of the round (UTC), the partitions and the work, see
@@ -69,12 +69,12 @@ def status_document(pool_id: str, picture: Picture, work: dict[str, Any]) -> dic
         "format_version": FORMAT_VERSION,
         "pool_id": pool_id,
         "time": datetime.now(UTC).isoformat(timespec="milliseconds"),
-        **as_document(picture),
+        **as_document(snapshot),
         "work": work,
     }
 
 
-def last_said(data_directory: Path) -> dict[str, Any]:
+def read_status_file(data_directory: Path) -> dict[str, Any]:
     """Return the last status document, or {} if it is unreadable or contains non-printable text.
 
     The document also has a ``controller`` field with ``process_id`` (in the controller's own PID namespace),
@@ -104,7 +104,7 @@ def running_controller(data_directory: Path) -> dict[str, Any] | None:
     The process ID is omitted because it is valid only in the controller's PID namespace. ``alive`` is whether
     the status file was updated recently, and ``last_seen`` is the time of that update (UTC).
     """
-    document = last_said(data_directory)
+    document = read_status_file(data_directory)
     reported = document.get("controller")
     if not isinstance(reported, dict):
         return None
@@ -151,7 +151,7 @@ def write_atomically(path: Path, document: dict[str, Any]) -> None:
 
 
 @contextmanager
-def sole_controller(data_directory: Path) -> Iterator[None]:
+def lock_data_directory(data_directory: Path) -> Iterator[None]:
     """Lock the data directory so that only one controller uses it.
 
     Raises:
@@ -180,17 +180,19 @@ def make_logger() -> Any:
     )
 
 
-def take_step(journal: Journal, client: EnclaveClient, picture: Picture, counter: int, logger: Any) -> bool:
+def take_step(
+    journal: Journal, client: EnclaveClient, snapshot: PoolSnapshot, counter: int, logger: Any
+) -> bool:
     """Take the next step towards the goal, and return whether a step was taken.
 
     The journal stays locked from the decision until the result is recorded, so an operator's command cannot
-    interleave. ``counter`` identifies the last command sent before ``picture`` was observed. If a newer
+    interleave. ``counter`` identifies the last command sent before ``snapshot`` was observed. If a newer
     command exists, the observation is stale and no step is taken.
     """
     with journal.exclusive(_JOURNAL_SECONDS) as work:
         if work.counter != counter:
             return False
-        decision = plan(picture, work, time.time_ns() // 1_000_000)
+        decision = plan(snapshot, work, time.time_ns() // 1_000_000)
         match decision:
             case Act(verb, partition, argument):
                 code = "OK"
@@ -226,11 +228,11 @@ def run(
         OSError: The journal cannot be written. No command is sent without a journal entry.
     """
     path = Path(settings.data_directory) / STATUS_FILE
-    picture = blank(settings.indexes)
+    snapshot = initial_snapshot(settings.indexes)
     write_failure: str | None = None
     while not stop.is_set():
         counter = journal.refresh().counter
-        picture, changes = observe(picture, client.get_status_of_all())
+        snapshot, changes = observe(snapshot, client.get_status_of_all())
         for change in changes:
             logger.info(
                 "changed",
@@ -242,8 +244,8 @@ def run(
         work = journal.refresh()
         failure = None
         try:
-            work_status = work_document(picture, work, time.time_ns() // 1_000_000)
-            document = status_document(settings.pool_id, picture, work_status)
+            work_status = work_document(snapshot, work, time.time_ns() // 1_000_000)
+            document = status_document(settings.pool_id, snapshot, work_status)
             controller = {"process_id": os.getpid(), "user_id": os.geteuid(), "hardening": in_force()}
             write_atomically(path, {**document, "controller": controller})
         except OSError as error:
@@ -253,8 +255,8 @@ def run(
             write_failure = failure
         if work.goal is not None:
             try:
-                take_step(journal, client, picture, counter, logger)
-            except JournalHeld:  # an operator's command, possibly hung, has the lock: retry next round
+                take_step(journal, client, snapshot, counter, logger)
+            except JournalLocked:  # an operator's command, possibly hung, has the lock: retry next round
                 logger.warning("the journal is held")
         stop.wait(WORK_SECONDS if work.running else POLL_SECONDS)
 
@@ -278,11 +280,11 @@ def serve(settings: FabricSettings) -> None:
     data_directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     harden(settings)
     with (
-        sole_controller(data_directory),
+        lock_data_directory(data_directory),
         contextlib.closing(Journal(data_directory, settings.indexes)) as journal,
         EnclaveClient(settings) as client,
     ):
-        journal.begin_anew()
+        journal.rotate_if_large()
         signal.signal(signal.SIGTERM, end)
         signal.signal(signal.SIGINT, end)
         logger.info(

@@ -60,7 +60,7 @@ class EnclaveError(Exception):
         self.code = code
 
     @property
-    def outcome_open(self) -> bool:
+    def outcome_unknown(self) -> bool:
         """Whether the command may have been executed despite the error."""
         return self.code in OPEN_CODES
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from fabric_controller.observe import PartitionView, Picture, State, Status
+from fabric_controller.observe import PartitionView, PoolSnapshot, State, Status
 from fabric_controller.planner import INCARNATIONS_PER_ADMISSION, Act, Decision, plan
 from fabric_controller.work import OK, Attempt, Goal, RollOut, Verb, Work
 
@@ -13,39 +13,39 @@ STEPS_MAX: Final = 100
 """Upper bound on simulated steps. A goal needs at most five commands per partition."""
 
 
-def forecast(picture: Picture, goal: Goal, drained: frozenset[int]) -> tuple[tuple[Act, ...], Decision]:
+def forecast(snapshot: PoolSnapshot, goal: Goal, drained: frozenset[int]) -> tuple[tuple[Act, ...], Decision]:
     """Return the commands that a goal would send, and the final decision (Done, Wait or Halt).
 
     Args:
-        picture: The pool's current state.
+        snapshot: The pool's current state.
         goal: The goal to simulate.
         drained: Partitions that an operator has drained.
     """
     work = Work(goal=goal, drained=drained)
     steps: tuple[Act, ...] = ()
-    decision = plan(picture, work, 0)
+    decision = plan(snapshot, work, 0)
     while isinstance(decision, Act) and len(steps) < STEPS_MAX:
         steps = (*steps, decision)
-        picture = _apply_command(picture, decision, goal)
+        snapshot = _apply_command(snapshot, decision, goal)
         attempt = Attempt(len(steps), decision.verb, decision.partition, 0, OK)
         work = replace(work, attempts=(*work.attempts, attempt))
-        decision = plan(picture, work, 0)
+        decision = plan(snapshot, work, 0)
     return steps, decision
 
 
-def in_words(verb: str, partition: int, argument: int | None = None) -> str:
+def format_command(verb: str, partition: int, argument: int | None = None) -> str:
     """Format a command for display. For HEAL, ``argument`` is the partition being replaced."""
     return f"heal {argument} by way of {partition}" if verb == Verb.HEAL else f"{verb.lower()} {partition}"
 
 
-def _apply_command(picture: Picture, act: Act, goal: Goal) -> Picture:
+def _apply_command(snapshot: PoolSnapshot, act: Act, goal: Goal) -> PoolSnapshot:
     """Return the pool's state after the command succeeds."""
     changed = act.argument if act.verb is Verb.HEAL and act.argument is not None else act.partition
     views = (
         PartitionView(view.index, _status(view, act, goal)) if view.index == changed else view
-        for view in picture.partitions
+        for view in snapshot.partitions
     )
-    return Picture(tuple(views))
+    return PoolSnapshot(tuple(views))
 
 
 def _status(view: PartitionView, act: Act, goal: Goal) -> Status:

@@ -25,16 +25,16 @@ from fabric_controller.console import (
     echo,
     fail,
     json_option,
-    look,
     open_client,
     open_journal,
-    say,
-    see,
+    poll,
+    poll_or_exit,
+    print_result,
     with_settings,
 )
 
 if TYPE_CHECKING:
-    from fabric_controller.observe import PartitionView, Picture
+    from fabric_controller.observe import PartitionView, PoolSnapshot
     from fabric_controller.settings import FabricSettings
     from fabric_controller.work import Goal, Work
 
@@ -74,11 +74,11 @@ def restart(
         check_partition(settings, partition)
     if len(set(partitions)) != len(partitions):
         raise click.UsageError("each partition must be listed only once")
-    picture = _picture(settings)
-    goal = RollOut(partitions, _incarnations(picture, partitions))
+    snapshot = _poll_pool(settings)
+    goal = RollOut(partitions, _incarnations(snapshot, partitions))
     _submit_goal(
         settings,
-        picture,
+        snapshot,
         goal,
         {"partitions": list(partitions)},
         f"restarted: {', '.join(map(str, partitions))}",
@@ -102,16 +102,16 @@ def patch(settings: FabricSettings, *, version: int, no_wait: bool, dry_run: boo
     """
     from fabric_controller.work import RollOut
 
-    picture = _picture(settings)
-    goal = RollOut(settings.indexes, _incarnations(picture, settings.indexes), version)
-    for view in picture.partitions:
+    snapshot = _poll_pool(settings)
+    goal = RollOut(settings.indexes, _incarnations(snapshot, settings.indexes), version)
+    for view in snapshot.partitions:
         runs = view.status.firmware_version if view.status else 0
         if runs > version:
             text = f"partition {view.index} runs version {runs}, and firmware cannot be downgraded"
             fail(text, f"patch to version {runs}, or publish a higher one")
     _submit_goal(
         settings,
-        picture,
+        snapshot,
         goal,
         {"version": version},
         f"all partitions run version {version}",
@@ -136,24 +136,24 @@ def replace(
     The old partition's data is moved aside on its node, not deleted. Prompts for confirmation if the
     partition still responds and is not quarantined. Exits with 1 if the work halts.
     """
-    from fabric_controller.planner import floor_obstacle
+    from fabric_controller.planner import capacity_blocker
     from fabric_controller.work import Replacement
 
     check_partition(settings, partition)
-    picture = _picture(settings)
-    view, obstacle = picture.view(partition), floor_obstacle(picture, partition)
+    snapshot = _poll_pool(settings)
+    view, obstacle = snapshot.view(partition), capacity_blocker(snapshot, partition)
     if view.serving:
         fail(f"partition {partition} is serving: only a dead one can be replaced", "mhsm-fabric status")
     if obstacle:
         fail(
             f"partition {partition} cannot be replaced while {obstacle}",
-            _way_out(settings, picture, besides=partition),
+            _recovery_hints(settings, snapshot, besides=partition),
         )
     if not yes:
         _ask_before_replacing(settings, view, dry_run=dry_run)
     _submit_goal(
         settings,
-        picture,
+        snapshot,
         Replacement(partition, _last_incarnation(settings, view)),
         {"partition": partition},
         f"replaced: {partition}",
@@ -169,42 +169,42 @@ def _ask_before_replacing(settings: FabricSettings, view: PartitionView, *, dry_
     from fabric_controller.report import half_replaced
 
     with contextlib.closing(open_journal(settings)) as journal:
-        if not view.answering or view.state_name == State.QUARANTINED or half_replaced(view, journal.work):
+        if not view.responding or view.state_name == State.QUARANTINED or half_replaced(view, journal.work):
             return
-    question = (
+    prompt = (
         f"partition {view.index} still responds and is {view.condition}; move its data aside and replace it?"
     )
     if dry_run:
-        echo(f"it would ask: {question}", err=True)
+        echo(f"it would ask: {prompt}", err=True)
     else:
-        confirm(question)
+        confirm(prompt)
 
 
 def _last_incarnation(settings: FabricSettings, view: PartitionView) -> int:
     """Return a partition's incarnation. If it is unreachable, return the last one seen, or 0."""
-    from fabric_controller.controller import last_said
+    from fabric_controller.controller import read_status_file
     from fabric_controller.work import INCARNATION_MAX
 
     if view.status is not None:
         return view.status.incarnation
     try:
-        partitions = last_said(Path(settings.data_directory))["partitions"]
+        partitions = read_status_file(Path(settings.data_directory))["partitions"]
         seen = next(entry["incarnation"] for entry in partitions if entry["index"] == view.index)
     except (KeyError, TypeError, StopIteration):
         return 0
     return seen if isinstance(seen, int) and 0 <= seen <= INCARNATION_MAX else 0
 
 
-def _picture(settings: FabricSettings) -> Picture:
+def _poll_pool(settings: FabricSettings) -> PoolSnapshot:
     with open_client(settings) as client:
-        return look(settings, client)
+        return poll_or_exit(settings, client)
 
 
-def _incarnations(picture: Picture, partitions: tuple[int, ...]) -> dict[int, int]:
+def _incarnations(snapshot: PoolSnapshot, partitions: tuple[int, ...]) -> dict[int, int]:
     """Return the incarnation of each partition; ends the command if one does not answer."""
     incarnations = {}
     for partition in partitions:
-        status = picture.view(partition).status
+        status = snapshot.view(partition).status
         if status is None:
             fail(f"partition {partition} does not respond", "mhsm-fabric status", EXIT_UNREACHABLE)
         incarnations[partition] = status.incarnation
@@ -213,7 +213,7 @@ def _incarnations(picture: Picture, partitions: tuple[int, ...]) -> dict[int, in
 
 def _submit_goal(
     settings: FabricSettings,
-    picture: Picture,
+    snapshot: PoolSnapshot,
     goal: Goal,
     document: dict[str, Any],
     done: str,
@@ -226,7 +226,7 @@ def _submit_goal(
 
     Args:
         settings: The controller's settings.
-        picture: The pool's current state.
+        snapshot: The pool's current state.
         goal: The goal to record.
         document: Fields that describe the goal in the JSON result.
         done: The message to print on success.
@@ -234,19 +234,19 @@ def _submit_goal(
         dry_run: Do not record the goal.
         as_json: Print JSON.
     """
-    from fabric_controller.report import goal_in_words, partitions_of
+    from fabric_controller.report import format_goal, partitions_of
     from fabric_controller.work import goal_entry
 
     if dry_run:
-        return _print_dry_run(settings, picture, goal, document, done, as_json=as_json)
+        return _print_dry_run(settings, snapshot, goal, document, done, as_json=as_json)
     with contextlib.closing(open_journal(settings)) as journal, journal.exclusive() as work:
         _require_no_running_goal(work)
         journal.append(goal_entry(goal))
         entries_seen = len(journal.history())
     if work.goal is not None:
-        echo(f"the halted {goal_in_words(work.goal)} is dropped", err=True)
+        echo(f"the halted {format_goal(work.goal)} is dropped", err=True)
     if no_wait:
-        return say(
+        return print_result(
             "the goal was recorded",
             {**document, "state": "running"},
             as_json=as_json,
@@ -258,7 +258,7 @@ def _submit_goal(
     if stays_out:
         named = ", ".join(map(str, stays_out))
         done = f"{done} ({named}: stays DRAINED, an operator drained it)"
-    return say(
+    return print_result(
         done,
         {**document, "state": "done", "stays_drained": stays_out},
         as_json=as_json,
@@ -268,7 +268,7 @@ def _submit_goal(
 
 def _print_dry_run(
     settings: FabricSettings,
-    picture: Picture,
+    snapshot: PoolSnapshot,
     goal: Goal,
     document: dict[str, Any],
     done: str,
@@ -276,40 +276,40 @@ def _print_dry_run(
     as_json: bool,
 ) -> None:
     """Print the commands that a goal would send, or fail as the real command would if it is blocked."""
-    from fabric_controller.forecast import forecast, in_words
+    from fabric_controller.forecast import forecast, format_command
     from fabric_controller.planner import Halt, Wait
-    from fabric_controller.report import goal_in_words
+    from fabric_controller.report import format_goal
     from fabric_controller.work import RollOut
 
     with contextlib.closing(open_journal(settings)) as journal:
         work = journal.work
     _require_no_running_goal(work)
-    acts, end = forecast(picture, goal, work.drained)
-    steps = [in_words(act.verb, act.partition, act.argument) for act in acts]
+    acts, end = forecast(snapshot, goal, work.drained)
+    steps = [format_command(act.verb, act.partition, act.argument) for act in acts]
     if isinstance(end, Wait | Halt):
         after = f"after {', '.join(steps)} " if steps else ""
         what = "wait and eventually halt" if isinstance(end, Wait) else "halt"
-        fail(f"{after}it would {what}: {end.reason}", _way_out(settings, picture, besides=None))
+        fail(f"{after}it would {what}: {end.reason}", _recovery_hints(settings, snapshot, besides=None))
     if work.goal is not None:
-        echo(f"the halted {goal_in_words(work.goal)} would be dropped", err=True)
-    say(steps or done, {"dry_run": True, **document, "steps": steps}, as_json=as_json)
+        echo(f"the halted {format_goal(work.goal)} would be dropped", err=True)
+    print_result(steps or done, {"dry_run": True, **document, "steps": steps}, as_json=as_json)
     if isinstance(goal, RollOut) and goal.version and steps:
         echo(f"hint: the partitions verify version {goal.version} only when they stage it", err=True)
 
 
-def _way_out(settings: FabricSettings, picture: Picture, *, besides: int | None) -> str:
-    from fabric_controller.report import way_out
+def _recovery_hints(settings: FabricSettings, snapshot: PoolSnapshot, *, besides: int | None) -> str:
+    from fabric_controller.report import recovery_hints
 
     with contextlib.closing(open_journal(settings)) as journal:
-        return "\n".join(way_out(picture, journal.work, besides)) or "mhsm-fabric status"
+        return "\n".join(recovery_hints(snapshot, journal.work, besides)) or "mhsm-fabric status"
 
 
 def _require_no_running_goal(work: Work) -> None:
-    from fabric_controller.report import goal_in_words
+    from fabric_controller.report import format_goal
 
     if work.running and work.goal is not None:
         fail(
-            f"the controller is busy with another goal: {goal_in_words(work.goal)}",
+            f"the controller is busy with another goal: {format_goal(work.goal)}",
             "mhsm-fabric status\nmhsm-fabric halt",
         )
 
@@ -333,8 +333,8 @@ def _follow(settings: FabricSettings, entries_seen: int) -> None:
     The first ``entries_seen`` journal entries predate the goal and are skipped.
     """
     from fabric_controller.controller import SILENCE_SECONDS, is_alive
-    from fabric_controller.forecast import in_words
-    from fabric_controller.report import after_a_halt
+    from fabric_controller.forecast import format_command
+    from fabric_controller.report import halt_hints
 
     # In a pool that has just started, the controller may not have written its status yet.
     startup_deadline = time.monotonic() + SILENCE_SECONDS
@@ -347,14 +347,16 @@ def _follow(settings: FabricSettings, entries_seen: int) -> None:
                 for entry in journal.history()[entries_seen:]:
                     entries_seen += 1
                     if entry["kind"] == "command":
-                        echo(in_words(entry["verb"], entry["partition"], entry.get("argument")), err=True)
+                        echo(
+                            format_command(entry["verb"], entry["partition"], entry.get("argument")), err=True
+                        )
                     if entry["kind"] == "abandon":
                         fail("an operator has abandoned the work", "mhsm-fabric status", definite=False)
                 if work.goal is None:
                     return
                 if work.halted is not None:
                     with open_client(settings) as client:
-                        next_steps = "\n".join(after_a_halt(see(settings, client), work))
+                        next_steps = "\n".join(halt_hints(poll(settings, client), work))
                     fail(f"halted: {work.halted}", next_steps, definite=False)
                 if not is_alive(Path(settings.data_directory)) and time.monotonic() > startup_deadline:
                     fail(
@@ -373,9 +375,9 @@ def _follow(settings: FabricSettings, entries_seen: int) -> None:
 
 def _reason(settings: FabricSettings) -> str:
     """Return why the controller waited in its last round, "" when it did not."""
-    from fabric_controller.controller import last_said
+    from fabric_controller.controller import read_status_file
 
-    work = last_said(Path(settings.data_directory)).get("work")
+    work = read_status_file(Path(settings.data_directory)).get("work")
     return str(work.get("reason", "")) if isinstance(work, dict) and work.get("state") == "running" else ""
 
 

@@ -18,9 +18,9 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
-from fabric_controller.own_files import NotOwnFile, open_own_file
-from fabric_controller.versions import newer
-from fabric_controller.work import Entry, EntryRefused, Work, checkpoint_entry, fold
+from fabric_controller.own_files import UnsafeFile, open_own_file
+from fabric_controller.versions import newer_format_error
+from fabric_controller.work import Entry, InvalidEntry, Work, checkpoint_entry, fold
 
 with suppress(ImportError):  # on Windows, mhsm-fabric must get far enough to say that it needs Linux
     import fcntl
@@ -40,7 +40,7 @@ LOCK_SECONDS: Final = 15.0
 _LOCK_POLL_SECONDS = 0.05
 
 
-class JournalHeld(Exception):
+class JournalLocked(Exception):
     """Another process did not release the journal lock in time."""
 
 
@@ -51,7 +51,7 @@ class JournalDamaged(Exception):
     """Recovery advice for the operator."""
 
 
-class JournalOfOtherVersion(JournalDamaged):
+class JournalVersionMismatch(JournalDamaged):
     """The journal is intact but was written by a different version of the controller."""
 
     following = ""
@@ -93,9 +93,9 @@ def read_entries(content: bytes) -> tuple[list[dict[str, Any]], int]:
 
 
 def _check_version(entries: list[dict[str, Any]]) -> None:
-    other = next(filter(None, map(newer, entries)), None)
+    other = next(filter(None, map(newer_format_error, entries)), None)
     if other:
-        raise JournalOfOtherVersion(f"the journal was {other}")
+        raise JournalVersionMismatch(f"the journal was {other}")
 
 
 class Journal:
@@ -138,7 +138,7 @@ class Journal:
         try:
             for entry in entries:
                 self.work = fold(self.work, entry, self._pool)
-        except EntryRefused as error:
+        except InvalidEntry as error:
             raise JournalDamaged(str(error)) from None
         self._offset += length
         return self.work
@@ -148,7 +148,7 @@ class Journal:
         """Lock and refresh the journal, so that no other process can append or send a command.
 
         Raises:
-            JournalHeld: Another process, probably hung, held the lock for ``wait_seconds``.
+            JournalLocked: Another process, probably hung, held the lock for ``wait_seconds``.
         """
         deadline = time.monotonic() + wait_seconds
         while True:
@@ -171,7 +171,7 @@ class Journal:
                 return fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
                 if time.monotonic() >= deadline:
-                    raise JournalHeld("another process has locked the controller's journal") from None
+                    raise JournalLocked("another process has locked the controller's journal") from None
                 pause.wait(_LOCK_POLL_SECONDS)
 
     def append(self, entry: Entry) -> Work:
@@ -181,7 +181,7 @@ class Journal:
         os.fdatasync(self._descriptor)
         return self.refresh()
 
-    def begin_anew(self) -> None:
+    def rotate_if_large(self) -> None:
         """Atomically rotate the journal if it is large and has no open goal. Call this at startup."""
         with self.exclusive() as work:
             if self._offset < JOURNAL_BYTES_MAX or work.goal is not None:
@@ -212,7 +212,7 @@ class Journal:
     def _open(self) -> int:
         try:
             descriptor = open_own_file(self._path, os.O_RDWR | os.O_CREAT)
-        except NotOwnFile as error:
+        except UnsafeFile as error:
             raise JournalDamaged(str(error)) from None
         try:
             found, owner = os.fstat(descriptor), self._directory.stat()

@@ -64,7 +64,7 @@ class PartitionView:
     failure: Failure | None = None
 
     @property
-    def answering(self) -> bool:
+    def responding(self) -> bool:
         """Whether the partition answered in the last round."""
         return self.failure is None and self.status is not None
 
@@ -82,18 +82,18 @@ class PartitionView:
     @property
     def state_name(self) -> str:
         """State in a word, UNREACHABLE when it did not answer."""
-        return self.status.state.value if self.status and self.answering else "UNREACHABLE"
+        return self.status.state.value if self.status and self.responding else "UNREACHABLE"
 
     @property
     def condition(self) -> str:
         """The state for display, with the reason if the partition reports SERVING but cannot serve."""
-        if self.status and self.answering and self.status.state is State.SERVING and not self.serving:
+        if self.status and self.responding and self.status.state is State.SERVING and not self.serving:
             return "SERVING, but unhealthy" if self.status.fresh else "SERVING, but without a lease"
         return self.state_name
 
 
 @dataclass(frozen=True, slots=True)
-class Picture:
+class PoolSnapshot:
     """The pool as last seen, ordered by partition index."""
 
     partitions: tuple[PartitionView, ...]
@@ -108,20 +108,20 @@ class Picture:
         return sum(view.serving for view in self.partitions)
 
     @property
-    def answering_count(self) -> int:
+    def responding_count(self) -> int:
         """How many partitions answered in the last round."""
-        return sum(view.answering for view in self.partitions)
+        return sum(view.responding for view in self.partitions)
 
     @property
     def housekeeper(self) -> int | None:
         """The partition that says it holds the housekeeping role."""
-        holders = [v.index for v in self.partitions if v.answering and v.status and v.status.housekeeper]
+        holders = [v.index for v in self.partitions if v.responding and v.status and v.status.housekeeper]
         return holders[0] if holders else None
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One difference between two pictures. ``partition`` is None for the whole pool."""
+    """One difference between two snapshots. ``partition`` is None for the whole pool."""
 
     partition: int | None
     what: str
@@ -129,9 +129,9 @@ class Change:
     after: str | int | bool | None
 
 
-def blank(indexes: Iterable[int]) -> Picture:
+def initial_snapshot(indexes: Iterable[int]) -> PoolSnapshot:
     """Return the initial view of the pool, before any polling."""
-    return Picture(tuple(PartitionView(index) for index in sorted(indexes)))
+    return PoolSnapshot(tuple(PartitionView(index) for index in sorted(indexes)))
 
 
 def _view_changes(before: PartitionView, after: PartitionView) -> list[Change]:
@@ -158,19 +158,21 @@ def _view_changes(before: PartitionView, after: PartitionView) -> list[Change]:
     return changes
 
 
-def observe(previous: Picture, observations: Mapping[int, Observation]) -> tuple[Picture, list[Change]]:
-    """Fold one round of observations into the picture.
+def observe(
+    previous: PoolSnapshot, observations: Mapping[int, Observation]
+) -> tuple[PoolSnapshot, list[Change]]:
+    """Fold one round of observations into the snapshot.
 
     Args:
-        previous: The picture before; only its partitions may be observed.
+        previous: The snapshot before; only its partitions may be observed.
         observations: One observation for each partition that was asked; the others stay as they were.
 
     Returns:
-        The new picture, and what changed: by partition, then the pool's serving_count. The applied
+        The new snapshot, and what changed: by partition, then the pool's serving_count. The applied
         sequence moves all the time and is no change.
 
     Raises:
-        ValueError: An observed partition is not part of the picture.
+        ValueError: An observed partition is not part of the snapshot.
     """
     unknown = set(observations) - {view.index for view in previous.partitions}
     if unknown:
@@ -186,20 +188,20 @@ def observe(previous: Picture, observations: Mapping[int, Observation]) -> tuple
             after = replace(before, failure=observation)
         views.append(after)
         changes.extend(_view_changes(before, after))
-    picture = Picture(tuple(views))
-    if picture.serving_count != previous.serving_count:
-        changes.append(Change(None, "serving_count", previous.serving_count, picture.serving_count))
-    return picture, changes
+    snapshot = PoolSnapshot(tuple(views))
+    if snapshot.serving_count != previous.serving_count:
+        changes.append(Change(None, "serving_count", previous.serving_count, snapshot.serving_count))
+    return snapshot, changes
 
 
-def as_document(picture: Picture) -> dict[str, Any]:
-    """Return the picture as the JSON-ready object of status.json and ``status --json``."""
+def as_document(snapshot: PoolSnapshot) -> dict[str, Any]:
+    """Return the snapshot as the JSON-ready object of status.json and ``status --json``."""
     return {
-        "serving_count": picture.serving_count,
+        "serving_count": snapshot.serving_count,
         "partitions": [
             {
                 "index": view.index,
-                "answering": view.answering,
+                "answering": view.responding,
                 "failure": view.failure.code if view.failure else None,
                 "state": view.status.state.value if view.status else None,
                 "fresh": view.status.fresh if view.status else None,
@@ -210,6 +212,6 @@ def as_document(picture: Picture) -> dict[str, Any]:
                 "healthy": view.status.healthy if view.status else None,
                 "firmware_version": view.status.firmware_version if view.status else None,
             }
-            for view in picture.partitions
+            for view in snapshot.partitions
         ],
     }

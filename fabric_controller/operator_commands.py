@@ -15,10 +15,10 @@ from fabric_controller.console import (
     dry_run_option,
     fail,
     json_option,
-    look,
     open_client,
     open_journal,
-    say,
+    poll_or_exit,
+    print_result,
     with_settings,
 )
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from fabric_controller.settings import FabricSettings
     from fabric_controller.work import Verb
 
-LOOK_SECONDS: Final = 0.25
+POLL_SECONDS: Final = 0.25
 """Polling interval while waiting for another partition to take the housekeeping role."""
 
 HANDOVER_SECONDS: Final = 10.0
@@ -45,7 +45,7 @@ def _send(settings: FabricSettings, client: EnclaveClient, verb: Verb, partition
         try:
             return issue(journal, client, verb, partition, Issuer.OPERATOR)
         except EnclaveError as error:
-            if error.outcome_open:
+            if error.outcome_unknown:
                 fail(
                     f"partition {partition} did not respond ({error.code}); the outcome is unknown",
                     f"mhsm-fabric status\nretry the {name} if it failed{_failure_hints(verb, partition)}",
@@ -82,28 +82,28 @@ def _failure_hints(verb: Verb, partition: int) -> str:
 def drain(settings: FabricSettings, *, partition: int, dry_run: bool, as_json: bool) -> None:
     """Take PARTITION out of service. Fails if fewer than two partitions would keep serving."""
     from fabric_controller.planner import others_serving
-    from fabric_controller.report import drain_refusal, way_out
+    from fabric_controller.report import drain_blocker, recovery_hints
     from fabric_controller.work import Verb
 
     check_partition(settings, partition)
     with open_client(settings) as client:
         # Check first to give a useful error: a partition rejects without a reason (G5). The partition still
         # makes the final decision.
-        picture = look(settings, client)
-        _check_answering(picture.view(partition))
-        refusal = drain_refusal(picture, partition)
-        if refusal:
+        snapshot = poll_or_exit(settings, client)
+        _check_answering(snapshot.view(partition))
+        blocker = drain_blocker(snapshot, partition)
+        if blocker:
             with contextlib.closing(open_journal(settings)) as journal:
-                lines = "\n".join(way_out(picture, journal.work, None))
-            fail(refusal, lines or "mhsm-fabric status")
+                lines = "\n".join(recovery_hints(snapshot, journal.work, None))
+            fail(blocker, lines or "mhsm-fabric status")
         if dry_run:
-            others = others_serving(picture, partition)
+            others = others_serving(snapshot, partition)
             text = f"partition {partition} would be drained; {others} others keep serving"
-            return say(
+            return print_result(
                 text, {"dry_run": True, "partition": partition, "others_serving": others}, as_json=as_json
             )
         state = _send(settings, client, Verb.DRAIN, partition)
-    return say(
+    return print_result(
         f"partition {partition}: {state.value}",
         {"partition": partition, "state": state.value},
         as_json=as_json,
@@ -118,7 +118,7 @@ def drain(settings: FabricSettings, *, partition: int, dry_run: bool, as_json: b
 @with_settings
 def resume(settings: FabricSettings, *, partition: int | None, dry_run: bool, as_json: bool) -> None:
     """Put PARTITION back into service. Without PARTITION, continue the halted work."""
-    from fabric_controller.report import half_replaced, resume_refusal
+    from fabric_controller.report import half_replaced, resume_blocker
     from fabric_controller.work import Verb
 
     if partition is None:
@@ -127,18 +127,20 @@ def resume(settings: FabricSettings, *, partition: int | None, dry_run: bool, as
     with contextlib.closing(open_journal(settings)) as journal:
         work = journal.work
     with open_client(settings) as client:
-        view = look(settings, client).view(partition)
+        view = poll_or_exit(settings, client).view(partition)
         _check_answering(view)
-        refusal = resume_refusal(view, work)
-        if refusal:
+        blocker = resume_blocker(view, work)
+        if blocker:
             halved = half_replaced(view, work)
-            fail(refusal, f"mhsm-fabric replace {partition}" if halved else "mhsm-fabric status")
+            fail(blocker, f"mhsm-fabric replace {partition}" if halved else "mhsm-fabric status")
         if dry_run:
             state_name = view.state_name
             text = f"partition {partition} is {view.condition} and would be resumed"
-            return say(text, {"dry_run": True, "partition": partition, "state": state_name}, as_json=as_json)
+            return print_result(
+                text, {"dry_run": True, "partition": partition, "state": state_name}, as_json=as_json
+            )
         state = _send(settings, client, Verb.RESUME, partition)
-    return say(
+    return print_result(
         f"partition {partition}: {state.value}",
         {"partition": partition, "state": state.value},
         as_json=as_json,
@@ -152,7 +154,7 @@ def _continue(settings: FabricSettings, *, dry_run: bool, as_json: bool) -> None
             fail("no work is halted", "mhsm-fabric status")
         if not dry_run:
             journal.append({"kind": "continue"})
-    say(
+    print_result(
         "the work would continue" if dry_run else "the work continues",
         {"dry_run": dry_run, "was_halted_because": work.halted},
         as_json=as_json,
@@ -178,7 +180,7 @@ def halt(settings: FabricSettings, *, abandon: bool, dry_run: bool, as_json: boo
         if not dry_run:
             reason = "an operator has halted it"
             journal.append({"kind": "halt", "by": Issuer.OPERATOR.value, "reason": reason})
-    return say(
+    return print_result(
         "the work would be halted" if dry_run else "the work is halted",
         {"dry_run": dry_run, "halted": not dry_run},
         as_json=as_json,
@@ -194,7 +196,7 @@ def _abandon(settings: FabricSettings, *, dry_run: bool, as_json: bool) -> None:
             fail("there is no work", "mhsm-fabric status")
         if not dry_run:
             journal.append({"kind": "abandon", "by": Issuer.OPERATOR.value})
-    say(
+    print_result(
         "the work would be abandoned" if dry_run else "the work is abandoned",
         {"dry_run": dry_run, "abandoned": not dry_run},
         as_json=as_json,
@@ -212,20 +214,20 @@ def failover(settings: FabricSettings, *, dry_run: bool, as_json: bool) -> None:
     from fabric_controller.work import Verb
 
     with open_client(settings) as client:
-        picture = look(settings, client)
-        holder = picture.housekeeper
+        snapshot = poll_or_exit(settings, client)
+        holder = snapshot.housekeeper
         if holder is None:
             fail("no partition holds the housekeeping role", "mhsm-fabric status")
-        if not others_serving(picture, holder):
+        if not others_serving(snapshot, holder):
             fail("no other serving partition can take the role", "mhsm-fabric status")
         if dry_run:
             text = f"partition {holder} would hand over the housekeeping role"
-            return say(text, {"dry_run": True, "holder": holder}, as_json=as_json)
+            return print_result(text, {"dry_run": True, "holder": holder}, as_json=as_json)
         _send(settings, client, Verb.RELINQUISH, holder)
         successor = _await_successor(settings, client, holder)
     if successor is None:
         fail("no partition has taken the role yet", "mhsm-fabric status", EXIT_UNREACHABLE, definite=False)
-    return say(
+    return print_result(
         f"housekeeping: partition {holder} has handed over to partition {successor}",
         {"from": holder, "to": successor},
         as_json=as_json,
@@ -235,16 +237,16 @@ def failover(settings: FabricSettings, *, dry_run: bool, as_json: bool) -> None:
 def _await_successor(settings: FabricSettings, client: EnclaveClient, holder: int) -> int | None:
     pause, until = threading.Event(), time.monotonic() + HANDOVER_SECONDS
     while time.monotonic() < until:
-        found = look(settings, client).housekeeper
+        found = poll_or_exit(settings, client).housekeeper
         if found not in {None, holder}:
             return found
-        pause.wait(LOOK_SECONDS)
+        pause.wait(POLL_SECONDS)
     return None
 
 
 def _check_answering(view: PartitionView) -> None:
     """End a command to a partition that does not answer, before anything is sent."""
-    if not view.answering:
+    if not view.responding:
         fail(f"partition {view.index} does not respond", "mhsm-fabric status", EXIT_UNREACHABLE)
 
 

@@ -11,7 +11,7 @@ import stat
 from pathlib import Path
 
 
-class NotOwnFile(OSError):
+class UnsafeFile(OSError):
     """The path is not a regular file, or the file has additional hard links."""
 
 
@@ -24,7 +24,7 @@ def open_own_file(path: Path, flags: int, mode: int = 0o600) -> int:
         mode: Permissions for a newly created file.
 
     Raises:
-        NotOwnFile: The path is not a regular file, or has additional hard links.
+        UnsafeFile: The path is not a regular file, or has additional hard links.
         OSError: The file cannot be opened.
     """
     descriptor = os.open(path, flags | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK, mode)
@@ -32,4 +32,4 @@ def open_own_file(path: Path, flags: int, mode: int = 0o600) -> int:
     if stat.S_ISREG(found.st_mode) and found.st_nlink <= 1:  # 0: unlinked since it was opened
         return descriptor
     os.close(descriptor)
-    raise NotOwnFile(f"{path} must be a regular file with no other hard links")
+    raise UnsafeFile(f"{path} must be a regular file with no other hard links")

@@ -15,7 +15,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from fabric_controller.observe import PartitionView, Picture, State
+from fabric_controller.observe import PartitionView, PoolSnapshot, State
 from fabric_controller.work import OK, REFUSED, Goal, Issuer, Replacement, RollOut, Verb, Work
 
 SERVING_MIN: Final = 2
@@ -35,7 +35,7 @@ BACKOFF_MS: Final = {
 }
 """Pause before the second attempt; doubled with each further one."""
 
-PATIENCE_MS: Final = 90_000
+STALL_TIMEOUT_MS: Final = 90_000
 """How long the work may make no progress before it halts."""
 
 INCARNATIONS_PER_ADMISSION: Final = 2**20
@@ -78,36 +78,36 @@ class Idle:
 Decision = Act | Wait | Halt | Done | Idle
 
 
-def plan(picture: Picture, work: Work, now_ms: int) -> Decision:
+def plan(snapshot: PoolSnapshot, work: Work, now_ms: int) -> Decision:
     """Return the next step towards the goal.
 
     Args:
-        picture: The pool as observed just now.
+        snapshot: The pool as observed just now.
         work: What the journal says.
         now_ms: Unix milliseconds, as in the journal.
     """
     if work.goal is None:
         return Idle()
     if work.halted is not None:
-        return _restore_capacity(work.goal, picture, work, now_ms)
+        return _restore_capacity(work.goal, snapshot, work, now_ms)
     if isinstance(work.goal, Replacement):
-        return _plan_replacement(work.goal, picture, work, now_ms)
-    return _plan_roll_out(work.goal, picture, work, now_ms)
+        return _plan_replacement(work.goal, snapshot, work, now_ms)
+    return _plan_roll_out(work.goal, snapshot, work, now_ms)
 
 
-def _plan_roll_out(goal: RollOut, picture: Picture, work: Work, now_ms: int) -> Decision:
-    views = {view.index: view for view in picture.partitions}
+def _plan_roll_out(goal: RollOut, snapshot: PoolSnapshot, work: Work, now_ms: int) -> Decision:
+    views = {view.index: view for view in snapshot.partitions}
     for index in goal.partitions:
         view = views[index]
-        if reached(view, goal, work):
+        if is_finished(view, goal, work):
             continue
-        state = view.status.state if view.answering and view.status else None
-        others_suffice = others_serving(picture, index) >= SERVING_MIN
+        state = view.status.state if view.responding and view.status else None
+        others_suffice = others_serving(snapshot, index) >= SERVING_MIN
         if state is State.DRAINED:
-            failed = None if arrived(view, goal) else _check_failure(view, goal, work, now_ms)
+            failed = None if is_updated(view, goal) else _check_failure(view, goal, work, now_ms)
             if failed and index in work.drained:
                 return failed
-            if arrived(view, goal) or failed or (not others_suffice and index not in work.drained):
+            if is_updated(view, goal) or failed or (not others_suffice and index not in work.drained):
                 # This also runs before a halt, so a partition that cannot be updated keeps serving.
                 return _attempt(Verb.RESUME, view, work, now_ms)
             if others_suffice:
@@ -119,16 +119,16 @@ def _plan_roll_out(goal: RollOut, picture: Picture, work: Work, now_ms: int) -> 
                 # Stage before draining, so that rejected firmware causes no loss of capacity.
                 return _attempt(Verb.STAGE, view, work, now_ms, goal.version)
             return _attempt(Verb.DRAIN, view, work, now_ms)
-        return _wait_for_obstacle(picture, view, work, now_ms)
+        return _wait_for_obstacle(snapshot, view, work, now_ms)
     return Done()
 
 
-def _restore_capacity(goal: Goal, picture: Picture, work: Work, now_ms: int) -> Decision:
+def _restore_capacity(goal: Goal, snapshot: PoolSnapshot, work: Work, now_ms: int) -> Decision:
     """Resume a drained partition during a halt if capacity is low, unless an operator halted the work."""
     if isinstance(goal, RollOut) and work.halted_by is not Issuer.OPERATOR:
-        for view in picture.partitions:
+        for view in snapshot.partitions:
             out = view.index in goal.partitions and view.state_name == State.DRAINED
-            few = others_serving(picture, view.index) < SERVING_MIN
+            few = others_serving(snapshot, view.index) < SERVING_MIN
             if out and few and view.index not in work.drained:
                 decision = _attempt(Verb.RESUME, view, work, now_ms)
                 return decision if isinstance(decision, Act) else Idle()
@@ -138,7 +138,7 @@ def _restore_capacity(goal: Goal, picture: Picture, work: Work, now_ms: int) -> 
 def _check_failure(view: PartitionView, goal: RollOut, work: Work, now_ms: int) -> Halt | None:
     """Return a Halt if the partition rolled back or ran out of retries, otherwise None."""
     if _has_rolled_back(view, goal, work):
-        return Halt(_does_not_start(view, goal))
+        return Halt(_rollback_reason(view, goal))
     for verb in (Verb.STAGE, Verb.ACTIVATE, Verb.RESTART):
         decision = _attempt(verb, view, work, now_ms, goal.version)
         if isinstance(decision, Halt) and (
@@ -156,24 +156,24 @@ def _next_while_drained(goal: RollOut, view: PartitionView, work: Work, now_ms: 
     return _attempt(Verb.RESTART, view, work, now_ms)
 
 
-def _plan_replacement(goal: Replacement, picture: Picture, work: Work, now_ms: int) -> Decision:
-    dead = picture.view(goal.partition)
-    if reached(dead, goal, work):
+def _plan_replacement(goal: Replacement, snapshot: PoolSnapshot, work: Work, now_ms: int) -> Decision:
+    dead = snapshot.view(goal.partition)
+    if is_finished(dead, goal, work):
         return Done()
-    if admitted(dead, goal):
+    if is_admitted(dead, goal):
         if dead.state_name == State.DRAINED:
             # The new one counts as drained until it is resumed.
             return _attempt(Verb.RESUME, dead, work, now_ms)
     elif dead.serving:
         return Halt(f"partition {dead.index} is serving: there is nothing to replace")
     sent = [attempt for attempt in work.attempts if attempt.verb is Verb.HEAL]
-    if admitted(dead, goal) or (sent and sent[-1].code == OK):
+    if is_admitted(dead, goal) or (sent and sent[-1].code == OK):
         reason = f"a new partition {dead.index} was admitted and does not serve yet: {dead.condition}"
         return _wait(reason, work, now_ms)
-    helpers = [view.index for view in picture.partitions if view.serving and view.index != dead.index]
+    helpers = [view.index for view in snapshot.partitions if view.serving and view.index != dead.index]
     if len(helpers) < SERVING_MIN:
         return _wait(
-            f"partition {dead.index} cannot be replaced while {floor_obstacle(picture, dead.index)}",
+            f"partition {dead.index} cannot be replaced while {capacity_blocker(snapshot, dead.index)}",
             work,
             now_ms,
         )
@@ -186,7 +186,7 @@ def _plan_replacement(goal: Replacement, picture: Picture, work: Work, now_ms: i
     return Act(Verb.HEAL, helper, dead.index)
 
 
-def admitted(view: PartitionView, goal: Replacement) -> bool:
+def is_admitted(view: PartitionView, goal: Replacement) -> bool:
     """Return whether the partition's last reported incarnation belongs to the replacement.
 
     This uses the observed state, not the journal. The controller may have crashed before recording a
@@ -199,21 +199,21 @@ def admitted(view: PartitionView, goal: Replacement) -> bool:
     )
 
 
-def restarted(view: PartitionView, goal: RollOut) -> bool:
+def was_restarted(view: PartitionView, goal: RollOut) -> bool:
     """Return whether a partition was restarted since the roll-out began."""
     return view.status is not None and view.status.incarnation > goal.incarnations[view.index]
 
 
-def arrived(view: PartitionView, goal: RollOut) -> bool:
+def is_updated(view: PartitionView, goal: RollOut) -> bool:
     """Return whether a partition runs the target version or, for a restart goal, has restarted."""
     if goal.version:
         return view.status is not None and view.status.firmware_version == goal.version
-    return restarted(view, goal)
+    return was_restarted(view, goal)
 
 
-def reached(view: PartitionView, goal: Goal, work: Work) -> bool:
+def is_finished(view: PartitionView, goal: Goal, work: Work) -> bool:
     """Return whether nothing is left to do for a partition: it serves, or an operator drained it."""
-    there = admitted(view, goal) if isinstance(goal, Replacement) else arrived(view, goal)
+    there = is_admitted(view, goal) if isinstance(goal, Replacement) else is_updated(view, goal)
     stays_out = view.state_name == State.DRAINED and view.index in work.drained
     return there and (view.serving or stays_out)
 
@@ -223,12 +223,12 @@ def _has_rolled_back(view: PartitionView, goal: RollOut, work: Work) -> bool:
     return (
         bool(goal.version)
         and _sent(Verb.RESTART, view, work)
-        and restarted(view, goal)
-        and not arrived(view, goal)
+        and was_restarted(view, goal)
+        and not is_updated(view, goal)
     )
 
 
-def _does_not_start(view: PartitionView, goal: RollOut) -> str:
+def _rollback_reason(view: PartitionView, goal: RollOut) -> str:
     runs = view.status.firmware_version if view.status else 0
     return (
         f"partition {view.index} failed to start version {goal.version} and rolled back to "
@@ -251,27 +251,29 @@ def _has_succeeded(verb: Verb, partition: int, work: Work) -> bool:
     )
 
 
-def others_serving(picture: Picture, index: int) -> int:
+def others_serving(snapshot: PoolSnapshot, index: int) -> int:
     """Return the number of serving partitions other than this one."""
-    return sum(view.serving for view in picture.partitions if view.index != index)
+    return sum(view.serving for view in snapshot.partitions if view.index != index)
 
 
-def floor_obstacle(picture: Picture, index: int) -> str:
+def capacity_blocker(snapshot: PoolSnapshot, index: int) -> str:
     """Return why a partition cannot be taken out of service, or "" if two others are serving."""
-    if others_serving(picture, index) >= SERVING_MIN:
+    if others_serving(snapshot, index) >= SERVING_MIN:
         return ""
     away = ", ".join(
         f"partition {view.index} is {view.condition}"
-        for view in picture.partitions
+        for view in snapshot.partitions
         if view.index != index and not view.serving
     )
     return f"fewer than two others serve: {away}"
 
 
-def _wait_for_obstacle(picture: Picture, target: PartitionView, work: Work, now_ms: int) -> Decision:
+def _wait_for_obstacle(snapshot: PoolSnapshot, target: PartitionView, work: Work, now_ms: int) -> Decision:
     """Wait for the condition that blocks this partition to clear, and halt on timeout."""
     if target.serving or target.state_name == State.DRAINED:
-        reason = f"partition {target.index} cannot be drained while {floor_obstacle(picture, target.index)}"
+        reason = (
+            f"partition {target.index} cannot be drained while {capacity_blocker(snapshot, target.index)}"
+        )
         return _wait(reason, work, now_ms)
     halted = f"partition {target.index} does not serve: {target.condition}"
     if _sent(Verb.RESTART, target, work):
@@ -314,6 +316,6 @@ def _firmware_refused(verb: Verb, view: PartitionView, version: int | None) -> s
 
 def _wait(reason: str, work: Work, now_ms: int, waits: str = "") -> Decision:
     """Return Wait (with ``waits`` as its message, if given) until the timeout, then Halt with ``reason``."""
-    if abs(now_ms - work.progress_ms) > PATIENCE_MS:
+    if abs(now_ms - work.progress_ms) > STALL_TIMEOUT_MS:
         return Halt(reason)
     return Wait(waits or reason)

@@ -5,18 +5,18 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from fabric_controller.forecast import in_words
-from fabric_controller.observe import PartitionView, Picture, State
+from fabric_controller.forecast import format_command
+from fabric_controller.observe import PartitionView, PoolSnapshot, State
 from fabric_controller.planner import (
     SERVING_MIN,
     Act,
     Halt,
     Wait,
-    admitted,
+    capacity_blocker,
     firmware_name,
-    floor_obstacle,
+    is_admitted,
+    is_finished,
     plan,
-    reached,
 )
 from fabric_controller.work import Goal, Replacement, RollOut, Work
 
@@ -41,7 +41,7 @@ def goal_name(goal: Goal | None) -> str | None:
     return None
 
 
-def goal_in_words(goal: Goal) -> str:
+def format_goal(goal: Goal) -> str:
     """Format a goal for display."""
     if isinstance(goal, Replacement):
         return f"replacement of partition {goal.partition}"
@@ -50,7 +50,7 @@ def goal_in_words(goal: Goal) -> str:
     return f"restart of {', '.join(map(str, goal.partitions))}"
 
 
-def work_document(picture: Picture, work: Work, now_ms: int) -> dict[str, Any]:
+def work_document(snapshot: PoolSnapshot, work: Work, now_ms: int) -> dict[str, Any]:
     """Return the work as the JSON-ready object of status.json and ``status --json``.
 
     ``state`` is idle, running or halted; ``goal`` is patch, restart or replace (null: none), with
@@ -58,44 +58,44 @@ def work_document(picture: Picture, work: Work, now_ms: int) -> dict[str, Any]:
     command, and ``reason`` explains a wait or halt. ``half_replaced`` lists partitions whose
     replacement was or may have been admitted but has not responded yet.
     """
-    decision = plan(picture, work, now_ms)
+    decision = plan(snapshot, work, now_ms)
     return {
         "state": "idle" if work.goal is None else "running" if work.running else "halted",
         "goal": goal_name(work.goal),
         "version": (work.goal.version or None) if isinstance(work.goal, RollOut) else None,
         "partitions": list(partitions_of(work.goal)),
-        "done": _done(picture, work),
-        "step": in_words(decision.verb, decision.partition, decision.argument)
+        "done": _done(snapshot, work),
+        "step": format_command(decision.verb, decision.partition, decision.argument)
         if isinstance(decision, Act)
         else None,
         "reason": decision.reason if isinstance(decision, Wait | Halt) else work.halted or "",
         # Omit serving partitions: their recorded drain never took effect.
-        "drained_by_operator": sorted(i for i in work.drained if not picture.view(i).serving),
-        "half_replaced": [view.index for view in picture.partitions if half_replaced(view, work)],
+        "drained_by_operator": sorted(i for i in work.drained if not snapshot.view(i).serving),
+        "half_replaced": [view.index for view in snapshot.partitions if half_replaced(view, work)],
     }
 
 
-def damaged_document(damage: str) -> dict[str, Any]:
+def damaged_document(error: str) -> dict[str, Any]:
     """Return the ``work`` object to report when the journal cannot be read."""
-    return {"state": "unknown", "reason": damage}
+    return {"state": "unknown", "reason": error}
 
 
-def work_line(picture: Picture, work: Work, now_ms: int) -> str:
+def work_line(snapshot: PoolSnapshot, work: Work, now_ms: int) -> str:
     """Return the work in one line, "" when there is none."""
     if work.goal is None:
         return ""
-    document = work_document(picture, work, now_ms)
+    document = work_document(snapshot, work, now_ms)
     done = f"{len(document['done'])} of {len(document['partitions'])} done"
     last = document["reason"] or document["step"]
-    what = f"work: {goal_in_words(work.goal)}, {document['state']}, {done}"
+    what = f"work: {format_goal(work.goal)}, {document['state']}, {done}"
     return f"{what}: {last}" if last else what
 
 
-def _done(picture: Picture, work: Work) -> list[int]:
+def _done(snapshot: PoolSnapshot, work: Work) -> list[int]:
     goal = work.goal
     if goal is None:
         return []
-    return [index for index in partitions_of(goal) if reached(picture.view(index), goal, work)]
+    return [index for index in partitions_of(goal) if is_finished(snapshot.view(index), goal, work)]
 
 
 def half_replaced(view: PartitionView, work: Work) -> bool:
@@ -103,12 +103,12 @@ def half_replaced(view: PartitionView, work: Work) -> bool:
 
     In that state the old partition cannot be resumed, and the replacement must be completed.
     """
-    begun_here = any(begun.partition == view.index and not admitted(view, begun) for begun in work.begun)
+    begun_here = any(begun.partition == view.index and not is_admitted(view, begun) for begun in work.begun)
     # The journal may have been lost, but an old partition that still responds reports REPLACED.
     return not view.serving and (begun_here or view.state_name == State.REPLACED)
 
 
-def state_cell(view: PartitionView, picture: Picture, work: Work) -> str:
+def state_cell(view: PartitionView, snapshot: PoolSnapshot, work: Work) -> str:
     """Return a partition's state for the status table, including who drained it if that is known."""
     if view.state_name not in {State.DRAINED, State.REPLACED}:
         return view.condition
@@ -116,20 +116,20 @@ def state_cell(view: PartitionView, picture: Picture, work: Work) -> str:
         return "DRAINED (half replaced)"
     if view.index in work.drained:
         return "DRAINED (operator)"
-    return "DRAINED (controller)" if view.index == _current(picture, work) else "DRAINED"
+    return "DRAINED (controller)" if view.index == _current(snapshot, work) else "DRAINED"
 
 
-def _current(picture: Picture, work: Work) -> int | None:
+def _current(snapshot: PoolSnapshot, work: Work) -> int | None:
     """Return the partition whose turn it is."""
-    done = _done(picture, work)
+    done = _done(snapshot, work)
     return next((index for index in partitions_of(work.goal) if index not in done), None)
 
 
-def mixed_firmware(picture: Picture) -> str:
+def mixed_firmware(snapshot: PoolSnapshot) -> str:
     """Describe which partitions run which firmware, or return "" if all reachable ones run the same."""
     by_version: dict[int, list[str]] = {}
-    for view in picture.partitions:
-        if view.answering and view.status:
+    for view in snapshot.partitions:
+        if view.responding and view.status:
             by_version.setdefault(view.status.firmware_version, []).append(str(view.index))
     if len(by_version) < 2:
         return ""
@@ -137,18 +137,18 @@ def mixed_firmware(picture: Picture) -> str:
     return f"the partitions run different firmware ({'; '.join(groups)})"
 
 
-def drain_refusal(picture: Picture, index: int) -> str:
+def drain_blocker(snapshot: PoolSnapshot, index: int) -> str:
     """Return why a partition cannot be drained, "" when it can."""
-    view = picture.view(index)
+    view = snapshot.view(index)
     if view.state_name == State.DRAINED:
         return ""
     if view.state_name != State.SERVING:
         return f"partition {index} is {view.state_name}: only a serving partition can be drained"
-    obstacle = floor_obstacle(picture, index)
+    obstacle = capacity_blocker(snapshot, index)
     return f"partition {index} cannot be drained while {obstacle}" if obstacle else ""
 
 
-def resume_refusal(view: PartitionView, work: Work) -> str:
+def resume_blocker(view: PartitionView, work: Work) -> str:
     """Return why a partition cannot be resumed, "" when it can."""
     if half_replaced(view, work):
         return f"partition {view.index} cannot be resumed: its replacement is incomplete"
@@ -157,13 +157,13 @@ def resume_refusal(view: PartitionView, work: Work) -> str:
     return ""
 
 
-def way_out(picture: Picture, work: Work, besides: int | None) -> Iterator[str]:
+def recovery_hints(snapshot: PoolSnapshot, work: Work, besides: int | None) -> Iterator[str]:
     """Yield hints and commands for recovering each non-serving partition except ``besides``."""
-    for view in picture.partitions:
+    for view in snapshot.partitions:
         if view.index == besides or view.serving:
             continue
         log = f"nodes/{view.index}/logs/partition.log"
-        others_suffice = not floor_obstacle(picture, view.index)
+        others_suffice = not capacity_blocker(snapshot, view.index)
         if half_replaced(view, work):
             yield f"the replacement of partition {view.index} is incomplete"
             yield f"mhsm-fabric replace {view.index}"
@@ -176,21 +176,21 @@ def way_out(picture: Picture, work: Work, besides: int | None) -> Iterator[str]:
         elif view.state_name == State.LOCKED and others_suffice:
             yield f"partition {view.index} cannot get the pool's keys from the others; see {log}"
             yield f"mhsm-fabric replace {view.index}"
-        elif not view.answering:
+        elif not view.responding:
             logs = f"{log} and node-agent-{view.index}.log beside it"
             yield f"partition {view.index} does not respond: see {logs}; if its disk was lost, replace it"
 
 
-def after_a_halt(picture: Picture, work: Work) -> list[str]:
+def halt_hints(snapshot: PoolSnapshot, work: Work) -> list[str]:
     """Return suggested next steps for halted work, one per line."""
-    current = _current(picture, work)
+    current = _current(snapshot, work)
     if current is None:
         return ["the halted work has no steps left", "mhsm-fabric resume"]
     # The goal resumes partitions that it drained. One that failed in the meantime needs an operator.
-    own = isinstance(work.goal, Replacement) or picture.view(current).state_name == State.DRAINED
-    lines = list(way_out(picture, work, current if own else None))
+    own = isinstance(work.goal, Replacement) or snapshot.view(current).state_name == State.DRAINED
+    lines = list(recovery_hints(snapshot, work, current if own else None))
     if isinstance(work.goal, RollOut) and work.goal.version:
-        lines.append(mixed_firmware(picture))
+        lines.append(mixed_firmware(snapshot))
         lines.append(
             f"if version {work.goal.version} is bad, publish a higher one and patch to it: "
             "that cancels this patch; firmware cannot be downgraded"
@@ -203,26 +203,26 @@ def after_a_halt(picture: Picture, work: Work) -> list[str]:
     return list(filter(None, lines))
 
 
-def suggestions(picture: Picture, work: Work) -> list[str]:
+def suggestions(snapshot: PoolSnapshot, work: Work) -> list[str]:
     """Return suggested next steps for the pool's state, or an empty list if the pool is healthy."""
     if work.halted is not None:
-        return after_a_halt(picture, work)
+        return halt_hints(snapshot, work)
     if work.running:
         return ["mhsm-fabric status --watch"]
-    states = {view.state_name for view in picture.partitions}
+    states = {view.state_name for view in snapshot.partitions}
     # A drained partition has the keys, and gives them to the others when it is resumed.
-    if not picture.serving_count and State.LOCKED in states and State.DRAINED not in states:
+    if not snapshot.serving_count and State.LOCKED in states and State.DRAINED not in states:
         return [
             "a quorum of officers must unlock the pool",
             "mhsm security-domain init-recovery --output attempt.json",
         ]
-    if not picture.serving_count and State.PROVISIONED in states:
+    if not snapshot.serving_count and State.PROVISIONED in states:
         return ["the pool is not activated", "mhsm status"]
-    lines = list(way_out(picture, work, None))
-    mixture = mixed_firmware(picture)
-    if mixture and picture.serving_count >= SERVING_MIN:
-        newest = max(view.status.firmware_version for view in picture.partitions if view.status)
+    lines = list(recovery_hints(snapshot, work, None))
+    mixture = mixed_firmware(snapshot)
+    if mixture and snapshot.serving_count >= SERVING_MIN:
+        newest = max(view.status.firmware_version for view in snapshot.partitions if view.status)
         lines += [f"{mixture}: patch to the newest, or to a higher one", f"mhsm-fabric patch {newest}"]
-    if not lines and picture.serving_count < len(picture.partitions):
+    if not lines and snapshot.serving_count < len(snapshot.partitions):
         return ["mhsm-fabric status --watch"]
     return lines

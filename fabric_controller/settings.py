@@ -19,8 +19,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from fabric_controller.own_files import NotOwnFile, open_own_file
-from fabric_controller.versions import newer
+from fabric_controller.own_files import UnsafeFile, open_own_file
+from fabric_controller.versions import newer_format_error
 
 FILE_BYTES_MAX: Final = 64 * 1024
 """Maximum size of a settings file. A typical file is about 1 KiB."""
@@ -124,7 +124,7 @@ def parse(text: str) -> FabricSettings:
         raise
     except (ValueError, RecursionError):
         raise SettingsError("the file is not JSON") from None
-    if other := newer(value):
+    if other := newer_format_error(value):
         raise SettingsError(f"the file was {other}")
     fields = _fields(value, {"pool_id", "partitions", "identity", "data_directory"}, "settings")
     entries = fields["partitions"]
@@ -163,9 +163,9 @@ def _relocated(settings: FabricSettings, directory: Path) -> FabricSettings:
     return replace(settings, identity=Identity(*map(str, found)), data_directory=str(directory))
 
 
-def _is_same(one: Path, other: Path) -> bool:
+def _is_same(path: Path, other: Path) -> bool:
     try:
-        return one.samefile(other)
+        return path.samefile(other)
     except OSError:  # the old directory no longer exists or is inaccessible
         return False
 
@@ -180,7 +180,7 @@ def load(path: Path) -> FabricSettings:
     """
     try:
         descriptor = open_own_file(path, os.O_RDONLY)
-    except NotOwnFile:
+    except UnsafeFile:
         raise SettingsError("the file must be a regular file with no other hard links") from None
     with os.fdopen(descriptor, "rb") as file:
         owner = os.fstat(descriptor).st_uid

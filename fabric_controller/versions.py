@@ -11,7 +11,7 @@ KNOWN: Final = 1
 """Format version of the settings and journal. It is implicit: only later formats will store a version."""
 
 
-def newer(content: Any) -> str | None:
+def newer_format_error(content: Any) -> str | None:
     """Return an error message if a parsed object has a newer format version, otherwise None."""
     found = content.get("format", KNOWN) if isinstance(content, dict) else KNOWN
     if type(found) is not int or found <= KNOWN:

@@ -118,7 +118,7 @@ class Work:
         return self.goal is not None and self.halted is None
 
 
-class EntryRefused(ValueError):
+class InvalidEntry(ValueError):
     """A journal entry is malformed or has an unsupported format."""
 
 
@@ -195,13 +195,13 @@ def fold(work: Work, entry: Entry, pool: Collection[int]) -> Work:
         pool: The indexes of the pool's partitions.
 
     Raises:
-        EntryRefused: The entry is malformed or has an unsupported format.
+        InvalidEntry: The entry is malformed or has an unsupported format.
     """
     try:
         now_ms = _whole(entry["time_ms"], TIME_MAX_MS)
         match entry["kind"]:
             case "goal":
-                return _begun(work, _goal(entry, pool), now_ms)
+                return _start_goal(work, _goal(entry, pool), now_ms)
             case "command":
                 return _command(work, entry, pool)
             case "result":
@@ -225,10 +225,10 @@ def fold(work: Work, entry: Entry, pool: Collection[int]) -> Work:
                 )
     except (KeyError, TypeError, ValueError):
         pass
-    raise EntryRefused("a journal entry is malformed or has an unsupported format")
+    raise InvalidEntry("a journal entry is malformed or has an unsupported format")
 
 
-def _begun(work: Work, goal: Goal, now_ms: int) -> Work:
+def _start_goal(work: Work, goal: Goal, now_ms: int) -> Work:
     # An operator's drain applied to the old partition and does not carry over to its replacement.
     replaced = {goal.partition} if isinstance(goal, Replacement) else set()
     return replace(_without_goal(work), goal=goal, progress_ms=now_ms, drained=work.drained - replaced)
@@ -277,7 +277,7 @@ def _result(work: Work, entry: Entry) -> Work:
     return work
 
 
-def fold_all(entries: Iterable[Entry], pool: Collection[int]) -> Work:
+def replay(entries: Iterable[Entry], pool: Collection[int]) -> Work:
     """Replay a whole journal and return the resulting state."""
     work = Work()
     for entry in entries:

@@ -26,14 +26,14 @@ _SEQUENCE = b"\x30"
 _NAME_BYTES_MAX = 4096
 
 
-def all_in(content: bytes) -> list[x509.Certificate]:
+def load_all(content: bytes) -> list[x509.Certificate]:
     """Return the distinct certificates in a file, in file order.
 
     Raises:
         UnreadableFile: The file has no certificate, or one cannot be parsed.
     """
     found = []
-    for number, data in enumerate(der_in(content), 1):
+    for number, data in enumerate(load_all_der(content), 1):
         try:
             certificate = x509.load_der_x509_certificate(data)
             _ = certificate.subject, certificate.issuer  # parsed on first use
@@ -43,10 +43,10 @@ def all_in(content: bytes) -> list[x509.Certificate]:
     return found
 
 
-def der_in(content: bytes) -> list[bytes]:
+def load_all_der(content: bytes) -> list[bytes]:
     """Return the DER of the distinct certificates in a file, in file order.
 
-    Unlike :func:`all_in`, this accepts encodings that OpenSSL accepts and cryptography rejects, such as NULL
+    Unlike :func:`load_all`, this takes encodings that OpenSSL accepts and cryptography rejects, such as NULL
     parameters in an ECDSA signature algorithm.
 
     Raises:
@@ -55,7 +55,7 @@ def der_in(content: bytes) -> list[bytes]:
     if len(content) > FILE_BYTES_MAX:
         raise UnreadableFile(f"a certificate file must be at most {FILE_BYTES_MAX} bytes")
     if pem.pfx_of(content):
-        raise pem.refusal(content, "a certificate")
+        raise pem.wrong_content_error(content, "a certificate")
     blocks = pem.blocks(content)
     found: list[bytes] = []
     for block in filter(holds_certificates, blocks):
@@ -64,7 +64,7 @@ def der_in(content: bytes) -> list[bytes]:
     if not blocks and (plain := pem.der_of(content)):
         _add(found, plain, "the certificate")
     if not found:
-        raise pem.refusal(content, "a certificate")
+        raise pem.wrong_content_error(content, "a certificate")
     return list(dict.fromkeys(found))
 
 
@@ -138,13 +138,13 @@ def _damaged(name: str) -> UnreadableFile:
     )
 
 
-def holder(content: bytes) -> x509.Certificate:
+def leaf(content: bytes) -> x509.Certificate:
     """Return the leaf certificate in a file: the one that issued none of the others.
 
     Raises:
         UnreadableFile: There is no certificate, or the choice is ambiguous; the error lists the subjects.
     """
-    return _select_one(all_in(content), lambda entry, other: other.issuer == entry.subject)
+    return _select_one(load_all(content), lambda entry, other: other.issuer == entry.subject)
 
 
 def root(content: bytes) -> x509.Certificate:
@@ -153,7 +153,7 @@ def root(content: bytes) -> x509.Certificate:
     Raises:
         UnreadableFile: There is no certificate, or the choice is ambiguous; the error lists the subjects.
     """
-    return _select_one(all_in(content), lambda entry, other: entry.issuer == other.subject)
+    return _select_one(load_all(content), lambda entry, other: entry.issuer == other.subject)
 
 
 def _select_one(

@@ -94,7 +94,7 @@ def create(
         serialization.Encoding.DER, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
     core = Core(pool_id, generation, Secret(os.urandom(ROOT_BYTES)), Secret(owner_key))
-    file = share_out(core, 1, officer_certificates_der, required)
+    file = split_among_officers(core, 1, officer_certificates_der, required)
     derived = core.derived
     return NewDomain(
         file,
@@ -104,7 +104,9 @@ def create(
     )
 
 
-def share_out(core: Core, sharing: int, officer_certificates_der: Sequence[bytes], required: int) -> bytes:
+def split_among_officers(
+    core: Core, sharing: int, officer_certificates_der: Sequence[bytes], required: int
+) -> bytes:
     """Wrap a domain's core under a fresh one-time key and share that key among officers.
 
     To rotate shares, call this again with the next ``sharing``. Rotation revokes nothing: an earlier file and

@@ -49,7 +49,7 @@ def unvalidated_private_key(content: bytes, ask_passphrase: Callable[[], bytes] 
         raise UnreadableFile(f"it contains {len(found)} private keys", "use a file with only one key")
     data, block = found.popitem() if found else (pem.der_of(content), pem.Block("", ""))
     if not data:
-        raise pem.refusal(content, "a private key")
+        raise pem.wrong_content_error(content, "a private key")
     try:
         decrypt = _decryption(block, data)
         if decrypt is None:
@@ -133,10 +133,10 @@ def _load_openssh(data: bytes, passphrase: bytes | None = None) -> PrivateKeyTyp
 
 
 def _unreadable(content: bytes) -> UnreadableFile:
-    holds = pem.told(content)
+    holds = pem.describe(content)
     if not holds or "a private key" in holds:
         return UnreadableFile("the private key is not readable: it is damaged, or in an unknown format")
-    return pem.refusal(content, "a private key")
+    return pem.wrong_content_error(content, "a private key")
 
 
 def public_key(content: bytes) -> PublicKeyTypes:
@@ -155,14 +155,14 @@ def public_key(content: bytes) -> PublicKeyTypes:
         if found:
             return key_loading.public_key(found[0].decode("the public key"))
         if any(block.label in pem.CERTIFICATES for block in blocks):
-            return key_loading.certificate_key(certificates.holder(content))
+            return key_loading.certificate_key(certificates.leaf(content))
         if content.startswith(pem.OPENSSH_PUBLIC):
             return serialization.load_ssh_public_key(content)
         if not blocks and (data := pem.der_of(content)):
             return key_loading.public_key(data)
     except (ValueError, UnsupportedAlgorithm, InternalError, NotImplementedError):  # a compressed SSH point
         pass
-    refused = pem.refusal(content, "a public key")
+    refused = pem.wrong_content_error(content, "a public key")
     if any(block.label.endswith(pem.PRIVATE) for block in blocks):
         refused.remedy = "openssl pkey -in FILE -pubout -out PUBLIC.pem"
     raise refused

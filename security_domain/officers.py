@@ -21,7 +21,7 @@ OFFICERS_MAX = 10
 QUORUM_MIN = 2
 RSA_BITS_MIN = 2048
 RSA_BITS_MAX = 8192
-RSA_BITS_MADE = 3072
+RSA_BITS_GENERATED = 3072
 CERTIFICATE_BYTES_MAX = 8 * 1024
 """Keeps a security-domain file with ten officers within its size limit."""
 FILE_BYTES_MAX = key_files.FILE_BYTES_MAX
@@ -88,7 +88,7 @@ def check_officers(certificates_der: Sequence[bytes], required: int) -> list[Off
 
 def make_officer(common_name: str) -> tuple[bytes, rsa.RSAPrivateKey]:
     """Generate an officer's RSA-3072 key and self-signed certificate (PEM), for rehearsals."""
-    key = rsa.generate_private_key(65537, RSA_BITS_MADE)
+    key = rsa.generate_private_key(65537, RSA_BITS_GENERATED)
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
     now = datetime.now(UTC)
     certificate = (
@@ -111,7 +111,7 @@ def certificate_der(file: bytes) -> bytes:
         InvalidOfficers: The file has no certificate, has several leaves, or the key is unsuitable.
     """
     try:
-        found = certificates.holder(file)
+        found = certificates.leaf(file)
     except UnreadableFile as error:
         raise InvalidOfficers(str(error), error.remedy) from None
     return parse_officer(found.public_bytes(serialization.Encoding.DER)).certificate_der

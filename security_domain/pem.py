@@ -84,20 +84,20 @@ def _text(data: bytes) -> str:
 
 def _scan(text: str) -> list[Block]:
     found: list[Block] = []
-    opened, start = "", 0
+    open_label, start = "", 0
     for marker in _MARKER.finditer(text):
         label, is_end = marker[2].rstrip().upper(), marker[1].upper() == "END"
-        if is_end and label == opened:
+        if is_end and label == open_label:
             found.append(Block(label, text[start : marker.start()].strip(_DASHES)))
-        elif opened:
-            found.append(Block(opened, "", "END"))
+        elif open_label:
+            found.append(Block(open_label, "", "END"))
         elif is_end:
             found.append(Block(label, "", "BEGIN"))
-        opened, start = "" if is_end else label, marker.end()
+        open_label, start = "" if is_end else label, marker.end()
     last_line = text.rstrip().rpartition("\n")[2].strip()
     if last_line.strip("-") and _CERTIFICATE_BEGIN.startswith(last_line):  # cut off within the BEGIN line
-        opened = "CERTIFICATE"
-    return [*found, Block(opened, "", "END")] if opened else found
+        open_label = "CERTIFICATE"
+    return [*found, Block(open_label, "", "END")] if open_label else found
 
 
 def from_base64(data: bytes) -> bytes:
@@ -133,7 +133,7 @@ def java_key_store(content: bytes) -> str:
     return _JAVA_MAGIC.get(content[:4]) or _JAVA_MAGIC.get(from_base64(content)[:4], "")
 
 
-def told(content: bytes) -> str:
+def describe(content: bytes) -> str:
     """Describe a file's content for an error message; "" if it is not recognized."""
     if pfx_of(content):
         return _PKCS12_NAME
@@ -156,11 +156,11 @@ def _describe_label(label: str) -> str:
     return "a private key" if label.endswith(PRIVATE) else f"a {label.lower()}"
 
 
-def refusal(content: bytes, wanted: str) -> UnreadableFile:
+def wrong_content_error(content: bytes, wanted: str) -> UnreadableFile:
     """Return the error for a file with the wrong kind of content, with a conversion command if known."""
     if not content.strip():
         return UnreadableFile("it is empty")
-    description = told(content)
+    description = describe(content)
     return UnreadableFile(
         f"it holds {description}, not {wanted}" if description else f"it is not {wanted}",
         _REMEDIES.get(description, ""),

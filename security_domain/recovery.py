@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
 
 from security_domain import container, shares
-from security_domain.domain import Core, share_out
+from security_domain.domain import Core, split_among_officers
 from security_domain.encoding import bind, decode, parse_object
 from security_domain.errors import InvalidFile, QuorumMissing, SubmissionRefused, WhyRefused
 from security_domain.secret import Secret
@@ -136,7 +136,9 @@ class Recovery:
             QuorumMissing: The quorum is not complete.
             InvalidOfficers: The new officers or their quorum are not acceptable.
         """
-        file = share_out(self.opened(), self._domain.sharing + 1, officer_certificates_der, required)
+        file = split_among_officers(
+            self.opened(), self._domain.sharing + 1, officer_certificates_der, required
+        )
         context = self._context
         return file, Recovery(
             file,
@@ -214,10 +216,10 @@ class Recovery:
         domain = self._domain
         key = shares.combine(mnemonics, domain.required)
         try:
-            opened = open_payload(key, domain.payload, domain.header())
+            decrypted = open_payload(key, domain.payload, domain.header())
         finally:
             key.wipe()
-        payload = parse_object(opened, container.FILE_BYTES_MAX, _PAYLOAD_FIELDS)
+        payload = parse_object(decrypted, container.FILE_BYTES_MAX, _PAYLOAD_FIELDS)
         core = Core(
             payload["pool_id"],
             payload["generation"],

@@ -11,16 +11,16 @@ from typing import Any
 
 from security_domain.encoding import canonical
 from security_domain.errors import UnreadableFile
-from security_domain.saved_text import text_of
+from security_domain.saved_text import decode
 
 
-def value_of(data: bytes) -> Any:
+def load(data: bytes) -> Any:
     """Parse a JSON document with any formatting and text encoding.
 
     Raises:
         UnreadableFile: The data is not JSON or has a duplicate field. The error quotes no content.
     """
-    text = text_of(data)
+    text = decode(data)
     if not text.strip():
         raise UnreadableFile("it is empty")
     try:
@@ -35,13 +35,13 @@ def value_of(data: bytes) -> Any:
     raise UnreadableFile(problem)
 
 
-def canonical_octets(data: bytes) -> bytes:
+def canonicalize(data: bytes) -> bytes:
     """Return a JSON object in canonical form, which restores the original bytes of a reformatted file.
 
     Raises:
         UnreadableFile: The data is not a JSON object.
     """
-    value = value_of(data)
+    value = load(data)
     if not isinstance(value, dict):
         raise UnreadableFile("it must be a JSON object")
     return canonical(value)

@@ -9,7 +9,7 @@ from security_domain.errors import UnreadableFile
 _MARK = "\ufeff"
 
 
-def text_of(data: bytes) -> str:
+def decode(data: bytes) -> str:
     """Return the text of a file without its byte-order mark.
 
     Raises:
@@ -21,11 +21,11 @@ def text_of(data: bytes) -> str:
         raise UnreadableFile("it must be text in UTF-8 or UTF-16", "save it as UTF-8") from None
 
 
-def line_of(data: bytes) -> str:
+def decode_line(data: bytes) -> str:
     """Return the single value in a file, such as a token, without surrounding quotes and whitespace.
 
     Raises:
         UnreadableFile: The data is not text.
     """
-    text = text_of(data).strip()
+    text = decode(data).strip()
     return text[1:-1] if len(text) > 1 and text[0] == text[-1] == '"' else text

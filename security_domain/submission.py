@@ -91,8 +91,8 @@ class AttemptContext:
 
     def bound(self, label: str, *domain: str | int | bytes, officer: str) -> bytes:
         """Return the HPKE info for an officer's share. ``domain`` identifies the domain in its format."""
-        agreed = (self.attempt_id, self.exchange_key_digest, self.purpose, self.detail)
-        return bind(label, *domain, *agreed, officer)
+        bound_values = (self.attempt_id, self.exchange_key_digest, self.purpose, self.detail)
+        return bind(label, *domain, *bound_values, officer)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -127,9 +127,9 @@ def open_own_share(file: SecurityDomainFile, private_key: rsa.RSAPrivateKey) -> 
         InvalidShare: No share is for this key, or the share fails decryption or its commitment check.
     """
     entry = own_entry(file, private_key)
-    opened = unwrap_by_officer(private_key, entry.thumbprint, entry.share_jwe)
+    decrypted = unwrap_by_officer(private_key, entry.thumbprint, entry.share_jwe)
     try:
-        share = parse_object(opened, SUBMISSION_BYTES_MAX, _SHARE_FIELDS)
+        share = parse_object(decrypted, SUBMISSION_BYTES_MAX, _SHARE_FIELDS)
     except InvalidFile:
         raise InvalidShare("the share is malformed") from None
     mnemonic: str = share["mnemonic"]

@@ -85,12 +85,12 @@ def unwrap_by_officer(private_key: rsa.RSAPrivateKey, thumbprint: str, token: st
     if len(token) > JWE_CHARACTERS_MAX:
         raise InvalidShare(f"a wrapped share must be at most {JWE_CHARACTERS_MAX} characters")
     try:
-        opened = jwe.decrypt_compact(token, RSAKey.import_key(private_key), registry=_REGISTRY)
+        decrypted = jwe.decrypt_compact(token, RSAKey.import_key(private_key), registry=_REGISTRY)
     except (JoseError, ValueError):
         raise InvalidShare("the wrapped share cannot be decrypted with this key") from None
-    if opened.headers() != _jwe_header(thumbprint) or opened.plaintext is None:
+    if decrypted.headers() != _jwe_header(thumbprint) or decrypted.plaintext is None:
         raise InvalidShare("the wrapped share belongs to another officer")
-    return opened.plaintext
+    return decrypted.plaintext
 
 
 def _jwe_header(thumbprint: str) -> dict[str, Any]:

@@ -123,7 +123,7 @@ class AsyncPool(AsyncMethods):
                 except MHSMError as error:
                     hedged_call.failed(index, error, time.monotonic())
                 else:
-                    hedged_call.answered(index, time.monotonic())
+                    hedged_call.record_response(index, time.monotonic())
                     return result
         finally:
             for other in pending:
@@ -150,7 +150,7 @@ class AsyncPool(AsyncMethods):
             if self._cancelled_by_close():
                 raise CallIndefinite("the client was closed; the outcome is not known") from None
             raise
-        return call.answer(response)
+        return call.parse(response)
 
     def _stub(self, kind: Callable[[Any], Any], index: int) -> Any:
         if self._closed:

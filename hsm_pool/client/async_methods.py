@@ -16,7 +16,7 @@ from hsm_pool.client import (
     secret_calls,
     vault_calls,
 )
-from hsm_pool.client.calls import Call, Made
+from hsm_pool.client.calls import Call, VersionedBytes
 from hsm_pool.client.fields import (
     CreateCertificateFields,
     CreateKeyFields,
@@ -135,11 +135,11 @@ class AsyncMethods:
         """Set a rotation policy; fields as in :func:`hsm_pool.client.calls.update_key_rotation_policy`."""
         return await self._run(calls.update_key_rotation_policy(name, **fields))
 
-    async def sign(self, name: str, algorithm: str, digest: bytes) -> Made:
+    async def sign(self, name: str, algorithm: str, digest: bytes) -> VersionedBytes:
         """Sign a digest."""
         return (await self._run(calls.sign_batch(name, algorithm, [digest])))[0]
 
-    async def sign_batch(self, name: str, algorithm: str, digests: Sequence[bytes]) -> list[Made]:
+    async def sign_batch(self, name: str, algorithm: str, digests: Sequence[bytes]) -> list[VersionedBytes]:
         """Sign several digests in one request."""
         return await self._run(calls.sign_batch(name, algorithm, digests))
 
@@ -182,7 +182,7 @@ class AsyncMethods:
         """Decrypt several ciphertexts in one request."""
         return await self._run(calls.decrypt_batch(name, algorithm, items))
 
-    async def wrap_key(self, name: str, algorithm: str, key: bytes) -> Made:
+    async def wrap_key(self, name: str, algorithm: str, key: bytes) -> VersionedBytes:
         """Wrap a key."""
         return (await self._run(calls.wrap_batch(name, algorithm, [key])))[0]
 
@@ -190,7 +190,7 @@ class AsyncMethods:
         """Unwrap a key."""
         return (await self._run(calls.unwrap_batch(name, algorithm, [wrapped_key])))[0]
 
-    async def wrap_key_batch(self, name: str, algorithm: str, keys: Sequence[bytes]) -> list[Made]:
+    async def wrap_key_batch(self, name: str, algorithm: str, keys: Sequence[bytes]) -> list[VersionedBytes]:
         """Wrap several keys."""
         return await self._run(calls.wrap_batch(name, algorithm, keys))
 
@@ -198,7 +198,7 @@ class AsyncMethods:
         """Unwrap several keys."""
         return await self._run(calls.unwrap_batch(name, algorithm, wrapped_keys))
 
-    async def secure_wrap_key(self, name: str, algorithm: str) -> Made:
+    async def secure_wrap_key(self, name: str, algorithm: str) -> VersionedBytes:
         """Generate a 256-bit AES key in the pool and return it only in wrapped form."""
         return await self._run(calls.secure_wrap_key(name, algorithm))
 

@@ -14,8 +14,8 @@ from mhsm.keys.v1 import keys_pb2
 T = TypeVar("T")
 
 
-def _backup(method: str, request: Any, kind: Kind, answer: Callable[[Any], T]) -> Call[T]:
-    return Call(stubs.backup_service, method, request, kind, answer)
+def _backup(method: str, request: Any, kind: Kind, parse: Callable[[Any], T]) -> Call[T]:
+    return Call(stubs.backup_service, method, request, kind, parse)
 
 
 def _restore(method: str, request: Any, kind: Kind = "ceremony") -> Call[backup_pb2.Restore]:

@@ -229,7 +229,7 @@ def restore_key(
     request_id = request_id or str(uuid.uuid4())
     parts = len(_field(manifest, MANIFEST, "parts", list))
 
-    def look(index: int, wanted: str) -> backup_pb2.RestoreKeyFromPartResponse:
+    def restore_from_part(index: int, wanted: str) -> backup_pb2.RestoreKeyFromPartResponse:
         content = location.read(_part(index), BACKUP_PART_BYTES_MAX)
         return pool.call(
             backup_calls.restore_key_from_part(
@@ -239,7 +239,7 @@ def restore_key(
 
     others: list[tuple[int, str]] = []
     for index in range(parts):
-        found = look(index, name)
+        found = restore_from_part(index, name)
         if found.HasField("key"):
             return found.key
         others += [(index, other) for other in found.other_cases]
@@ -248,7 +248,7 @@ def restore_key(
         names = " and ".join(other for _, other in others)
         raise InvalidField(f"the backup holds {names}: give the exact name", field="name")
     for index, other in others:
-        found = look(index, other)
+        found = restore_from_part(index, other)
         if found.HasField("key"):
             return found.key
     raise InvalidField(f"the backup does not hold {name}", field="name")

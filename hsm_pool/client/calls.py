@@ -44,7 +44,7 @@ class Call(Generic[T]):
     method: str
     request: Any = dataclasses.field(repr=False)  # may hold key material (G3)
     kind: Kind
-    answer: Callable[[Any], T]
+    parse: Callable[[Any], T]
 
     def failed(self, error: grpc.RpcError) -> MHSMError:
         """Convert a gRPC error. If a mutation's outcome is unknown, attach its request_id for a retry."""
@@ -55,12 +55,12 @@ class Call(Generic[T]):
         return typed
 
 
-def _key(method: str, request: Any, kind: Kind, answer: Callable[[Any], T]) -> Call[T]:
-    return Call(stubs.key_service, method, request, kind, answer)
+def _key(method: str, request: Any, kind: Kind, parse: Callable[[Any], T]) -> Call[T]:
+    return Call(stubs.key_service, method, request, kind, parse)
 
 
-def _crypto(method: str, request: Any, answer: Callable[[Any], T]) -> Call[T]:
-    return Call(stubs.crypto_service, method, request, "crypto", answer)
+def _crypto(method: str, request: Any, parse: Callable[[Any], T]) -> Call[T]:
+    return Call(stubs.crypto_service, method, request, "crypto", parse)
 
 
 def attributes(
@@ -306,27 +306,31 @@ def update_key_rotation_policy(
     return _key("UpdateKeyRotationPolicy", request, "mutation", lambda response: response.policy)
 
 
-class Made(bytes):
+class VersionedBytes(bytes):
     """A signature or wrapped key, with the name of the key version that can verify or unwrap it."""
 
     key_name: str
     """keys/NAME/VERSION, even if the request named no version (Azure's kid)."""
 
-    def __new__(cls, octets: bytes, key_name: str) -> Self:
+    def __new__(cls, value: bytes, key_name: str) -> Self:
         """Return the bytes, tagged with the name of the key version that produced them."""
-        result = super().__new__(cls, octets)
+        result = super().__new__(cls, value)
         result.key_name = key_name
         return result
 
 
-def sign_batch(name: str, algorithm: str, digests: Sequence[bytes]) -> Call[list[Made]]:
+Made = VersionedBytes
+"""The former name, which programs may use in annotations and pickles."""
+
+
+def sign_batch(name: str, algorithm: str, digests: Sequence[bytes]) -> Call[list[VersionedBytes]]:
     """Build a Sign call."""
     request = message(crypto_pb2.SignRequest, name=name, algorithm=algorithm, digests=digests)
     return _crypto("Sign", request, lambda response: _with_key_name(response.signatures, response))
 
 
-def _with_key_name(values: Iterable[bytes], response: Any) -> list[Made]:
-    return [Made(octets, response.name) for octets in values]
+def _with_key_name(values: Iterable[bytes], response: Any) -> list[VersionedBytes]:
+    return [VersionedBytes(value, response.name) for value in values]
 
 
 def verify_batch(name: str, algorithm: str, items: Sequence[tuple[bytes, bytes]]) -> Call[list[bool]]:
@@ -341,12 +345,12 @@ def verify_batch(name: str, algorithm: str, items: Sequence[tuple[bytes, bytes]]
 def verify(name: str, algorithm: str, digest: bytes, signature: bytes) -> Call[None]:
     """Build a Verify call for one signature; the call raises SignatureInvalid if it does not match."""
 
-    def answer(response: crypto_pb2.VerifyResponse) -> None:
+    def parse(response: crypto_pb2.VerifyResponse) -> None:
         if list(response.valid) != [True]:
             raise SignatureInvalid("the signature does not verify")
 
     batch = verify_batch(name, algorithm, [(digest, signature)])
-    return Call(batch.stub, batch.method, batch.request, batch.kind, answer)
+    return Call(batch.stub, batch.method, batch.request, batch.kind, parse)
 
 
 def encrypt(
@@ -386,7 +390,7 @@ def decrypt_batch(name: str, algorithm: str, items: Sequence[crypto_pb2.Cipherte
     return _crypto("Decrypt", request, lambda response: list(response.plaintexts))
 
 
-def wrap_batch(name: str, algorithm: str, keys: Sequence[bytes]) -> Call[list[Made]]:
+def wrap_batch(name: str, algorithm: str, keys: Sequence[bytes]) -> Call[list[VersionedBytes]]:
     """Build a WrapKey call."""
     request = message(crypto_pb2.WrapKeyRequest, name=name, algorithm=algorithm, keys=keys)
     return _crypto("WrapKey", request, lambda response: _with_key_name(response.wrapped_keys, response))
@@ -398,10 +402,12 @@ def unwrap_batch(name: str, algorithm: str, wrapped_keys: Sequence[bytes]) -> Ca
     return _crypto("UnwrapKey", request, lambda response: list(response.keys))
 
 
-def secure_wrap_key(name: str, algorithm: str) -> Call[Made]:
+def secure_wrap_key(name: str, algorithm: str) -> Call[VersionedBytes]:
     """Build a SecureWrapKey call."""
     request = message(crypto_pb2.SecureWrapKeyRequest, name=name, algorithm=algorithm)
-    return _crypto("SecureWrapKey", request, lambda response: Made(response.wrapped_key, response.name))
+    return _crypto(
+        "SecureWrapKey", request, lambda response: VersionedBytes(response.wrapped_key, response.name)
+    )
 
 
 def secure_unwrap_key(
@@ -436,9 +442,9 @@ def evidence(nonce: bytes) -> Call[evidence_pb2.Evidence]:
     return Call(stubs.pool_service, "GetEvidence", request, "read", lambda response: response.evidence)
 
 
-def _ceremony(method: str, request: Any, answer: Callable[[Any], T]) -> Call[T]:
+def _ceremony(method: str, request: Any, parse: Callable[[Any], T]) -> Call[T]:
     stub = stubs.security_domain_service
-    return Call(stub, method, request, "ceremony", answer)
+    return Call(stub, method, request, "ceremony", parse)
 
 
 def download_security_domain(

@@ -14,8 +14,8 @@ from mhsm.certificates.v1 import certificates_pb2
 T = TypeVar("T")
 
 
-def _call(method: str, request: Any, kind: Kind, answer: Callable[[Any], T]) -> Call[T]:
-    return Call(stubs.certificate_service, method, request, kind, answer)
+def _call(method: str, request: Any, kind: Kind, parse: Callable[[Any], T]) -> Call[T]:
+    return Call(stubs.certificate_service, method, request, kind, parse)
 
 
 def _certificate(method: str, request: Any, kind: Kind = "mutation") -> Call[certificates_pb2.Certificate]:

@@ -13,7 +13,7 @@ import grpc
 from asn1crypto import parser
 
 from hsm_pool import limits
-from hsm_pool.client.connection import ClientIdentity, Connection, NoClient, OnlyRuns
+from hsm_pool.client.connection import ClientIdentity, Connection, NoClient, NotAClientDirectory
 from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.common.inner_channels import DIRECT
 
@@ -86,8 +86,8 @@ def credentials(connection: Connection, client: str) -> grpc.ChannelCredentials:
         base = Path(connection.data_directory) / "clients" / client
         identity = ClientIdentity(f"{base}.crt", f"{base}.key")
         if not Path(identity.certificate_file).is_file():
-            if connection.only_runs:
-                raise OnlyRuns
+            if connection.is_machine_directory:
+                raise NotAClientDirectory
             raise NoClient(f"the pool has no client {client}")
     certificate = Path(identity.certificate_file).read_bytes()
     expiry = _expiry(certificate)

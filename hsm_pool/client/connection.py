@@ -21,7 +21,7 @@ class NoConnection(Exception):
     """The connection file is missing or unreadable, so the pool is not running."""
 
 
-class PoolStarts(NoConnection):
+class PoolStarting(NoConnection):
     """The pool is starting and has not written its connection file yet."""
 
 
@@ -29,7 +29,7 @@ class NoClient(Exception):
     """The pool has no client of that name."""
 
 
-class OnlyRuns(NoClient):
+class NotAClientDirectory(NoClient):
     """The directory belongs to one of three machines; client certificates are in the operator's."""
 
     def __init__(self) -> None:
@@ -135,14 +135,14 @@ class Connection:
     """None for a pool on three machines, or without the development profile."""
 
     @property
-    def only_runs(self) -> bool:
+    def is_machine_directory(self) -> bool:
         """Whether this file belongs to one of three machines, which has no client certificate with roles."""
         return "administrator" not in self.clients
 
     @property
     def observer(self) -> str:
         """The name of the client to use for querying partition status."""
-        return next(iter(self.clients)) if self.only_runs else "administrator"
+        return next(iter(self.clients)) if self.is_machine_directory else "administrator"
 
 
 def default_data_directory() -> Path:
@@ -155,7 +155,7 @@ def load_running(path: Path) -> Connection:
     """Read a connection file like :func:`load_connection`, but reject a stale one from a stopped pool.
 
     Raises:
-        PoolStarts: The supervisor is running but has not written the file yet.
+        PoolStarting: The supervisor is running but has not written the file yet.
         NoConnection: The file is missing or unreadable, or the pool that wrote it is no longer running.
     """
     home = path if path.is_dir() else path.parent
@@ -165,7 +165,7 @@ def load_running(path: Path) -> Connection:
     except NoConnection:
         if (home / FILE).exists() or not is_locked(lock):
             raise
-        raise PoolStarts("the pool is starting") from None
+        raise PoolStarting("the pool is starting") from None
     written_in = Path(connection.data_directory)
     if path.is_file() and path.name != FILE:
         return connection  # a saved copy, for a pool that has no supervisor or is on another machine

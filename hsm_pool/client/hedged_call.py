@@ -112,12 +112,12 @@ class HedgedCall:
                 seconds = delay if self._short else seconds
             return Ask(index, seconds)
 
-    def answered(self, index: int, now: float) -> None:
+    def record_response(self, index: int, now: float) -> None:
         """Record a successful response, which completes the call."""
         balancer = self._balancer
         with balancer.lock:
             delay = balancer.hedging.seconds(self._method)
-            balancer.hedging.answered(self._method, now - self._in_flight.pop(index))
+            balancer.hedging.record_response(self._method, now - self._in_flight.pop(index))
             self._settle(late=False)
             balancer.rotation.healthy(index)
             for other, since in self._in_flight.items():
@@ -135,7 +135,7 @@ class HedgedCall:
             seconds = now - self._in_flight.pop(index)
             serves = error.definite and not isinstance(error, AvailabilityError | PoolUnreachable)
             if serves:
-                balancer.hedging.answered(self._method, seconds)
+                balancer.hedging.record_response(self._method, seconds)
             if serves or isinstance(error, Overloaded):
                 balancer.rotation.healthy(index)
             else:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from hsm_pool.common.latency import UsualTime
+from hsm_pool.common.latency import LatencyEstimate
 
 FIRST_SECONDS = 0.5
 """The hedging delay before any latency is measured; it allows for connection setup."""
@@ -26,7 +26,7 @@ _MARGIN = 2.0
 class HedgingPolicy:
     """A client's latency measurements and hedging budget. Not thread-safe."""
 
-    _usual: dict[str, UsualTime] = field(default_factory=dict)
+    _usual: dict[str, LatencyEstimate] = field(default_factory=dict)
     _credit: float = _CREDIT_FIRST
 
     def seconds(self, method: str) -> float:
@@ -34,12 +34,12 @@ class HedgingPolicy:
         usual = self._usual.get(method)
         return max(LEAST_SECONDS, _MARGIN * usual.late_seconds) if usual else FIRST_SECONDS
 
-    def answered(self, method: str, seconds: float) -> None:
+    def record_response(self, method: str, seconds: float) -> None:
         """Record a response's latency and earn credit."""
         self._credit = min(_CREDIT_MAX, self._credit + EXTRA_SHARE)
         usual = self._usual.get(method)
         if usual is None:
-            usual = self._usual[method] = UsualTime()
+            usual = self._usual[method] = LatencyEstimate()
         else:
             # Cap outliers: one slow response says little about the next.
             seconds = min(seconds, self.seconds(method))

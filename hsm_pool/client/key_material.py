@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from security_domain import pem
 from security_domain.errors import UnreadableFile
-from security_domain.saved_text import text_of
+from security_domain.saved_text import decode
 
 RAW, HEX, BASE64 = "raw", "hex", "base64"
 ENCODINGS = (RAW, HEX, BASE64)
@@ -79,7 +79,7 @@ def _read(file: bytes, encoding: str) -> bytes:
     if encoding == RAW:
         return file
     try:
-        text = text_of(file).strip()
+        text = decode(file).strip()
     except UnreadableFile:
         return b""
     if encoding == HEX:
@@ -93,6 +93,6 @@ def _read(file: bytes, encoding: str) -> bytes:
 
 def _is_json(file: bytes) -> bool:
     try:
-        return text_of(file).lstrip()[:1] in ("{", "[")
+        return decode(file).lstrip()[:1] in ("{", "[")
     except UnreadableFile:
         return False

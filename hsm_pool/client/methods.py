@@ -13,7 +13,7 @@ from hsm_pool.client import (
     secret_calls,
     vault_calls,
 )
-from hsm_pool.client.calls import Call, Made
+from hsm_pool.client.calls import Call, VersionedBytes
 from hsm_pool.client.fields import (
     CreateCertificateFields,
     CreateKeyFields,
@@ -131,11 +131,11 @@ class Methods:
         """Set a rotation policy; fields as in :func:`hsm_pool.client.calls.update_key_rotation_policy`."""
         return self._run(calls.update_key_rotation_policy(name, **fields))
 
-    def sign(self, name: str, algorithm: str, digest: bytes) -> Made:
+    def sign(self, name: str, algorithm: str, digest: bytes) -> VersionedBytes:
         """Sign a digest."""
         return (self._run(calls.sign_batch(name, algorithm, [digest])))[0]
 
-    def sign_batch(self, name: str, algorithm: str, digests: Sequence[bytes]) -> list[Made]:
+    def sign_batch(self, name: str, algorithm: str, digests: Sequence[bytes]) -> list[VersionedBytes]:
         """Sign several digests in one request."""
         return self._run(calls.sign_batch(name, algorithm, digests))
 
@@ -172,7 +172,7 @@ class Methods:
         """Decrypt several ciphertexts in one request."""
         return self._run(calls.decrypt_batch(name, algorithm, items))
 
-    def wrap_key(self, name: str, algorithm: str, key: bytes) -> Made:
+    def wrap_key(self, name: str, algorithm: str, key: bytes) -> VersionedBytes:
         """Wrap a key."""
         return (self._run(calls.wrap_batch(name, algorithm, [key])))[0]
 
@@ -180,7 +180,7 @@ class Methods:
         """Unwrap a key."""
         return (self._run(calls.unwrap_batch(name, algorithm, [wrapped_key])))[0]
 
-    def wrap_key_batch(self, name: str, algorithm: str, keys: Sequence[bytes]) -> list[Made]:
+    def wrap_key_batch(self, name: str, algorithm: str, keys: Sequence[bytes]) -> list[VersionedBytes]:
         """Wrap several keys."""
         return self._run(calls.wrap_batch(name, algorithm, keys))
 
@@ -188,7 +188,7 @@ class Methods:
         """Unwrap several keys."""
         return self._run(calls.unwrap_batch(name, algorithm, wrapped_keys))
 
-    def secure_wrap_key(self, name: str, algorithm: str) -> Made:
+    def secure_wrap_key(self, name: str, algorithm: str) -> VersionedBytes:
         """Generate a 256-bit AES key in the pool and return it only in wrapped form."""
         return self._run(calls.secure_wrap_key(name, algorithm))
 

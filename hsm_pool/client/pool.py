@@ -135,7 +135,7 @@ class Pool(Methods):
                 except MHSMError as error:
                     hedged_call.failed(index, error, time.monotonic())
                 else:
-                    hedged_call.answered(index, time.monotonic())
+                    hedged_call.record_response(index, time.monotonic())
                     return result
         finally:
             for other in pending.values():
@@ -169,7 +169,7 @@ class Pool(Methods):
             response = receive()
         except grpc.RpcError as error:
             raise call.failed(error) from None
-        return call.answer(response)
+        return call.parse(response)
 
     def _stub(self, kind: Callable[[Any], Any], index: int) -> Any:
         # grpc segfaults if a stub is created on a closed channel.

@@ -13,8 +13,8 @@ from mhsm.roles.v1 import roles_pb2
 T = TypeVar("T")
 
 
-def _role(method: str, request: Any, kind: Kind, answer: Callable[[Any], T]) -> Call[T]:
-    return Call(stubs.role_service, method, request, kind, answer)
+def _role(method: str, request: Any, kind: Kind, parse: Callable[[Any], T]) -> Call[T]:
+    return Call(stubs.role_service, method, request, kind, parse)
 
 
 def _definition(method: str, request: Any, kind: Kind) -> Call[roles_pb2.RoleDefinition]:

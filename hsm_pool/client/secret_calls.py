@@ -14,8 +14,8 @@ from mhsm.secrets.v1 import secrets_pb2
 T = TypeVar("T")
 
 
-def _call(method: str, request: Any, kind: Kind, answer: Callable[[Any], T]) -> Call[T]:
-    return Call(stubs.secret_service, method, request, kind, answer)
+def _call(method: str, request: Any, kind: Kind, parse: Callable[[Any], T]) -> Call[T]:
+    return Call(stubs.secret_service, method, request, kind, parse)
 
 
 def _secret(method: str, request: Any) -> Call[secrets_pb2.Secret]:

@@ -8,7 +8,7 @@ import urllib.request
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from hsm_pool.client.connection import Connection, OnlyRuns
+from hsm_pool.client.connection import Connection, NotAClientDirectory
 from hsm_pool.common import issuer_server
 from hsm_pool.common.development_authority import NAME as DEVELOPMENT_AUTHORITY
 from hsm_pool.common.settings import Identity
@@ -65,8 +65,8 @@ def development_attestation(
 
 
 def _post(connection: Connection, path: str, content: dict[str, Any]) -> dict[str, Any]:
-    if connection.only_runs:
-        raise OnlyRuns
+    if connection.is_machine_directory:
+        raise NotAClientDirectory
     if connection.token_issuer is None:
         raise NoIssuer("this pool has no built-in token issuer or attestation authority")
     administrator = connection.clients["administrator"]

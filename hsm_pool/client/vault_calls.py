@@ -13,8 +13,8 @@ from mhsm.vaults.v1 import vaults_pb2
 T = TypeVar("T")
 
 
-def _call(method: str, request: Any, kind: Kind, answer: Callable[[Any], T]) -> Call[T]:
-    return Call(stubs.vault_service, method, request, kind, answer)
+def _call(method: str, request: Any, kind: Kind, parse: Callable[[Any], T]) -> Call[T]:
+    return Call(stubs.vault_service, method, request, kind, parse)
 
 
 def _vault(method: str, request: Any, kind: Kind = "mutation") -> Call[vaults_pb2.Vault]:

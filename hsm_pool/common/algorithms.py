@@ -161,9 +161,11 @@ def find(name: str, key_type: KeyType, curve: Curve, size_bits: int, operation: 
         AlgorithmNotSupported: The algorithm is unknown or does not support this key and operation.
     """
     algorithm = named(name)
-    if operation not in algorithm.operations or not _fits(algorithm, key_type, curve, size_bits):
+    if operation not in algorithm.operations or not _supports_key(algorithm, key_type, curve, size_bits):
         matching = (
-            a for a in ALGORITHMS if operation in a.operations and _fits(a, key_type, curve, size_bits)
+            a
+            for a in ALGORITHMS
+            if operation in a.operations and _supports_key(a, key_type, curve, size_bits)
         )
         supported = ", ".join(a.name for a in matching) or "no algorithm"
         key = _contract_kind(key_type, curve, size_bits)
@@ -172,7 +174,7 @@ def find(name: str, key_type: KeyType, curve: Curve, size_bits: int, operation: 
     return algorithm
 
 
-def _fits(algorithm: Algorithm, key_type: KeyType, curve: Curve, size_bits: int) -> bool:
+def _supports_key(algorithm: Algorithm, key_type: KeyType, curve: Curve, size_bits: int) -> bool:
     return (
         algorithm.key_type is key_type
         and algorithm.curve in {Curve.NONE, curve}

@@ -23,7 +23,7 @@ class Fault:
     first: Version
     last: Version
     what: str
-    mended_in: str
+    fixed_in: str
     refused: bool = False
     """Whether any killed member is affected, so the version is rejected. Avoidable bugs only warn."""
     defragmenting: bool = False
@@ -68,7 +68,7 @@ def warning(version: Version) -> str:
     text = ".".join(map(str, version))
     known = fault(version)
     if known:
-        return f"etcd {text} {known.what}: use {known.mended_in} or newer"
+        return f"etcd {text} {known.what}: use {known.fixed_in} or newer"
     if version[:2] > (3, 6) or version >= _SUPPORTED_FROM.get(version[1], (3, 99, 0)):
         return ""
     return f"etcd {text} is no longer supported upstream; it is fine for a simulation"

@@ -221,7 +221,7 @@ _MODULES: Final = _RENAMED | {
 }
 
 
-def name_now(name: str) -> str | None:
+def current_name(name: str) -> str | None:
     """Return the current name of a moved module, or None for any other module."""
     if not name.startswith(_ROOT):
         return None
@@ -232,7 +232,7 @@ def name_now(name: str) -> str | None:
         moved = f"{_PACKAGES[package]}.{module}"
     if moved is None:
         return None
-    return name_now(_ROOT + moved) or _ROOT + moved  # it may have moved again
+    return current_name(_ROOT + moved) or _ROOT + moved  # it may have moved again
 
 
 class _FormerNames(MetaPathFinder, InspectLoader):
@@ -242,7 +242,7 @@ class _FormerNames(MetaPathFinder, InspectLoader):
         self, fullname: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
         del path, target
-        now = name_now(fullname)
+        now = current_name(fullname)
         found = find_spec(now) if now else None
         if found is None:
             return None
@@ -250,7 +250,7 @@ class _FormerNames(MetaPathFinder, InspectLoader):
         return spec_from_loader(fullname, self, origin=found.origin, is_package=is_package)
 
     def exec_module(self, module: ModuleType) -> None:
-        now = name_now(module.__name__)
+        now = current_name(module.__name__)
         assert now is not None
         if module.__name__.removeprefix(_ROOT) in _PACKAGES:
             return  # an empty package, whose submodules this finder resolves
@@ -259,7 +259,7 @@ class _FormerNames(MetaPathFinder, InspectLoader):
 
     def get_code(self, fullname: str) -> CodeType | None:
         """Return the code of a module that is run by its former name (``python -m``)."""
-        spec = find_spec(name_now(fullname) or fullname)
+        spec = find_spec(current_name(fullname) or fullname)
         assert spec is not None
         assert isinstance(spec.loader, InspectLoader)
         return spec.loader.get_code(spec.name)

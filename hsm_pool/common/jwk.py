@@ -107,7 +107,7 @@ def _rsa_der(given: Mapping[str, str]) -> bytes:
 
 def _fields(jwk: Mapping[str, Any] | bytes) -> Mapping[str, Any]:
     try:
-        found = saved_json.value_of(jwk) if isinstance(jwk, bytes) else jwk
+        found = saved_json.load(jwk) if isinstance(jwk, bytes) else jwk
     except UnreadableFile as error:
         raise _import_error(str(error)) from None
     if isinstance(found, Mapping) and "kty" not in found and isinstance(found.get("keys"), list):

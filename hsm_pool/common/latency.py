@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 
 @dataclass(slots=True)
-class UsualTime:
+class LatencyEstimate:
     """Smoothed mean and mean deviation of measured durations. Not thread-safe."""
 
     mean: float = 0.0

@@ -23,7 +23,7 @@ def relocated(settings: Any, file: Path) -> Any:
         settings: The parsed JSON, not validated yet.
         file: The current path of the settings file.
     """
-    home, written_for = file.parent.absolute(), _home(settings)
+    home, written_for = file.parent.absolute(), _original_directory(settings)
     if written_for is None or home == written_for or _is_same(home, written_for):
         return settings
     old, new = _root(written_for), _root(home)
@@ -32,7 +32,7 @@ def relocated(settings: Any, file: Path) -> Any:
     return _replace_prefix(settings, str(old) + "/", str(new) + "/")
 
 
-def _home(settings: Any) -> Path | None:
+def _original_directory(settings: Any) -> Path | None:
     """Return the directory that a settings file was written into."""
     match settings:
         case {"partition_settings_file": str(file)}:  # a node agent's

@@ -52,7 +52,7 @@ def read_own_file(path: Path, bytes_max: int) -> bytes:
     return content
 
 
-def give_directory(path: Path, mode: int, *owners: tuple[int, int]) -> None:
+def set_directory_owner(path: Path, mode: int, *owners: tuple[int, int]) -> None:
     """Set a directory's owner and permissions. A symbolic link is rejected, never followed.
 
     Args:
@@ -66,10 +66,10 @@ def give_directory(path: Path, mode: int, *owners: tuple[int, int]) -> None:
     descriptor = os.open(path, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
     try:
         # This path refers to the opened directory even if it was replaced, and needs no read permission.
-        opened = Path(f"/proc/self/fd/{descriptor}")
-        os.chown(opened, *owners[0])
-        opened.chmod(mode)
+        fd_path = Path(f"/proc/self/fd/{descriptor}")
+        os.chown(fd_path, *owners[0])
+        fd_path.chmod(mode)
         for user, group in owners[1:]:
-            os.chown(opened, user, group)
+            os.chown(fd_path, user, group)
     finally:
         os.close(descriptor)

@@ -45,7 +45,7 @@ class _Job:
         """Whether the job has neither finished nor timed out."""
         return self.ended_at is None and time.monotonic() < self.begun + JOB_SECONDS_MAX
 
-    def seen(self) -> BackupJob:
+    def status(self) -> BackupJob:
         """Return the job's status as reported to clients."""
         started = int(self.started_at)
         ended_at = self.ended_at  # read once: the job's thread may set it meanwhile
@@ -86,13 +86,13 @@ class BackupCourier:
             for job_id in finished[: max(0, len(self._jobs) - _RETAINED_JOBS_MAX)]:
                 del self._jobs[job_id]
         threading.Thread(target=self._run, args=(job,), name=f"backup-{job.job_id}", daemon=True).start()
-        return asdict(job.seen())
+        return asdict(job.status())
 
     def get(self, job_id: str) -> dict[str, Any] | None:
         """Return a job's status, or None if the id is unknown."""
         with self._lock:
             job = self._jobs.get(job_id)
-        return asdict(job.seen()) if job else None
+        return asdict(job.status()) if job else None
 
     def _run(self, job: _Job) -> None:
         try:

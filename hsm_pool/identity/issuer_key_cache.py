@@ -20,7 +20,7 @@ from typing import Any, Final
 from hsm_pool import limits
 from hsm_pool.client.data_directory import DirectoryRefused, pool_settings
 from hsm_pool.common.atomic_write import remove_temporary_files, write_atomically
-from hsm_pool.common.regular_files import give_directory, read_own_file
+from hsm_pool.common.regular_files import read_own_file, set_directory_owner
 
 POOL_FIELD: Final = "issuer_keys"
 """The field of pool.json that holds a :class:`KeySource`."""
@@ -116,7 +116,7 @@ class KeyCache:
 
     def give_to(self, user: int) -> None:
         """Let the fetcher's user write the directory, and the partitions read it."""
-        give_directory(self.directory, 0o755, (user, user))
+        set_directory_owner(self.directory, 0o755, (user, user))
 
     def store(self, key_set: bytes) -> None:
         """Replace the copy. Its modification time is the time of the last successful fetch."""

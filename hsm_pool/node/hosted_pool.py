@@ -38,7 +38,9 @@ def provision(first_pool: Path, directory: Path, hsm: state.ManagedHsm) -> None:
     new = layout.NewPool(
         attended=False,
         recoverable_days=hsm.retention_days,
-        etcd_binary=etcd_binary.present(member.binary) if member else etcd_binary.find_etcd(None),
+        etcd_binary=etcd_binary.configured_or_fallback(member.binary)
+        if member
+        else etcd_binary.find_etcd(None),
         purge_protection=hsm.purge_protection,
         first_user_id=pool.get("first_user_id", limits.FIRST_USER_ID),
         administrators=administrators,

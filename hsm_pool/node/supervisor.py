@@ -40,7 +40,7 @@ from hsm_pool.identity.issuer_key_cache import KeyCache, stored_source
 from hsm_pool.node.etcd import etcd_binary
 from hsm_pool.node.provisioning import ports, server_certificates
 from hsm_pool.node.provisioning.grpc_settings import grpc_settings
-from hsm_pool.node.provisioning.machines import Machines, to_others
+from hsm_pool.node.provisioning.machines import Machines, remote_entry
 from hsm_pool.node.supervision import ownership
 from hsm_pool.node.supervision import users as users_module
 from hsm_pool.node.supervision.bind_mounts import PathNotReachable, refresh_mounts
@@ -196,7 +196,7 @@ class Supervisor:
         """Return the users for the processes, or None and the reason why all run as the current user."""
         member = settings_module.load(NodeSettings, self._node(self._indexes[0]) / "node.json").store_member
         first = self._pool.get("first_user_id", limits.FIRST_USER_ID)
-        binary = etcd_binary.present(member.binary) if member else ""
+        binary = etcd_binary.configured_or_fallback(member.binary) if member else ""
         try:
             return users_module.separate(self._directory, first, binary, self._partitions), ""
         except NotSeparated as why:
@@ -268,7 +268,7 @@ class Supervisor:
                 else:
                     changed = self._read(key.fd, key.data) or changed
             if self._shared_port:
-                self._shared_port.look([report.process_ids.get("partition") for report in self._reports])
+                self._shared_port.poll([report.process_ids.get("partition") for report in self._reports])
             changed = changed and not self._write_connection()
         self._stop()
 
@@ -387,7 +387,7 @@ class Supervisor:
     def _entries(self) -> list[dict[str, Any]]:
         """Return the connection file's partition entries; remote partitions have only their endpoints."""
         here = {
-            settings.index: to_others(settings) | self._local_fields(position, settings)
+            settings.index: remote_entry(settings) | self._local_fields(position, settings)
             for position, settings in enumerate(self._partitions)
         }
         return [here.get(entry["index"], entry) for entry in self._pool.get("partitions", here.values())]

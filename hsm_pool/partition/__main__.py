@@ -35,10 +35,10 @@ def _end_process(arguments: threading.ExceptHookArgs) -> None:
     trace = arguments.exc_traceback
     while trace and trace.tb_next:
         trace = trace.tb_next
-    place = f"{trace.tb_frame.f_code.co_filename}:{trace.tb_lineno}" if trace else ""
+    location = f"{trace.tb_frame.f_code.co_filename}:{trace.tb_lineno}" if trace else ""
     name = arguments.thread.name if arguments.thread else ""
     structlog.get_logger().critical(
-        "a thread failed", thread=name, kind=arguments.exc_type.__name__, place=place
+        "a thread failed", thread=name, kind=arguments.exc_type.__name__, place=location
     )
     os._exit(_FAILED)
 

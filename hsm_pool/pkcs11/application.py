@@ -181,10 +181,10 @@ class Application:
         check_mechanism(key, mechanism)
         return key
 
-    def keep(self, session: Session, made: TokenObject) -> int:
+    def keep(self, session: Session, created: TokenObject) -> int:
         """Return a handle for a newly created object, and tie a session object to its session."""
-        handle = self.handle(session, made)
-        if made.is_session_object:
+        handle = self.handle(session, created)
+        if created.is_session_object:
             session.own.add(handle)
         return handle
 

@@ -132,10 +132,10 @@ class Reader:
         version: The highest protocol version that the client announced.
     """
 
-    __slots__ = ("_at", "_items", "_octets", "_version")
+    __slots__ = ("_at", "_data", "_items", "_version")
 
-    def __init__(self, octets: bytes, at: int = 0, *, version: int = 0) -> None:
-        self._octets = octets
+    def __init__(self, data: bytes, at: int = 0, *, version: int = 0) -> None:
+        self._data = data
         self._at = at
         self._version = version
         self._items = 0
@@ -146,25 +146,25 @@ class Reader:
             found = [_READ[code](self) for code in codes]
         except struct.error:
             raise Malformed("the request is truncated") from None
-        if self._at != len(self._octets):
+        if self._at != len(self._data):
             raise Malformed("the request has trailing bytes")
         return found
 
     def number(self) -> int:
         """Read an unsigned 64-bit integer (``u``)."""
-        (value,) = _NUMBER.unpack_from(self._octets, self._at)
+        (value,) = _NUMBER.unpack_from(self._data, self._at)
         self._at += 8
         return int(value)
 
     def length(self) -> int:
         """Read an unsigned 32-bit integer: ``fy``, ``fu``, a length or an attribute type."""
-        (value,) = _LENGTH.unpack_from(self._octets, self._at)
+        (value,) = _LENGTH.unpack_from(self._data, self._at)
         self._at += 4
         return int(value)
 
     def octet(self) -> int:
         """Read one byte (``y``)."""
-        (value,) = struct.unpack_from("B", self._octets, self._at)
+        (value,) = struct.unpack_from("B", self._data, self._at)
         self._at += 1
         return int(value)
 
@@ -210,7 +210,7 @@ class Reader:
             except (Malformed, struct.error):
                 continue
             else:
-                if self._at == len(self._octets):
+                if self._at == len(self._data):
                     return wanted
         raise error
 
@@ -233,7 +233,7 @@ class Reader:
 
     def _nests_if_counted(self, space: int) -> bool:
         """An empty buffer is followed by a zero count: always in 0.25.4 and 0.25.5, later if not NULL."""
-        return space > 0 or self._octets.startswith(bytes(_LENGTH.size), self._at)
+        return space > 0 or self._data.startswith(bytes(_LENGTH.size), self._at)
 
     def mechanism(self) -> AskedMechanism:
         """Read a mechanism and its parameters (``M``)."""
@@ -276,7 +276,7 @@ class Reader:
     def _count(self, size: int) -> int:
         """Read a list's item count, and check that items of at least ``size`` bytes fit in the request."""
         count = self.length()
-        if count * size > len(self._octets) - self._at:
+        if count * size > len(self._data) - self._at:
             raise Malformed("the request is truncated")
         self._items += count
         if self._items > ITEMS_MAX:
@@ -285,9 +285,9 @@ class Reader:
 
     def _take(self, length: int) -> bytes:
         end = self._at + length
-        if end > len(self._octets):
+        if end > len(self._data):
             raise Malformed("the request is truncated")
-        taken = self._octets[self._at : end]
+        taken = self._data[self._at : end]
         self._at = end
         return taken
 
@@ -311,20 +311,20 @@ _READ: Final[dict[str, Callable[[Reader], Any]]] = {
 }
 
 
-def written(codes: Sequence[str], values: Sequence[Any]) -> bytes:
+def encode(codes: Sequence[str], values: Sequence[Any]) -> bytes:
     """Encode a response's values according to their signature codes."""
     return b"".join([_WRITE[code](value) for code, value in zip(codes, values, strict=True)])
 
 
-def counted(octets: bytes) -> bytes:
+def length_prefixed(data: bytes) -> bytes:
     """Return the bytes prefixed with their 32-bit length."""
-    return _LENGTH.pack(len(octets)) + octets
+    return _LENGTH.pack(len(data)) + data
 
 
-def _octets(value: bytes | Space) -> bytes:
+def _encode_bytes(value: bytes | Space) -> bytes:
     if isinstance(value, Space):
         return b"\0" + _LENGTH.pack(value.needed)
-    return b"\1" + counted(value)
+    return b"\1" + length_prefixed(value)
 
 
 def _numbers(value: Sequence[int] | Space) -> bytes:
@@ -349,7 +349,7 @@ def _attribute(kind: int, value: Value | None) -> bytes:
         case int():
             return head + b"\1" + _LENGTH.pack(8) + _NUMBER.pack(value)
         case bytes():
-            return head + b"\1" + _LENGTH.pack(len(value)) + counted(value)
+            return head + b"\1" + _LENGTH.pack(len(value)) + length_prefixed(value)
         case list():
             items = struct.pack(f">I{len(value)}Q", len(value), *value)
             return head + b"\1" + _LENGTH.pack(8 * len(value)) + items
@@ -360,8 +360,8 @@ def _attribute(kind: int, value: Value | None) -> bytes:
 _WRITE: Final[dict[str, Callable[[Any], bytes]]] = {
     "u": _NUMBER.pack,
     "v": bytes,
-    "s": counted,
-    "ay": _octets,
+    "s": length_prefixed,
+    "ay": _encode_bytes,
     "au": _numbers,
     "aA": _attributes,
 }

@@ -25,7 +25,7 @@ OBJECT_BYTES_MAX: Final = 64 * 1024
 _NAME: Final = re.compile(r"[0-9a-f]{32}")
 
 
-class KeptObjects:
+class StoredObjects:
     """The file-backed objects of one token.
 
     Args:
@@ -56,14 +56,14 @@ class KeptObjects:
         """
         if sum(1 for _ in self._directory.glob("*.json")) >= OBJECTS_MAX:
             raise Refused(ReturnValue.DEVICE_MEMORY)
-        kept = TokenObject(identity or f"kept {secrets.token_hex(16)}", attributes)
-        self.write(kept)
-        return kept
+        stored = TokenObject(identity or f"kept {secrets.token_hex(16)}", attributes)
+        self.write(stored)
+        return stored
 
-    def write(self, kept: TokenObject) -> None:
+    def write(self, stored: TokenObject) -> None:
         """Write an object's current attributes to its file."""
         encoded: dict[str, Any] = {}
-        for kind, value in kept.attributes.items():
+        for kind, value in stored.attributes.items():
             if isinstance(value, dict):
                 raise Refused(ReturnValue.ATTRIBUTE_VALUE_INVALID)
             encoded[str(int(kind))] = value.hex() if isinstance(value, bytes) else value
@@ -71,14 +71,14 @@ class KeptObjects:
         if len(content) > OBJECT_BYTES_MAX:
             raise Refused(ReturnValue.ATTRIBUTE_VALUE_INVALID)
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        write_atomically(self._file(kept), content)
+        write_atomically(self._file(stored), content)
 
-    def remove(self, kept: TokenObject) -> None:
+    def remove(self, stored: TokenObject) -> None:
         """Delete an object's file, if it exists."""
-        self._file(kept).unlink(missing_ok=True)
+        self._file(stored).unlink(missing_ok=True)
 
-    def _file(self, kept: TokenObject) -> Path:
-        name = kept.identity.removeprefix("kept ")
+    def _file(self, stored: TokenObject) -> Path:
+        name = stored.identity.removeprefix("kept ")
         assert _NAME.fullmatch(name)
         return self._directory / f"{name}.json"
 

@@ -35,7 +35,7 @@ _OPERATIONS_BY_TYPE: Final[dict[int, frozenset[KeyOperation]]] = {
 }
 
 
-def octets(template: Template, kind: Attribute) -> bytes:
+def bytes_attribute(template: Template, kind: Attribute) -> bytes:
     """Return a byte-array attribute, or b"" if the template does not have it."""
     value = template.get(kind, b"")
     return value if isinstance(value, bytes) else b""
@@ -47,7 +47,7 @@ def name_for(label: str) -> str:
     return name or f"key-{secrets.token_hex(_SUFFIX_BYTES)}"
 
 
-def another_name(name: str) -> str:
+def with_random_suffix(name: str) -> str:
     """Return the name with a random suffix, for use when the name is taken."""
     return f"{name}-{secrets.token_hex(_SUFFIX_BYTES)}"
 
@@ -59,7 +59,7 @@ def label_of(template: Template) -> str:
         Refused: The label is not valid UTF-8 or is too long.
     """
     try:
-        label = octets(template, Attribute.LABEL).decode()
+        label = bytes_attribute(template, Attribute.LABEL).decode()
     except UnicodeDecodeError:
         raise Refused(ReturnValue.ATTRIBUTE_VALUE_INVALID) from None
     if len(label) > limits.TAG_LENGTH_MAX:
@@ -80,7 +80,7 @@ def tags_for(template: Template, name: str, before: dict[str, str] | None = None
         label = label_of(template)
         if label != name or LABEL_TAG in tags:
             tags[LABEL_TAG] = label
-    if chosen := octets(template, Attribute.ID):
+    if chosen := bytes_attribute(template, Attribute.ID):
         if 2 * len(chosen) > limits.TAG_LENGTH_MAX:
             raise Refused(ReturnValue.ATTRIBUTE_VALUE_INVALID)
         tags[ID_TAG] = chosen.hex()
@@ -114,7 +114,7 @@ def curve_of(template: Template) -> Curve:
     """Return the curve that a template names."""
     if Attribute.EC_PARAMS not in template:
         raise Refused(ReturnValue.TEMPLATE_INCOMPLETE)
-    curve = CURVES.get(octets(template, Attribute.EC_PARAMS))
+    curve = CURVES.get(bytes_attribute(template, Attribute.EC_PARAMS))
     if curve is None:
         raise Refused(ReturnValue.CURVE_NOT_SUPPORTED)
     return curve
@@ -126,9 +126,9 @@ def private_key_der(template: Template) -> bytes:
     Raises:
         Refused: Components are missing or inconsistent.
     """
-    if any(len(octets(template, kind)) > _PART_BYTES_MAX for kind in _PARTS):
+    if any(len(bytes_attribute(template, kind)) > _PART_BYTES_MAX for kind in _PARTS):
         raise Refused(ReturnValue.ATTRIBUTE_VALUE_INVALID)
-    parts = {kind: int.from_bytes(octets(template, kind)) for kind in _PARTS}
+    parts = {kind: int.from_bytes(bytes_attribute(template, kind)) for kind in _PARTS}
     try:
         key: rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey
         if template.get(Attribute.KEY_TYPE) == KeyType.EC:

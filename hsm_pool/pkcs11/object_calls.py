@@ -12,7 +12,7 @@ from hsm_pool.pkcs11 import public_operations, restrictions
 from hsm_pool.pkcs11.application import SESSION_OBJECT_BYTES_MAX, Application, Session
 from hsm_pool.pkcs11.constants import Attribute, KeyType, MechanismFlag, ObjectClass, ReturnValue
 from hsm_pool.pkcs11.encoding import EMPTY, TEMPLATES, AskedMechanism, Space, Template, Value
-from hsm_pool.pkcs11.key_templates import class_of, octets
+from hsm_pool.pkcs11.key_templates import bytes_attribute, class_of
 from hsm_pool.pkcs11.mechanisms import require_mechanism
 from hsm_pool.pkcs11.objects import TokenObject, size_of, with_defaults
 from hsm_pool.pkcs11.open_objects import parse_public_object
@@ -60,7 +60,7 @@ def _encrypts(template: Template) -> bool:
 
 
 def _secret_key(template: Template) -> Template:
-    value = octets(template, Attribute.VALUE)
+    value = bytes_attribute(template, Attribute.VALUE)
     if not value or Attribute.KEY_TYPE not in template:
         raise Refused(ReturnValue.TEMPLATE_INCOMPLETE)
     if template.get(Attribute.VALUE_LEN, len(value)) != len(value):

@@ -228,9 +228,9 @@ def public_attributes(der: bytes) -> Template:
         numbers = key.public_numbers()
         return common | {
             Attribute.KEY_TYPE: KeyType.RSA,
-            Attribute.MODULUS: octets_of(numbers.n),
+            Attribute.MODULUS: encode_integer(numbers.n),
             Attribute.MODULUS_BITS: key.key_size,
-            Attribute.PUBLIC_EXPONENT: octets_of(numbers.e),
+            Attribute.PUBLIC_EXPONENT: encode_integer(numbers.e),
         }
     if not isinstance(key, ec.EllipticCurvePublicKey):
         raise Refused(ReturnValue.ATTRIBUTE_VALUE_INVALID)
@@ -261,7 +261,7 @@ def certificate_attributes(der: bytes) -> Template:
     }
 
 
-def octets_of(number: int) -> bytes:
+def encode_integer(number: int) -> bytes:
     """Encode a PKCS #11 big integer: big-endian, without leading zero bytes."""
     return number.to_bytes((number.bit_length() + 7) // 8)
 

@@ -11,7 +11,7 @@ from cryptography.x509 import InvalidVersion, load_der_x509_certificate
 
 from hsm_pool.pkcs11.constants import Attribute, KeyType, ObjectClass, ReturnValue
 from hsm_pool.pkcs11.encoding import Template
-from hsm_pool.pkcs11.key_templates import CURVE_CLASSES, curve_of, octets
+from hsm_pool.pkcs11.key_templates import CURVE_CLASSES, bytes_attribute, curve_of
 from hsm_pool.pkcs11.objects import certificate_attributes, public_attributes, with_defaults
 from hsm_pool.pkcs11.refusals import Refused
 from security_domain.errors import UnreadableFile
@@ -41,7 +41,7 @@ def parse_public_object(template: Template) -> Template:
 
 
 def _public_key_der(template: Template) -> bytes:
-    if info := octets(template, Attribute.PUBLIC_KEY_INFO):
+    if info := bytes_attribute(template, Attribute.PUBLIC_KEY_INFO):
         return info
     key: ec.EllipticCurvePublicKey | rsa.RSAPublicKey
     if template.get(Attribute.KEY_TYPE) == KeyType.EC:
@@ -57,7 +57,7 @@ def _public_key_der(template: Template) -> bytes:
 
 
 def _require(template: Template, kind: Attribute) -> bytes:
-    if value := octets(template, kind):
+    if value := bytes_attribute(template, kind):
         return value
     raise Refused(ReturnValue.TEMPLATE_INCOMPLETE)
 

@@ -16,7 +16,7 @@ from hsm_pool.pkcs11.encoding import EMPTY, AskedMechanism, Space
 from hsm_pool.pkcs11.gcm import decrypt_with_iv, encrypt_with_iv
 from hsm_pool.pkcs11.mechanisms import DIGESTS, SIGNATURES
 from hsm_pool.pkcs11.objects import CURVES, TokenObject
-from hsm_pool.pkcs11.public_operations import PADDING_BYTES, Pss, fitted_digest, signature_bytes
+from hsm_pool.pkcs11.public_operations import PADDING_BYTES, Pss, fit_digest, signature_bytes
 from hsm_pool.pkcs11.refusals import Refused
 from mhsm.crypto.v1 import crypto_pb2
 
@@ -220,7 +220,7 @@ def _sign(
     hashed: hashes.HashAlgorithm | None,
 ) -> bytes:
     if key.get(Attribute.KEY_TYPE) == KeyType.EC:
-        algorithm, signed = _CURVES[CURVES[key.octets(Attribute.EC_PARAMS)]], fitted_digest(key, signed)[0]
+        algorithm, signed = _CURVES[CURVES[key.octets(Attribute.EC_PARAMS)]], fit_digest(key, signed)[0]
     elif pss:
         whole = pss.salt_bytes == pss.digest.digest_size and pss.mask.name == pss.digest.name
         if pss.digest.name not in _HASHES or not whole:

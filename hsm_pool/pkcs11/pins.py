@@ -17,7 +17,7 @@ DEVELOPMENT_CLIENT: Final = "application"
 _SUFFIX: Final = ".pin"
 
 
-def make(directory: Path, client: str) -> SecretBytes:
+def create(directory: Path, client: str) -> SecretBytes:
     """Generate and store a PIN for a client that has none.
 
     Args:
@@ -28,24 +28,24 @@ def make(directory: Path, client: str) -> SecretBytes:
         FileExistsError: The client already has a PIN.
     """
     pin = SecretBytes(base64.b32encode(secrets.token_bytes(BYTES)).lower())
-    write_new_file(file_of(directory, client), pin.reveal())
+    write_new_file(path_of(directory, client), pin.reveal())
     return pin
 
 
-def file_of(directory: Path, client: str) -> Path:
+def path_of(directory: Path, client: str) -> Path:
     """Return the path of a client's PIN file."""
     return directory / "clients" / f"{client}{_SUFFIX}"
 
 
 def development_pin(directory: Path) -> SecretBytes:
     """Return the PIN of the default ``application`` client, creating it if an older pool has none."""
-    return pin_of(directory, DEVELOPMENT_CLIENT) or make(directory, DEVELOPMENT_CLIENT)
+    return pin_of(directory, DEVELOPMENT_CLIENT) or create(directory, DEVELOPMENT_CLIENT)
 
 
 def pin_of(directory: Path, client: str) -> SecretBytes | None:
     """Return a client's PIN, or None if it has none."""
     try:
-        return SecretBytes(file_of(directory, client).read_bytes().strip()) or None
+        return SecretBytes(path_of(directory, client).read_bytes().strip()) or None
     except OSError:
         return None
 

@@ -81,7 +81,7 @@ def verify(key: TokenObject, pss: Pss | None, signed: bytes, signature: bytes) -
             der = utils.encode_dss_signature(
                 int.from_bytes(signature[:half]), int.from_bytes(signature[half:])
             )
-            digest, kind = fitted_digest(key, signed)
+            digest, kind = fit_digest(key, signed)
             public.verify(der, digest, ec.ECDSA(utils.Prehashed(kind)))
             return
         assert isinstance(public, rsa.RSAPublicKey)
@@ -102,7 +102,7 @@ def signature_bytes(key: TokenObject) -> int:
     return length if key.octets(Attribute.MODULUS) else 2 * length
 
 
-def fitted_digest(key: TokenObject, digest: bytes) -> tuple[bytes, hashes.HashAlgorithm]:
+def fit_digest(key: TokenObject, digest: bytes) -> tuple[bytes, hashes.HashAlgorithm]:
     """Pad or truncate a digest to the hash size for an EC key's curve; return it with that hash.
 
     ECDSA treats the digest as an integer and uses only as many leading bits as the curve has. Leading zeros

@@ -29,10 +29,10 @@ from hsm_pool.pkcs11 import crypto_calls, object_calls, session_calls, slot_call
 from hsm_pool.pkcs11.application import Application
 from hsm_pool.pkcs11.calls import CALLS, ERROR, Call
 from hsm_pool.pkcs11.constants import ReturnValue
-from hsm_pool.pkcs11.encoding import Malformed, Reader, counted, written
+from hsm_pool.pkcs11.encoding import Malformed, Reader, encode, length_prefixed
 from hsm_pool.pkcs11.refusals import Refused, return_value
 from hsm_pool.pkcs11.tokens import Tokens
-from hsm_pool.pkcs11.waiting import answers
+from hsm_pool.pkcs11.waiting import is_listening
 
 VERSION: Final = b"\0"
 """The protocol version that the server offers; every client supports version 0."""
@@ -106,14 +106,14 @@ class Stream:
         """Return whether data is available or arrives within ``seconds``."""
         return bool(self._arrivals.poll(1000 * seconds))
 
-    def write(self, octets: bytes) -> None:
+    def write(self, data: bytes) -> None:
         """Write all of the bytes."""
-        rest = memoryview(octets)
+        rest = memoryview(data)
         while rest:
             rest = rest[os.write(self._target, rest) :]
 
 
-def answer(application: Application, asked: SecretBytes) -> bytes:
+def handle_request(application: Application, asked: SecretBytes) -> bytes:
     """Handle one request, which may contain a PIN or a key, and return the encoded response."""
     try:
         call, values = _read(asked.reveal(), version=application.client_version)
@@ -122,7 +122,7 @@ def answer(application: Application, asked: SecretBytes) -> bytes:
             raise Refused(ReturnValue.FUNCTION_NOT_SUPPORTED)
         if not application.initialized and function is not slot_calls.initialize:
             raise Refused(ReturnValue.CRYPTOKI_NOT_INITIALIZED)
-        response = written(call.response_codes, function(application, *values))
+        response = encode(call.response_codes, function(application, *values))
     except Refused as refused:
         return _error_response(refused.value)
     except MHSMError as error:
@@ -138,7 +138,7 @@ def answer(application: Application, asked: SecretBytes) -> bytes:
         frame = traceback.extract_tb(error.__traceback__)[-1]
         _log.error("a call failed", kind=type(error).__name__, place=f"{frame.filename}:{frame.lineno}")
         return _error_response(ReturnValue.GENERAL_ERROR)
-    return _LENGTH.pack(call.number) + counted(call.response.encode()) + response
+    return _LENGTH.pack(call.number) + length_prefixed(call.response.encode()) + response
 
 
 def _read(data: bytes, *, version: int) -> tuple[Call, list[Any]]:
@@ -155,7 +155,7 @@ def _read(data: bytes, *, version: int) -> tuple[Call, list[Any]]:
 
 
 def _error_response(value: ReturnValue) -> bytes:
-    return _LENGTH.pack(ERROR) + counted(b"u") + struct.pack(">Q", value)
+    return _LENGTH.pack(ERROR) + length_prefixed(b"u") + struct.pack(">Q", value)
 
 
 class Connection:
@@ -198,7 +198,9 @@ class Connection:
                         another.start()
                         self._threads.append(another)
             code, asked = frame
-            response = answer(self._application, asked) if asked is not None else _error_response(_TOO_LARGE)
+            response = (
+                handle_request(self._application, asked) if asked is not None else _error_response(_TOO_LARGE)
+            )
             with self._writing, contextlib.suppress(OSError):  # the application has disconnected
                 self._stream.write(_FRAME.pack(code, 0, len(response)) + response)
 
@@ -258,7 +260,7 @@ class Server:
         self._tokens, self._path = tokens, path
         self._socket = socket.socket(socket.AF_UNIX)
         with _startup_lock(path):
-            if path.is_socket() and not answers(path):
+            if path.is_socket() and not is_listening(path):
                 path.unlink()
             before = os.umask(0o177)
             try:

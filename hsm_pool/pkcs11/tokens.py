@@ -16,7 +16,7 @@ from hsm_pool.client.pool import Pool
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import MHSMError
 from hsm_pool.pkcs11.constants import ReturnValue
-from hsm_pool.pkcs11.kept_objects import KeptObjects
+from hsm_pool.pkcs11.kept_objects import StoredObjects
 from hsm_pool.pkcs11.pins import client_of
 from hsm_pool.pkcs11.refusals import Refused
 from hsm_pool.pkcs11.session_keys import SessionKeys
@@ -27,7 +27,7 @@ LABEL: Final = "managed-hsm"
 """The label of the Managed HSM's token."""
 CALL_SECONDS: Final = 30.0
 """How long calls to the pool are retried. Programs treat a failed call as a broken device and exit."""
-ANSWER_SECONDS: Final = 3.0
+LIST_TIMEOUT_SECONDS: Final = 3.0
 """Timeout for listing tokens; short, so that a program that only probes does not wait long."""
 _CACHE_SECONDS: Final = 1.0
 """How long the token list is cached; programs repeat the same query several times in a row."""
@@ -64,7 +64,7 @@ class Tokens:
         self._connection = connection
         self.public_client = public_client
         self._directory = Path(connection.data_directory)
-        self._observer = Pool(connection, connection.observer, timeout_seconds=ANSWER_SECONDS)
+        self._observer = Pool(connection, connection.observer, timeout_seconds=LIST_TIMEOUT_SECONDS)
         self._listed: list[Token] = []
         self._cached_until = 0.0
         self._known = {0: self._token("")}
@@ -129,7 +129,7 @@ class Tokens:
                 self._clients[client] = pool, Signatures(pool)
             pool, signatures = self._clients[client]
         directory = self._directory / "pkcs11" / (f"vaults/{vault}" if vault else "hsm")
-        return User(client, pool, vault, KeptObjects(directory), signatures, self._session_keys)
+        return User(client, pool, vault, StoredObjects(directory), signatures, self._session_keys)
 
     def end_left_keys(self) -> None:
         """In the background, delete session keys left by killed servers, as the clients that created them."""

@@ -43,7 +43,7 @@ from hsm_pool.pkcs11.refusals import Refused
 if TYPE_CHECKING:
     from hsm_pool.client.pool import Pool
     from hsm_pool.pkcs11.encoding import Template
-    from hsm_pool.pkcs11.kept_objects import KeptObjects
+    from hsm_pool.pkcs11.kept_objects import StoredObjects
     from hsm_pool.pkcs11.session_keys import SessionKeys
     from hsm_pool.pkcs11.signatures import Signatures
     from mhsm.keys.v1 import keys_pb2
@@ -83,7 +83,7 @@ class User:
     name: str
     pool: Pool
     vault: str
-    kept: KeptObjects
+    kept: StoredObjects
     signatures: Signatures
     session_keys: SessionKeys
 
@@ -126,7 +126,7 @@ class User:
         If a key is named after the label, only that key is read, unless its tag shows that the label is
         shared.
         """
-        label = key_templates.octets(template, Attribute.LABEL).decode(errors="replace")
+        label = key_templates.bytes_attribute(template, Attribute.LABEL).decode(errors="replace")
         if _NAME.fullmatch(label):
             try:
                 key = self.pool.get_key(f"{self._prefix}keys/{label}")
@@ -167,7 +167,9 @@ class User:
         fields: dict[str, Any]
         match mechanism:
             case Mechanism.RSA_PKCS_KEY_PAIR_GEN:
-                exponent = int.from_bytes(key_templates.octets(attributes, Attribute.PUBLIC_EXPONENT))
+                exponent = int.from_bytes(
+                    key_templates.bytes_attribute(attributes, Attribute.PUBLIC_EXPONENT)
+                )
                 if (
                     Attribute.PUBLIC_EXPONENT in attributes and not exponent
                 ):  # the pool would treat 0 as the default
@@ -219,7 +221,7 @@ class User:
                     make(name, tags=tags, key_attributes=dates, must_not_exist=True, **self._vault_argument)
                 )
             except KeyExists:
-                name = key_templates.another_name(name)
+                name = key_templates.with_random_suffix(name)
         raise Refused(ReturnValue.DEVICE_ERROR)
 
     def add(self, template: Template) -> TokenObject:
@@ -228,7 +230,7 @@ class User:
             case ObjectClass.PRIVATE_KEY:
                 return self._import(template, pkcs8_der=key_templates.private_key_der(template))
             case ObjectClass.SECRET_KEY:
-                return self._import(template, octets=key_templates.octets(template, Attribute.VALUE))
+                return self._import(template, octets=key_templates.bytes_attribute(template, Attribute.VALUE))
             case ObjectClass.CERTIFICATE | ObjectClass.PUBLIC_KEY:
                 return self.kept.add(parse_public_object(template))
             case _:
@@ -241,7 +243,7 @@ class User:
             raise Refused(ReturnValue.TEMPLATE_INCONSISTENT)
         name = key_templates.name_for(key_templates.label_of(template))
         if self._is_taken(name):  # an older partition would add a version to the existing key
-            name = key_templates.another_name(name)
+            name = key_templates.with_random_suffix(name)
         # These attributes describe the key before import; in the pool it is always sensitive.
         usage = {use: value for use, value in template.items() if use not in _SECRECY_ATTRIBUTES}
         operations = key_templates.operations_for(kind, usage)

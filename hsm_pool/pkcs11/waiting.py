@@ -10,7 +10,7 @@ from typing import Final
 _POLL_SECONDS: Final = 0.1
 
 
-def answers(path: Path) -> bool:
+def is_listening(path: Path) -> bool:
     """Return whether a Unix socket accepts connections."""
     with socket.socket(socket.AF_UNIX) as probe:
         try:
@@ -23,7 +23,7 @@ def answers(path: Path) -> bool:
 def await_server(path: Path, seconds: float) -> bool:
     """Wait up to ``seconds`` for a server to accept connections; return whether it does."""
     until = time.monotonic() + seconds
-    while not answers(path):
+    while not is_listening(path):
         if time.monotonic() > until:
             return False
         time.sleep(_POLL_SECONDS)

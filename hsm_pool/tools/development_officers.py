@@ -33,7 +33,7 @@ _SERVING_SECONDS: Final = 60.0
 _POLL_SECONDS: Final = 0.1
 
 
-def have_domain(data_directory: Path) -> bool:
+def has_domain(data_directory: Path) -> bool:
     """Return whether the pool was activated with development officers."""
     return (data_directory / DIRECTORY / _DOMAIN_FILE).is_file()
 

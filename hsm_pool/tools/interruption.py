@@ -28,7 +28,7 @@ def interruptible() -> Iterator[None]:
 
 
 @contextmanager
-def held_back() -> Iterator[None]:
+def defer_signals() -> Iterator[None]:
     """Defer signals until the block has finished."""
     received: list[int] = []
     with _handled(lambda number, _: received.append(number)):

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from hsm_pool.client.command_failures import STILL_STARTING, UNREACHABLE, reason_in
-from hsm_pool.tools.interruption import held_back
+from hsm_pool.tools.interruption import defer_signals
 
 
 class _StillStarting(RuntimeError):
@@ -54,7 +54,7 @@ def _run(arguments: tuple[str, ...]) -> tuple[int, str, str]:
     return command.returncode, output, errors
 
 
-def up_again(data: Path) -> None:
+def start_existing(data: Path) -> None:
     """Start an existing pool. If ``mhsm up`` times out, return while the pool continues to start."""
     with suppress(_StillStarting):
         mhsm("up", "--data-dir", str(data))
@@ -63,5 +63,5 @@ def up_again(data: Path) -> None:
 def down(data: Path) -> None:
     """Stop a pool, whether it is ready, starting or not yet created. Signals are deferred meanwhile."""
     if data.exists():
-        with held_back():
+        with defer_signals():
             mhsm("down", "--data-dir", str(data))

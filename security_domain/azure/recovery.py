@@ -49,7 +49,7 @@ class AzureRecovery:
         )
         self._shares: dict[str, Secret] = {}
         self._submissions = 0
-        self._opened: tuple[Core, bytes] | None = None
+        self._decrypted: tuple[Core, bytes] | None = None
         self.needed = self._document.required
 
     @property
@@ -75,7 +75,7 @@ class AzureRecovery:
         self._submissions += 1
         if self._submissions > SUBMISSIONS_MAX:
             raise SubmissionRefused(f"one attempt accepts at most {SUBMISSIONS_MAX} submissions")
-        if self._opened is not None:
+        if self._decrypted is not None:
             raise SubmissionRefused("the quorum is already complete")
         officer, share = open_submission(submission, self._document, self._context, self._exchange_key)
         if officer in self._shares:
@@ -84,7 +84,7 @@ class AzureRecovery:
         complete = len(accepted) == self.needed
         if complete:
             items = azure_document.open_items(self._document, list(accepted.values()))
-            self._opened = azure_domain.open_core(items)
+            self._decrypted = azure_domain.open_core(items)
             for secret in (*accepted.values(), *(item.plaintext for item in items)):
                 secret.wipe()
         self._shares = accepted
@@ -96,6 +96,6 @@ class AzureRecovery:
         Raises:
             QuorumMissing: The quorum is not complete.
         """
-        if self._opened is None:
+        if self._decrypted is None:
             raise QuorumMissing("the quorum is not complete")
-        return self._opened
+        return self._decrypted

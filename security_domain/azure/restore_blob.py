@@ -60,15 +60,15 @@ def make_restore_blob(
                 raise ShareRefused("this officer is listed twice", officer)
             named.add(officer)
             secrets.append(_open_share(document, private_key, certificate_der))
-        opened = open_items(document, secrets)
-        secrets += [item.plaintext for item in opened]
+        decrypted = open_items(document, secrets)
+        secrets += [item.plaintext for item in decrypted]
         master = Secret(os.urandom(sharing.KEY_BYTES))
         secrets.append(master)
         wrapped = {
             "enc_key": tokens.wrap(exchange_key, master, _KEY_ID),
             "x5t_256": thumbprint(exchange_certificate_der),
         }
-        return canonical({"EncData": seal_all(master, opened), "WrappedKey": wrapped})
+        return canonical({"EncData": seal_all(master, decrypted), "WrappedKey": wrapped})
     finally:
         for secret in secrets:
             secret.wipe()

@@ -53,9 +53,9 @@ def unwrap(private_key: rsa.RSAPrivateKey, token: str) -> Secret:
     """
     with contextlib.suppress(Exception):  # all parser and cipher errors must look the same
         check_form(token, "RSA-OAEP-256", KEY_CHARACTERS_MAX)
-        opened = jwe.decrypt_compact(token, RSAKey.import_key(private_key), registry=_WRAPPING)
-        if opened.plaintext is not None:
-            return Secret(opened.plaintext)
+        decrypted = jwe.decrypt_compact(token, RSAKey.import_key(private_key), registry=_WRAPPING)
+        if decrypted.plaintext is not None:
+            return Secret(decrypted.plaintext)
     raise InvalidFile(REFUSED)
 
 
@@ -79,9 +79,9 @@ def unseal(key: Secret, token: str, tag: str) -> Secret:
     """
     with contextlib.suppress(Exception):  # as above
         if check_form(token, "dir", ITEM_CHARACTERS_MAX)["kid"] == tag:
-            opened = jwe.decrypt_compact(token, OctKey.import_key(key.reveal()), registry=_DIRECT)
-            if opened.plaintext is not None:
-                return Secret(opened.plaintext)
+            decrypted = jwe.decrypt_compact(token, OctKey.import_key(key.reveal()), registry=_DIRECT)
+            if decrypted.plaintext is not None:
+                return Secret(decrypted.plaintext)
     raise InvalidFile(REFUSED)
 
 

@@ -20,7 +20,7 @@ from security_domain import key_loading
 from security_domain.azure.items import parse_json
 from security_domain.encoding import canonical, encode
 from security_domain.errors import InvalidFile
-from security_domain.officers import RSA_BITS_MADE, RSA_BITS_MAX, RSA_BITS_MIN
+from security_domain.officers import RSA_BITS_GENERATED, RSA_BITS_MAX, RSA_BITS_MIN
 
 CERTIFICATE_BYTES_MAX = 32 * 1024
 """Large enough for Azure's own certificate, which carries an attestation of several kilobytes."""
@@ -63,7 +63,7 @@ def make_exchange_key(common_name: str, not_before: datetime, not_after: datetim
         raise InvalidFile("not_before and not_after must have a time zone, and not_before must be earlier")
     if not_before.year <= _YEAR_MIN:
         raise InvalidFile(f"not_before must be after the year {_YEAR_MIN}, got {not_before.year}")
-    key = rsa.generate_private_key(65537, RSA_BITS_MADE)
+    key = rsa.generate_private_key(65537, RSA_BITS_GENERATED)
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
     usage = x509.KeyUsage(
         digital_signature=False,

@@ -74,7 +74,7 @@ def test_what_is_brought_is_the_certificate_with_its_key(contents: list[bytes], 
         files[-1].write_bytes(content)
     password_file = tmp_path / "password"
     password_file.write_bytes(f"{PASSWORD}\r\n".encode())
-    octets, password = certificate_files.brought(files, password_file)
+    octets, password = certificate_files.read_for_import(files, password_file)
     value = base64.b64encode(octets).decode()
     found = of_the_pool.imported(value, password, keep_order=False, now_ms=0)
     assert (found.leaf, found.key.material.reveal()) == (OWN, PKCS8)
@@ -82,7 +82,7 @@ def test_what_is_brought_is_the_certificate_with_its_key(contents: list[bytes], 
 
 @pytest.mark.parametrize(("file_format", "password"), [("pem", ""), ("pfx", ""), ("pfx", PASSWORD)])
 def test_what_is_written_can_be_brought_again(file_format: str, password: str) -> None:
-    octets = certificate_files.written(OWN, [OWN], PKCS8, file_format, password)
+    octets = certificate_files.encode(OWN, [OWN], PKCS8, file_format, password)
     value = base64.b64encode(octets).decode()
     found = of_the_pool.imported(value, password, keep_order=False, now_ms=0)
     assert (found.leaf, found.key.material.reveal()) == (OWN, PKCS8)

@@ -19,7 +19,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A machine that does not resolve the names of two vaults; its programs are in tmp_path."""
     pool = SimpleNamespace(list_vaults=lambda: [SimpleNamespace(name="kv1")])
     monkeypatch.setattr(vault_run_command, "connect", lambda _: nullcontext(pool))
-    monkeypatch.setattr(vault_run_command, "known", lambda _: False)
+    monkeypatch.setattr(vault_run_command, "can_resolve", lambda _: False)
     monkeypatch.setenv("PATH", str(tmp_path))
 
 

@@ -15,7 +15,7 @@ from hsm_pool.client import development_client
 from hsm_pool.client.data_directory import ADMISSION_POLICY
 from hsm_pool.common import settings
 from hsm_pool.node.provisioning.layout import NewPool, provision
-from hsm_pool.node.provisioning.machines import Machines, operators_connection, to_others
+from hsm_pool.node.provisioning.machines import Machines, operators_connection, remote_entry
 from hsm_pool.partition.attestation import admission_policy
 from hsm_pool.partition.core.model import Record, RecordName, checkpoint_name
 from hsm_pool.partition.server import PartitionServer
@@ -108,7 +108,7 @@ class InProcessPool(PoolAccess):
         first = self._settings[0]
         pool = json.loads((self.directory / "pool.json").read_text())
         pool["partitions"] = [
-            to_others(chosen) | {"metrics_endpoint": chosen.metrics_endpoint} for chosen in self._settings
+            remote_entry(chosen) | {"metrics_endpoint": chosen.metrics_endpoint} for chosen in self._settings
         ]
         secret = development_client.client_secret(self.directory / "token-issuer")
         unused = Machines(("127.0.0.1", "127.0.0.2", "127.0.0.3"))

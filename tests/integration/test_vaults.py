@@ -21,7 +21,7 @@ from google.protobuf.message_factory import GetMessageClass
 from hsm_pool import errors
 from hsm_pool.partition.api.rest.server import all_vault_routes
 from hsm_pool.partition.core.access.vault_access import SECRETS_USER, VAULT_ADMINISTRATOR, VAULT_ROLES
-from hsm_pool.tools.openapi.document import Nobody
+from hsm_pool.tools.openapi.document import StubServices
 from mhsm.certificates.v1 import certificates_pb2
 from mhsm.crypto.v1 import crypto_pb2
 from mhsm.keys.v1 import keys_pb2
@@ -214,7 +214,7 @@ def test_no_tenant_can_tell_another_ones_vault_from_none(
     """
     victim, stranger = vaults["beta"], vaults["alpha"]
     before = everything(victim)
-    routes = all_vault_routes(Nobody())  # type: ignore[arg-type]
+    routes = all_vault_routes(StubServices())  # type: ignore[arg-type]
     assert len(routes) > 40
     for route in routes:
         kind = "issuers" if "/issuers/" in route.path else route.path.split("/")[1].removeprefix("deleted")

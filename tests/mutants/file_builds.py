@@ -12,8 +12,8 @@ BROKEN_BUILDS = (
         "the first certificate of a file is the officer",
         "G4",
         "security_domain/certificates.py",
-        "    return _select_one(all_in(content), lambda entry, other: other.issuer == entry.subject)\n",
-        "    return all_in(content)[0]\n",
+        "    return _select_one(load_all(content), lambda entry, other: other.issuer == entry.subject)\n",
+        "    return load_all(content)[0]\n",
         (f"{_SAVED}::test_an_officers_certificate_is_his_own",),
     ),
     BrokenBuild(

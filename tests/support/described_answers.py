@@ -9,7 +9,7 @@ from hsm_pool.common.router import NoSuchMethod, NoSuchPath, Router
 from hsm_pool.partition.api.http.messages import HttpRequest
 from hsm_pool.partition.api.rest.server import all_routes
 from hsm_pool.partition.services.registry import Services
-from hsm_pool.tools.openapi.document import Nobody, openapi_document
+from hsm_pool.tools.openapi.document import StubServices, openapi_document
 
 
 def check_answer(method: str, target: str, status: int, value: Any) -> None:
@@ -36,7 +36,7 @@ def check_answer(method: str, target: str, status: int, value: Any) -> None:
 
 @cache
 def _described() -> tuple[Router[Any], dict[str, Any]]:
-    return Router(all_routes(cast("Services", Nobody()))), openapi_document()
+    return Router(all_routes(cast("Services", StubServices()))), openapi_document()
 
 
 def _validate(schema: dict[str, Any], value: Any) -> None:

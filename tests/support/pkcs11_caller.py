@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_der_publ
 
 from hsm_pool.pkcs11.calls import CALLS, ERROR, Call
 from hsm_pool.pkcs11.constants import Attribute, Mechanism, ReturnValue
-from hsm_pool.pkcs11.encoding import AskedMechanism, Reader, Space, Template, counted, written
+from hsm_pool.pkcs11.encoding import AskedMechanism, Reader, Space, Template, encode, length_prefixed
 
 HANDSHAKE = b"PRIVATE-GNOME-KEYRING-PKCS11-PROTOCOL-V-1"
 NOTHING = 0xFFFFFFFF
@@ -141,7 +141,7 @@ def asked(call: Call, values: Sequence[Any], *, marked: bool = False) -> bytes:
         _mechanism(value, marked=marked) if code == "M" else _WRITE[code](value)
         for code, value in zip(call.request_codes, values, strict=True)
     ]
-    return struct.pack(">I", call.number) + counted(call.request.encode()) + b"".join(told)
+    return struct.pack(">I", call.number) + length_prefixed(call.request.encode()) + b"".join(told)
 
 
 def read(call: Call, octets: bytes) -> list[Any]:
@@ -169,7 +169,7 @@ def _template(template: Template) -> bytes:
         elif isinstance(value, dict):
             told += struct.pack(">IBI", kind, 1, 24 * len(value)) + _template(value)
         else:
-            told += written(("aA",), [[(kind, value)]])[4:]
+            told += encode(("aA",), [[(kind, value)]])[4:]
     return told
 
 
@@ -190,9 +190,15 @@ def _mechanism(mechanism: AskedMechanism | int, *, marked: bool) -> bytes:
         head += b"\1"
     if asked.number == 0x1087:  # GCM: vector, its bits, data, bits of the tag
         (vector, data), (bits, tag_bits) = asked.octets, asked.numbers
-        return head + counted(vector) + struct.pack(">Q", bits) + counted(data) + struct.pack(">Q", tag_bits)
+        return (
+            head
+            + length_prefixed(vector)
+            + struct.pack(">Q", bits)
+            + length_prefixed(data)
+            + struct.pack(">Q", tag_bits)
+        )
     numbers = struct.pack(f">{len(asked.numbers)}Q", *asked.numbers)
-    return head + numbers + b"".join(map(counted, asked.octets))
+    return head + numbers + b"".join(map(length_prefixed, asked.octets))
 
 
 def _octets(reader: Reader) -> bytes | Space:
@@ -208,9 +214,9 @@ def _numbers(reader: Reader) -> list[int] | Space:
 _WRITE: dict[str, Callable[[Any], bytes]] = {
     "u": struct.Struct(">Q").pack,
     "y": struct.Struct("B").pack,
-    "z": counted,
-    "ay": lambda octets: written(("ay",), [octets]),
-    "ay*": lambda octets: written(("ay",), [octets]),
+    "z": length_prefixed,
+    "ay": lambda octets: encode(("ay",), [octets]),
+    "ay*": lambda octets: encode(("ay",), [octets]),
     "fy": struct.Struct(">I").pack,
     "fu": struct.Struct(">I").pack,
     "aA": _template,

@@ -287,7 +287,7 @@ def _report(result: Report, known_lost: tuple[str, ...], common: dict[str, Any],
                     "log": lost.log_id,
                     "checkpoint": lost.checkpoint.number,
                     "records": lost.checkpoint.size,
-                    "kept_by": list(lost.kept_by),
+                    "kept_by": list(lost.held_by),
                     "known": lost.known,
                 }
                 for lost in result.lost

@@ -9,7 +9,7 @@ import click
 from cryptography import x509
 
 from hsm_pool.cli.common.exit_codes import fail
-from hsm_pool.cli.common.input_files import named, read_bounded
+from hsm_pool.cli.common.input_files import errors_for_file, read_bounded
 from hsm_pool.client.data_directory import OWNER_ROOT
 from hsm_pool.partition.audit.checkpoint import CheckpointInvalid, Note
 from hsm_pool.partition.audit.files import parse_json
@@ -34,7 +34,7 @@ def load_root(path: Path) -> x509.Certificate:
     """Return the root certificate of a pool's owner."""
     if not path.is_file():
         fail("the root certificate of the pool's owner was not found", "give it with --owner-root")
-    with named(path, "give the pool owner's root certificate with --owner-root"):
+    with errors_for_file(path, "give the pool owner's root certificate with --owner-root"):
         return certificates.root(read_bounded(path, certificates.FILE_BYTES_MAX))
 
 

@@ -75,12 +75,12 @@ def prove(
         proof, root, f"mhsm audit verify --anchor {old_checkpoint}" if old_checkpoint else ""
     )
     write_new(output, proof.render())
-    kept = f" --old-checkpoint {old_checkpoint}" if old_checkpoint else ""
+    option = f" --old-checkpoint {old_checkpoint}" if old_checkpoint else ""
     report(
         {"output": str(output), **document},
         as_json=common["as_json"],
         text=f"{output}: {_describe(document)}",
-        following=f"mhsm audit verify-proof {output}{kept}\n"
+        following=f"mhsm audit verify-proof {output}{option}\n"
         "on another machine, add --owner-root with a copy of the root certificate saved at pool creation",
     )
 
@@ -133,8 +133,8 @@ def _inclusion(pool: Pool, partition: int, record: int) -> Proof:
     return Proof(note, signers, Inclusion(record, text, tuple(path)))
 
 
-def _consistency(pool: Pool, partition: int, kept: Path) -> Proof:
-    texts = read_checkpoints(kept)
+def _consistency(pool: Pool, partition: int, saved: Path) -> Proof:
+    texts = read_checkpoints(saved)
     newest = pool.call(audit_calls.get_checkpoint(), partition)
     if not newest.checkpoint:
         fail(f"partition {partition} has no checkpoint yet", "mhsm status")
@@ -142,13 +142,13 @@ def _consistency(pool: Pool, partition: int, kept: Path) -> Proof:
     old = max(_checkpoints_of_log(texts, origin), key=lambda checkpoint: checkpoint.size, default=None)
     if old is None:
         fail(
-            f"{kept} holds no checkpoint of partition {partition}'s current log",
-            f"it belongs to another pool or partition, or to a lost log\nmhsm audit verify --anchor {kept}",
+            f"{saved} holds no checkpoint of partition {partition}'s current log",
+            f"it belongs to another pool or partition, or to a lost log\nmhsm audit verify --anchor {saved}",
         )
     if old.size > newest.size:
         _refuse(
-            f"the log was truncated: it has {newest.size} records, but {kept} covers {old.size}",
-            f"mhsm audit verify --anchor {kept}",
+            f"the log was truncated: it has {newest.size} records, but {saved} covers {old.size}",
+            f"mhsm audit verify --anchor {saved}",
         )
     note, signers = _await_cosigned(pool, partition, old.size)
     path = pool.call(audit_calls.get_consistency_proof(old.size, note.checkpoint.size), partition).proof
@@ -208,17 +208,19 @@ def _verify_proof(proof: Proof, root: x509.Certificate, following: str = "") -> 
     return {**document, **{name: value for name, value in proof.shown.document().items() if name != "hashes"}}
 
 
-def _compare(proof: Proof, kept: Path) -> None:
+def _compare(proof: Proof, saved: Path) -> None:
     """Check that a consistency proof starts from a saved checkpoint."""
     if not isinstance(proof.shown, Consistency):
         raise click.UsageError("--old-checkpoint needs a consistency proof, got an inclusion proof")
     shown = proof.shown
-    of_log = _checkpoints_of_log(read_checkpoints(kept), proof.note.checkpoint.origin)
+    of_log = _checkpoints_of_log(read_checkpoints(saved), proof.note.checkpoint.origin)
     roots = {checkpoint.root for checkpoint in of_log if checkpoint.size == shown.old_size}
     if not roots:
-        fail(f"{kept} holds no checkpoint of {shown.old_size} records of this log", "mhsm audit prove --help")
+        fail(
+            f"{saved} holds no checkpoint of {shown.old_size} records of this log", "mhsm audit prove --help"
+        )
     if roots != {shown.old_root}:
-        _refuse(f"the checkpoint in {kept} has a different root: the log does not extend it")
+        _refuse(f"the checkpoint in {saved} has a different root: the log does not extend it")
 
 
 def _checkpoints_of_log(texts: list[str], origin: str) -> list[Checkpoint]:

@@ -93,8 +93,8 @@ def restore(location: str, yes: bool, **common: Any) -> None:
     source = backups.locate(location)
     with connect(common) as pool:
         found = pool.call(backup_calls.check_restore(backups.manifest_of(source)))
-        question = f"destroy the {found.keys_replaced} keys of this pool and restore {found.keys}?"
-        if not yes and not confirmed(question, f"mhsm backup restore --from {location} --yes"):
+        prompt = f"destroy the {found.keys_replaced} keys of this pool and restore {found.keys}?"
+        if not yes and not confirmed(prompt, f"mhsm backup restore --from {location} --yes"):
             fail("nothing was done", "")
         with interruptible(), progress_bars(common) as progress:
             try:

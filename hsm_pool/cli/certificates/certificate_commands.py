@@ -223,10 +223,10 @@ def recover(name: str, vault: str, request_id: str, **common: Any) -> None:
 @in_vault
 def purge(name: str, vault: str, yes: bool, request_id: str, **common: Any) -> None:
     """Permanently delete a soft-deleted certificate."""
-    question = "type the certificate's name to destroy it and its key permanently"
+    prompt = "type the certificate's name to destroy it and its key permanently"
     unattended = f"mhsm certificate purge {name} --yes"
     if not yes:
-        confirm_by_name(question, name, unattended)
+        confirm_by_name(prompt, name, unattended)
     with connect(common) as pool:
         pool.purge_deleted_certificate(resource(vault, name), request_id)
     following = "mhsm certificate list"

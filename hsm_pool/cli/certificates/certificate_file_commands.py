@@ -14,7 +14,7 @@ from hsm_pool.cli.certificates.certificate_output import resource, show_certific
 from hsm_pool.cli.certificates.certificate_policies import file_option, read_policy
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
-from hsm_pool.cli.common.input_files import named, read_text
+from hsm_pool.cli.common.input_files import errors_for_file, read_text
 from hsm_pool.cli.common.options import connect, request_id_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.vaults.vault_objects import in_vault, tag_option, version_of, version_option
@@ -67,7 +67,7 @@ def download(name: str, vault: str, output: Path, with_key: bool, **options: Any
             key = certificate_files.key_in_secret(secret.value)
     if with_key and not key:
         fail(f"the key of {name} cannot be exported: its policy has exportable false")
-    content = certificate_files.written(
+    content = certificate_files.encode(
         found.certificate_der, list(found.chain_der), key, file_format, password
     )
     write_new(output, content, 0o600 if key else 0o644)
@@ -94,7 +94,7 @@ def _name_file_in_errors(file: Path, following: str) -> Iterator[None]:
         field = error.metadata.get("field", "")
         if field.partition(".")[0] not in _FILE_FIELDS:
             raise
-        with named(file, following if field == "value" else ""):
+        with errors_for_file(file, following if field == "value" else ""):
             raise
 
 
@@ -119,7 +119,7 @@ def _name_file_in_errors(file: Path, following: str) -> Iterator[None]:
 def import_(name: str, vault: str, files: tuple[Path, ...], **options: Any) -> None:
     """Import a certificate with its private key, or a new version."""
     policy = read_policy(options["policy_file"]) if options["policy_file"] else None
-    value, password = certificate_files.brought(files, options["password_file"])
+    value, password = certificate_files.read_for_import(files, options["password_file"])
     hint = (
         ""
         if pem.pfx_of(value) or len(files) > 1

@@ -11,7 +11,7 @@ import click
 from cryptography.hazmat.primitives.serialization import load_der_private_key
 
 from hsm_pool.cli.common.exit_codes import USAGE, fail
-from hsm_pool.cli.common.input_files import named, read_bounded, read_text
+from hsm_pool.cli.common.input_files import errors_for_file, read_bounded, read_text
 from hsm_pool.cli.common.prompts import has_terminal
 from hsm_pool.cli.common.terminal import escape
 from hsm_pool.errors import InvalidField
@@ -28,7 +28,7 @@ def read(path: Path) -> bytes:
     return read_bounded(path, _ENCODING_OVERHEAD * CERTIFICATE_BYTES_MAX)
 
 
-def brought(files: Sequence[Path], password_file: Path | None) -> tuple[bytes, str]:
+def read_for_import(files: Sequence[Path], password_file: Path | None) -> tuple[bytes, str]:
     """Return the bytes to import and their password.
 
     Files are decrypted here, because a slow key derivation would count against the deadline of the request.
@@ -45,15 +45,15 @@ def brought(files: Sequence[Path], password_file: Path | None) -> tuple[bytes, s
             fail(f"{file} is empty")
     only = contents[files[0]]
     if len(files) == 1 and (pem.pfx_of(only) or not pem.blocks(only)):
-        with named(files[0]):
+        with errors_for_file(files[0]):
             if pem.java_key_store(only):
-                raise pem.refusal(only, "PEM or a PFX")
+                raise pem.wrong_content_error(only, "PEM or a PFX")
             return _as_pfx(
                 pem.pfx_of(only) or pem.der_of(only) or only, _password_reader(files[0], password_file)
             )
     texts = []
     for file, data in contents.items():
-        with named(file):
+        with errors_for_file(file):
             texts.append(_as_pem(data, _password_reader(file, password_file)))
     return b"".join(texts), ""
 
@@ -71,7 +71,7 @@ def _as_pfx(data: bytes, ask: Callable[[], bytes]) -> tuple[bytes, str]:
     if len(contents.keys) != 1 or not contents.certificates:
         return data, password
     # The same file always gives the same bytes, as a retry with --request-id requires.
-    return pfx.written(contents.keys[0], contents.certificates, 0).reveal(), ""
+    return pfx.serialize(contents.keys[0], contents.certificates, 0).reveal(), ""
 
 
 def _as_pem(data: bytes, ask: Callable[[], bytes]) -> bytes:
@@ -79,7 +79,7 @@ def _as_pem(data: bytes, ask: Callable[[], bytes]) -> bytes:
     blocks = pem.blocks(data)
     has_key = any(block.label.endswith(pem.PRIVATE) for block in blocks) if blocks else _is_der_key(data)
     has_chain = not has_key or any(map(certificates.holds_certificates, blocks))
-    chain = certificates.der_in(data) if has_chain else []
+    chain = certificates.load_all_der(data) if has_chain else []
     key: Any = key_files.private_key(data, ask) if has_key else None
     return certificate_files.as_pem(key, chain).reveal()  # the pool refuses keys of other kinds
 
@@ -91,8 +91,8 @@ def _is_der_key(data: bytes) -> bool:
 def read_issued(path: Path) -> bytes:
     """Return a file of certificates to merge. It is checked here so that an error can name the file."""
     content = read(path)
-    with named(path):
-        certificates.der_in(content)
+    with errors_for_file(path):
+        certificates.load_all_der(content)
     return content
 
 
@@ -121,7 +121,7 @@ def key_in_secret(value: bytes) -> bytes:
     return keys[0].reveal() if keys else b""
 
 
-def written(own: bytes, chain: Sequence[bytes], key_der: bytes, file_format: str, password: str) -> bytes:
+def encode(own: bytes, chain: Sequence[bytes], key_der: bytes, file_format: str, password: str) -> bytes:
     """Encode a certificate in a file format.
 
     Args:

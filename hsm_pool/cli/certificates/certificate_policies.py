@@ -11,7 +11,7 @@ import click
 
 from hsm_pool.cli.common.any_case import AnyCase
 from hsm_pool.cli.common.exit_codes import fail
-from hsm_pool.cli.common.input_files import named, read_value
+from hsm_pool.cli.common.input_files import errors_for_file, read_value
 from hsm_pool.partition.core.certificates.certificate_policy_fields import (
     AZ_NAMES,
     POLICY,
@@ -129,7 +129,7 @@ def with_key_type(key_props: Mapping[str, Any], key_type: Mapping[str, Any]) -> 
 
 def read_policy(file: Path) -> dict[str, Any]:
     """Return the policy of a file in the REST API's spelling."""
-    with named(file):
+    with errors_for_file(file):
         found = _normalize_names(read_value(file, _FILE_BYTES_MAX), POLICY)
     if not isinstance(found, dict) or _POLICY_FIELDS.isdisjoint(found):
         fail(

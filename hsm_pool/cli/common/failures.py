@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from hsm_pool.cli.common.exit_codes import FAILED, LOCKED, QUORUM, UNKNOWN, UNREACHABLE, VERIFICATION, Failure
 from hsm_pool.cli.common.suggestions import hints_for_error
-from hsm_pool.client.connection import NoClient, NoConnection, OnlyRuns, PoolStarts
+from hsm_pool.client.connection import NoClient, NoConnection, NotAClientDirectory, PoolStarting
 from hsm_pool.client.errors import PoolUnreachable, SignatureInvalid
 from hsm_pool.errors import (
     AlreadyActivated,
@@ -54,9 +54,9 @@ _OTHER_MEASUREMENT = (
     f"repository, or --policy\nif it is not published there, {_STOP}"
 )
 _ALWAYS: dict[type[Exception], tuple[str, int]] = {
-    PoolStarts: ("mhsm up waits until it is ready\nmhsm up\nmhsm down ends it\nmhsm down", UNREACHABLE),
+    PoolStarting: ("mhsm up waits until it is ready\nmhsm up\nmhsm down ends it\nmhsm down", UNREACHABLE),
     NoConnection: ("use --data-dir to select the pool\nmhsm up", UNREACHABLE),
-    OnlyRuns: ("use --data-dir to select the operator's directory\nmhsm help machines", FAILED),
+    NotAClientDirectory: ("use --data-dir to select the operator's directory\nmhsm help machines", FAILED),
     NoClient: ("mhsm client create --help", FAILED),
     PoolLocked: ("mhsm security-domain init-recovery --output attempt.json", LOCKED),
     QuorumMissing: ("mhsm security-domain submit-share --help", QUORUM),

@@ -19,7 +19,7 @@ _ENCODING_OVERHEAD = 4
 
 
 @contextmanager
-def named(path: Path, following: str = "") -> Iterator[None]:
+def errors_for_file(path: Path, following: str = "") -> Iterator[None]:
     """Add the file name to errors about its content, and a hint if the error has none."""
     try:
         yield
@@ -42,8 +42,8 @@ def read_bounded(path: Path, bytes_max: int) -> bytes:
 def read_json(path: Path, bytes_max: int, following: str = "") -> bytes:
     """Read a JSON document and return its canonical encoding."""
     content = read_bounded(path, _ENCODING_OVERHEAD * bytes_max)
-    with named(path, following):
-        canonical = saved_json.canonical_octets(content)
+    with errors_for_file(path, following):
+        canonical = saved_json.canonicalize(content)
         if len(canonical) > bytes_max:
             raise UnreadableFile(f"it has more than {bytes_max} bytes")
         return canonical
@@ -51,9 +51,9 @@ def read_json(path: Path, bytes_max: int, following: str = "") -> bytes:
 
 def read_utf8(path: Path, bytes_max: int, following: str = "") -> bytes:
     """Read a JSON document as UTF-8 without a byte order mark, keeping its formatting."""
-    with named(path, following):
-        content = saved_text.text_of(read_bounded(path, _ENCODING_OVERHEAD * bytes_max)).encode()
-        saved_json.value_of(content)
+    with errors_for_file(path, following):
+        content = saved_text.decode(read_bounded(path, _ENCODING_OVERHEAD * bytes_max)).encode()
+        saved_json.load(content)
         if len(content) > bytes_max:
             raise UnreadableFile(f"it has more than {bytes_max} bytes")
         return content
@@ -65,13 +65,13 @@ def read_value(path: Path, bytes_max: int) -> Any:
     Raises:
         UnreadableFile: The file is not valid JSON.
     """
-    return saved_json.value_of(read_bounded(path, bytes_max))
+    return saved_json.load(read_bounded(path, bytes_max))
 
 
 def read_token(path: Path, bytes_max: int) -> str:
     """Read a single value, such as a token, without a byte order mark, quotes or surrounding spaces."""
-    with named(path):
-        return saved_text.line_of(read_bounded(path, bytes_max))
+    with errors_for_file(path):
+        return saved_text.decode_line(read_bounded(path, bytes_max))
 
 
 def read_text(path: Path, length_max: int) -> str:
@@ -80,8 +80,8 @@ def read_text(path: Path, length_max: int) -> str:
         content = sys.stdin.buffer.read(_ENCODING_OVERHEAD * length_max + 1)
     else:
         content = read_bounded(path, _ENCODING_OVERHEAD * length_max)
-    with named(path):
-        text = saved_text.text_of(content)
+    with errors_for_file(path):
+        text = saved_text.decode(content)
     line = text.removesuffix("\n").removesuffix("\r")
     return text if "\n" in line else line
 

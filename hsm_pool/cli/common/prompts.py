@@ -26,14 +26,14 @@ def has_terminal() -> bool:
     return True
 
 
-def confirmed(question: str, following: str) -> bool:
+def confirmed(prompt: str, following: str) -> bool:
     """Ask for confirmation. Exit if there is no input to read it from."""
-    return _prompt(lambda: click.confirm(escape(question), err=True), following)
+    return _prompt(lambda: click.confirm(escape(prompt), err=True), following)
 
 
-def confirm_by_name(question: str, name: str, following: str) -> None:
+def confirm_by_name(prompt: str, name: str, following: str) -> None:
     """Make the user type the object's name to confirm a permanent deletion. Exit on a mismatch."""
-    if _prompt(lambda: str(click.prompt(escape(question), err=True)), following) != name:
+    if _prompt(lambda: str(click.prompt(escape(prompt), err=True)), following) != name:
         fail("the name does not match; nothing was done", "")
 
 

@@ -61,7 +61,7 @@ def _escape_newlines_of_arguments(following: str) -> str:
     return following
 
 
-def repeated(changed: str) -> str:
+def command_line_with(changed: str) -> str:
     """Return the current command line with one option replaced by ``changed`` ("--option value").
 
     What :func:`with_pool_options` adds, and --json, is left out.
@@ -127,16 +127,16 @@ def hints_for_error(error: MHSMError, named: str) -> str:
     """
     context = click.get_current_context(silent=True)
     if not context or not context.params.get("vault"):
-        return _about_keys_and_roles(error, named)
+        return _key_and_role_hints(error, named)
     if isinstance(error, PermissionDenied | VaultNotFound):
         return "there may be no such vault\nmhsm vault list\nmhsm role assignment create --help"
     kind = " ".join(context.command_path.split()[1:-1])
     if kind.partition(" ")[0] in {"key", "crypto"}:
-        return _about_keys_and_roles(error, named)
+        return _key_and_role_hints(error, named)
     return _in_vault(error, kind, named)
 
 
-def _about_keys_and_roles(error: MHSMError, named: str) -> str:
+def _key_and_role_hints(error: MHSMError, named: str) -> str:
     named = error.metadata.get("key", named)
     key = named.removeprefix("keys/").partition("/versions/")[0]
     match error:

@@ -12,7 +12,7 @@ import click
 from cryptography.hazmat.primitives import serialization
 
 from hsm_pool.cli.common.files import refuse_existing, write_new
-from hsm_pool.cli.common.input_files import fail_on_parse_error, named, read_bounded, read_value
+from hsm_pool.cli.common.input_files import errors_for_file, fail_on_parse_error, read_bounded, read_value
 from hsm_pool.cli.common.options import connect, data_directory_option, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
@@ -92,7 +92,7 @@ def verify_attestation(
 
 
 def _digest(public_key: Path) -> bytes:
-    with named(public_key, "mhsm key public-key NAME --output FILE"):
+    with errors_for_file(public_key, "mhsm key public-key NAME --output FILE"):
         parsed = key_files.public_key(read_bounded(public_key, _FILE_BYTES_MAX))
     der = parsed.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
     return hashlib.sha256(der).digest()

@@ -12,7 +12,7 @@ from hsm_pool.cli.common.any_case import AnyCase
 from hsm_pool.cli.common.attribute_options import TIME, tags_of, utc
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
-from hsm_pool.cli.common.input_files import named, read_bounded, read_utf8
+from hsm_pool.cli.common.input_files import errors_for_file, read_bounded, read_utf8
 from hsm_pool.cli.common.lazy import Deferred, LazyGroup
 from hsm_pool.cli.common.options import connect, request_id_option
 from hsm_pool.cli.common.output import report
@@ -187,7 +187,7 @@ def create(name: str, type_name: str, curve: str | None, size: int | None, **opt
 def _material(file: Path, encoding: str | None, options: dict[str, Any]) -> dict[str, bytes]:
     """Read key material from a file. A JWK's key_ops become the operations unless --operation is given."""
     content = read_bounded(file, 4 * IMPORT_BYTES_MAX)  # PEM is longer than what it holds, UTF-16 twice that
-    with named(file):
+    with errors_for_file(file):
         found = key_material.material_of(content, encoding)
         if found.is_jwk and not options["operations"]:
             from hsm_pool.client import jwk
@@ -366,9 +366,9 @@ def recover(name: str, request_id: str | None, **common: Any) -> None:
 @using_keys
 def purge(name: str, yes: bool, request_id: str | None, **common: Any) -> None:
     """Permanently delete a soft-deleted key."""
-    question = "type the key's name to destroy it permanently"
+    prompt = "type the key's name to destroy it permanently"
     if not yes:
-        confirm_by_name(question, name, f"mhsm key purge {name} --yes")
+        confirm_by_name(prompt, name, f"mhsm key purge {name} --yes")
     with connect(common) as pool:
         pool.purge_deleted_key(resource(name, common["vault"]), request_id)
     report({"purged": name}, as_json=common["as_json"], text=f"purged {name}", following="mhsm key list")

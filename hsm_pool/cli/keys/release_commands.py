@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
-from hsm_pool.cli.common.input_files import named, read_bounded, read_token
+from hsm_pool.cli.common.input_files import errors_for_file, read_bounded, read_token
 from hsm_pool.cli.common.options import connect, data_directory_option, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
@@ -102,7 +102,7 @@ def attestation_token(
 ) -> None:
     """Get an attestation token with any claims from the development authority. It proves nothing."""
     refuse_existing(output)
-    with named(public_key):
+    with errors_for_file(public_key):
         parsed = key_files.public_key(read_bounded(public_key, key_files.FILE_BYTES_MAX))
     if not isinstance(parsed, rsa.RSAPublicKey):
         fail(

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from hsm_pool.cli.common.input_files import named, read_utf8
+from hsm_pool.cli.common.input_files import errors_for_file, read_utf8
 from hsm_pool.limits import RELEASE_POLICY_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -51,6 +51,6 @@ def release_policy_of(options: dict[str, Any]) -> keys_pb2.KeyReleasePolicy | No
 
     following = "mhsm key new-release-policy --help"
     content = read_utf8(path, RELEASE_POLICY_BYTES_MAX, following)
-    with named(path, following):
+    with errors_for_file(path, following):
         release_policy.parse(content)
     return calls.release_policy(content, immutable=options["immutable"])

@@ -13,7 +13,7 @@ import click
 from hsm_pool import limits
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
 from hsm_pool.client import development_client
-from hsm_pool.client.connection import Connection, GatewayConnection, OnlyRuns, load_running
+from hsm_pool.client.connection import Connection, GatewayConnection, NotAClientDirectory, load_running
 from hsm_pool.client.tokens import NoIssuer
 from hsm_pool.cloud import environment
 from hsm_pool.cloud import settings as cloud_settings
@@ -79,8 +79,8 @@ def _checked_patterns(_context: click.Context, _: click.Parameter, given: tuple[
 def running_gateway(data_dir: Path) -> tuple[Connection, GatewayConnection]:
     """Return a running pool and its gateway, or end the command."""
     connection = load_running(data_dir)
-    if connection.only_runs:
-        raise OnlyRuns
+    if connection.is_machine_directory:
+        raise NotAClientDirectory
     if connection.gateway:
         return connection, connection.gateway
     directory = Path(connection.data_directory)

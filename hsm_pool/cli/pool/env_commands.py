@@ -20,7 +20,7 @@ from hsm_pool.cli.common.terminal import echo, write_exact
 from hsm_pool.cli.pool import cloud_options
 from hsm_pool.client import development_client
 from hsm_pool.client.azure_environment import AZ_DIRECTORY, VAULT_DOMAIN, variables
-from hsm_pool.client.connection import Connection, NoClient, OnlyRuns, RestConnection, load_running
+from hsm_pool.client.connection import Connection, NoClient, NotAClientDirectory, RestConnection, load_running
 from hsm_pool.errors import InvalidField, MHSMError, VaultNotFound
 
 _CHECK_SECONDS = 5.0
@@ -35,10 +35,10 @@ _ENDPOINTS = (
 )
 
 
-def _connected(data_dir: Path) -> tuple[Connection, RestConnection]:
+def _load_rest_connection(data_dir: Path) -> tuple[Connection, RestConnection]:
     connection = load_running(data_dir)
-    if connection.only_runs:
-        raise OnlyRuns
+    if connection.is_machine_directory:
+        raise NotAClientDirectory
     if connection.rest is None:
         fail(
             "this pool was created without the development issuer: programs must get tokens from your issuer",
@@ -70,7 +70,7 @@ def env(
     """
     if not proxy and (principal, credential) != (development_client.NAME, "all"):
         raise click.UsageError("--as and --credential need --proxy")
-    connection, rest = _connected(data_dir)
+    connection, rest = _load_rest_connection(data_dir)
     if vault and not allow_missing:
         _require_vault(connection, vault)
     if proxy:
@@ -114,7 +114,7 @@ def _require_vault(connection: Connection, vault: str) -> None:
 @typed_errors
 def az_setup(data_dir: Path, as_json: bool) -> None:
     """Create a separate az configuration that uses this pool's issuer in place of Entra ID."""
-    connection, rest = _connected(data_dir)
+    connection, rest = _load_rest_connection(data_dir)
     directory = Path(connection.data_directory) / AZ_DIRECTORY
     directory.mkdir(mode=0o700, exist_ok=True)
     cloud = {f"endpoint_{name}": rest.authority for name in _ENDPOINTS}

@@ -28,7 +28,7 @@ def down(data_dir: Path, as_json: bool) -> None:
     """Stop the pool; leaves no process. Nothing is deleted."""
     directory = data_dir.absolute()
     process_id = supervisor_process_id(directory)
-    what = _what_runs_here(directory)
+    what = _describe_local_processes(directory)
     if process_id is not None and directory.parent.name == "hsms":
         from hsm_pool.cli.pool import up_cloud
 
@@ -48,7 +48,7 @@ def down(data_dir: Path, as_json: bool) -> None:
     )
 
 
-def _what_runs_here(directory: Path) -> str:
+def _describe_local_processes(directory: Path) -> str:
     try:
         here = nodes_here(pool_settings(directory))
     except (OSError, DirectoryRefused):

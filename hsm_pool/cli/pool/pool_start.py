@@ -19,7 +19,7 @@ from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.errors import MHSMError
 from hsm_pool.node.provisioning import ports
 from hsm_pool.node.supervision.process_facts import supervisor_process_id
-from hsm_pool.tools.interruption import held_back
+from hsm_pool.tools.interruption import defer_signals
 from mhsm.enclave.v1 import enclave_pb2
 
 if TYPE_CHECKING:
@@ -70,9 +70,9 @@ class PoolStart:
         say: Called repeatedly with a description of the current wait.
     """
 
-    def __init__(self, directory: Path, say: Callable[[str], None]) -> None:
+    def __init__(self, directory: Path, on_progress: Callable[[str], None]) -> None:
         self._directory = directory
-        self._say = say
+        self._on_progress = on_progress
         self._process: subprocess.Popen[bytes] | None = None
         self._log_size = 0
         self.joined = self._is_supervised()
@@ -89,7 +89,7 @@ class PoolStart:
             return
         check_room(self._directory, _STORED_POOL_BYTES)
         self._await_ports()
-        with held_back():  # otherwise an interruption could leave an untracked process
+        with defer_signals():  # otherwise an interruption could leave an untracked process
             self.joined = self._is_supervised()
             if self.joined:  # another command was first, and the connection file is its supervisor's
                 return
@@ -135,7 +135,7 @@ class PoolStart:
             states, waits_for = self._look()
             if states is not None:
                 return states
-            self._say(waits_for)
+            self._on_progress(waits_for)
             self._check_supervisor()
             self._check_processes()
             time.sleep(_POLL_SECONDS)
@@ -149,7 +149,7 @@ class PoolStart:
     def _await_ports(self) -> None:
         endpoints = ports.endpoints_in(self._directory)
         if foreign := ports.first_foreign(endpoints):
-            raise NotStarted(*start_failures.foreign(foreign))
+            raise NotStarted(*start_failures.explain_foreign_address(foreign))
         rest_port = ports.rest_port(self._directory)
         if rest_port:
             endpoints.append(f"127.0.0.1:{rest_port}")
@@ -160,11 +160,13 @@ class PoolStart:
             # A killed process of this pool exits only when its pending disk I/O completes.
             timeout = _UP_SECONDS if ports.is_left_of(self._directory, taken) else _PORT_SECONDS
             if taken.data_directory or time.monotonic() - began > timeout:
-                why, following = start_failures.taken(taken, is_rest_port=taken.port == rest_port)
+                why, following = start_failures.explain_port_in_use(
+                    taken, is_rest_port=taken.port == rest_port
+                )
                 if taken.port == cloud_settings.load(self._directory).proxy_port:
                     following = "free the port, or move the gateway: mhsm up --proxy-port PORT"
                 raise NotStarted(why, following)
-            self._say(f"waiting for port {taken.endpoint}")
+            self._on_progress(f"waiting for port {taken.endpoint}")
             time.sleep(_POLL_SECONDS)
 
     def _is_supervised(self) -> bool:
@@ -188,7 +190,7 @@ class PoolStart:
             connection = load_connection(self._directory)
         except NoConnection:
             return
-        lost = start_failures.lost_pool(connection)
+        lost = start_failures.explain_lost_pool(connection)
         if lost:
             raise NotStarted(lost, f"{start_failures.RECOVER}\nmhsm down", hopeless=False)
         why = start_failures.process_failure(connection)

@@ -24,7 +24,7 @@ from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.pool import cloud_options
 from hsm_pool.cli.pool.temporary_pool import temporary_pool
 from hsm_pool.cloud import rejections, routes
-from hsm_pool.node.supervision.processes import dying_with_parent
+from hsm_pool.node.supervision.processes import with_parent_death_signal
 
 _FORWARDED: Final = frozenset(
     {signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2}
@@ -90,7 +90,7 @@ def _warn(message: str) -> None:
 
 def _run(command: Sequence[str], variables: Mapping[str, str], mask: set[signal.Signals]) -> int:
     """Run a command with the given signal mask, forward signals to it, and return its exit code."""
-    arguments = dying_with_parent(command)
+    arguments = with_parent_death_signal(command)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # an ignored SIGCHLD would discard the exit code
     ignored_by_python = (signal.SIGPIPE, signal.SIGXFSZ)
     child = os.posix_spawnp(arguments[0], arguments, variables, setsigmask=mask, setsigdef=ignored_by_python)
@@ -117,7 +117,9 @@ def _own_gateway(directory: Path, allowed_hosts: tuple[str, ...]) -> Iterator[st
     with socket.create_server(("127.0.0.1", 0), backlog=limits.GATEWAY_TUNNELS_MAX) as listener:
         url = f"http://127.0.0.1:{listener.getsockname()[1]}"
         process = subprocess.Popen(
-            dying_with_parent(routes.gateway_command(listener, directory / routes.FILE, allowed_hosts)),
+            with_parent_death_signal(
+                routes.gateway_command(listener, directory / routes.FILE, allowed_hosts)
+            ),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,

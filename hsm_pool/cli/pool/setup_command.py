@@ -39,7 +39,7 @@ def setup(package: Path | None, sha256: str | None, as_json: bool) -> None:
         binary, fetched = str(etcd_binary.user_binary()), _unpack(package, sha256)
     else:
         try:
-            binary, fetched = _usable(None), False
+            binary, fetched = _find_usable_etcd(None), False
         except etcd_binary.EtcdUnusable:
             binary, fetched = str(_fetch()), True
     try:
@@ -64,7 +64,7 @@ def find_or_fetch_etcd(configured: str | None) -> str:
         EtcdUnusable: No usable etcd was found or fetched.
     """
     try:
-        return _usable(configured)
+        return _find_usable_etcd(configured)
     except etcd_binary.EtcdUnusable:
         if configured or not sys.stdin.isatty():
             raise
@@ -73,7 +73,7 @@ def find_or_fetch_etcd(configured: str | None) -> str:
         return str(_fetch())
 
 
-def _usable(configured: str | None) -> str:
+def _find_usable_etcd(configured: str | None) -> str:
     binary = etcd_binary.find_etcd(configured)
     etcd_binary.usable_version(binary)
     return binary
@@ -97,7 +97,7 @@ def _unpack(package: Path, sha256: str | None) -> bool:
 
 def _is_usable(binary: Path) -> bool:
     try:
-        _usable(str(binary))
+        _find_usable_etcd(str(binary))
     except etcd_binary.EtcdUnusable:
         return False
     return True

@@ -31,7 +31,7 @@ _PROCESSES = {
 """Display name and log name of each process, in dependency order."""
 
 
-def taken(port: TakenPort, *, is_rest_port: bool = False) -> tuple[str, str]:
+def explain_port_in_use(port: TakenPort, *, is_rest_port: bool = False) -> tuple[str, str]:
     """Return why a pool whose port is taken does not start, and what to do."""
     if is_rest_port:
         owner = f"process {port.process_id} ({port.command})" if port.process_id else "another process"
@@ -56,12 +56,12 @@ def taken(port: TakenPort, *, is_rest_port: bool = False) -> tuple[str, str]:
     )
 
 
-def foreign(host: str) -> tuple[str, str]:
+def explain_foreign_address(host: str) -> tuple[str, str]:
     """Return the message and hint for a data directory that belongs to another machine."""
     return f"{host} is not an address of this machine", "each machine has a data directory of its own"
 
 
-def lost_pool(connection: Connection) -> str | None:
+def explain_lost_pool(connection: Connection) -> str | None:
     """Return a message if most store disks are lost, which is unrecoverable; otherwise None."""
     lost = [str(entry.index) for entry in connection.partitions if entry.store_disk_lost]
     if 2 * len(lost) <= len(connection.partitions):

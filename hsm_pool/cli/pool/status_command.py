@@ -82,7 +82,9 @@ _RESPONSE_FIELDS = (
 )
 """JSON fields that come from the partition itself, and are null while it does not respond."""
 _STORE_DISK_LOST = "the disk of its store member is lost: the member is down until the partition is replaced"
-_PUT_BACK = "restore a copy (firmware/root.json is the same in all nodes): a replacement does not recreate it"
+_RESTORE_HINT = (
+    "restore a copy (firmware/root.json is the same in all nodes): a replacement does not recreate it"
+)
 _SILENT_SECONDS_SHOWN = 20
 """A round of the controller takes 13 s at most."""
 _EXPIRY_WARNING = timedelta(days=180)
@@ -125,13 +127,17 @@ def status(context: click.Context, watch: bool, data_dir: Path, as_json: bool) -
             rows = rows_of(pool, connection)
             answering = [row["index"] for row in rows if row["state"] != "UNREACHABLE"]
             # One machine of three may only query the partitions' status.
-            found = ceremony_progress.active_ceremonies(pool, [] if connection.only_runs else answering)
+            found = ceremony_progress.active_ceremonies(
+                pool, [] if connection.is_machine_directory else answering
+            )
             annotate_activation(rows, found.values())
             ceremonies = {
                 index: ceremony for index, ceremony in found.items() if not isinstance(ceremony, str)
             }
             serving = [row["index"] for row in rows if row["state"] == _SERVING]
-            restore = restore_progress.active_restore(pool, [] if connection.only_runs else serving)
+            restore = restore_progress.active_restore(
+                pool, [] if connection.is_machine_directory else serving
+            )
             if as_json:
                 document = _document(connection, rows, ceremonies)
                 document["restore"] = restore_progress.described(restore) if restore else None
@@ -188,7 +194,7 @@ def _document(
         "partitions": rows,
         "ceremonies": [{"partition": index, **described(ceremony)} for index, ceremony in ceremonies.items()],
         "fabric_controller": _fabric_controller(connection),
-        "users": process_facts.measured(connection),
+        "users": process_facts.inspect_users(connection),
         **({"issuer_keys": keys} if keys else {}),
     }
 
@@ -207,15 +213,15 @@ def _show(
         for line in _controller_lines(_fabric_controller(connection)):
             echo(line)
     if connection.supervisor_process_id is not None:
-        echo(process_facts.in_words(process_facts.measured(connection)))
+        echo(process_facts.format_users(process_facts.inspect_users(connection)))
     for line in store_lines(rows):
         echo(line)
     if keys := issuer_key_cache.status(Path(connection.data_directory)):
         echo(issuer_key_cache.describe(keys))
-    if ending := certificates_end(Path(connection.client_ca_file)):
+    if ending := expiry_warning(Path(connection.client_ca_file)):
         echo(ending)
         print_next_steps(f"mhsm backup create --output DIRECTORY\n{start_failures.RECOVER}")
-    if lost := start_failures.lost_pool(connection):
+    if lost := start_failures.explain_lost_pool(connection):
         echo(lost)
         print_next_steps(start_failures.RECOVER)
     for index, ceremony in ceremonies.items():
@@ -332,10 +338,10 @@ def _lines(row: dict[str, Any]) -> Iterator[str]:
     full = _STORE_FULL if row["store_full"] else ""
     disk = _STORE_DISK_LOST if row["store_disk_lost"] else ""
     yield from filter(None, (row["reason"], replaced, row["audit_failure"], full, disk))
-    yield from unstable(row)
+    yield from crash_loop_lines(row)
 
 
-def unstable(row: dict[str, Any]) -> Iterator[str]:
+def crash_loop_lines(row: dict[str, Any]) -> Iterator[str]:
     """Yield a message, with the log's path, for each process of a partition that keeps exiting."""
     for name, (what, log) in _PROCESSES.items():
         failures = row["failures"].get(name, 0)
@@ -439,7 +445,7 @@ def _missing_files(connection: Connection) -> Iterator[str]:
     for entry in filter(lambda entry: entry.is_here, connection.partitions):
         lost = data_directory.lost_files(Path(connection.data_directory), entry.index)
         if lost:
-            yield f"partition {entry.index}: gone: {', '.join(lost)}; {_PUT_BACK}"
+            yield f"partition {entry.index}: gone: {', '.join(lost)}; {_RESTORE_HINT}"
 
 
 def store_lines(rows: list[dict[str, Any]]) -> Iterator[str]:
@@ -450,7 +456,7 @@ def store_lines(rows: list[dict[str, Any]]) -> Iterator[str]:
         yield f"store: etcd {version}" + (f" ({warning})" if warning else "")
 
 
-def certificates_end(authority: Path) -> str:
+def expiry_warning(authority: Path) -> str:
     """Return a warning if the pool's certificates expire soon, otherwise "".
 
     They cannot be renewed, because most CA keys were deleted after the pool was created. In pools created by
@@ -479,7 +485,7 @@ def _controller_silent_seconds(connection: Connection) -> int | None:
 def _sandbox(connection: Connection) -> dict[str, Any]:
     """Return whether the controller runs under bubblewrap, as the kernel says, and else why not."""
     controller = connection.fabric_controller
-    found = process_facts.own_namespaces(controller["process_id"], connection.supervisor_process_id)
+    found = process_facts.has_separate_namespaces(controller["process_id"], connection.supervisor_process_id)
     reason = controller.get("sandbox", {}).get("reason") or "not known"
     return {"bubblewrap": found, "bubblewrap_reason": "" if found else reason}
 

@@ -12,7 +12,7 @@ from typing import Final
 
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.node.supervision.processes import dying_with_parent
+from hsm_pool.node.supervision.processes import with_parent_death_signal
 from hsm_pool.tools.interruption import interruptible
 
 _MHSM: Final = (sys.executable, "-P", "-m", "hsm_pool.cli")
@@ -48,7 +48,11 @@ def _start(directory: Path, name: str | None) -> None:
         echo("mhsm: starting a temporary pool", err=True)
     with interruptible():
         started = subprocess.run(
-            dying_with_parent(command), stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
+            with_parent_death_signal(command),
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            check=False,
         )
     if started.returncode:
         echo(*(line for line in started.stderr.splitlines() if not line.startswith(_ADVICE)), err=True)

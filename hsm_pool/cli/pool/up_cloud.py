@@ -86,7 +86,7 @@ def store_choices(directory: Path, chosen: dict[str, Any]) -> None:
         if wanted.proxy_port in {*ports.own_ports(directory), ports.rest_port(directory)}:
             fail(f"--proxy-port: the pool already uses port {wanted.proxy_port}", "choose another port")
         if taken := ports.first_taken([f"127.0.0.1:{wanted.proxy_port}"]):
-            fail(f"--proxy-port: {start_failures.taken(taken)[0]}", "choose another port")
+            fail(f"--proxy-port: {start_failures.explain_port_in_use(taken)[0]}", "choose another port")
     cloud_settings.store(directory, wanted)
 
 

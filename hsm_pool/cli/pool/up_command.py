@@ -12,11 +12,11 @@ import click
 from click.core import ParameterSource
 
 from hsm_pool.cli.common.exit_codes import FAILED, INTERRUPTED, LOCKED, UNREACHABLE, fail
-from hsm_pool.cli.common.input_files import named, read_value
+from hsm_pool.cli.common.input_files import errors_for_file, read_value
 from hsm_pool.cli.common.options import data_directory_option, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
-from hsm_pool.cli.common.suggestions import repeated
+from hsm_pool.cli.common.suggestions import command_line_with
 from hsm_pool.cli.common.terminal import echo, escape
 from hsm_pool.cli.pool import pool_start, start_failures, up_cloud
 from hsm_pool.cli.pool.setup_command import find_or_fetch_etcd
@@ -180,8 +180,8 @@ def up(context: click.Context, /, data_dir: Path, as_json: bool, activate: bool,
     if cloud and options["tokens"] != "development":
         fail(up_cloud.NO_GATEWAY, "mhsm up --help")
     with interruptible():
-        made = not data_directory.is_pool(directory) and _make(directory, options)
-        if not made:
+        created = not data_directory.is_pool(directory) and _create_pool(directory, options)
+        if not created:
             up_cloud.refuse_hosted(directory)
             _store_options(directory, options, explicit)
         up_cloud.store_choices(directory, cloud)
@@ -195,10 +195,10 @@ def up(context: click.Context, /, data_dir: Path, as_json: bool, activate: bool,
             up_cloud.await_hosted_pools(directory, gateway.hsm_name)
     if (keys := issuer_key_cache.status(directory)) and (keys["error"] or not keys["fetched_at"]):
         echo(issuer_key_cache.describe(keys), err=True)
-    _report(directory, states, start, made=made, as_json=as_json)
+    _report(directory, states, start, created=created, as_json=as_json)
 
 
-def _make(directory: Path, options: dict[str, Any]) -> bool:
+def _create_pool(directory: Path, options: dict[str, Any]) -> bool:
     """Create the pool. Return False if a concurrent command created it first."""
     from hsm_pool.node.provisioning import layout  # with the certificate authorities
 
@@ -253,7 +253,7 @@ def _store_options(directory: Path, options: dict[str, Any], explicit: set[str])
 
     try:
         files = stored_options.changed_files(directory, new_pool(options, explicit), explicit)
-    except stored_options.FixedChoice as fixed:
+    except stored_options.ImmutableOption as fixed:
         fail(str(fixed), "mhsm up")
     if not files and not rest_port:
         return
@@ -280,7 +280,7 @@ def _changed_rest_port(directory: Path, wanted: int | None) -> int | None:
     if wanted in ports.own_ports(directory):
         fail(f"--rest-port: the pool already uses port {wanted} for something else", "choose another port")
     if taken := ports.first_taken([f"127.0.0.1:{wanted}"]):
-        fail(f"--rest-port: {start_failures.taken(taken)[0]}", "choose another port")
+        fail(f"--rest-port: {start_failures.explain_port_in_use(taken)[0]}", "choose another port")
     return wanted
 
 
@@ -316,14 +316,14 @@ def _start(directory: Path, *, as_json: bool) -> tuple[pool_start.PoolStart, lis
     reported_at = time.monotonic()
     with console.status("starting the pool") as status:
 
-        def say(waits_for: str) -> None:
+        def on_progress(waits_for: str) -> None:
             nonlocal reported_at
             status.update(Text(f"waiting: {escape(waits_for)}"))
             if not console.is_terminal and not as_json and time.monotonic() - reported_at > _SILENT_SECONDS:
                 reported_at = time.monotonic()
                 echo(f"waiting: {waits_for}", err=True)
 
-        start = pool_start.PoolStart(directory, say)
+        start = pool_start.PoolStart(directory, on_progress)
         try:
             start.begin()
             return start, start.await_ready()
@@ -347,7 +347,7 @@ def _serve_with_own_officers(
     is_new = set(states) == {enclave_pb2.PARTITION_STATE_PROVISIONED}
     if not is_new and enclave_pb2.PARTITION_STATE_LOCKED not in states:
         return states
-    if not is_new and not development_officers.have_domain(directory):
+    if not is_new and not development_officers.has_domain(directory):
         fail("the pool is locked, and was not activated with --activate", _UNLOCK, LOCKED)
     if not as_json:
         echo(f"{'activating' if is_new else 'unlocking'} the pool with generated officers", err=True)
@@ -366,7 +366,7 @@ def _report(
     states: list[PartitionState.ValueType],
     start: pool_start.PoolStart,
     *,
-    made: bool,
+    created: bool,
     as_json: bool,
 ) -> None:
     names = [enclave_pb2.PartitionState.Name(state).removeprefix("PARTITION_STATE_") for state in states]
@@ -382,16 +382,16 @@ def _report(
         "PROVISIONED": f"mhsm officers create --output-dir officers\n{download_command(_OFFICERS, 2)}",
         "LOCKED": _UNLOCK,
     }.get(names[0], "mhsm status")
-    if connection.rest and "SERVING" in names and made:
+    if connection.rest and "SERVING" in names and created:
         following += "\nmhsm run -- COMMAND\nmhsm env"
     one_of_three = len(here) < len(connection.partitions)
     if one_of_three:
-        following = _next_on_a_machine(names[0], start.awaited)
+        following = _machine_hints(names[0], start.awaited)
     what = f"partition {here[0].index}" if one_of_three else "the pool"
     gateway = connection.gateway
     report(
         {
-            "made": made,
+            "made": created,
             "already_running": start.joined,
             "data_directory": str(directory),
             "connection_file": str(file),
@@ -413,7 +413,7 @@ def _report(
     )
 
 
-def _next_on_a_machine(state: str, awaited: list[str]) -> str:
+def _machine_hints(state: str, awaited: list[str]) -> str:
     """Return what to do after the node of one of three machines was started."""
     if awaited:
         return f"it waits for another machine: mhsm up on {' or '.join(awaited)}"
@@ -442,7 +442,7 @@ def _usable_etcd(configured: str | None) -> str:
         binary = find_or_fetch_etcd(configured)
         version, warning = etcd_binary.check_version(binary)
     except etcd_binary.EtcdUnusable as error:
-        fail(str(error), f"mhsm setup\n{repeated('--etcd PATH')}", reason=ETCD_UNUSABLE)
+        fail(str(error), f"mhsm setup\n{command_line_with('--etcd PATH')}", reason=ETCD_UNUSABLE)
     echo(f"store: etcd {version}" + (f" ({warning})" if warning else ""), err=True)
     return binary
 
@@ -459,7 +459,7 @@ def _external(path: Path | None) -> layout.ExternalStore | None:
         fail(f"{path}: {refused}", "mhsm up --help")
 
 
-def _token_issuer(value: str) -> layout.OwnIssuer | Literal["development"] | None:
+def _token_issuer(value: str) -> layout.ExternalIssuer | Literal["development"] | None:
     if value == "development":
         return "development"
     if value == "none":
@@ -468,7 +468,7 @@ def _token_issuer(value: str) -> layout.OwnIssuer | Literal["development"] | Non
 
     path = Path(value)
     try:
-        own = layout.OwnIssuer(**_with_key_files(path))
+        own = layout.ExternalIssuer(**_with_key_files(path))
         own.settings("127.0.0.1:1")  # checks them
     except ValueError as error:
         fail(f"{path} does not describe a token issuer: {error}", "mhsm up --help")
@@ -478,7 +478,7 @@ def _token_issuer(value: str) -> layout.OwnIssuer | Literal["development"] | Non
 
 
 def _json(path: Path) -> Any:
-    with named(path, "mhsm up --help"):
+    with errors_for_file(path, "mhsm up --help"):
         return read_value(path, _DESCRIPTION_BYTES_MAX)
 
 

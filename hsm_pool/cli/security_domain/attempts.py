@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from hsm_pool.cli.common.exit_codes import QUORUM, USAGE, fail
 from hsm_pool.cli.common.files import write_new
-from hsm_pool.cli.common.input_files import fail_on_parse_error, named, read_bounded, read_value
+from hsm_pool.cli.common.input_files import errors_for_file, fail_on_parse_error, read_bounded, read_value
 from hsm_pool.cli.common.prompts import has_terminal
 from hsm_pool.cli.common.terminal import echo, escape
 from hsm_pool.cli.security_domain import evidence_files
@@ -179,7 +179,7 @@ def require_share(
     source: Path, document: Document, certificate_file: Path, certificate_der: bytes
 ) -> officers.Officer:
     """Return the officer of a certificate, or end the command if Azure's document has no share."""
-    with named(certificate_file):
+    with errors_for_file(certificate_file):
         officer = officers.parse_officer(certificate_der)
     try:
         document.share_of(officer.thumbprint)
@@ -204,7 +204,7 @@ def private_key(path: Path, prompt: str = "passphrase") -> rsa.RSAPrivateKey:
             )
         return str(click.prompt(escape(prompt), hide_input=True, err=True)).encode()
 
-    with named(path):
+    with errors_for_file(path):
         return officers.load_private_key(read_bounded(path, officers.FILE_BYTES_MAX), ask)
 
 
@@ -212,7 +212,9 @@ def certificates(paths: Iterable[Path]) -> list[bytes]:
     """Return officers' certificates, DER."""
     found: list[bytes] = []
     for path in paths:
-        with named(path, "give the officer's PEM certificate, with an RSA key of at least 2048 bits"):
+        with errors_for_file(
+            path, "give the officer's PEM certificate, with an RSA key of at least 2048 bits"
+        ):
             found.append(officers.certificate_der(read_bounded(path, officers.FILE_BYTES_MAX)))
     return found
 

@@ -15,7 +15,7 @@ import click
 
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
-from hsm_pool.cli.common.input_files import named, read_json
+from hsm_pool.cli.common.input_files import errors_for_file, read_json
 from hsm_pool.cli.common.options import common_options, connect, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
@@ -195,7 +195,7 @@ def init_recovery(
     """Start unlocking a locked pool, or recovering a lost pool's security domain in a new pool."""
     file = read_json(domain_file, DOCUMENT_BYTES_MAX) if domain_file else b""
     if domain_file and not azure_document.is_document(file):
-        with named(domain_file):
+        with errors_for_file(domain_file):
             container.parse(file)
     if exchange_certificate_output:
         refuse_existing(exchange_certificate_output)
@@ -282,7 +282,7 @@ def _begin(
         {"attempt": str(output), **described(ceremony)},
         as_json=common["as_json"],
         text=[
-            f"partition {partition} waits for {_awaited(ceremony)} until {ceremony.expires.ToJsonString()}",
+            f"partition {partition} waits for {_wait_text(ceremony)} until {ceremony.expires.ToJsonString()}",
             *(f"{name}: {words(key)}" for name, key in keys.items() if key),
         ],
         following=following or submit_share(output, domain_file or DOMAIN_FILE),
@@ -290,7 +290,7 @@ def _begin(
     return ceremony
 
 
-def _awaited(ceremony: security_domain_pb2.Ceremony) -> str:
+def _wait_text(ceremony: security_domain_pb2.Ceremony) -> str:
     return f"{ceremony.required} shares" if ceremony.required else "a restore blob"
 
 

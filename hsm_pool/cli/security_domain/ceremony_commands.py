@@ -46,7 +46,7 @@ from hsm_pool.tools.ceremony_runner.runner import Runner
 from hsm_pool.tools.ceremony_runner.transcript import COMPLETED, FAILED, IdentityRefused, Journal
 from hsm_pool.tools.ceremony_runner.verification import TranscriptRefused
 from security_domain.errors import UnreadableFile
-from security_domain.saved_json import canonical_octets
+from security_domain.saved_json import canonicalize
 
 ANSWERS_BYTES_MAX = 64 * 1024
 _STATUS_SECONDS = 3.0
@@ -162,7 +162,7 @@ def _run(
     missing = [parameter.name for parameter in plan.parameters if parameter.name not in values]
     if missing:
         raise PlanRefused(f"parameter {missing[0]} has no value")
-    steps = plan.filled(values)
+    steps = plan.fill_steps(values)
     header = transcript.make_header(
         plan,
         values,
@@ -304,7 +304,7 @@ def _match(path: Path, verified: verification.Verified) -> tuple[str, str]:
     seen = transcript.evidence(str(path))["sha256"]
     digests = {seen: ""}
     with suppress(UnreadableFile):
-        written = canonical_octets(read_bounded(path, transcript.EVIDENCE_BYTES_MAX))
+        written = canonicalize(read_bounded(path, transcript.EVIDENCE_BYTES_MAX))
         digests.setdefault(transcript.sha256(written), " (the same content, formatted differently)")
     for where, recorded in verified.evidence():
         if recorded["sha256"] in digests:
@@ -317,7 +317,7 @@ def _refuse_unfinished(journal: Path) -> None:
         unfinished = verification.read_journal(read_bounded(journal, transcript.TRANSCRIPT_BYTES_MAX))
     except TranscriptRefused as error:
         fail(f"{journal}: {error}", "", exit_codes.VERIFICATION)
-    current = f"; step {unfinished.under_way} was in progress" if unfinished.under_way else ""
+    current = f"; step {unfinished.in_progress} was in progress" if unfinished.in_progress else ""
     fail(
         f"{journal} is the journal of an unfinished ceremony ({unfinished.title}): "
         f"{unfinished.steps_done} of {unfinished.steps} steps done{current}; it is not signed",
@@ -401,7 +401,7 @@ def _dry_run(plan: Plan, answers: Mapping[str, Any], data_dir: Path, *, as_json:
     """Print the steps; a parameter without a value stays as its placeholder."""
     values = _parameter_values(plan, answers.get("parameters", {}))
     values[DATA_DIRECTORY] = _data_directory(data_dir)
-    steps = plan.filled(values)
+    steps = plan.fill_steps(values)
     console = Console(stderr=as_json)
     show_plan(console, plan)
     show_parameters(console, plan, values)

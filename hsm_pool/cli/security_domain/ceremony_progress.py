@@ -71,7 +71,7 @@ def progress(ceremony: security_domain_pb2.Ceremony) -> str:
     return ", ".join(parts)
 
 
-def following(ceremony: security_domain_pb2.Ceremony) -> str:
+def next_command(ceremony: security_domain_pb2.Ceremony) -> str:
     """Return the next command of a ceremony in progress, with placeholders for the file names."""
     if not ceremony.required:
         return "mhsm security-domain restore-blob --help\nmhsm security-domain upload --help"
@@ -110,7 +110,7 @@ def download_command(certificates: Iterable[Path], required: int) -> str:
     )
 
 
-def done(ceremony: security_domain_pb2.Ceremony) -> str:
+def describe_result(ceremony: security_domain_pb2.Ceremony) -> str:
     """Describe the result of a completed ceremony."""
     if ceremony.new_pool:
         return "the pool is in the recovered security domain, and empty"
@@ -149,7 +149,7 @@ def await_unlocked(pool: Pool, ceremony: security_domain_pb2.Ceremony) -> None:
         )
 
 
-def after(ceremony: security_domain_pb2.Ceremony) -> str:
+def completion_hints(ceremony: security_domain_pb2.Ceremony) -> str:
     """Return what to do after a complete ceremony."""
     if ceremony.new_pool:
         return "mhsm backup restore --from BACKUP"

@@ -15,7 +15,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
 from hsm_pool.cli.common.exit_codes import fail
-from hsm_pool.cli.common.input_files import named, read_bounded
+from hsm_pool.cli.common.input_files import errors_for_file, read_bounded
 from hsm_pool.client import data_directory
 from hsm_pool.client.connection import NoConnection, load_connection
 from hsm_pool.errors import EvidenceRefused
@@ -75,9 +75,11 @@ class Anchors:
         try:
             return self.verifier.verify(evidence, expected)
         except EvidenceRefused as refused:
-            raise EvidenceRefused(f"{refused.message}{self._confused(source, evidence, expected)}") from None
+            raise EvidenceRefused(
+                f"{refused.message}{self._diagnose_mismatch(source, evidence, expected)}"
+            ) from None
 
-    def _confused(self, source: Path, evidence: evidence_pb2.Evidence, expected: Expected) -> str:
+    def _diagnose_mismatch(self, source: Path, evidence: evidence_pb2.Evidence, expected: Expected) -> str:
         claimed = claimed_pool_id(evidence)
         if claimed and self.pool_id and not claimed.startswith(self.pool_id):
             return f"; {source} names pool {claimed}, the roots name pool {self.pool_id}; check --data-dir"
@@ -126,7 +128,7 @@ def load_roots(data_dir: Path, platform_root: Path | None, owner_root: Path | No
 
 def load_certificate(path: Path, following: str) -> x509.Certificate:
     """Read a CA certificate, or exit."""
-    with named(path, following):
+    with errors_for_file(path, following):
         return certificates.root(read_bounded(path, certificates.FILE_BYTES_MAX))
 
 

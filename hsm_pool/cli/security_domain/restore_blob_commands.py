@@ -9,7 +9,7 @@ import click
 
 from hsm_pool.cli.common.exit_codes import QUORUM, fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
-from hsm_pool.cli.common.input_files import named, read_json
+from hsm_pool.cli.common.input_files import errors_for_file, read_json
 from hsm_pool.cli.common.options import common_options, connect
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.security_domain.attempts import (
@@ -24,7 +24,7 @@ from hsm_pool.cli.security_domain.attempts import (
     require_own_pool,
     require_share,
 )
-from hsm_pool.cli.security_domain.ceremony_progress import after, await_unlocked, done
+from hsm_pool.cli.security_domain.ceremony_progress import await_unlocked, completion_hints, describe_result
 from hsm_pool.cli.security_domain.evidence_files import Anchors, anchor_options
 from security_domain.azure import document as azure_document
 from security_domain.azure.items import DOCUMENT_BYTES_MAX
@@ -76,7 +76,7 @@ def restore_blob(
     anchors = Anchors.load(common["data_dir"], platform_root, owner_root, policy, firmware_repository)
     require_evidence(attempt_file, attempt, anchors, exchange)
     document = read_json(azure_file, DOCUMENT_BYTES_MAX)
-    with named(azure_file):
+    with errors_for_file(azure_file):
         parsed = azure_document.parse(document)
     paths = [path for path, _ in officer_files]
     ders = certificates(paths)
@@ -111,12 +111,12 @@ def upload(attempt_file: Path, blob_file: Path, **common: Any) -> None:
     attempt = read_attempt(attempt_file)
     blob = read_json(blob_file, DOCUMENT_BYTES_MAX)
     require_own_pool(attempt_file, attempt, common["data_dir"])
-    with connect(common, client="administrator") as pool, named(blob_file):
+    with connect(common, client="administrator") as pool, errors_for_file(blob_file):
         ceremony = pool.upload_restore_blob(attempt.partition, attempt.attempt_id, blob)
         await_unlocked(pool, ceremony)
     report(
         described(ceremony),
         as_json=common["as_json"],
-        text=done(ceremony),
-        following=after(ceremony),
+        text=describe_result(ceremony),
+        following=completion_hints(ceremony),
     )

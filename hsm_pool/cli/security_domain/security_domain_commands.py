@@ -131,7 +131,7 @@ def status(**common: Any) -> None:
         lines.append(f"  until {ceremony.expires.ToJsonString()}")
         lines += [f"  {name}: {words(data)}" for name, data in _fingerprint_inputs(ceremony).items()]
         lines += [f"  accepted: officer {officer}" for officer in ceremony.accepted_officers]
-        following = ceremony_progress.following(ceremony)
+        following = ceremony_progress.next_command(ceremony)
     report(
         {"ceremonies": entries},
         as_json=common["as_json"],

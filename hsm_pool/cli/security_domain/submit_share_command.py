@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from hsm_pool.cli.common.exit_codes import QUORUM, fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
-from hsm_pool.cli.common.input_files import named, read_json
+from hsm_pool.cli.common.input_files import errors_for_file, read_json
 from hsm_pool.cli.common.options import common_options, connect
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.prompts import confirmed
@@ -113,7 +113,7 @@ def submit_share(
         submitted = read_json(submission_file, submission.SUBMISSION_BYTES_MAX)
         require_own_pool(attempt_file, attempt, common["data_dir"])
         echo(f"exchange key: {words(attempt.exchange_public_key)}", err=True)
-        _agree(attempt, attempt.new_officers, attempt.new_required, yes=yes)
+        _confirm_purpose(attempt, attempt.new_officers, attempt.new_required, yes=yes)
     else:
         if not domain_file or not key_file:
             raise click.UsageError("--security-domain and --officer-key are needed (or --submission)")
@@ -153,7 +153,7 @@ def _make_submission(
         if certificate_file is None:
             raise click.UsageError("a file in Azure's format also requires --officer-certificate")
         return _make_azure_submission(attempt, (domain_file, file), key_file, certificate_file, yes=yes)
-    with named(domain_file, _DOMAIN_FILE_HINT):
+    with errors_for_file(domain_file, _DOMAIN_FILE_HINT):
         domain = container.parse(file)
     if (domain.pool_id, domain.generation) != (attempt.pool_id, attempt.generation):
         fail(
@@ -166,7 +166,7 @@ def _make_submission(
     new_officers, required = attempt.new_officers, attempt.new_required
     if attempt.purpose in _NEW_FILE_PURPOSES:
         new_officers, required = tuple(entry.thumbprint for entry in domain.officers), domain.required
-    _agree(attempt, new_officers, required, yes=yes)
+    _confirm_purpose(attempt, new_officers, required, yes=yes)
     key = private_key(key_file)
     try:
         submission.own_entry(domain, key)
@@ -176,7 +176,7 @@ def _make_submission(
             "check --security-domain and --officer-key; in a change of officers each quorum has its own file",
             QUORUM,
         )
-    with named(domain_file):
+    with errors_for_file(domain_file):
         return submission.make_submission(
             file,
             key,
@@ -191,11 +191,11 @@ def _make_azure_submission(
     attempt: Attempt, document: tuple[Path, bytes], key_file: Path, certificate_file: Path, *, yes: bool
 ) -> bytes:
     path, file = document
-    with named(path):
+    with errors_for_file(path):
         parsed = azure_document.parse(file)
     certificate = certificates((certificate_file,))[0]
     officer = require_share(path, parsed, certificate_file, certificate)
-    _agree(attempt, attempt.new_officers, attempt.new_required, yes=yes)
+    _confirm_purpose(attempt, attempt.new_officers, attempt.new_required, yes=yes)
     key: rsa.RSAPrivateKey = private_key(key_file)
     if officer.public_key.public_numbers() != key.public_key().public_numbers():
         fail(
@@ -203,7 +203,7 @@ def _make_azure_submission(
             "check --officer-certificate and --officer-key",
             QUORUM,
         )
-    with named(path):
+    with errors_for_file(path):
         return azure_submission.make_submission(
             parsed,
             key,
@@ -215,12 +215,12 @@ def _make_azure_submission(
         )
 
 
-def _agree(attempt: Attempt, new_officers: tuple[str, ...], required: int, *, yes: bool) -> None:
+def _confirm_purpose(attempt: Attempt, new_officers: tuple[str, ...], required: int, *, yes: bool) -> None:
     """Show the share's purpose and the new officers' fingerprints, and ask for confirmation at a terminal."""
-    agreed = f"this share is given for: {attempt.purpose.replace('_', ' ')}"
+    purpose_line = f"this share is given for: {attempt.purpose.replace('_', ' ')}"
     if new_officers:
-        agreed += f", to any {required} of these officers"
-    echo(f"{agreed}; it cannot be used for anything else", err=True)
+        purpose_line += f", to any {required} of these officers"
+    echo(f"{purpose_line}; it cannot be used for anything else", err=True)
     for thumbprint in new_officers:
         # The words are derived from the thumbprint, so neither can be changed without the other.
         echo(f"  {words_of_digest(decode(thumbprint, 32))}  {thumbprint}", err=True)
@@ -239,8 +239,8 @@ def _report_progress(ceremony: security_domain_pb2.Ceremony, as_json: bool, foll
     missing = ceremony.required - ceremony.accepted
     text = f"{ceremony.accepted} of {ceremony.required} shares"
     if ceremony.complete:
-        text += f": {ceremony_progress.done(ceremony)}"
-        following = ceremony_progress.after(ceremony)
+        text += f": {ceremony_progress.describe_result(ceremony)}"
+        following = ceremony_progress.completion_hints(ceremony)
     elif not ceremony.accepted:
         text = f"the old quorum is complete; the new file waits for {ceremony.required} new shares"
         following = ceremony_progress.fetch_file(ceremony.partition_index)

@@ -165,11 +165,11 @@ def renew(repository: Path, keys: Path, as_json: bool) -> None:
     """
     from hsm_pool.tools.firmware_repository import Repository
 
-    opened, snapshot = Repository(repository), keys / "snapshot.key"
-    renewed = opened.renew(
+    repo, snapshot = Repository(repository), keys / "snapshot.key"
+    renewed = repo.renew(
         keys / "timestamp.key", snapshot if snapshot.is_file() else None, _offline_keys(keys)
     )
-    _report_renewed(opened, repository, renewed, as_json=as_json)
+    _report_renewed(repo, repository, renewed, as_json=as_json)
 
 
 @firmware_group.command("renew-root")
@@ -184,9 +184,9 @@ def renew_root(repository: Path, keys: Path, as_json: bool) -> None:
     """
     from hsm_pool.tools.firmware_repository import Repository
 
-    opened = Repository(repository)
-    opened.renew_root(_offline_keys(keys))
-    _report_renewed(opened, repository, ["root"], as_json=as_json)
+    repo = Repository(repository)
+    repo.renew_root(_offline_keys(keys))
+    _report_renewed(repo, repository, ["root"], as_json=as_json)
 
 
 def _offline_keys(keys: Path) -> list[Path]:
@@ -195,11 +195,11 @@ def _offline_keys(keys: Path) -> list[Path]:
     return sorted(keys.glob("offline-*.key"))[:THRESHOLD]
 
 
-def _report_renewed(opened: Repository, repository: Path, renewed: list[str], *, as_json: bool) -> None:
+def _report_renewed(repo: Repository, repository: Path, renewed: list[str], *, as_json: bool) -> None:
     """Report what was renewed, when each role expires, and what needs other keys to renew."""
     from hsm_pool.tools.firmware_repository import RENEWED_BEFORE
 
-    ends = opened.expirations()
+    ends = repo.expirations()
     soon = [
         role for role, end in ends.items() if role != "timestamp" and end < datetime.now(UTC) + RENEWED_BEFORE
     ]
@@ -207,18 +207,18 @@ def _report_renewed(opened: Repository, repository: Path, renewed: list[str], *,
         echo(f"warning: the {role} expires on {ends[role]:%Y-%m-%d}: renew it with its keys", err=True)
     command = "renew-root" if "root" in soon else "renew"
     report(
-        {"renewed": renewed, "ends": _expiry_times(opened)},
+        {"renewed": renewed, "ends": _expiry_times(repo)},
         as_json=as_json,
         text=[
             f"{role}: until {end}{' (renewed)' * (role in renewed)}"
-            for role, end in _expiry_times(opened).items()
+            for role, end in _expiry_times(repo).items()
         ],
         following=f"mhsm firmware {command} --repository {repository} --keys DIRECTORY" if soon else "",
     )
 
 
-def _expiry_times(opened: Repository) -> dict[str, str]:
-    return {role: f"{end:%Y-%m-%dT%H:%M:%SZ}" for role, end in opened.expirations().items()}
+def _expiry_times(repo: Repository) -> dict[str, str]:
+    return {role: f"{end:%Y-%m-%dT%H:%M:%SZ}" for role, end in repo.expirations().items()}
 
 
 @firmware_group.command("list")
@@ -229,7 +229,7 @@ def list_images(repository: Path, as_json: bool) -> None:
     """List the published images without verifying them; partitions do that."""
     from hsm_pool.tools.firmware_repository import Repository
 
-    opened = Repository(repository)
+    repo = Repository(repository)
     rows = [
         {
             "version": version,
@@ -237,7 +237,7 @@ def list_images(repository: Path, as_json: bool) -> None:
             "bytes": published.length,
             "measurement": published.measurement.hex(),
         }
-        for version, published in sorted(opened.images().items())
+        for version, published in sorted(repo.images().items())
     ]
     lines = [
         line
@@ -247,7 +247,7 @@ def list_images(repository: Path, as_json: bool) -> None:
             *_measurement_lines(bytes.fromhex(str(row["measurement"]))),
         )
     ]
-    ends = _expiry_times(opened)
+    ends = _expiry_times(repo)
     lines = lines or ["no image yet"]
     lines += [f"{role}: until {end}" for role, end in ends.items()]
     report({"images": rows, "ends": ends}, as_json=as_json, text=lines, following="")

@@ -118,7 +118,7 @@ def pin(client: str, data_dir: Path, as_json: bool) -> None:
 
     connection = load_running(data_dir)
     home, client = Path(connection.data_directory), _client(connection, client)
-    found = (pins.pin_of(home, client) or pins.make(home, client)).reveal().decode()
+    found = (pins.pin_of(home, client) or pins.create(home, client)).reveal().decode()
     report({"client": client, "pin": found}, as_json=as_json, text=found, following="")
 
 
@@ -167,7 +167,7 @@ def setup(
         "PKCS11_PROVIDER_MODULE": str(module),
         "PKCS11_JAVA_CONFIGURATION": str(java),
         "PKCS11_PIN": pin_.reveal().decode() if pin_ else "",
-        "PKCS11_PIN_FILE": str(pins.file_of(home, pins.DEVELOPMENT_CLIENT)),
+        "PKCS11_PIN_FILE": str(pins.path_of(home, pins.DEVELOPMENT_CLIENT)),
     }
     serves = await_server(_socket(connection, path), _START_SECONDS)
     exports = [f"export {name}={shlex.quote(value)}" for name, value in found.items() if value]

@@ -197,9 +197,9 @@ def recover(name: str, vault: str, request_id: str, **common: Any) -> None:
 @in_vault
 def purge(name: str, vault: str, yes: bool, request_id: str, **common: Any) -> None:
     """Permanently delete a soft-deleted secret."""
-    question = "type the secret's name to destroy it permanently"
+    prompt = "type the secret's name to destroy it permanently"
     if not yes:
-        confirm_by_name(question, name, f"mhsm secret purge {name} --yes")
+        confirm_by_name(prompt, name, f"mhsm secret purge {name} --yes")
     with connect(common) as pool:
         pool.purge_deleted_secret(_name(vault, name), request_id)
     following = "mhsm secret list"

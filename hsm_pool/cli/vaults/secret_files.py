@@ -17,7 +17,7 @@ import yaml
 
 from hsm_pool.limits import KEY_ID_LENGTH_MAX, SECRET_BYTES_MAX, VAULT_OBJECTS_MAX
 from security_domain.errors import UnreadableFile
-from security_domain.saved_text import text_of
+from security_domain.saved_text import decode
 
 FILE_BYTES_MAX: Final = 4 * 1024 * 1024
 LINES_MAX: Final = 200_000
@@ -96,7 +96,7 @@ def _decode(content: bytes) -> str:
     if len(content) > FILE_BYTES_MAX:
         raise UnreadableFile(f"the file is larger than {FILE_BYTES_MAX >> 20} MiB", "split it")
     try:
-        text = text_of(content)
+        text = decode(content)
     except UnreadableFile:
         readable = content.decode(json.detect_encoding(content), errors="replace")
         line = _line_at(readable, readable.find("\ufffd"))

@@ -194,9 +194,9 @@ def recover(name: str, request_id: str, **common: Any) -> None:
 @_as_administrator
 def purge(name: str, yes: bool, request_id: str, **common: Any) -> None:
     """Destroy a soft-deleted vault and all it holds."""
-    question = "type the vault's name to destroy it permanently"
+    prompt = "type the vault's name to destroy it permanently"
     if not yes:
-        confirm_by_name(question, name, f"mhsm vault purge {name} --yes")
+        confirm_by_name(prompt, name, f"mhsm vault purge {name} --yes")
     with connect(common) as pool:
         pool.purge_deleted_vault(name, request_id)
     report({"purged": name}, as_json=common["as_json"], text=f"purged {name}", following="mhsm vault list")

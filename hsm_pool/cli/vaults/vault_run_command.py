@@ -38,14 +38,14 @@ def run(names: tuple[str, ...], command: tuple[str, ...], **common: Any) -> None
         hosts = [f"{name}.{VAULT_DOMAIN}" for name in (*(vault.name for vault in pool.list_vaults()), *names)]
     if not hosts:
         fail("there is no vault", "mhsm vault create NAME")
-    if known(hosts):
+    if can_resolve(hosts):
         sys.exit(_exit_code(command))
     with tempfile.NamedTemporaryFile("w", prefix="mhsm-hosts-") as file:
         file.write(f"{_HOSTS.read_text()}\n127.0.0.1 {' '.join(hosts)}\n")
         file.flush()
         Path(file.name).chmod(0o644)
         prefix = _with_hosts(file.name)
-        if obstacle := _obstacle(prefix):
+        if obstacle := _probe_namespace(prefix):
             added = " ".join(f"--add-host {host}:127.0.0.1" for host in hosts)
             fail(
                 f"cannot give the program its own hosts file: {obstacle}",
@@ -55,7 +55,7 @@ def run(names: tuple[str, ...], command: tuple[str, ...], **common: Any) -> None
         sys.exit(_exit_code([*prefix, *command]))
 
 
-def _obstacle(prefix: list[str]) -> str:
+def _probe_namespace(prefix: list[str]) -> str:
     """Return why the namespace cannot be set up, "" if it can.
 
     A separate run is needed because the exit codes of unshare and mount are also those of ordinary programs.
@@ -88,7 +88,7 @@ def _exit_code(command: Sequence[str]) -> int:
     return code if code >= 0 else 128 - code
 
 
-def known(hosts: list[str]) -> bool:
+def can_resolve(hosts: list[str]) -> bool:
     """Return whether this machine resolves all the host names."""
     try:
         return all(socket.getaddrinfo(host, None, socket.AF_INET) for host in hosts)

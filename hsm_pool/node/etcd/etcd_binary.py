@@ -52,7 +52,7 @@ def find_etcd(configured: str | None) -> str:
     return found[0]
 
 
-def present(configured: str) -> str:
+def configured_or_fallback(configured: str) -> str:
     """Return the configured etcd binary of an existing pool, or a replacement if it no longer exists.
 
     The checkout that provided it may have been deleted, or a package may have moved it. If no other binary is

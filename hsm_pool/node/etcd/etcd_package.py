@@ -40,12 +40,12 @@ class NotFetched(Exception):
     """No usable etcd could be fetched; the message gives the reason."""
 
 
-def fetch(binary: Path, say: Callable[[str], None]) -> None:
+def fetch(binary: Path, on_progress: Callable[[str], None]) -> None:
     """Put a usable etcd at a path, from the first source that has one: apt, then conda-forge.
 
     Args:
         binary: The destination path; parent directories are created.
-        say: Called with a line of progress.
+        on_progress: Called with a line of progress.
 
     Raises:
         NotFetched: No source has one; the message gives the reason for each.
@@ -55,7 +55,7 @@ def fetch(binary: Path, say: Callable[[str], None]) -> None:
     for name, source in (("apt", _from_apt), ("conda-forge", _from_conda)):
         with tempfile.TemporaryDirectory(prefix="mhsm-etcd-") as directory:
             try:
-                install(source(Path(directory), say), binary)
+                install(source(Path(directory), on_progress), binary)
             except NotFetched as error:
                 reasons.append(f"{name}: {error}")
             else:
@@ -83,14 +83,14 @@ def install(content: bytes, binary: Path) -> None:
         new.unlink(missing_ok=True)
 
 
-def _from_apt(work: Path, say: Callable[[str], None]) -> bytes:
+def _from_apt(work: Path, on_progress: Callable[[str], None]) -> bytes:
     """Return the distribution's etcd; apt verifies its checksum against the signed package lists."""
     for program in ("apt-get", "dpkg"):
         if shutil.which(program) is None:
             raise NotFetched(f"{program} was not found")
-    say(f"fetching {_PACKAGE} with apt")
+    on_progress(f"fetching {_PACKAGE} with apt")
     if _run(work, "apt-get", "download", "-qq", _PACKAGE):
-        say("fetching the package lists")
+        on_progress("fetching the package lists")
         options = _create_apt_state(work)
         _run(work, "apt-get", *options, "update", "-qq")
         failure = _run(work, "apt-get", *options, "download", "-qq", _PACKAGE)
@@ -103,7 +103,7 @@ def _from_apt(work: Path, say: Callable[[str], None]) -> bytes:
     return _read_binary(work / "unpacked" / "usr" / "bin" / "etcd")
 
 
-def _from_conda(work: Path, say: Callable[[str], None]) -> bytes:
+def _from_conda(work: Path, on_progress: Callable[[str], None]) -> bytes:
     """Return conda-forge's etcd, verified against the pinned checksum before it is ever run."""
     if platform.machine() not in CONDA_BUILDS:
         raise NotFetched(f"no etcd build is known for {platform.machine()}")
@@ -112,7 +112,7 @@ def _from_conda(work: Path, say: Callable[[str], None]) -> bytes:
     client = next(filter(None, map(shutil.which, names)), None)
     if client is None:
         raise NotFetched("micromamba, mamba and conda were not found")
-    say(f"fetching {package} from conda-forge with {Path(client).name}")
+    on_progress(f"fetching {package} from conda-forge with {Path(client).name}")
     options = ("--yes", "--quiet", "--override-channels", "--channel", "conda-forge")
     failure = _run(
         work, str(Path(client).absolute()), "create", *options, "--prefix", str(work / "env"), package

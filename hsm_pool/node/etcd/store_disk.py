@@ -57,7 +57,7 @@ class StoreDisk:
         """Reset the state for a new member that starts with an empty directory."""
         self._admission, self._had_log, self.lost = number, False, False
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Record that the member has a write-ahead log, once it has one."""
         if self._settings.store_member and not self._had_log and store_member.has_joined(self._settings):
             write_atomically(self._path, json.dumps({"admission": self._admission}).encode())

@@ -37,7 +37,9 @@ def with_binary(settings: NodeSettings) -> NodeSettings:
     member = settings.store_member
     if member is None:
         return settings
-    return replace(settings, store_member=replace(member, binary=etcd_binary.present(member.binary)))
+    return replace(
+        settings, store_member=replace(member, binary=etcd_binary.configured_or_fallback(member.binary))
+    )
 
 
 def has_joined(settings: NodeSettings) -> bool:

@@ -47,7 +47,7 @@ from hsm_pool.identity import attestation_authority
 from hsm_pool.identity.issuer_files import ATTESTATION_KEY, KEYS_PATH, SIGNING_KEY, new_key
 from hsm_pool.identity.issuer_key_cache import POOL_FIELD, KeyCache, KeySource
 from hsm_pool.limits import PARTITIONS
-from hsm_pool.node.provisioning.machines import Machines, Ports, operators_connection, to_others
+from hsm_pool.node.provisioning.machines import Machines, Ports, operators_connection, remote_entry
 from hsm_pool.node.provisioning.pki import POOL_VALIDITY, SHORT_VALIDITY, Authority
 from hsm_pool.node.provisioning.ports import REST_PORT_FILE, reserve_new
 from hsm_pool.node.provisioning.server_certificates import VAULT_HOSTS
@@ -70,7 +70,7 @@ class ExternalStore:
 
 
 @dataclass(frozen=True, slots=True)
-class OwnIssuer:
+class ExternalIssuer:
     """An external issuer of bearer tokens; see TokenSettings for the fields."""
 
     issuer: str
@@ -118,7 +118,7 @@ class NewPool:
     recoverable_days: int
     etcd_binary: str
     external_store: ExternalStore | None = None
-    tokens: OwnIssuer | Literal["development"] | None = "development"
+    tokens: ExternalIssuer | Literal["development"] | None = "development"
     """The trusted issuer of bearer tokens: an external one, the built-in development one, or none."""
     firmware_repository: Path | None = None
     audit_failure: Literal["stop", "continue"] = "stop"
@@ -243,7 +243,7 @@ class _Builder:
             "purge_protection": self._new.purge_protection,
             "first_user_id": self._new.first_user_id,
         }
-        if isinstance(self._new.tokens, OwnIssuer) and (source := self._new.tokens.key_source()):
+        if isinstance(self._new.tokens, ExternalIssuer) and (source := self._new.tokens.key_source()):
             pool[POOL_FIELD] = asdict(source)
         if self._machines:
             self._machines_and_operator(self._machines, pool)
@@ -253,7 +253,7 @@ class _Builder:
 
     def _machines_and_operator(self, machines: Machines, pool: dict[str, Any]) -> None:
         """Write pool.json for each machine and for the operator, and the operator's connection file."""
-        common = pool | {"format": MACHINE_FORMAT, "partitions": list(map(to_others, self._partitions))}
+        common = pool | {"format": MACHINE_FORMAT, "partitions": list(map(remote_entry, self._partitions))}
         client = self._planes.client
         for index in range(PARTITIONS):
             prefix, name = self._machine_prefix(index), machines.client(index)
@@ -498,7 +498,7 @@ class _Builder:
                 url = f"https://{self._issuer}"
                 keys = self._keys_of_issuer(index, "tokens", self._signing_key, url + KEYS_PATH)
                 return TokenSettings(endpoint, url, AUDIENCE, *keys)
-            case OwnIssuer() as own:
+            case ExternalIssuer() as own:
                 return own.settings(endpoint, self._final / self._machine_prefix(index))
             case _:
                 return None
@@ -519,7 +519,7 @@ class _Builder:
         match self._new.tokens:
             case "development":
                 return RestSettings(endpoint, f"https://{self._issuer}/{uuid.UUID(self._pool_id)}")
-            case OwnIssuer() as own:
+            case ExternalIssuer() as own:
                 return RestSettings(endpoint, own.issuer)
             case _:
                 return None

@@ -85,7 +85,7 @@ def is_host(text: str) -> bool:
     return len(text) <= _HOST_LENGTH_MAX and _HOST.fullmatch(text) is not None
 
 
-def to_others(partition: PartitionSettings) -> dict[str, Any]:
+def remote_entry(partition: PartitionSettings) -> dict[str, Any]:
     """Return the entry of a partition in the connection file of another machine."""
     return {
         "index": partition.index,

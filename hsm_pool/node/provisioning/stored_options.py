@@ -16,13 +16,13 @@ from hsm_pool.client.data_directory import NODE_SETTINGS, nodes_here, pool_setti
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.regular_files import read_own_file
 from hsm_pool.identity.issuer_key_cache import POOL_FIELD
-from hsm_pool.node.provisioning.layout import NewPool, OwnIssuer
+from hsm_pool.node.provisioning.layout import ExternalIssuer, NewPool
 
 _FILE_BYTES_MAX = 1024 * 1024
 Content = dict[str, Any]
 
 
-class FixedChoice(Exception):
+class ImmutableOption(Exception):
     """An option conflicts with a setting that was fixed when the pool was created."""
 
     def __init__(self, option: str, how: str) -> None:
@@ -38,7 +38,7 @@ def changed_files(directory: Path, wanted: NewPool, typed: Collection[str]) -> d
         typed: The fields of ``wanted`` that the user specified; all others are left unchanged.
 
     Raises:
-        FixedChoice: An option differs from a setting that cannot be changed.
+        ImmutableOption: An option differs from a setting that cannot be changed.
         OSError: A settings file cannot be read.
     """
     stored = _Stored(directory)
@@ -48,7 +48,7 @@ def changed_files(directory: Path, wanted: NewPool, typed: Collection[str]) -> d
             option, how, value_of = _FIXED[name]
             current = value_of(stored)
             if current != getattr(wanted, name):
-                raise FixedChoice(option, how.format(current))
+                raise ImmutableOption(option, how.format(current))
         elif name in _CHANGES:
             _CHANGES[name](stored, wanted)
     return {path: content for path, content in stored.files.items() if content != before[path]}
@@ -102,7 +102,7 @@ _FIXED: Final[dict[str, tuple[str, str, Callable[[_Stored], Any]]]] = {
 def _etcd(stored: _Stored, wanted: NewPool) -> None:
     for agent in stored.agents:
         if agent["store_member"] is None:
-            raise FixedChoice("--etcd", "with an external store")
+            raise ImmutableOption("--etcd", "with an external store")
         agent["store_member"]["binary"] = wanted.etcd_binary
 
 
@@ -112,7 +112,7 @@ def _external_store(stored: _Stored, wanted: NewPool) -> None:
     assert store
     for agent, partition in zip(stored.agents, stored.partitions, strict=True):
         if agent["store_member"] is not None:
-            raise FixedChoice("--external-store", "with its own etcd members")
+            raise ImmutableOption("--external-store", "with its own etcd members")
         files = {name: getattr(store, name) for name in ("certificate_file", "key_file", "ca_file")}
         partition["store"].update(endpoints=list(store.endpoints), identity=files)
 
@@ -122,7 +122,7 @@ def _firmware_repository(stored: _Stored, wanted: NewPool) -> None:
     assert wanted.firmware_repository
     for settings in (*stored.agents, *stored.partitions):
         if settings["firmware"] is None:
-            raise FixedChoice("--firmware-repository", "without one")
+            raise ImmutableOption("--firmware-repository", "without one")
         settings["firmware"]["repository"] = str(wanted.firmware_repository.resolve())
 
 
@@ -155,16 +155,16 @@ def _first_user_id(stored: _Stored, wanted: NewPool) -> None:
 
 def _administrators(stored: _Stored, wanted: NewPool) -> None:
     if not set(wanted.administrators) <= set(stored.partitions[0]["initial_administrators"]):
-        raise FixedChoice("--administrator", "with other administrators (assign roles with mhsm role)")
+        raise ImmutableOption("--administrator", "with other administrators (assign roles with mhsm role)")
 
 
 def _tokens(stored: _Stored, wanted: NewPool) -> None:
     """Update the location of the issuer's key set; the issuer and audience cannot change."""
     known = stored.partitions[0]["tokens"]
     current = "none" if known is None else "development" if stored.has_own_issuer else known["issuer"]
-    if not isinstance(wanted.tokens, OwnIssuer):
+    if not isinstance(wanted.tokens, ExternalIssuer):
         if current != (wanted.tokens or "none"):
-            raise FixedChoice("--token-issuer", f"with {current}")
+            raise ImmutableOption("--token-issuer", f"with {current}")
         return
     own = wanted.tokens
     if (
@@ -172,7 +172,7 @@ def _tokens(stored: _Stored, wanted: NewPool) -> None:
         or known is None
         or (known["issuer"], known["audience"]) != (own.issuer, own.audience)
     ):
-        raise FixedChoice("--token-issuer", f"with {current}")
+        raise ImmutableOption("--token-issuer", f"with {current}")
     if source := own.key_source():
         stored.pool[POOL_FIELD] = asdict(source)
     else:

@@ -130,7 +130,7 @@ def run(
                 _replace(settings, new, partition, member, users)
                 disk.admit(new.number)
                 changed = True
-            disk.look()
+            disk.poll()
             _kill_if_hung(settings, partition, version)
             for child in children:
                 changed = child.settle() or changed
@@ -210,7 +210,7 @@ def _start_store(settings: NodeSettings, member: Child, disk: StoreDisk, users: 
     try:
         ownership.create_if_missing(directory, 0o700, None)
         if users:
-            ownership.give_store_directory(directory, users)
+            ownership.assign_store_directory(directory, users)
     except OSError as error:  # the member may have replaced it with a symlink
         _log.error("cannot prepare the store member's directory", cause=error.strerror)
         return
@@ -224,7 +224,7 @@ def _prepare_partition(settings: NodeSettings, users: NodeUsers | None) -> None:
     """Recreate directories lost with a disk, so that the partition can start and report what is missing."""
     directory = Path(settings.incarnation_file).parent
     if ownership.create_if_missing(directory, 0o700, None) and users:
-        ownership.give_partition_directory(directory, users)
+        ownership.assign_partition_directory(directory, users)
     user = users.partition if users else None
     ownership.create_if_missing(directory.with_name("audit"), 0o700, user)
     if settings.firmware:

@@ -11,7 +11,7 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
-from hsm_pool.common.regular_files import give_directory, open_own_file
+from hsm_pool.common.regular_files import open_own_file, set_directory_owner
 from hsm_pool.node.supervision.processes import RunAs
 
 CAPABILITIES = ("chown", "kill", "setgid", "setuid")
@@ -40,49 +40,49 @@ class NodeUsers:
         return RunAs(self.store_member)
 
 
-def take(directory: Path, users: NodeUsers) -> None:
+def claim_directory(directory: Path, users: NodeUsers) -> None:
     """Make the agent the owner and only writer of a child's directory.
 
     Raises:
         OSError: The path is a symlink; it is not followed.
     """
-    give_directory(directory, 0o700, (users.node_agent, users.node_agent))
+    set_directory_owner(directory, 0o700, (users.node_agent, users.node_agent))
 
 
-def take_tree(directory: Path, users: NodeUsers) -> None:
+def claim_tree(directory: Path, users: NodeUsers) -> None:
     """Make the agent the owner of a child's directory tree, so that it can remove the tree.
 
     It works top-down: once the agent owns a directory, the child cannot swap an entry for a symlink.
     """
-    take(directory, users)
+    claim_directory(directory, users)
     for path in directory.iterdir():
         if path.is_dir() and not path.is_symlink():
-            take_tree(path, users)
+            claim_tree(path, users)
 
 
-def give_partition_directory(directory: Path, users: NodeUsers) -> None:
+def assign_partition_directory(directory: Path, users: NodeUsers) -> None:
     """Make the partition the owner of its directory and of the files that the agent wrote there."""
     for name in ("incarnation", "lock"):
         file = directory / name
         if file.exists():
-            give_file(file, 0o640, users.partition, users.node_agent)
-    _give(directory, users.partition, users)
+            set_file_owner(file, 0o640, users.partition, users.node_agent)
+    _assign_directory(directory, users.partition, users)
 
 
-def give_store_directory(directory: Path, users: NodeUsers) -> None:
+def assign_store_directory(directory: Path, users: NodeUsers) -> None:
     """Make the store member the owner of its directory. Call before each start, while it is stopped.
 
     Raises:
         OSError: The member has replaced its directory with a symlink.
     """
-    take(directory, users)
+    claim_directory(directory, users)
     member = directory / "member"
     member.mkdir(exist_ok=True)  # if etcd created it, the agent could not enter it
-    _give(member, users.store_member, users)
-    _give(directory, users.store_member, users)
+    _assign_directory(member, users.store_member, users)
+    _assign_directory(directory, users.store_member, users)
 
 
-def give_file(file: Path, mode: int, user: int, group: int) -> None:
+def set_file_owner(file: Path, mode: int, user: int, group: int) -> None:
     """Set the mode and owner of a file in another user's directory, without following links.
 
     Raises:
@@ -113,6 +113,6 @@ def create_if_missing(directory: Path, mode: int, user: int | None) -> bool:
     return True
 
 
-def _give(directory: Path, user: int, users: NodeUsers) -> None:
+def _assign_directory(directory: Path, user: int, users: NodeUsers) -> None:
     agent = users.node_agent
-    give_directory(directory, _GROUP_SEARCHABLE, (agent, agent), (user, agent))
+    set_directory_owner(directory, _GROUP_SEARCHABLE, (agent, agent), (user, agent))

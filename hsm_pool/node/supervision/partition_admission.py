@@ -30,7 +30,7 @@ from hsm_pool.partition.firmware.slots import Slots
 from mhsm.node.v1 import node_pb2, node_pb2_grpc
 
 _log = structlog.get_logger()
-_KEPT_GENERATIONS = 2
+_RETAINED_GENERATIONS = 2
 """How many generations of replaced directories are retained. A store member's takes 60 MB (G5)."""
 _POLL_SECONDS = 1.0
 _CALL_SECONDS = 1.0
@@ -65,27 +65,27 @@ def apply(settings: NodeSettings, admission: Admission, users: NodeUsers | None 
     if settings.store_member:
         directories.append(Path(settings.store_member.data_directory))
     for directory in directories:
-        aside = _aside(directory, admission)
+        aside = _replaced_path(directory, admission)
         if directory.exists() and not aside.exists():
             directory.rename(aside)
         directory.mkdir(mode=0o700, exist_ok=True)
         if users:
-            ownership.take(directory, users)
+            ownership.claim_directory(directory, users)
         _remove_older(directory, users)
-    old = _aside(incarnation_file.parent, admission) / incarnation_file.name
+    old = _replaced_path(incarnation_file.parent, admission) / incarnation_file.name
     last = int(old.read_text()) if old.exists() else 0
     highest = max(last, incarnation(settings), admission.incarnation - 1)
     write_atomically(incarnation_file, str(highest).encode())
     if users:
-        ownership.give_partition_directory(incarnation_file.parent, users)
+        ownership.assign_partition_directory(incarnation_file.parent, users)
     if settings.firmware:
         # The active firmware image may be what made the old partition fail.
         with contextlib.suppress(FirmwareRefused):  # logged before each start
-            Slots(Path(settings.firmware.directory)).doubt()
+            Slots(Path(settings.firmware.directory)).mark_unconfirmed()
     _write(settings, Admission(admission.number, admission.incarnation, done=True))
 
 
-def _aside(directory: Path, admission: Admission) -> Path:
+def _replaced_path(directory: Path, admission: Admission) -> Path:
     return directory.with_name(f"{directory.name}.replaced-{admission.number}")
 
 
@@ -93,11 +93,11 @@ def _remove_older(directory: Path, users: NodeUsers | None) -> None:
     """Remove all but the newest replaced copies of a directory; failures are only logged."""
     numbers = [path.name.rpartition("-")[2] for path in directory.parent.glob(f"{directory.name}.replaced-*")]
     generations = sorted(int(number) for number in numbers if number.isdecimal())
-    for number in generations[:-_KEPT_GENERATIONS]:
+    for number in generations[:-_RETAINED_GENERATIONS]:
         old = directory.with_name(f"{directory.name}.replaced-{number}")
         try:
             if users:
-                ownership.take_tree(old, users)
+                ownership.claim_tree(old, users)
             shutil.rmtree(old)
         except OSError as error:
             _log.warning("cannot remove old directory", directory=old.name, cause=error.strerror)

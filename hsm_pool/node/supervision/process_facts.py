@@ -95,7 +95,7 @@ def _ancestors(process_id: int) -> Iterator[int]:
         yield parent
 
 
-def measured(connection: Connection) -> dict[str, Any]:
+def inspect_users(connection: Connection) -> dict[str, Any]:
     """Return ``{"separated", "reason", "user_ids"}``; user ids are lists by kind of process.
 
     ``separated`` is true if no two kinds of process share a user; ``reason`` comes from the supervisor.
@@ -114,15 +114,15 @@ def measured(connection: Connection) -> dict[str, Any]:
     }
 
 
-def in_words(users: dict[str, Any]) -> str:
-    """Format the result of :func:`measured` as a line for ``mhsm status``."""
+def format_users(users: dict[str, Any]) -> str:
+    """Format the result of :func:`inspect_users` as a line for ``mhsm status``."""
     if not users["separated"]:
         return f"users: not separated: {users['reason'] or 'the reason is not known'}"
     parts = [f"{_KINDS[kind]} {', '.join(map(str, found))}" for kind, found in users["user_ids"].items()]
     return f"users: {'; '.join(parts)}"
 
 
-def own_namespaces(process_id: int | None, other: int | None) -> bool:
+def has_separate_namespaces(process_id: int | None, other: int | None) -> bool:
     """Return whether two processes are in different PID namespaces and different mount namespaces."""
     try:
         return all(

@@ -19,7 +19,7 @@ from hsm_pool.common.regular_files import open_own_file
 from hsm_pool.common.settings import REST_SOCKET
 
 _log = structlog.get_logger()
-_LOGS_KEPT = 5
+_LOGS_RETAINED = 5
 _LOG_BYTES_MAX = 16 * 1024 * 1024
 """Size at which a log is rotated. A process may run for a year, and any caller can make it log."""
 _STABLE_SECONDS = 10.0
@@ -53,9 +53,9 @@ def is_running(process_id: int) -> bool:
 
 def minimal_environment() -> dict[str, str]:
     """Return the few variables that a child needs."""
-    kept = ("PATH", "HOME", "LANG", "PYTHONPATH", "GOMAXPROCS", "GOGC")
+    inherited = ("PATH", "HOME", "LANG", "PYTHONPATH", "GOMAXPROCS", "GOGC")
     # Otherwise glibc retains freed memory separately for each of a partition's many threads.
-    return {"MALLOC_ARENA_MAX": "2"} | {name: os.environ[name] for name in kept if name in os.environ}
+    return {"MALLOC_ARENA_MAX": "2"} | {name: os.environ[name] for name in inherited if name in os.environ}
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,15 +68,15 @@ class RunAs:
 
     def options(self) -> list[str]:
         """Return options of setpriv(1)."""
-        kept = ",".join(["-all", *(f"+{name}" for name in self.capabilities)])
+        retained = ",".join(["-all", *(f"+{name}" for name in self.capabilities)])
         number = str(self.user_id)
         options = ["--reuid", number, "--regid", number, "--clear-groups", "--no-new-privs"]
         if os.geteuid() == 0:  # otherwise they are already bounded, and bounding needs a privilege
-            options += ["--bounding-set", kept, "--securebits", "+noroot,+noroot_locked"]
-        return [*options, "--inh-caps", kept, "--ambient-caps", kept]
+            options += ["--bounding-set", retained, "--securebits", "+noroot,+noroot_locked"]
+        return [*options, "--inh-caps", retained, "--ambient-caps", retained]
 
 
-def dying_with_parent(command: Sequence[str], run_as: RunAs | None = None) -> list[str]:
+def with_parent_death_signal(command: Sequence[str], run_as: RunAs | None = None) -> list[str]:
     """Wrap a command so that the kernel kills it when its parent exits.
 
     The kernel watches the *thread* that started it: start it from the main thread.
@@ -138,7 +138,7 @@ class Child:
             environment[REST_SOCKET], inherited = str(self.rest_socket), (self.rest_socket,)
         try:
             self.process = subprocess.Popen(
-                dying_with_parent(self.command, self.run_as),
+                with_parent_death_signal(self.command, self.run_as),
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE if self.pipe_output else output,
                 stderr=output,
@@ -204,7 +204,7 @@ class Child:
 
     def _logs(self, directory: Path) -> list[Path]:
         """Return the paths of the current log and the rotated logs, newest first."""
-        older = (f"{self.name}.{number}.log" for number in range(1, _LOGS_KEPT))
+        older = (f"{self.name}.{number}.log" for number in range(1, _LOGS_RETAINED))
         return [directory / name for name in (f"{self.name}.log", *older)]
 
     def rotate_log_if_full(self) -> None:

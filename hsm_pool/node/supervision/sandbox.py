@@ -14,7 +14,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from hsm_pool.node.supervision.processes import RunAs, dying_with_parent, minimal_environment
+from hsm_pool.node.supervision.processes import RunAs, minimal_environment, with_parent_death_signal
 
 _PACKAGES = ("fabric_controller", "mhsm")
 _SYSTEM = ("/usr", "/bin", "/lib", "/lib64", "/sbin")
@@ -71,7 +71,7 @@ def _options(data_directory: Path) -> list[str]:
 def _probe(command: Sequence[str], run_as: RunAs | None) -> None:
     try:
         result = subprocess.run(
-            dying_with_parent(command, run_as),
+            with_parent_death_signal(command, run_as),
             stdin=subprocess.DEVNULL,
             capture_output=True,
             env=minimal_environment(),

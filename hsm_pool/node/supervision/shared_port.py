@@ -36,7 +36,7 @@ _CHECKS_MAX: Final = 9
 
 
 class SharedPort:
-    """A pool's sockets, bound but not yet listening. The owner must call :meth:`look` periodically.
+    """A pool's sockets, bound but not yet listening. The owner must call :meth:`poll` periodically.
 
     It starts no thread, because the supervisor must be single-threaded to change its mounts (bind_mounts.py).
 
@@ -51,7 +51,7 @@ class SharedPort:
         self.endpoint = f"127.0.0.1:{port}"
         """host:port."""
         self._waited = [0] * PARTITIONS
-        self._looked_at = time.monotonic()
+        self._polled_at = time.monotonic()
         # With SO_REUSEPORT, bind alone would succeed next to another pool of the same user.
         if first_taken([self.endpoint]):
             message = (
@@ -69,16 +69,16 @@ class SharedPort:
         with suppress(OSError):  # it does not listen
             self._sockets[partition].shutdown(socket.SHUT_RDWR)
 
-    def look(self, process_ids: Sequence[int | None]) -> None:
+    def poll(self, process_ids: Sequence[int | None]) -> None:
         """Shut down the socket of any paused or dead partition whose connections have waited too long.
 
         Args:
             process_ids: The partitions' process ids; None for a partition that is not running.
         """
         now = time.monotonic()
-        if now - self._looked_at < CHECK_SECONDS:
+        if now - self._polled_at < CHECK_SECONDS:
             return
-        self._looked_at = now
+        self._polled_at = now
         for index, listener in enumerate(self._sockets):
             if state_of(process_ids[index]) not in _PAUSED_OR_GONE or not _connections_wait(listener):
                 self._waited[index] = 0

@@ -17,12 +17,12 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from hsm_pool.common.regular_files import give_directory
+from hsm_pool.common.regular_files import set_directory_owner
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.node.supervision import ownership
 from hsm_pool.node.supervision.bind_mounts import PathNotReachable, expose_paths
 from hsm_pool.node.supervision.ownership import NodeUsers
-from hsm_pool.node.supervision.processes import RunAs, dying_with_parent
+from hsm_pool.node.supervision.processes import RunAs, with_parent_death_signal
 
 _SEARCHABLE = 0o711
 _PRIVATE = 0o700
@@ -78,15 +78,15 @@ def separate(directory: Path, first: int, etcd: str, partitions: Sequence[Partit
     if conflict := _find_id_conflict(users):
         raise NotSeparated(conflict)
     result = subprocess.run(
-        dying_with_parent(["true"], users.agent_runs_as), capture_output=True, cwd="/", check=False
+        with_parent_death_signal(["true"], users.agent_runs_as), capture_output=True, cwd="/", check=False
     )
     if result.returncode:  # root in a container may lack the capabilities
         raise NotSeparated("root may not start processes of other users here")
     before = directory.stat().st_mode
     directory.chmod(_SEARCHABLE)
     try:
-        outside = [path for path in _outside(etcd, partitions) if not path.is_relative_to(directory)]
-        expose_paths([directory, *_code(), *outside])
+        outside = [path for path in _external_paths(etcd, partitions) if not path.is_relative_to(directory)]
+        expose_paths([directory, *_code_paths(), *outside])
     except PathNotReachable as closed:
         directory.chmod(before)
         raise NotSeparated(f"other users cannot access {closed}") from None
@@ -94,7 +94,7 @@ def separate(directory: Path, first: int, etcd: str, partitions: Sequence[Partit
     return users
 
 
-def _code() -> Iterator[Path]:
+def _code_paths() -> Iterator[Path]:
     """Yield the paths of the interpreter and of this project's packages."""
     yield from (Path(sys.prefix), Path(sys.base_prefix), Path(sys.executable))
     yield from map(Path, filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep)))
@@ -103,7 +103,7 @@ def _code() -> Iterator[Path]:
         yield from (Path(location).parent for location in (spec and spec.submodule_search_locations) or ())
 
 
-def _outside(etcd: str, partitions: Sequence[PartitionSettings]) -> Iterator[Path]:
+def _external_paths(etcd: str, partitions: Sequence[PartitionSettings]) -> Iterator[Path]:
     """Yield the user-configured paths that may be outside the data directory."""
     if etcd:
         yield Path(etcd)
@@ -140,7 +140,7 @@ def _assign(directory: Path, users: Users, nodes: Iterable[int]) -> None:
         _assign_node(directory / "nodes" / str(index), users)
     for name, user in (("fabric", users.fabric_controller), ("token-issuer", users.token_issuer)):
         if (directory / name).is_dir():
-            _give_tree(directory / name, user)
+            _chown_tree(directory / name, user)
 
 
 def _assign_node(node: Path, users: Users) -> None:
@@ -150,23 +150,23 @@ def _assign_node(node: Path, users: Users) -> None:
             continue
         match path.name.partition(".")[0]:
             case "partition" | "platform" | "owner" | "audit" | "firmware":
-                _give_tree(path, users.partition)
+                _chown_tree(path, users.partition)
             case "store":
-                _give_tree(path, users.store_member)
+                _chown_tree(path, users.store_member)
             case "pki":
                 path.chmod(_SEARCHABLE)
                 for file in path.iterdir():
-                    _give_tree(file, _reader(file.name, users))
+                    _chown_tree(file, _reader(file.name, users))
             case _:
-                _give_tree(path, users.node_agent)
+                _chown_tree(path, users.node_agent)
     os.chown(node, users.node_agent, users.node_agent)
     node.chmod(_SEARCHABLE)
     # The agent reads its children's ports and paths from this file, which contains no secret.
-    ownership.give_file(node / "partition.json", 0o640, users.partition, users.node_agent)
-    ownership.give_partition_directory(node / "partition", users.node)
+    ownership.set_file_owner(node / "partition.json", 0o640, users.partition, users.node_agent)
+    ownership.assign_partition_directory(node / "partition", users.node)
     if (node / "firmware").is_dir():
         # The agent records each image's start count in this directory.
-        give_directory(node / "firmware", 0o2770, (users.partition, users.node_agent))
+        set_directory_owner(node / "firmware", 0o2770, (users.partition, users.node_agent))
 
 
 def _reader(name: str, users: Users) -> int:
@@ -175,7 +175,7 @@ def _reader(name: str, users: Users) -> int:
     return users.store_member if name.startswith(_STORE_MEMBER_FILES) else users.partition
 
 
-def _give_tree(path: Path, user: int) -> None:
+def _chown_tree(path: Path, user: int) -> None:
     """Recursively change the owner of a file or directory, without following symlinks."""
     os.chown(path, user, user, follow_symlinks=False)
     if path.is_dir() and not path.is_symlink():

@@ -19,7 +19,7 @@ from hsm_pool.partition.core.keys.release_policy import ReleasePolicy
 from hsm_pool.partition.firmware.image import PRODUCT_ID
 from hsm_pool.partition.firmware.running import running
 from security_domain.errors import UnreadableFile
-from security_domain.saved_text import text_of
+from security_domain.saved_text import decode
 
 AUTHORITY = "urn:mhsm-pool-simulator:platform-and-owner"
 """The policy authority for claims that verify under both roots of a pool. One root is not enough."""
@@ -62,7 +62,7 @@ def own_policy(path: Path) -> ReleasePolicy | None:
     except FileNotFoundError:
         return None
     try:
-        text = text_of(document)
+        text = decode(document)
     except UnreadableFile as error:
         raise InvalidField(f"release policy: {error}", field="release_policy") from None
     return release_policy.parse(text, release_policy.ADMISSION_OPERATORS)

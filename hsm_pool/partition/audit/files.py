@@ -69,7 +69,7 @@ class Header:
                     f"{name} was {other_version(value['format'], FORMAT) or 'made in another format'}"
                 )
             frontier = tuple(bytes.fromhex(root) for root in value["frontier"])
-            first, sequence = whole_number(value["first"]), whole_number(value["sequence"])
+            first, sequence = parse_index(value["first"]), parse_index(value["sequence"])
             header = Header(str(value["log"]), first, frontier, sequence)
         except (ValueError, KeyError, TypeError):
             raise Unreadable(f"{name} does not begin with a header") from None
@@ -92,7 +92,7 @@ def parse_json(data: bytes) -> Any:
         raise ValueError("the JSON is nested too deeply") from None
 
 
-def whole_number(value: Any) -> int:
+def parse_index(value: Any) -> int:
     """Return a JSON value if it is a non-negative 63-bit integer.
 
     Raises:
@@ -152,7 +152,7 @@ def sequence_of(record: bytes) -> tuple[int, int]:
         return 0, 0
     try:
         properties = parse_json(record)["properties"]
-        return whole_number(properties["sequence"]), whole_number(properties["transactionRecords"])
+        return parse_index(properties["sequence"]), parse_index(properties["transactionRecords"])
     except (ValueError, KeyError, TypeError):
         return 0, 0
 

@@ -123,7 +123,7 @@ class CheckpointHistory:
             os.ftruncate(self._file, before)
             raise
 
-    def first_kept(self, first_record: int) -> int:
+    def first_retained(self, first_record: int) -> int:
         """Return the number of the oldest checkpoint that must be retained.
 
         Args:

@@ -25,7 +25,7 @@ class LostLog:
     """A lost log, identified by its newest surviving checkpoint."""
 
     checkpoint: Checkpoint
-    kept_by: tuple[str, ...]
+    held_by: tuple[str, ...]
     """The sources that hold the checkpoint."""
     known: bool
     """Whether the operator has acknowledged the loss."""
@@ -42,10 +42,10 @@ class LostLog:
         """A description of the lost log and of the sources that prove it existed."""
         checkpoint = f"checkpoint {self.checkpoint.number} of {self.checkpoint.size} records"
         if self.replaced:
-            kept = f"its {checkpoint} is held by {', '.join(self.kept_by)}"
+            kept = f"its {checkpoint} is held by {', '.join(self.held_by)}"
             return f"log {self.log_id} was deleted or replaced; {kept}"
         return (
-            f"there is no log, although {self.kept_by[0]} holds a checkpoint of one: {self.log_id}, "
+            f"there is no log, although {self.held_by[0]} holds a checkpoint of one: {self.log_id}, "
             f"{checkpoint}"
         )
 

@@ -143,6 +143,6 @@ def _gap_end(record: bytes) -> int | None:
         fields = files.parse_json(record)
         if fields["operationName"] != "AuditChainGap":
             return None
-        return files.whole_number(fields["properties"]["last"])
+        return files.parse_index(fields["properties"]["last"])
     except (ValueError, KeyError, TypeError):
         return None

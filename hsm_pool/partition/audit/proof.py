@@ -51,7 +51,7 @@ class Inclusion:
         """Parse the JSON object. Raises ValueError, KeyError or TypeError if it is malformed."""
         record = value["record"]
         files.parse(record.encode(), "the proof's record")
-        return Inclusion(files.whole_number(value["index"]), record, _hashes(value["hashes"]))
+        return Inclusion(files.parse_index(value["index"]), record, _hashes(value["hashes"]))
 
     def check(self, checkpoint: Checkpoint) -> None:
         """Raise ProofRefused unless the record is in the tree of this checkpoint."""
@@ -76,7 +76,7 @@ class Consistency:
     def from_document(value: dict[str, Any]) -> Consistency:
         """Parse the JSON object. Raises ValueError, KeyError or TypeError if it is malformed."""
         (root,) = _hashes([value["old_root"]])
-        return Consistency(files.whole_number(value["old_size"]), root, _hashes(value["hashes"]))
+        return Consistency(files.parse_index(value["old_size"]), root, _hashes(value["hashes"]))
 
     def check(self, checkpoint: Checkpoint) -> None:
         """Raise ProofRefused unless the tree of this checkpoint extends the older tree."""

@@ -14,7 +14,7 @@ from hsm_pool.partition.audit import files
 _TIME = re.compile(r"(\d{4}-\d\d-\d\d)(?:T(\d\d)(?::(\d\d)(?::(\d\d)(?:\.(\d{1,3}))?)?)?Z?)?", re.ASCII)
 
 
-def instant(text: str) -> str:
+def normalize_time(text: str) -> str:
     """Normalize a time to the format of audit records. Omitted components default to 0.
 
     Args:
@@ -35,7 +35,7 @@ def instant(text: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Filter:
-    """Selects audit records. An empty field matches all. Times use the format of :func:`instant`."""
+    """Selects audit records. An empty field matches all. Times use the format of :func:`normalize_time`."""
 
     from_time: str = ""
     until_time: str = ""
@@ -93,8 +93,8 @@ def page(directory: Path, start: int, end: int, size: int, wanted: Filter) -> Pa
     """Return a page of matching records from ``start`` up to ``end``, scanning a bounded number."""
     found: list[tuple[int, bytes]] = []
     page_bytes, next_index = 0, start
-    for looked_at, (index, record) in enumerate(records_from(directory, start)):
-        scanned = looked_at >= limits.AUDIT_SCAN_RECORDS_MAX
+    for examined, (index, record) in enumerate(records_from(directory, start)):
+        scanned = examined >= limits.AUDIT_SCAN_RECORDS_MAX
         if index >= end or len(found) == size or page_bytes >= limits.AUDIT_PAGE_BYTES or scanned:
             break
         next_index = index + 1

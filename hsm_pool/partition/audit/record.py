@@ -151,7 +151,7 @@ class Operation:
         if self.changed:
             properties["changed"] = ",".join(self.changed)
         if self.kept_from:
-            properties["keptFrom"] = [kept.document() for kept in self.kept_from]
+            properties["keptFrom"] = [boundary.document() for boundary in self.kept_from]
         if sequence:
             properties["sequence"] = sequence
             properties["transactionRecords"] = transaction_records

@@ -86,11 +86,11 @@ class Removals:
         covered = newest.checkpoint.size if newest else 0
         return elsewhere >= removal.sequence and covered >= removal.size
 
-    def _remove(self, kept: KeptFrom) -> None:
+    def _remove(self, boundary: KeptFrom) -> None:
         for path in files.listed(self._records.directory, files.RECORDS):
-            if path.name < files.records_name(kept.first_record):
+            if path.name < files.records_name(boundary.first_record):
                 path.unlink()
-        self._history.remove_before(kept.first_checkpoint)
+        self._history.remove_before(boundary.first_checkpoint)
 
     def _beyond_retention(self, existing: list[Path], written: set[Path]) -> KeptFrom | None:
         sizes = [path.stat().st_size for path in existing]
@@ -105,7 +105,7 @@ class Removals:
         for number, (path, following) in enumerate(pairwise(existing)):
             self._check_contiguous(path, sizes[number], following, hashed=number < removed)
         first_record = files.read_header(existing[removed]).first
-        return KeptFrom(self._records.log_id, first_record, self._history.first_kept(first_record))
+        return KeptFrom(self._records.log_id, first_record, self._history.first_retained(first_record))
 
     def _check_contiguous(self, path: Path, size: int, following: Path, *, hashed: bool) -> None:
         """Check that the next file continues this one: by hash if ``hashed``, otherwise by record count.

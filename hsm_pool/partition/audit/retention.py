@@ -38,13 +38,13 @@ def stated(known: Iterable[KeptFrom], removal: KeptFrom | None) -> tuple[KeptFro
         known: The boundaries that are already in the chain.
         removal: A new boundary to add, if any.
     """
-    kept = {log.log_id: log for log in known if log.first_record}
+    boundaries = {log.log_id: log for log in known if log.first_record}
     if removal:
-        kept[removal.log_id] = removal
-    return tuple(kept.values())
+        boundaries[removal.log_id] = removal
+    return tuple(boundaries.values())
 
 
-def kept_by(record: bytes) -> list[KeptFrom]:
+def boundaries_in(record: bytes) -> list[KeptFrom]:
     """Return the retention boundaries in a NoteCheckpoint record, or [] for any other record."""
     if b'"keptFrom":' not in record:
         return []
@@ -55,8 +55,8 @@ def kept_by(record: bytes) -> list[KeptFrom]:
         return [
             KeptFrom(
                 str(entry["log"]),
-                files.whole_number(entry["firstRecord"]),
-                files.whole_number(entry["firstCheckpoint"]),
+                files.parse_index(entry["firstRecord"]),
+                files.parse_index(entry["firstCheckpoint"]),
             )
             for entry in fields["properties"]["keptFrom"]
         ]
@@ -80,7 +80,7 @@ class Claims:
             sequence: The sequence of the record's transaction.
             size: The size of that log including this record.
         """
-        self._claims.extend((partition, sequence, size, kept) for kept in kept_by(record))
+        self._claims.extend((partition, sequence, size, boundary) for boundary in boundaries_in(record))
 
     def cover(self, partition: int, size: int, sequence: int) -> None:
         """Record how much of a log its checkpoints cover. Later records are not trusted.
@@ -106,10 +106,10 @@ class Claims:
         others = (sequence for index, (_, sequence) in self._covered.items() if index != partition)
         elsewhere = max(others, default=0)
         trusted = [
-            kept
-            for index, sequence, size, kept in self._claims
-            if kept.log_id == log_id
+            boundary
+            for index, sequence, size, boundary in self._claims
+            if boundary.log_id == log_id
             and size <= self._covered.get(index, (0, 0))[0]
             and (index != partition or sequence > elsewhere)
         ]
-        return max(trusted, key=lambda kept: kept.first_record, default=KeptFrom(log_id))
+        return max(trusted, key=lambda boundary: boundary.first_record, default=KeptFrom(log_id))

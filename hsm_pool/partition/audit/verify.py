@@ -143,10 +143,10 @@ class Verifier:
             self._find(partition, why)
         anchors = [*self._witnessed(directories), *self._external_anchors(kept)]
         for partition in range(PARTITIONS):
-            mine = [anchor for anchor in anchors if anchor.checkpoint.partition == partition]
+            own_anchors = [anchor for anchor in anchors if anchor.checkpoint.partition == partition]
             if partition in directories:
-                self._verify_log(partition, directories[partition], mine)
-            elif not mine:
+                self._verify_log(partition, directories[partition], own_anchors)
+            elif not own_anchors:
                 self._find(partition, "there is no log")
         self._report.lost = lost_logs.find(anchors, self._present, known_lost)
         for lost in self._report.lost:
@@ -241,9 +241,9 @@ class Verifier:
             name = origin(self._pool_id, partition, header.log_id)
             self._present[partition] = name
             checkpoints = self._checkpoints(report, directory, name)
-            mine = [anchor for anchor in anchors if anchor.checkpoint.origin == name]
-            self._check_missing(partition, checkpoints, mine)
-            roots = [Anchor(checkpoint, _OWN) for checkpoint in checkpoints] + mine
+            own_anchors = [anchor for anchor in anchors if anchor.checkpoint.origin == name]
+            self._check_missing(partition, checkpoints, own_anchors)
+            roots = [Anchor(checkpoint, _OWN) for checkpoint in checkpoints] + own_anchors
             self._verify_records(report, paths, roots, comparison)
         except (Unreadable, OSError) as error:
             self._find(partition, str(error))
@@ -372,12 +372,12 @@ class Verifier:
     def _check_removals(self) -> None:
         """Report removals that no retention boundary authorizes. Call it after all logs were read."""
         for log in self._report.logs:
-            kept = self._claims.kept_from(log.partition, log.log_id)
-            if log.first_record > kept.first_record:
-                what = f"records {kept.first_record} to {log.first_record - 1} were removed"
+            boundary = self._claims.kept_from(log.partition, log.log_id)
+            if log.first_record > boundary.first_record:
+                what = f"records {boundary.first_record} to {log.first_record - 1} were removed"
                 self._find(log.partition, what)
-            if log.first_checkpoint > kept.first_checkpoint:
-                what = f"checkpoints {kept.first_checkpoint} to {log.first_checkpoint - 1} were removed"
+            if log.first_checkpoint > boundary.first_checkpoint:
+                what = f"checkpoints {boundary.first_checkpoint} to {log.first_checkpoint - 1} were removed"
                 self._find(log.partition, what)
 
 

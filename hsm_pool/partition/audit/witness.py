@@ -83,7 +83,7 @@ class Witness:
             self._make_room(checkpoint.partition)
             known_size = 0
         else:
-            known = _provable(Note.parse(entry["checkpoint"]).checkpoint, noted)
+            known = _proof_base(Note.parse(entry["checkpoint"]).checkpoint, noted)
             _check_order(known, checkpoint)
             known_size = known.size
         response = peer_pb2.CosignResponse(known_size=known_size, signer=self._signer.public.message())
@@ -117,7 +117,7 @@ class Witness:
         write_atomically(self._path, json.dumps(document, sort_keys=True, indent=1).encode() + b"\n")
 
 
-def _provable(known: Checkpoint, noted: CheckpointRecord | None) -> Checkpoint:
+def _proof_base(known: Checkpoint, noted: CheckpointRecord | None) -> Checkpoint:
     """Return the checkpoint that the next one must extend, normally the newest one witnessed here.
 
     If this partition was offline for so long that the records after that checkpoint were removed, no

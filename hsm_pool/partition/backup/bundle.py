@@ -94,10 +94,12 @@ class ContentKey:
             BackupRefused: The part was changed, or belongs to another index or backup.
         """
         try:
-            opened = AESGCMSIV(self._key.reveal()).decrypt(index.to_bytes(12, "big"), part, self._data(index))
+            decrypted = AESGCMSIV(self._key.reveal()).decrypt(
+                index.to_bytes(12, "big"), part, self._data(index)
+            )
         except (InvalidTag, ValueError):
             raise BackupRefused(_REFUSED) from None
-        return SecretBytes(opened)
+        return SecretBytes(decrypted)
 
     def _data(self, index: int) -> bytes:
         return bind("mhsm-backup/part/v1", self.backup_id, index)

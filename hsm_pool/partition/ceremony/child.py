@@ -266,7 +266,7 @@ def main() -> int:
     """Run one ceremony over standard input and output."""
     hardening.harden_process()
     hardening.filter_system_calls(system_calls.CEREMONY_CHILD)
-    measures = hardening.reach_nothing()
+    measures = hardening.drop_all_access()
     requests, responses = sys.stdin.buffer, sys.stdout.buffer
     request = read_frame(requests, ceremony_pb2.CeremonyRequest)
     if request is None:

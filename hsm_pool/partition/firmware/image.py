@@ -155,7 +155,7 @@ def unpack(content: bytes, directory: Path) -> tuple[Manifest, bytes]:
             raise FirmwareRefused("the image is not a zip file") from None
         with archive:
             _extract(archive, building)
-        manifest, measurement = examine(building)
+        manifest, measurement = inspect_unpacked(building)
         _sync(building)
         building.rename(directory)
     except BaseException:
@@ -165,7 +165,7 @@ def unpack(content: bytes, directory: Path) -> tuple[Manifest, bytes]:
     return manifest, measurement
 
 
-def examine(directory: Path) -> tuple[Manifest, bytes]:
+def inspect_unpacked(directory: Path) -> tuple[Manifest, bytes]:
     """Return (manifest, measurement) of an unpacked image.
 
     Raises:

@@ -17,7 +17,7 @@ import structlog
 
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.errors import FirmwareRefused
-from hsm_pool.partition.firmware.image import SECURITY_VERSION, Manifest, examine, unpack
+from hsm_pool.partition.firmware.image import SECURITY_VERSION, Manifest, inspect_unpacked, unpack
 
 _log = structlog.get_logger()
 STARTS_MAX = 3
@@ -79,7 +79,7 @@ class Slots:
         """
         path = self.path(manifest.version)
         assert path is not None
-        found = examine(path) if path.exists() else unpack(content, path)
+        found = inspect_unpacked(path) if path.exists() else unpack(content, path)
         if found != (manifest, measurement):
             shutil.rmtree(path)
             raise FirmwareRefused("the image's manifest or measurement does not match its metadata")
@@ -114,7 +114,7 @@ class Slots:
         if not state.confirmed and state.version == version:
             self._write(replace(state, confirmed=True, starts=0))
 
-    def doubt(self) -> None:
+    def mark_unconfirmed(self) -> None:
         """Mark the active image as unconfirmed again, because its partition was replaced."""
         state = self.active()
         if state.version != state.previous:
@@ -183,7 +183,7 @@ class Slots:
         path = self.path(version)
         assert path is not None
         try:
-            return examine(path)[0].security_version
+            return inspect_unpacked(path)[0].security_version
         except FirmwareRefused:
             return 0
 

@@ -118,7 +118,7 @@ def merged(x5c: Sequence[str], public_key_der: bytes, *, keep_order: bool) -> tu
     chain: list[bytes] = []
     for number, text in enumerate(x5c, 1):
         try:
-            found = certificate_der.der_in(_decode(text, "x5c"))
+            found = certificate_der.load_all_der(_decode(text, "x5c"))
             chain = list(dict.fromkeys([*chain, *found]))
             if max(number, len(chain)) > certificate_der.CERTIFICATES_MAX:
                 raise certificate_der.too_many()
@@ -139,9 +139,9 @@ def merged(x5c: Sequence[str], public_key_der: bytes, *, keep_order: bool) -> tu
 def as_pfx(key: PrivateKey | None, chain: Sequence[bytes], password: str = "") -> SecretBytes:
     """Build a PFX from the chain and the optional key. The default password is empty."""
     if key is None:
-        return pfx.written(None, chain, 0, password)
+        return pfx.serialize(None, chain, 0, password)
     leaf = certificate_reading.leaf(chain, _public(key))
-    return pfx.written(SecretBytes(_private(key)), chain, chain.index(leaf) if leaf else 0, password)
+    return pfx.serialize(SecretBytes(_private(key)), chain, chain.index(leaf) if leaf else 0, password)
 
 
 def as_pem(key: PrivateKey | None, chain: Sequence[bytes]) -> SecretBytes:
@@ -208,7 +208,7 @@ def _read_pem(data: bytes, password: str) -> tuple[list[SecretBytes], list[bytes
             raise InvalidField("the private key is encrypted, and no password was given", field="value")
         return _checked_password(password).encode("utf-8", "surrogatepass")
 
-    chain = certificate_der.der_in(data)
+    chain = certificate_der.load_all_der(data)
     _check_names(chain)
     if not any(block.label.endswith(pem.PRIVATE) for block in pem.blocks(data)):
         return [], chain
@@ -218,10 +218,10 @@ def _read_pem(data: bytes, password: str) -> tuple[list[SecretBytes], list[bytes
 
 def _read_pfx(data: bytes, password: str) -> tuple[list[SecretBytes], list[bytes]]:
     if not pem.pfx_of(data):
-        if pem.told(data):
-            raise pem.refusal(data, "PEM or a PFX")
+        if pem.describe(data):
+            raise pem.wrong_content_error(data, "PEM or a PFX")
         with contextlib.suppress(UnreadableFile):
-            return [], certificate_der.der_in(data)
+            return [], certificate_der.load_all_der(data)
     contents = pfx.opened(data, _checked_password(password))
     chain = list(dict.fromkeys(contents.certificates))
     for number, certificate in enumerate(chain, 1):

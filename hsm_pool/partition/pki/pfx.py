@@ -174,7 +174,7 @@ class _Reader:
             raise UnreadableFile(f"a PFX must have at most {_ITEMS_MAX} safes and bags")
 
 
-def written(key: SecretBytes | None, chain: Sequence[bytes], leaf: int, password: str = "") -> SecretBytes:
+def serialize(key: SecretBytes | None, chain: Sequence[bytes], leaf: int, password: str = "") -> SecretBytes:
     """Serialize a key and certificate chain as a PFX.
 
     Args:

@@ -137,7 +137,7 @@ class HealAttempt:
         self._verifier.verify(response.evidence, expected)
         info = report_data("heal/info", *self._transcript)
         try:
-            opened = _SUITE.decrypt(response.sealed_pool_keys, self._key, info)
-            return PoolKeys(self._pool_id, SecretBytes(opened))
+            decrypted = _SUITE.decrypt(response.sealed_pool_keys, self._key, info)
+            return PoolKeys(self._pool_id, SecretBytes(decrypted))
         except Exception:  # noqa: BLE001 - HPKE and protobuf raise several types
             raise EvidenceRefused("the pool keys that the peer sent cannot be decrypted") from None

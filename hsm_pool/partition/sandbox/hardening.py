@@ -71,7 +71,7 @@ def in_force() -> tuple[Measure, ...]:
     return tuple(measure for measure, holds in found.items() if holds)
 
 
-def reach_nothing() -> tuple[Measure, ...]:
+def drop_all_access() -> tuple[Measure, ...]:
     """Drop access to TCP, signals and all files except Python's own; return the active measures.
 
     Call it while the process has one thread. The measures cannot be queried afterwards, because /proc becomes

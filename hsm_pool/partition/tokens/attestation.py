@@ -67,7 +67,7 @@ class AttestationVerifier:
         own = token_issuer + development_authority.ISSUER_PATH
         self._development = own if token_issuer and own in self._keys else None
 
-    def meant(self, name: str) -> str:
+    def resolve_authority(self, name: str) -> str:
         """Resolve an authority name in a release policy to the authority that this pool trusts for it.
 
         The name of any pool's development authority, such as that of the pool a key was restored from,

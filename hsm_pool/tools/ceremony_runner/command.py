@@ -27,7 +27,7 @@ END_SECONDS: Final = 5.0
 """How long an interrupted command may take to end by itself, and again after SIGTERM."""
 
 
-class TookTooLong(Exception):
+class CommandTimeout(Exception):
     """The command timed out and was terminated."""
 
 
@@ -51,7 +51,7 @@ def run(command: Sequence[str], standard_input: int | None, console: Console, ou
         output: Receives the output and exit code (128 plus the signal number if it was killed).
 
     Raises:
-        TookTooLong: The command did not exit within COMMAND_SECONDS_MAX.
+        CommandTimeout: The command did not exit within COMMAND_SECONDS_MAX.
         OSError: The command cannot be started.
     """
     console.file.flush()
@@ -65,7 +65,7 @@ def run(command: Sequence[str], standard_input: int | None, console: Console, ou
     with _preserve_terminal(), child, _Relay(child, output, console) as relay:
         try:
             if not relay.until(time.monotonic() + COMMAND_SECONDS_MAX):
-                raise TookTooLong(f"the command took more than {COMMAND_SECONDS_MAX:.0f} s")
+                raise CommandTimeout(f"the command took more than {COMMAND_SECONDS_MAX:.0f} s")
         finally:
             # Ctrl-C reached the command too: it may end by itself, but must end.
             for number in (None, signal.SIGTERM, signal.SIGKILL):

@@ -29,7 +29,7 @@ class Interaction(Protocol):
     def confirm(self, number: int) -> str:
         """Return "continue" or "abort" for a step that has been shown."""
 
-    def repeats(self) -> bool:
+    def confirm_retry(self) -> bool:
         """Return whether a step that failed is to be done again."""
 
 
@@ -63,7 +63,7 @@ class TerminalInteraction:
         """Prompt until the user types "continue" or "abort"."""
         return self._choice(CONTINUE)
 
-    def repeats(self) -> bool:
+    def confirm_retry(self) -> bool:
         """Prompt until the user types "repeat" or "abort"."""
         return self._choice(REPEAT) == REPEAT
 
@@ -94,6 +94,6 @@ class AnswersInteraction:
         """Return the answer; abort after the last one."""
         return self._confirm[number - 1] if number <= len(self._confirm) else ABORT
 
-    def repeats(self) -> bool:
+    def confirm_retry(self) -> bool:
         """Return False, since an unattended run has no one to fix the failure."""
         return False

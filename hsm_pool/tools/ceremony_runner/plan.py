@@ -121,7 +121,7 @@ class Plan:
         """The digest in eight words."""
         return fingerprints.words(self.text.encode())
 
-    def filled(self, values: Mapping[str, str]) -> tuple[Step, ...]:
+    def fill_steps(self, values: Mapping[str, str]) -> tuple[Step, ...]:
         """Return the steps with the parameters' values in place of the placeholders.
 
         Args:
@@ -196,19 +196,19 @@ def read_plan(path: Path) -> Plan:
     return parse_plan(content)
 
 
-def parse_plan(octets: bytes) -> Plan:
+def parse_plan(data: bytes) -> Plan:
     """Parse a plan.
 
     Args:
-        octets: YAML in UTF-8, at most PLAN_BYTES_MAX, without aliases, anchors, tags and repeated keys.
+        data: YAML in UTF-8, at most PLAN_BYTES_MAX, without aliases, anchors, tags and repeated keys.
 
     Raises:
         PlanRefused: The plan is invalid. The message names the step or the line.
     """
-    if len(octets) > PLAN_BYTES_MAX:
+    if len(data) > PLAN_BYTES_MAX:
         raise PlanRefused(f"the plan has more than {PLAN_BYTES_MAX} bytes")
     try:
-        text = octets.decode("utf-8")
+        text = data.decode("utf-8")
         _check_events(text)
         _check_keys(yaml.compose(text, Loader=yaml.SafeLoader))
         document = yaml.safe_load(text)

@@ -64,7 +64,7 @@ class _Interrupts:
     def handled(self) -> Iterator[None]:
         """Install the signal handlers for the duration of the block."""
         numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-        before = {number: signal.signal(number, self._arrive) for number in numbers}
+        before = {number: signal.signal(number, self._on_signal) for number in numbers}
         try:
             yield
         finally:
@@ -82,7 +82,7 @@ class _Interrupts:
         finally:
             self._guarded = False
 
-    def _arrive(self, number: int, frame: FrameType | None) -> None:  # noqa: ARG002
+    def _on_signal(self, number: int, frame: FrameType | None) -> None:  # noqa: ARG002
         first, self._arrived = not self._arrived, True
         if first and self._guarded:
             raise KeyboardInterrupt
@@ -139,7 +139,7 @@ class Runner:
                 journal.append(fields)
                 result, reason, actor = fields["result"], fields["reason"], step.actor
                 done += result == DONE
-                if result != DONE and not (result == FAILED and self._repeats(step, reason)):
+                if result != DONE and not (result == FAILED and self._confirm_retry(step, reason)):
                     break
             result = COMPLETED if result == DONE else result
             transcript = journal.sealed(identity, result, reason, audit_checkpoints())
@@ -147,7 +147,7 @@ class Runner:
             journal.remove()
         return Outcome(result, reason, done, transcript)
 
-    def _repeats(self, step: Step, reason: str) -> bool:
+    def _confirm_retry(self, step: Step, reason: str) -> bool:
         """Show why a step failed and ask whether to retry it, if the transcript's size limits allow."""
         show(self._console, f"\n  failed: {reason}")
         length = sum(len(text) for text in step.texts())
@@ -157,7 +157,7 @@ class Runner:
         self._repeated_length_left -= length
         try:
             with self._interrupts.guard():
-                return self._interaction.repeats()
+                return self._interaction.confirm_retry()
         except (KeyboardInterrupt, OSError):  # also when the terminal is gone
             return False
 
@@ -220,7 +220,7 @@ class Runner:
         if step.command:
             try:
                 command.run(step.command, self._interaction.standard_input, self._console, output)
-            except command.TookTooLong as error:
+            except command.CommandTimeout as error:
                 raise _StepFailed(str(error)) from None
             if output.exit_code != step.exit_code:
                 raise _StepFailed(f"exit code {output.exit_code} instead of {step.exit_code}")

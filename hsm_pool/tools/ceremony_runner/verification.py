@@ -35,7 +35,7 @@ from security_domain import certificates
 from security_domain.encoding import canonical, decode, parse_object
 from security_domain.errors import OtherVersion, SecurityDomainError, UnreadableFile
 from security_domain.fingerprints import words_of_digest
-from security_domain.saved_json import canonical_octets
+from security_domain.saved_json import canonicalize
 
 _DIGEST: Final = re.compile(r"[0-9a-f]{64}")
 _HEADER: dict[str, type] = {
@@ -114,7 +114,7 @@ class Unfinished:
     title: str
     steps: int
     steps_done: int
-    under_way: int | None
+    in_progress: int | None
     """The step that had begun and has no entry."""
 
 
@@ -123,36 +123,36 @@ def _parse(data: bytes, fields: Mapping[str, type], form: str | None = None) -> 
     return parse_object(data, TRANSCRIPT_BYTES_MAX, fields, form=form, values_max=TRANSCRIPT_BYTES_MAX)
 
 
-def read_journal(octets: bytes) -> Unfinished:
+def read_journal(data: bytes) -> Unfinished:
     """Summarize a journal, ignoring a torn last line.
 
     Raises:
         TranscriptRefused: The data is not a journal, or its hash chain is broken.
     """
-    lines = octets.split(b"\n")[:-1]
+    lines = data.split(b"\n")[:-1]
     try:
         first = _parse(lines[0], {"header": dict})["header"]
         plan = _plan_of(first)
-        previous, index, done, under_way = first, 0, 0, None
+        previous, index, done, in_progress = first, 0, 0, None
         for line in lines[1:]:
             if line.startswith(b'{"under_way"'):
-                under_way = _parse(line, {"under_way": int})["under_way"]
+                in_progress = _parse(line, {"under_way": int})["under_way"]
                 continue
             entry = _parse(line, {"entry": dict})["entry"]
             index += 1
             _check_link(entry, index, previous)
-            previous, under_way = entry, None
+            previous, in_progress = entry, None
             done += "actor" in entry and entry.get("result") == DONE
     except (SecurityDomainError, IndexError, KeyError):
         raise TranscriptRefused("the file is not a ceremony journal or was changed") from None
-    return Unfinished(plan.title, len(plan.steps), done, under_way)
+    return Unfinished(plan.title, len(plan.steps), done, in_progress)
 
 
-def verify(octets: bytes, ca_pem: bytes | None = None) -> Verified:
+def verify(data: bytes, ca_pem: bytes | None = None) -> Verified:
     """Check a transcript: encoding, signature, chain, and that it follows its own plan.
 
     Args:
-        octets: The contents of the transcript file.
+        data: The contents of the transcript file.
         ca_pem: The pool's client CA certificate. Without it, the signature is checked only against the
             embedded certificate, which anyone could have created.
 
@@ -161,7 +161,7 @@ def verify(octets: bytes, ca_pem: bytes | None = None) -> Verified:
     """
     try:
         # The signature covers the canonical form, so reformatting with jq or an editor is harmless.
-        document = _parse(canonical_octets(octets), _DOCUMENT, form=FORMAT)
+        document = _parse(canonicalize(data), _DOCUMENT, form=FORMAT)
         signature = decode(document["signature"])
     except OtherVersion as other:
         raise TranscriptRefused(f"the transcript was {other}") from None
@@ -252,7 +252,7 @@ def _check_entries(document: Mapping[str, Any], plan: Plan) -> dict[str, Any]:
         raise TranscriptRefused("entries are missing, or there are more than the plan has steps")
     previous: Mapping[str, Any] = {name: document[name] for name in _HEADER}
     try:
-        steps = plan.filled(parameters)
+        steps = plan.fill_steps(parameters)
     except PlanRefused as error:
         raise TranscriptRefused(str(error)) from None
     done, seen = 0, dict[str, str]()

@@ -30,7 +30,7 @@ from hsm_pool.tools.external_key_manager.pool_side import NotConnected, PoolSide
 from hsm_pool.tools.external_key_manager.server import ExternalKeyManager, Key
 
 
-def kept_keys(directory: Path) -> dict[str, Key]:
+def load_keys(directory: Path) -> dict[str, Key]:
     """Load the keys from a directory, generating any that are missing."""
     directory.mkdir(mode=0o700, exist_ok=True)
     aes, private = directory / "aes.key", directory / "rsa.pem"
@@ -59,7 +59,7 @@ def main() -> int:
     arguments = parser.parse_args()
     try:
         pool = PoolSide(load_connection(arguments.data_dir))
-        keys = kept_keys(arguments.directory)
+        keys = load_keys(arguments.directory)
         with ExternalKeyManager(keys, *pool.client_certificate(), port=arguments.port) as manager:
             pool.connect(manager)
             print(f"the pool is connected to {manager.host}; external key ids: {' '.join(keys)}", flush=True)

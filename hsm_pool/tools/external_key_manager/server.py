@@ -99,12 +99,12 @@ class ExternalKeyManager:
         self._server.shutdown()
         self._server.server_close()
 
-    def answer(self, path: str, question: Mapping[str, Any]) -> Mapping[str, Any]:
+    def answer(self, path: str, request_body: Mapping[str, Any]) -> Mapping[str, Any]:
         """Handle a request and return the response body.
 
         Args:
             path: The request path. Only its last one or two segments matter; any prefix is ignored.
-            question: The JSON request body.
+            request_body: The JSON request body.
 
         Raises:
             Refused: The operation or key does not exist, or the key does not support the request.
@@ -121,8 +121,8 @@ class ExternalKeyManager:
         if action not in {"wrapkey", "unwrapkey"}:
             raise Refused(HTTPStatus.NOT_FOUND, "NotFound")
         try:
-            operate = _operation(key, str(question.get("alg")), wraps=action == "wrapkey")
-            return {"value": encode(operate(decode(str(question.get("value")))))}
+            operate = _operation(key, str(request_body.get("alg")), wraps=action == "wrapkey")
+            return {"value": encode(operate(decode(str(request_body.get("value")))))}
         except (ValueError, InvalidFile, keywrap.InvalidUnwrap):
             raise Refused(HTTPStatus.BAD_REQUEST, "BadRequest") from None
 
@@ -159,13 +159,13 @@ class ExternalKeyManager:
                     raise Refused(HTTPStatus.UNAUTHORIZED, "Unauthorized")
                 path, _, query = self.path.partition("?")
                 try:
-                    question = json.loads(body)
+                    request_body = json.loads(body)
                 except (ValueError, RecursionError):
-                    question = None
+                    request_body = None
                 version = urllib.parse.parse_qs(query).get("api-version")
-                if not isinstance(question, dict) or version != [API_VERSION]:
+                if not isinstance(request_body, dict) or version != [API_VERSION]:
                     raise Refused(HTTPStatus.BAD_REQUEST, "BadRequest")
-                return path, question
+                return path, request_body
 
         return Handler
 

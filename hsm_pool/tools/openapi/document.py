@@ -44,10 +44,10 @@ _JSON: Final = "application/json"
 _POLLED: Final = {"azure-asyncoperation": {"description": "URL of the status", "schema": {"type": "string"}}}
 
 
-class Nobody:
+class StubServices:
     """A stub for a partition's services. The routes are only listed here, never called."""
 
-    def __getattr__(self, name: str) -> Nobody:
+    def __getattr__(self, name: str) -> StubServices:
         return self
 
 
@@ -60,13 +60,13 @@ def openapi_document() -> dict[str, Any]:
     paths: dict[str, dict[str, Any]] = {}
     described: dict[Callable[[RestCall], Response], Exchange] = {}
     first_paths: dict[str, str] = {}
-    for route in all_routes(cast("Services", Nobody())):
+    for route in all_routes(cast("Services", StubServices())):
         if route.handle not in described:
             described[route.handle] = EXCHANGES[f"{route.method} {route.path}"]
         first = first_paths.setdefault(route.operation, route.path)
         found = _operation(route, described[route.handle], first)
         paths.setdefault(_SEGMENT.sub(r"{\1}", route.path), {})[route.method.lower()] = found
-    refusal = {"description": "The request failed", "content": {_JSON: {"schema": ref("Error")}}}
+    error_response = {"description": "The request failed", "content": {_JSON: {"schema": ref("Error")}}}
     return {
         "openapi": "3.1.0",
         "info": {"title": "Managed HSM pool", "version": metadata.version("mhsm-pool-simulator")},
@@ -74,7 +74,7 @@ def openapi_document() -> dict[str, Any]:
         "paths": paths,
         "components": {
             "schemas": COMPONENTS,
-            "responses": {"Refusal": refusal},
+            "responses": {"Refusal": error_response},
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer", "bearerFormat": "JWT"}},
         },
     }
@@ -122,8 +122,8 @@ def _parameter(name: str, location: str, *, required: bool) -> dict[str, Any]:
 
 def _response(exchange: Exchange) -> dict[str, Any]:
     found: dict[str, Any] = {"description": HTTPStatus(exchange.status).phrase}
-    if exchange.answer is not None:
-        found["content"] = {_JSON: {"schema": exchange.answer}}
+    if exchange.response is not None:
+        found["content"] = {_JSON: {"schema": exchange.response}}
     if exchange.polled:
         found["headers"] = _POLLED
     return found

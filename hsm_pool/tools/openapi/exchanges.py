@@ -13,7 +13,17 @@ from hsm_pool.partition.core.access.roles import CRYPTO_USER, WHOLE_POOL, DataAc
 from hsm_pool.partition.core.model import KeyOperation
 from hsm_pool.partition.services.keys.azure_fields import RELEASE_POLICY_CONTENT_TYPE
 from hsm_pool.tools.openapi import schemas
-from hsm_pool.tools.openapi.schemas import Schema, answered, flag, items, number, octets, ref, taken, text
+from hsm_pool.tools.openapi.schemas import (
+    Schema,
+    base64url,
+    flag,
+    items,
+    number,
+    ref,
+    request_object,
+    response_object,
+    text,
+)
 from security_domain.encoding import canonical, encode
 from security_domain.officers import OFFICERS_MAX
 
@@ -31,7 +41,7 @@ class Exchange:
     """Describes one route's request and response."""
 
     summary: str
-    answer: Schema | None
+    response: Schema | None
     """The response body's schema, or None if there is no body."""
     request: Schema | None = None
     examples: Sequence[Mapping[str, Any]] = ()
@@ -61,10 +71,10 @@ def _crypto(
     required: Mapping[str, Schema],
     optional: Mapping[str, Schema] | None = None,
     *examples: Mapping[str, Any],
-    answer: Schema | None = None,
+    response: Schema | None = None,
 ) -> Exchange:
-    answer = answer or ref("KeyOperationResult")
-    return Exchange(summary, answer, taken(required, optional), examples)
+    response = response or ref("KeyOperationResult")
+    return Exchange(summary, response, request_object(required, optional), examples)
 
 
 def _backup(summary: str) -> Exchange:
@@ -79,7 +89,7 @@ def _restore(summary: str, folder: str) -> Exchange:
         "sasTokenParameters": ref("Storage"),
     }
     examples = [{folder: "mhsm-1", "sasTokenParameters": storage} for storage in (_SIGNED, _BY_IDENTITY)]
-    return Exchange(summary, ref("RestoreJob"), taken(fields), examples, status=202, polled=True)
+    return Exchange(summary, ref("RestoreJob"), request_object(fields), examples, status=202, polled=True)
 
 
 _OP = KeyOperation
@@ -92,7 +102,7 @@ _NEW_KEY: Final = {
 _NO_ADDITIONAL_DATA: Final = {
     "aad": text("Must be empty: key wrapping does not authenticate it", maxLength=0)
 }
-_ADDITIONAL: Final = octets("Additional authenticated data; used by GCM only")
+_ADDITIONAL: Final = base64url("Additional authenticated data; used by GCM only")
 _ALGORITHM_OF_AKP: Final = "ML-DSA-65"
 _CONDITION: Final = {"authority": "https://attestation", "allOf": [{"claim": "type", "equals": "tee"}]}
 _RELEASE_POLICY: Final = {
@@ -110,13 +120,13 @@ _KEYS: Final = {
     "POST /keys/restore": Exchange(
         "Restore a key from its backup",
         ref("Key"),
-        taken({"value": octets("The backup")}),
+        request_object({"value": base64url("The backup")}),
         [{"value": _TEXT}],
     ),
     "POST /keys/<name>/create": Exchange(
         "Create a key or a new version of it",
         ref("Key"),
-        taken(
+        request_object(
             {},
             {
                 "kty": text(
@@ -142,19 +152,19 @@ _KEYS: Final = {
     "PUT /keys/<name>": Exchange(
         "Import a key, or a new version of one",
         ref("Key"),
-        taken(
+        request_object(
             {
-                "key": taken(
+                "key": request_object(
                     {"kty": text("Key type")},
                     {
                         "key_ops": schemas.KEY_OPERATIONS,
                         "crv": text("Curve of an EC key"),
                         **{
-                            name: octets("Key component")
+                            name: base64url("Key component")
                             for name in ("n", "e", "d", "p", "q", "dp", "dq", "qi", "x", "y")
                         },
-                        "k": octets("A symmetric key"),
-                        "key_hsm": octets("A key transfer blob, instead of the key components"),
+                        "k": base64url("A symmetric key"),
+                        "key_hsm": base64url("A key transfer blob, instead of the key components"),
                     },
                 )
             },
@@ -178,11 +188,11 @@ _KEYS: Final = {
     "PUT /keys/<name>/rotationpolicy": Exchange(
         "Set the rotation policy of a key",
         ref("RotationPolicy"),
-        taken(
+        request_object(
             {},
             {
                 "lifetimeActions": items(ref("LifetimeAction"), maxItems=1),
-                "attributes": taken({}, {"expiryTime": text("Lifetime of a new version; ISO 8601")}),
+                "attributes": request_object({}, {"expiryTime": text("Lifetime of a new version; ISO 8601")}),
             },
         ),
         [{"lifetimeActions": [_LIFETIME], "attributes": {"expiryTime": "P2Y"}}],
@@ -191,7 +201,7 @@ _KEYS: Final = {
     "PATCH /keys/<name>": Exchange(
         "Update a key version; omitted fields keep their values",
         ref("Key"),
-        taken({}, {**_NEW_KEY, "attributes": ref("ChangedKeyAttributes")}),
+        request_object({}, {**_NEW_KEY, "attributes": ref("ChangedKeyAttributes")}),
         [
             {"attributes": {"enabled": True}, "key_ops": ["sign", "verify"], "tags": {}},
             {"release_policy": _RELEASE_POLICY},
@@ -200,8 +210,8 @@ _KEYS: Final = {
     "GET /keys/<name>/attestation": Exchange("Read a key with its HSM attestation", ref("Key")),
     "POST /keys/<name>/release": Exchange(
         "Release a key to an attested environment",
-        answered({"value": text("The key, encrypted to the environment, as a JWS")}),
-        taken(
+        response_object({"value": text("The key, encrypted to the environment, as a JWS")}),
+        request_object(
             {"target": text("Attestation of the environment, a JWT")},
             {"enc": text("How the key is encrypted"), "nonce": text("Echoed in the response")},
         ),
@@ -217,12 +227,12 @@ _CRYPTOGRAPHY: Final = {
     "POST /rng": Exchange(
         "Get random bytes",
         ref("Octets"),
-        taken({"count": number("Number of bytes", minimum=1, maximum=limits.RANDOM_BYTES_MAX)}),
+        request_object({"count": number("Number of bytes", minimum=1, maximum=limits.RANDOM_BYTES_MAX)}),
         [{"count": 32}],
     ),
     "POST /keys/<name>/sign": _crypto(
         "Sign a digest",
-        {"alg": schemas.algorithms(_OP.SIGN), "value": octets("The digest")},
+        {"alg": schemas.algorithms(_OP.SIGN), "value": base64url("The digest")},
         None,
         {"alg": "ES256", "value": _DIGEST},
     ),
@@ -230,12 +240,12 @@ _CRYPTOGRAPHY: Final = {
         "Verify a signature",
         {
             "alg": schemas.algorithms(_OP.VERIFY),
-            "digest": octets("The signed digest"),
-            "value": octets("The signature"),
+            "digest": base64url("The signed digest"),
+            "value": base64url("The signature"),
         },
         None,
         {"alg": "ES256", "digest": _DIGEST, "value": encode(bytes(64))},
-        answer=answered(
+        response=response_object(
             {
                 "alg": schemas.algorithms(_OP.VERIFY),
                 "kid": text("URL of the key version"),
@@ -245,27 +255,31 @@ _CRYPTOGRAPHY: Final = {
     ),
     "POST /keys/<name>/encrypt": _crypto(
         "Encrypt",
-        {"alg": schemas.algorithms(_OP.ENCRYPT), "value": octets("The plaintext")},
-        {"iv": octets("Initialization vector of CBC"), "aad": _ADDITIONAL},
+        {"alg": schemas.algorithms(_OP.ENCRYPT), "value": base64url("The plaintext")},
+        {"iv": base64url("Initialization vector of CBC"), "aad": _ADDITIONAL},
         {"alg": "A256GCM", "value": _TEXT, "aad": _TEXT},
         {"alg": _RSA, "value": _TEXT},
     ),
     "POST /keys/<name>/decrypt": _crypto(
         "Decrypt",
-        {"alg": schemas.algorithms(_OP.DECRYPT), "value": octets("The ciphertext")},
-        {"iv": octets("Initialization vector"), "tag": octets("Authentication tag"), "aad": _ADDITIONAL},
+        {"alg": schemas.algorithms(_OP.DECRYPT), "value": base64url("The ciphertext")},
+        {
+            "iv": base64url("Initialization vector"),
+            "tag": base64url("Authentication tag"),
+            "aad": _ADDITIONAL,
+        },
         {"alg": "A256GCM", "value": _TEXT, "iv": encode(bytes(12)), "tag": _TEXT, "aad": _TEXT},
     ),
     "POST /keys/<name>/wrapkey": _crypto(
         "Wrap a key",
-        {"alg": schemas.algorithms(_OP.WRAP_KEY), "value": octets("The key")},
+        {"alg": schemas.algorithms(_OP.WRAP_KEY), "value": base64url("The key")},
         _NO_ADDITIONAL_DATA,
         {"alg": "A256KW", "value": _DIGEST},
         {"alg": _RSA, "value": _DIGEST},
     ),
     "POST /keys/<name>/unwrapkey": _crypto(
         "Unwrap a key",
-        {"alg": schemas.algorithms(_OP.UNWRAP_KEY), "value": octets("The wrapped key")},
+        {"alg": schemas.algorithms(_OP.UNWRAP_KEY), "value": base64url("The wrapped key")},
         _NO_ADDITIONAL_DATA,
         {"alg": "A256KW", "value": _DIGEST},
     ),
@@ -279,7 +293,7 @@ _CRYPTOGRAPHY: Final = {
         "Unwrap a key for an attested environment",
         {
             "alg": schemas.algorithms(_OP.SECURE_UNWRAP_KEY),
-            "value": octets("The wrapped key"),
+            "value": base64url("The wrapped key"),
             "target": text("Attestation of the environment, a JWT"),
         },
         None,
@@ -295,13 +309,13 @@ _ROLES: Final = {
     f"PUT {_PROVIDER}/roleDefinitions/<id>": Exchange(
         "Create or update a role definition",
         ref("RoleDefinition"),
-        taken(
+        request_object(
             {
-                "properties": taken(
+                "properties": request_object(
                     {
                         "roleName": text("Name", minLength=1, maxLength=limits.ROLE_NAME_LENGTH_MAX),
                         "permissions": items(
-                            taken(
+                            request_object(
                                 {},
                                 {
                                     "dataActions": _ACTIONS,
@@ -328,9 +342,9 @@ _ROLES: Final = {
     f"PUT {_PROVIDER}/roleAssignments/<id>": Exchange(
         "Create a role assignment",
         ref("RoleAssignment"),
-        taken(
+        request_object(
             {
-                "properties": taken(
+                "properties": request_object(
                     {
                         "roleDefinitionId": text("Role definition ID; any prefix before the GUID is ignored"),
                         "principalId": text("GUID, or client/NAME"),
@@ -354,12 +368,12 @@ _MANAGER: Final = {
 }
 
 _POOL: Final = {
-    "GET /settings": Exchange("List all settings", answered({"settings": items(ref("Setting"))})),
+    "GET /settings": Exchange("List all settings", response_object({"settings": items(ref("Setting"))})),
     "GET /settings/<setting>": Exchange("Read a setting", ref("Setting")),
     "PATCH /settings/<setting>": Exchange(
         "Change a setting",
         ref("Setting"),
-        taken({"value": text("true or false")}),
+        request_object({"value": text("true or false")}),
         [{"value": "true"}],
     ),
     "GET /ekm": Exchange(
@@ -382,7 +396,7 @@ _POOL: Final = {
     ),
     "GET /ekm/certificate": Exchange(
         "Get the client certificate details that identify this pool to the external key manager",
-        answered(
+        response_object(
             {
                 "ca_certificates": items(text("DER in base64")),
                 "subject_common_name": text("Common name of the pool's client certificate"),
@@ -391,7 +405,7 @@ _POOL: Final = {
     ),
     "POST /ekm/check": Exchange(
         "Check the connection and get the external key manager's product information",
-        answered(
+        response_object(
             {
                 "api_version": text("Version of the proxy API"),
                 "proxy_vendor": text("Vendor of the proxy"),
@@ -404,13 +418,13 @@ _POOL: Final = {
     ),
     "GET /ekm/privateendpoint": Exchange(
         "List the private endpoints to the external key manager",
-        answered({"value": items(ref("EkmPrivateEndpoint"))}),
+        response_object({"value": items(ref("EkmPrivateEndpoint"))}),
     ),
     "GET /ekm/privateendpoint/<endpoint>": Exchange("Read a private endpoint", ref("EkmPrivateEndpoint")),
     "POST /ekm/privateendpoint/<endpoint>": Exchange(
         "Create a private endpoint",
         ref("EkmPrivateEndpointOperation"),
-        taken({"privateLinkServiceId": text("Target host, with an optional port")}),
+        request_object({"privateLinkServiceId": text("Target host, with an optional port")}),
         [{"privateLinkServiceId": "keys.example.com:8443"}],
         status=202,
         polled=True,
@@ -430,8 +444,8 @@ _POOL: Final = {
     "GET /restore/<job>/pending": Exchange("Get the status of a restore", ref("RestoreJob"), polled=True),
     "POST /securitydomain/download": Exchange(
         "Create and download the security domain, encrypted to a quorum of officers",
-        answered({"value": text("The security domain, encrypted to the officers")}),
-        taken(
+        response_object({"value": text("The security domain, encrypted to the officers")}),
+        request_object(
             {"certificates": schemas.OFFICERS},
             {"required": number("Quorum needed to decrypt it", minimum=0, maximum=OFFICERS_MAX)},
         ),
@@ -447,12 +461,12 @@ _POOL: Final = {
     ),
     "GET /securitydomain/upload": Exchange(
         "Get the transfer key for encrypting a security domain upload",
-        answered({"key_format": text("Format"), "transfer_key": text("The key, a JWK")}),
+        response_object({"key_format": text("Format"), "transfer_key": text("The key, a JWK")}),
     ),
     "POST /securitydomain/upload": Exchange(
         "Upload a security domain to a pool that is new or locked",
         ref("SecurityDomainStatus"),
-        taken({"value": text("The security domain, encrypted to the transfer key")}),
+        request_object({"value": text("The security domain, encrypted to the transfer key")}),
         [{"value": "DOCUMENT"}],
         status=202,
         polled=True,

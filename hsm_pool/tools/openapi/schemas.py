@@ -23,7 +23,7 @@ def text(description: str, **more: Any) -> Schema:
     return {"type": "string", "description": description, **more}
 
 
-def octets(description: str) -> Schema:
+def base64url(description: str) -> Schema:
     """Return the schema of base64url-encoded bytes."""
     return text(f"{description}; base64url", pattern="^[A-Za-z0-9_-]*={0,2}$")
 
@@ -58,20 +58,22 @@ def ref(name: str) -> Schema:
     return {"$ref": f"#/components/schemas/{name}"}
 
 
-def taken(required: Mapping[str, Schema], optional: Mapping[str, Schema] | None = None) -> Schema:
+def request_object(required: Mapping[str, Schema], optional: Mapping[str, Schema] | None = None) -> Schema:
     """Return the schema of a request object, in which unknown fields are ignored."""
     found: dict[str, Any] = {"type": "object", "properties": {**required, **(optional or {})}}
     return {**found, "required": list(required)} if required else found
 
 
-def answered(required: Mapping[str, Schema], optional: Mapping[str, Schema] | None = None) -> Schema:
+def response_object(required: Mapping[str, Schema], optional: Mapping[str, Schema] | None = None) -> Schema:
     """Return the schema of a response object, which has no additional fields."""
-    return {**taken(required, optional), "additionalProperties": False}
+    return {**request_object(required, optional), "additionalProperties": False}
 
 
 def page(of: Schema) -> Schema:
     """Return the schema of one page of a list response."""
-    return answered({"value": items(of)}, {"nextLink": text("URL of the next page; absent at the last one")})
+    return response_object(
+        {"value": items(of)}, {"nextLink": text("URL of the next page; absent at the last one")}
+    )
 
 
 CURVES: Final = one_of("Curve of an EC key", [curve.azure_name for curve in Curve if curve is not Curve.NONE])
@@ -100,11 +102,11 @@ _EXPORTABLE: Final = flag("Whether the version can be released; it needs a relea
 _NO_EXTERNAL_KEY: Final = {"type": "null", "description": "Can be set only when a key is created"}
 _RELEASE_POLICY: Final = {
     "contentType": text("Content type of data", enum=[RELEASE_POLICY_CONTENT_TYPE]),
-    "data": octets("The policy, a JSON object"),
+    "data": base64url("The policy, a JSON object"),
     "immutable": flag("Whether the policy can never be changed"),
 }
 _KEY: Final = {"attributes": ref("KeyAttributes"), "key": ref("JsonWebKey")}
-_MORE_OF_KEY: Final = {"tags": TAGS, "release_policy": answered(_RELEASE_POLICY)}
+_MORE_OF_KEY: Final = {"tags": TAGS, "release_policy": response_object(_RELEASE_POLICY)}
 _DELETION: Final = {
     "deletedDate": time("When the key was deleted"),
     "recoveryId": text("URL of the deleted key"),
@@ -117,7 +119,7 @@ _JOB: Final = {
     "error": {
         "description": "Why it failed",
         "anyOf": [
-            answered(
+            response_object(
                 {"code": text("Reason"), "message": text("Error message"), "innererror": {"type": "null"}}
             ),
             {"type": "null"},
@@ -129,9 +131,11 @@ _JOB: Final = {
 }
 
 COMPONENTS: Final[Mapping[str, Schema]] = {
-    "Error": answered({"error": answered({"code": text("Error code"), "message": text("Error message")})}),
+    "Error": response_object(
+        {"error": response_object({"code": text("Error code"), "message": text("Error message")})}
+    ),
     # -- keys ----------------------------------------------------------------------------
-    "NewKeyAttributes": taken(
+    "NewKeyAttributes": request_object(
         {},
         {
             **_ATTRIBUTES,
@@ -139,17 +143,17 @@ COMPONENTS: Final[Mapping[str, Schema]] = {
             "external_key": ref("ExternalKey"),
         },
     ),
-    "ImportedKeyAttributes": taken(
+    "ImportedKeyAttributes": request_object(
         {}, {**_ATTRIBUTES, "exportable": _EXPORTABLE, "external_key": _NO_EXTERNAL_KEY}
     ),
-    "ChangedKeyAttributes": taken(
+    "ChangedKeyAttributes": request_object(
         {}, {**_ATTRIBUTES, "exportable": flag("Must be the current value"), "external_key": _NO_EXTERNAL_KEY}
     ),
-    "ExternalKey": taken(
+    "ExternalKey": request_object(
         {"id": text("Name of the key at the external key manager", pattern=EXTERNAL_KEY_ID)}
     ),
-    "NewReleasePolicy": taken({"data": _RELEASE_POLICY["data"]}, _RELEASE_POLICY),
-    "KeyAttributes": answered(
+    "NewReleasePolicy": request_object({"data": _RELEASE_POLICY["data"]}, _RELEASE_POLICY),
+    "KeyAttributes": response_object(
         {
             "created": time("When the version was created"),
             "enabled": _ATTRIBUTES["enabled"],
@@ -163,39 +167,39 @@ COMPONENTS: Final[Mapping[str, Schema]] = {
             "nbf": _ATTRIBUTES["nbf"],
             "key_size": number("Size of a symmetric key in bits"),
             "external_key": ref("ExternalKey"),
-            "attestation": answered(
+            "attestation": response_object(
                 {
-                    "certificatePemFile": octets("Chain of certificates, PEM"),
-                    "privateKeyAttestation": octets("Statement on the private or symmetric key"),
-                    "publicKeyAttestation": octets("Statement on the public key"),
+                    "certificatePemFile": base64url("Chain of certificates, PEM"),
+                    "privateKeyAttestation": base64url("Statement on the private or symmetric key"),
+                    "publicKeyAttestation": base64url("Statement on the public key"),
                     "version": text("Version of the attestation format"),
                 }
             ),
         },
     ),
-    "JsonWebKey": answered(
+    "JsonWebKey": response_object(
         {
             "key_ops": KEY_OPERATIONS,
             "kid": _KEY_ID,
             "kty": one_of("Key type", [name + _HSM for name in KEY_TYPES]),
         },
         {
-            **{name: octets("Public key component") for name in ("n", "e", "x", "y", "pub")},
+            **{name: base64url("Public key component") for name in ("n", "e", "x", "y", "pub")},
             "crv": CURVES,
             "alg": one_of("The one algorithm of an AKP key", _AKP),
         },
     ),
-    "Key": answered(_KEY, _MORE_OF_KEY),
-    "DeletedKey": answered({**_KEY, **_DELETION}, _MORE_OF_KEY),
-    "KeyItem": answered({"attributes": ref("KeyAttributes"), "kid": _KEY_ID}, {"tags": TAGS}),
-    "DeletedKeyItem": answered(
+    "Key": response_object(_KEY, _MORE_OF_KEY),
+    "DeletedKey": response_object({**_KEY, **_DELETION}, _MORE_OF_KEY),
+    "KeyItem": response_object({"attributes": ref("KeyAttributes"), "kid": _KEY_ID}, {"tags": TAGS}),
+    "DeletedKeyItem": response_object(
         {"attributes": ref("KeyAttributes"), "kid": _KEY_ID, **_DELETION}, {"tags": TAGS}
     ),
-    "RotationPolicy": answered(
+    "RotationPolicy": response_object(
         {
             "id": text("URL of the policy"),
             "lifetimeActions": items(ref("LifetimeAction")),
-            "attributes": answered(
+            "attributes": response_object(
                 {},
                 {
                     "expiryTime": text("Lifetime of a new version; ISO 8601"),
@@ -205,39 +209,39 @@ COMPONENTS: Final[Mapping[str, Schema]] = {
             ),
         }
     ),
-    "LifetimeAction": taken(
+    "LifetimeAction": request_object(
         {
-            "trigger": taken(
+            "trigger": request_object(
                 {},
                 {
                     "timeAfterCreate": text("Time after creation to rotate; ISO 8601, in whole days"),
                     "timeBeforeExpiry": text("Time before expiry to rotate; ISO 8601, in whole days"),
                 },
             ),
-            "action": taken({"type": text("Rotate", pattern="^[Rr][Oo][Tt][Aa][Tt][Ee]$")}),
+            "action": request_object({"type": text("Rotate", pattern="^[Rr][Oo][Tt][Aa][Tt][Ee]$")}),
         }
     ),
-    "KeyOperationResult": answered(
+    "KeyOperationResult": response_object(
         {"alg": text("As in the request"), "kid": _KEY_ID, "value": text("The result; base64url, or a JWS")},
         {
-            "iv": octets("Initialization vector"),
-            "tag": octets("Authentication tag"),
-            "aad": octets("Additional data, as in the request"),
+            "iv": base64url("Initialization vector"),
+            "tag": base64url("Authentication tag"),
+            "aad": base64url("Additional data, as in the request"),
         },
     ),
-    "Octets": answered({"value": octets("The bytes")}),
+    "Octets": response_object({"value": base64url("The bytes")}),
     # -- roles ---------------------------------------------------------------------------
-    "RoleDefinition": answered(
+    "RoleDefinition": response_object(
         {
             "id": text("ID that role assignments refer to"),
             "name": text("GUID"),
             "type": text("Kind of resource"),
-            "properties": answered(
+            "properties": response_object(
                 {
                     "assignableScopes": items(text("Always the whole pool"), maxItems=1),
                     "description": text("Role description"),
                     "permissions": items(
-                        answered(
+                        response_object(
                             {
                                 "actions": items({}, maxItems=0),
                                 "notActions": items({}, maxItems=0),
@@ -252,12 +256,12 @@ COMPONENTS: Final[Mapping[str, Schema]] = {
             ),
         }
     ),
-    "RoleAssignment": answered(
+    "RoleAssignment": response_object(
         {
             "id": text("Scope and GUID"),
             "name": text("GUID"),
             "type": text("Kind of resource"),
-            "properties": answered(
+            "properties": response_object(
                 {
                     "principalId": text("The assigned principal"),
                     "roleDefinitionId": text("ID of the role definition"),
@@ -266,10 +270,10 @@ COMPONENTS: Final[Mapping[str, Schema]] = {
             ),
         }
     ),
-    "Setting": answered(
+    "Setting": response_object(
         {"name": text("Name"), "type": text("Kind of value"), "value": one_of("Value", ["true", "false"])}
     ),
-    "EkmConnection": taken(
+    "EkmConnection": request_object(
         {
             "host": text("Name of the external key manager's host, with or without a port"),
             "server_ca_certificates": items(text("DER in base64"), minItems=1),
@@ -280,17 +284,17 @@ COMPONENTS: Final[Mapping[str, Schema]] = {
             "connectivity_mode": one_of("How it is reached", ["Public", "PrivateEndpoint"]),
         },
     ),
-    "EkmPrivateEndpoint": answered(
+    "EkmPrivateEndpoint": response_object(
         {
             "name": text("Name"),
             "provisioningState": one_of("Provisioning state", ["Succeeded"]),
-            "properties": answered({"privateLinkServiceId": text("Target host")}),
-            "privateLinkServiceConnectionState": answered(
+            "properties": response_object({"privateLinkServiceId": text("Target host")}),
+            "privateLinkServiceConnectionState": response_object(
                 {"status": one_of("Approval status", ["Approved"])}
             ),
         }
     ),
-    "EkmPrivateEndpointOperation": answered(
+    "EkmPrivateEndpointOperation": response_object(
         {
             "jobId": text("Id of the operation"),
             "privateEndpointName": text("Name of the private endpoint"),
@@ -301,22 +305,22 @@ COMPONENTS: Final[Mapping[str, Schema]] = {
         }
     ),
     # -- backups and the security domain --------------------------------------------------
-    "Storage": taken(
+    "Storage": request_object(
         {"storageResourceUri": text("URL of a container of Azure Blob Storage", **IN_A_URL)},
         {
             "token": text("Shared access signature; needed without useManagedIdentity", **IN_A_URL),
             "useManagedIdentity": flag("Whether to access the storage with the pool's managed identity"),
         },
     ),
-    "BackupJob": answered(
+    "BackupJob": response_object(
         {
             **_JOB,
             "azureStorageBlobContainerUri": {"type": ["string", "null"], "description": "URL of the backup"},
         }
     ),
-    "RestoreJob": answered(_JOB),
-    "OfficerCertificate": taken({"x5c": items(text("DER in base64"), minItems=1)}),
-    "SecurityDomainStatus": answered(
+    "RestoreJob": response_object(_JOB),
+    "OfficerCertificate": request_object({"x5c": items(text("DER in base64"), minItems=1)}),
+    "SecurityDomainStatus": response_object(
         {
             "status": one_of("Operation status", ["InProgress", "Success"]),
             "status_details": text("Status message"),

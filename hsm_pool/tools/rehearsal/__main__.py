@@ -77,12 +77,12 @@ class Rehearsal:
                 with self.step(
                     "fill", f"created {self._count} keys of each type, with versions and deletions"
                 ):
-                    keys.make(pool, self._count, self._seed, self.counting("created"))
+                    keys.create(pool, self._count, self._seed, self.counting("created"))
                 with self.step("record", "recorded every version; signed and encrypted with every key"):
                     before = keys.record(pool, self.counting("recorded"), use=True)
             what = "created custom roles and role assignments at pool and key scope"
             with self.step("roles", what), Pool.connect(lost, "administrator") as administrator:
-                roles.make(administrator)
+                roles.create(administrator)
                 roles_before = roles.record(administrator)
             self._lock_and_unlock(lost, officers, domain_file)
             with self.step("backup", "created a backup that the caller cannot decrypt"):

@@ -50,7 +50,9 @@ class Record:
     keys: list[Recorded] = field(default_factory=list)
 
 
-def _each(work: Callable[[Any], Any], items: Iterable[Any], progress: Callable[[int], None]) -> list[Any]:
+def _run_parallel(
+    work: Callable[[Any], Any], items: Iterable[Any], progress: Callable[[int], None]
+) -> list[Any]:
     done: list[Any] = []
     with ThreadPoolExecutor(_THREADS) as threads:
         for result in threads.map(work, items):
@@ -59,12 +61,12 @@ def _each(work: Callable[[Any], Any], items: Iterable[Any], progress: Callable[[
     return done
 
 
-def make(pool: Pool, count: int, seed: int, progress: Callable[[int], None]) -> None:
+def create(pool: Pool, count: int, seed: int, progress: Callable[[int], None]) -> None:
     """Create the keys. The same seed always produces the same mix."""
     chosen = random.Random(seed)  # noqa: S311 - a mixture, not a secret
     plan = [(number, chosen.random(), chosen.random()) for number in range(count)]
 
-    def one(entry: tuple[int, float, float]) -> None:
+    def process(entry: tuple[int, float, float]) -> None:
         number, kind, fate = entry
         key_id = f"rehearsal-{number:05d}"
         spec = _RSA if number % _RSA_EVERY == 0 else _EC if kind < 0.7 else _AES
@@ -77,14 +79,14 @@ def make(pool: Pool, count: int, seed: int, progress: Callable[[int], None]) -> 
         if 0.35 < fate < 0.4:
             pool.delete_key(f"keys/{key_id}")
 
-    _each(one, plan, progress)
+    _run_parallel(process, plan, progress)
 
 
 def record(pool: Pool, progress: Callable[[int], None], *, use: bool) -> Record:
     """Record everything that a client can see. If ``use`` is set, also sign or encrypt with each key."""
     active = [key.name.split("/versions/")[0] for key in pool.list_keys()]
 
-    def one(name: str) -> Recorded:
+    def process(name: str) -> Recorded:
         versions = list(pool.list_key_versions(name))
         newest = versions[-1]
         found = Recorded(
@@ -100,7 +102,7 @@ def record(pool: Pool, progress: Callable[[int], None], *, use: bool) -> Record:
                 found.signature = pool.sign(newest.name, _algorithm(newest.key_type), DIGEST)
         return found
 
-    keys = _each(one, active, progress)
+    keys = _run_parallel(process, active, progress)
     for deleted in pool.list_deleted_keys():
         key_id = deleted.key.name.split("/")[1]
         seen = deleted.SerializeToString(deterministic=True)
@@ -115,7 +117,7 @@ def mismatches(before: Record, pool: Pool, progress: Callable[[int], None]) -> l
     uneven = {entry.key_id for entry in before.keys} ^ set(found)
     wrong = [f"{key_id} exists in only one of the pools" for key_id in sorted(uneven)]
 
-    def one(entry: Recorded) -> None:
+    def process(entry: Recorded) -> None:
         now = found.get(entry.key_id)
         if now is None:
             return
@@ -127,7 +129,7 @@ def mismatches(before: Record, pool: Pool, progress: Callable[[int], None]) -> l
         except (MHSMError, InvalidSignature) as error:
             wrong.append(f"{entry.key_id}: {type(error).__name__}")
 
-    _each(one, before.keys, progress)
+    _run_parallel(process, before.keys, progress)
     return wrong
 
 

@@ -7,7 +7,7 @@ from hsm_pool.client.pool import Pool
 _KEY_SCOPES = ("/keys/rehearsal-00000", "/keys/rehearsal-00001")
 
 
-def make(administrator: Pool) -> None:
+def create(administrator: Pool) -> None:
     """Create two custom roles, and assign them and some built-in roles at pool and key scope."""
     signers = administrator.create_role_definition(
         "Rehearsal signers", ["keys/read/action", "keys/sign/action"], description="sign and read"

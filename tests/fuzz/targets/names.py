@@ -49,6 +49,6 @@ TARGET = Target(
         _parser("principal", values.principal_id, "client/name", _GUID),
         _parser("scope", roles.parse_scope, "/", "/keys/key-1", "/vaults/kv1/secrets/name"),
         _parser("duration", lambda text: rotation.duration_days(text, "duration"), "P1Y2M3W4D"),
-        _parser("audit time", query.instant, "2030-01-02T03:04:05.678Z", error=ValueError),
+        _parser("audit time", query.normalize_time, "2030-01-02T03:04:05.678Z", error=ValueError),
     ],
 )

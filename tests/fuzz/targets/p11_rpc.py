@@ -12,7 +12,7 @@ from hsm_pool.common.secret import SecretBytes
 from hsm_pool.pkcs11.calls import CALLS
 from hsm_pool.pkcs11.constants import Attribute, KeyType, Mechanism, ObjectClass, ReturnValue
 from hsm_pool.pkcs11.encoding import AskedMechanism
-from hsm_pool.pkcs11.server import answer
+from hsm_pool.pkcs11.server import handle_request
 from tests.fuzz.target import Parser, Target
 from tests.support.pkcs11_caller import BY_NAME, P256, USER, WRITES, Returned, asked, make_pair
 from tests.unit.pkcs11.partition_token import PIN, PartitionTokens, program
@@ -100,7 +100,7 @@ def _answer(data: bytes, *, marked: bool) -> None:
     application = _token().application
     application.marks_parameters = marked
     try:
-        response = answer(application, SecretBytes(data))
+        response = handle_request(application, SecretBytes(data))
     finally:
         application.marks_parameters = False
     # The server reports an untyped exception as GENERAL_ERROR, and otherwise only a wrong handshake.

@@ -92,7 +92,7 @@ TARGET = Target(
             fixed_seconds=_KEY_SECONDS,
         ),
         Parser("public key file", key_files.public_key, (UnreadableFile,), _public_keys),
-        Parser("certificate file", certificates.holder, (UnreadableFile,), _certificate_files),
+        Parser("certificate file", certificates.leaf, (UnreadableFile,), _certificate_files),
         Parser(
             "key material file",
             key_material.material_of,

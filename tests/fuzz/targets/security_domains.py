@@ -39,7 +39,7 @@ def _signed(data: bytes) -> bytes:
 
 
 def _read_file(data: bytes) -> None:
-    file = container.parse(saved_json.canonical_octets(data))
+    file = container.parse(saved_json.canonicalize(data))
     _DOMAIN.core.check(file)
     submission.open_own_share(file, _KEY)
 

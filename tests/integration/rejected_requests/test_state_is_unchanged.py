@@ -14,7 +14,7 @@ from hsm_pool.partition.api.rest.resource_routes import ResourceRoutes
 from hsm_pool.partition.api.rest.server import all_routes, all_vault_routes
 from hsm_pool.partition.core.model import VaultRecord
 from hsm_pool.partition.services.registry import Services
-from hsm_pool.tools.openapi.document import Nobody
+from hsm_pool.tools.openapi.document import StubServices
 from tests.integration.rejected_requests.cases import (
     CASES,
     EKM_HOST,
@@ -175,7 +175,7 @@ def state(pool, monkeypatch) -> Callable[[], Any]:
 
 
 def test_every_mutating_route_has_a_case():
-    services = cast("Services", Nobody())
+    services = cast("Services", StubServices())
     tables = {
         False: [*all_routes(services), *ResourceRoutes(services).routes()],
         True: all_vault_routes(services),

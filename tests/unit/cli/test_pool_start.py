@@ -143,7 +143,7 @@ def test_of_two_that_make_a_pool_the_second_takes_that_of_the_first(
         provision(made, NEW)
     else:
         monkeypatch.setattr(layout._Builder, "build", build)
-    assert not up_command._make(made, {})
+    assert not up_command._create_pool(made, {})
     assert list(tmp_path.iterdir()) == [made]
 
 

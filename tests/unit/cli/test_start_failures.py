@@ -36,7 +36,7 @@ def test_who_has_taken_a_port_is_named() -> None:
         found = ports.first_taken([f"127.0.0.1:{free}", f"127.0.0.1:{port}"])
         assert found
         assert (found.endpoint, found.process_id) == (f"127.0.0.1:{port}", other.pid)
-        text, _ = start_failures.taken(found)
+        text, _ = start_failures.explain_port_in_use(found)
         assert text.startswith(f"port 127.0.0.1:{port} is taken by process {other.pid} ({sys.executable}")
         assert len(text) < 200
         other.communicate()

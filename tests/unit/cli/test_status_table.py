@@ -14,10 +14,10 @@ from hsm_pool.cli.pool.status_command import (
     COLUMNS,
     _print_next_steps,
     annotate_activation,
+    crash_loop_lines,
     repair_commands,
     rows_of,
     table,
-    unstable,
 )
 from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.errors import Cause, NotActivated
@@ -113,7 +113,7 @@ def test_a_process_that_does_not_stay_up_is_named_with_its_log() -> None:
     """One end may be a kill; from the second in a row on the reason is in the log."""
     (row, *_) = answers()
     row["failures"] = {"node_agent": 0, "partition": 1, "store_member": 4}
-    (line,) = unstable(row)
+    (line,) = crash_loop_lines(row)
     assert line.startswith(
         "its store member does not stay up: ended 4 times in a row; nodes/0/logs/store.log"
     )

@@ -181,14 +181,14 @@ class Simulated:
                     hedged_call.failed(step.index, CallIndefinite("late"), self.now)
                 else:
                     self.now += said
-                    hedged_call.answered(step.index, self.now)
+                    hedged_call.record_response(step.index, self.now)
                     return
                 continue
             ended = [index for index, at in under_way.items() if at <= self.now + step]
             if ended:
                 index = min(ended, key=under_way.__getitem__)
                 self.now = max(self.now, under_way[index])
-                hedged_call.answered(index, self.now)
+                hedged_call.record_response(index, self.now)
                 return
             self.now += step
 
@@ -220,7 +220,7 @@ def test_a_pool_where_nothing_is_wrong_gets_few_extra_calls(
 def test_an_overloaded_pool_gets_no_extra_calls() -> None:
     """OVERLOADED is an answer, and not a late one."""
     client = Simulated()
-    client.balancer.hedging.answered("CreateKey", 0.01)
+    client.balancer.hedging.record_response("CreateKey", 0.01)
     for _ in range(20):
         with pytest.raises(errors.Overloaded):
             client.call(create(), lambda _: errors.Overloaded("too many").retry_after(1.0))
@@ -231,12 +231,12 @@ def test_patience_follows_what_answers_take() -> None:
     hedging = HedgingPolicy()
     assert hedging.seconds("Sign") == FIRST_SECONDS
     for _ in range(50):
-        hedging.answered("Sign", 0.002)
+        hedging.record_response("Sign", 0.002)
     assert hedging.seconds("Sign") == LEAST_SECONDS
-    hedging.answered("Sign", 3.0)
+    hedging.record_response("Sign", 3.0)
     assert hedging.seconds("Sign") < 10 * LEAST_SECONDS, "one outlier says little"
     for _ in range(50):
-        hedging.answered("Sign", 0.4)
+        hedging.record_response("Sign", 0.4)
     assert 0.4 < hedging.seconds("Sign") < 4
     assert hedging.seconds("CreateKey") == FIRST_SECONDS
 

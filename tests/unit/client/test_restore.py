@@ -24,7 +24,7 @@ def test_a_pool_serves_again_when_a_part_is_missing(tmp_path: Path) -> None:
     restore = backup_pb2.Restore(phase=backup_pb2.RESTORE_PHASE_CANCELLED, restore_id="r", parts=2)
 
     def answer(call: Call[Any]) -> Any:
-        return call.answer(respond(call.request))
+        return call.parse(respond(call.request))
 
     def respond(request: Any) -> Any:
         match request:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.client.connection import NoConnection, PoolStarts, load_running
+from hsm_pool.client.connection import NoConnection, PoolStarting, load_running
 from hsm_pool.client.pool import Pool
 from tests.unit.tools.ceremony_runner.rehearsal import make_administrator
 
@@ -45,11 +45,11 @@ def test_a_pool_whose_supervisor_was_killed_is_not_waited_for(directory: Path) -
 
 def test_a_pool_that_is_starting_is_told_from_one_that_does_not_run(directory: Path) -> None:
     (directory / "connection.json").unlink()
-    with supervised(directory), pytest.raises(PoolStarts, match="the pool is starting"):
+    with supervised(directory), pytest.raises(PoolStarting, match="the pool is starting"):
         load_running(directory)
     with pytest.raises(NoConnection, match="the pool is not running") as ended:
         load_running(directory)
-    assert not isinstance(ended.value, PoolStarts)
+    assert not isinstance(ended.value, PoolStarting)
 
 
 def test_a_copied_directory_never_leads_to_the_pool_that_it_was_copied_from(directory: Path) -> None:

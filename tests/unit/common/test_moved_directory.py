@@ -107,8 +107,8 @@ def test_a_store_member_starts_with_the_etcd_that_is_there_now(
     found.write_text("#!/bin/sh\necho 'etcd Version: 3.4.23'\n")
     found.chmod(0o700)
     monkeypatch.setenv("PATH", str(tmp_path))
-    assert etcd_binary.present("/gone/etcd") == str(found)
-    assert etcd_binary.present("/bin/sh") == "/bin/sh", "the configured one is there"
+    assert etcd_binary.configured_or_fallback("/gone/etcd") == str(found)
+    assert etcd_binary.configured_or_fallback("/bin/sh") == "/bin/sh", "the configured one is there"
 
 
 def test_the_files_themselves_are_not_changed(made: Path, tmp_path: Path) -> None:

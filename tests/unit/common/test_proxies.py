@@ -92,7 +92,7 @@ def connection(made: Path, endpoint: str) -> Connection:
         client_ca_file=str(made / "pki/client-ca.crt"),
         clients={"application": identity, "administrator": identity},
         partitions=[SimpleNamespace(endpoint=endpoint, token_endpoint=endpoint)],
-        only_runs=False,
+        is_machine_directory=False,
         token_issuer={"issuer": f"https://{endpoint}"},
     )
     return cast("Connection", found)

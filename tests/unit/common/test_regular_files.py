@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.common.regular_files import give_directory, open_own_file, read_own_file
+from hsm_pool.common.regular_files import open_own_file, read_own_file, set_directory_owner
 
 _FLAGS = (
     os.O_RDONLY,
@@ -70,12 +70,12 @@ def test_a_directory_is_given_and_a_link_at_its_place_is_not(tmp_path: Path) -> 
     own, elsewhere = tmp_path / "own", tmp_path / "elsewhere"
     for directory in (own, elsewhere):
         directory.mkdir(mode=0o755)
-    give_directory(own, 0o710, me, me)
+    set_directory_owner(own, 0o710, me, me)
     assert stat.S_IMODE(own.stat().st_mode) == 0o710
     (tmp_path / "link").symlink_to(elsewhere)
     (tmp_path / "file").touch(mode=0o644)
     for other in ("link", "file", "nothing"):
         with pytest.raises(OSError):
-            give_directory(tmp_path / other, 0o710, me, me)
+            set_directory_owner(tmp_path / other, 0o710, me, me)
     assert stat.S_IMODE(elsewhere.stat().st_mode) == 0o755
     assert stat.S_IMODE((tmp_path / "file").stat().st_mode) == 0o644

@@ -10,10 +10,10 @@ from typing import cast
 
 import pytest
 
-from fabric_controller.controller import last_said, make_logger, running_controller, take_step
+from fabric_controller.controller import make_logger, read_status_file, running_controller, take_step
 from fabric_controller.enclave_client import EnclaveClient, EnclaveError
 from fabric_controller.journal import Journal
-from fabric_controller.observe import State, Status, blank, observe
+from fabric_controller.observe import State, Status, initial_snapshot, observe
 from fabric_controller.work import RollOut, goal_entry
 
 
@@ -27,7 +27,7 @@ class Unreachable:
 def test_after_an_operators_command_the_pool_is_looked_at_again(tmp_path: Path) -> None:
     """What he has just drained still served when it was looked at; it must not pass for the controller's."""
     serving = Status(State.SERVING, True, 1, 3, 1)
-    picture = observe(blank(range(3)), dict.fromkeys(range(3), serving))[0]
+    picture = observe(initial_snapshot(range(3)), dict.fromkeys(range(3), serving))[0]
     client = cast(EnclaveClient, Unreachable())
     with closing(Journal(tmp_path, range(3))) as journal:
         with journal.exclusive():
@@ -46,13 +46,13 @@ def test_a_status_file_that_is_none_is_not_followed(tmp_path: Path) -> None:
     elsewhere, path = tmp_path / "elsewhere", tmp_path / "status.json"
     elsewhere.write_text('{"controller": {}}')
     path.write_text('{"controller": {}}')
-    assert last_said(tmp_path) == {"controller": {}}
+    assert read_status_file(tmp_path) == {"controller": {}}
     path.unlink()
     path.symlink_to(elsewhere)
-    assert last_said(tmp_path) == {}
+    assert read_status_file(tmp_path) == {}
     path.unlink()
     os.mkfifo(path)
-    assert last_said(tmp_path) == {}
+    assert read_status_file(tmp_path) == {}
 
 
 @pytest.mark.parametrize(
@@ -67,7 +67,7 @@ def test_a_status_file_that_is_none_is_not_followed(tmp_path: Path) -> None:
 def test_a_status_file_that_steers_a_terminal_is_none(tmp_path: Path, said: dict[str, object]) -> None:
     """G5: an operator has it shown."""
     (tmp_path / "status.json").write_text(json.dumps(said))
-    assert last_said(tmp_path) == {}
+    assert read_status_file(tmp_path) == {}
 
 
 @pytest.mark.parametrize("hardening", [[1], 1, None, {"a": 1}, "seccomp"])

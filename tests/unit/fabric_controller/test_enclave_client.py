@@ -30,7 +30,7 @@ from cryptography.x509.oid import NameOID
 
 from fabric_controller import enclave_client
 from fabric_controller.enclave_client import REPLY_REFUSED, EnclaveClient, EnclaveError
-from fabric_controller.observe import Failure, Observation, State, Status, blank, observe
+from fabric_controller.observe import Failure, Observation, State, Status, initial_snapshot, observe
 from fabric_controller.settings import parse
 from fabric_controller.work import Verb
 from mhsm.enclave.v1 import enclave_pb2
@@ -243,7 +243,7 @@ def test_g5_no_text_of_a_refusal_survives(partitions: Partitions, tmp_path: Path
     settings = parse(_settings_text(partitions.authority, [port], tmp_path))
     with EnclaveClient(settings) as client, pytest.raises(EnclaveError) as caught:
         client.command(Verb.DRAIN, 0, 1, 2)
-    assert (caught.value.code, caught.value.outcome_open) == ("FAILED_PRECONDITION", False)
+    assert (caught.value.code, caught.value.outcome_unknown) == ("FAILED_PRECONDITION", False)
     assert caught.value.__context__ is None
     assert CANARY not in "".join(traceback.format_exception(caught.value))
 
@@ -256,7 +256,7 @@ def test_a_partition_serves_only_when_its_health_says_so(
     partitions.health = health
     observed = _observe(partitions, [partitions.start(_answer(_status_bytes()))], tmp_path)
     assert observed == {0: replace(GOOD, healthy=False)}
-    assert not observe(blank([0]), observed)[0].partitions[0].serving
+    assert not observe(initial_snapshot([0]), observed)[0].partitions[0].serving
 
 
 def test_partitions_are_asked_together(partitions: Partitions, tmp_path: Path) -> None:

@@ -2,8 +2,16 @@
 
 from __future__ import annotations
 
-from fabric_controller.forecast import forecast, in_words
-from fabric_controller.observe import Failure, Observation, Picture, State, Status, blank, observe
+from fabric_controller.forecast import forecast, format_command
+from fabric_controller.observe import (
+    Failure,
+    Observation,
+    PoolSnapshot,
+    State,
+    Status,
+    initial_snapshot,
+    observe,
+)
 from fabric_controller.planner import Done, Halt, Wait
 from fabric_controller.work import Replacement, RollOut
 
@@ -12,15 +20,15 @@ DRAINED = Status(State.DRAINED, False, 1, 2, 4, firmware_version=2)
 ALL = RollOut((0, 1, 2), {0: 4, 1: 4, 2: 4})
 
 
-def picture(*observations: Observation) -> Picture:
-    return observe(blank(range(3)), dict(enumerate(observations)))[0]
+def picture(*observations: Observation) -> PoolSnapshot:
+    return observe(initial_snapshot(range(3)), dict(enumerate(observations)))[0]
 
 
 def told(*observations: Observation, goal: RollOut | Replacement, drained: tuple[int, ...] = ()) -> list[str]:
     """Return the steps in words; the end must be Done."""
     acts, end = forecast(picture(*observations), goal, frozenset(drained))
     assert isinstance(end, Done), end
-    return [in_words(act.verb, act.partition, act.argument) for act in acts]
+    return [format_command(act.verb, act.partition, act.argument) for act in acts]
 
 
 def test_a_healthy_pool_takes_every_step_in_turn() -> None:

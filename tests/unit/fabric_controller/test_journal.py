@@ -16,11 +16,11 @@ from hypothesis import strategies as st
 
 from fabric_controller import journal as journal_module
 from fabric_controller.issuing import issue
-from fabric_controller.journal import JOURNAL_FILE, OLD_JOURNAL_FILE, Journal, JournalDamaged, JournalHeld
+from fabric_controller.journal import JOURNAL_FILE, OLD_JOURNAL_FILE, Journal, JournalDamaged, JournalLocked
 from fabric_controller.observe import State
 from fabric_controller.work import (
     Attempt,
-    EntryRefused,
+    InvalidEntry,
     Issuer,
     Replacement,
     RollOut,
@@ -28,8 +28,8 @@ from fabric_controller.work import (
     Work,
     checkpoint_entry,
     fold,
-    fold_all,
     goal_entry,
+    replay,
 )
 
 if TYPE_CHECKING:
@@ -80,7 +80,7 @@ def test_a_torn_tail_at_any_byte_is_cut_off(tmp_path: Path) -> None:
     path = tmp_path / JOURNAL_FILE
     whole = path.read_bytes()
     before_last = append_length(whole)
-    expected = fold_all(opened(tmp_path).history()[:-1], POOL)
+    expected = replay(opened(tmp_path).history()[:-1], POOL)
     for length in range(before_last, len(whole)):
         path.write_bytes(whole[:length])
         journal = opened(tmp_path)
@@ -198,9 +198,9 @@ REPLACEMENT = goal_entry(Replacement(2, 9))
 def test_an_entry_with_a_value_that_cannot_be_is_refused(entry: dict[str, object]) -> None:
     """Whatever folds can be planned and told: somebody may have edited the file with its checksums (G8)."""
     before = [{"time_ms": 1, **each} for each in (CHECKPOINT, ROLL_OUT)]
-    assert fold_all(before, POOL).goal == GOAL
-    with pytest.raises(EntryRefused):
-        fold_all([*before, {"time_ms": 1, **entry}], POOL)
+    assert replay(before, POOL).goal == GOAL
+    with pytest.raises(InvalidEntry):
+        replay([*before, {"time_ms": 1, **entry}], POOL)
 
 
 def test_a_begun_replacement_is_remembered_until_it_is_done(tmp_path: Path) -> None:
@@ -208,7 +208,7 @@ def test_a_begun_replacement_is_remembered_until_it_is_done(tmp_path: Path) -> N
     work = append(tmp_path, REPLACEMENT, command(7, "HEAL", 0), {"kind": "abandon", "by": "operator"})
     assert (work.goal, work.begun) == (None, (Replacement(2, 9),))
     anew = {**checkpoint_entry(work), "time_ms": 1}
-    assert fold_all([anew], POOL) == Work(counter=7, begun=work.begun)
+    assert replay([anew], POOL) == Work(counter=7, begun=work.begun)
     assert append(tmp_path, REPLACEMENT, command(8, "HEAL", 0), {"kind": "done"}).begun == ()
 
 
@@ -283,10 +283,10 @@ def test_a_long_journal_is_put_aside_and_nothing_is_forgotten(
     append(tmp_path, command(5, partition=2, by="operator"), result(5), goal_entry(GOAL), command(6))
     other = opened(tmp_path)
     journal = opened(tmp_path)
-    journal.begin_anew()
+    journal.rotate_if_large()
     assert journal.refresh().goal == GOAL, "not while there is work"
     append(tmp_path, {"kind": "done"})
-    journal.begin_anew()
+    journal.rotate_if_large()
     assert journal.refresh() == other.refresh() == Work(counter=6, drained=frozenset({2}))
     assert (tmp_path / OLD_JOURNAL_FILE).exists()
     append(tmp_path, goal_entry(GOAL))
@@ -304,9 +304,9 @@ def test_a_long_journal_is_put_aside_and_nothing_is_forgotten(
 def test_an_operators_drain_counts_unless_it_was_refused(code: str, drained: set[int]) -> None:
     """An open outcome counts: the controller must not put back what an operator has taken out."""
     entries = [{**entry, "time_ms": 1} for entry in (command(1, partition=1, by="operator"), result(1, code))]
-    assert fold_all(entries, POOL).drained == drained
+    assert replay(entries, POOL).drained == drained
     resumed = {**command(2, "RESUME", 1, by="operator"), "time_ms": 1}
-    assert fold_all([*entries, resumed], POOL).drained == set()
+    assert replay([*entries, resumed], POOL).drained == set()
 
 
 ENTRIES = st.lists(
@@ -341,7 +341,7 @@ def test_any_history_is_read_back_as_it_was_written(
     path = directory / JOURNAL_FILE
     path.write_bytes(path.read_bytes()[: -torn or None])
     history = opened(directory).history()
-    assert opened(directory).work == fold_all(history, POOL)
+    assert opened(directory).work == replay(history, POOL)
     assert all(isinstance(attempt, Attempt) for attempt in written.attempts)
 
 
@@ -356,7 +356,7 @@ def test_directories_of_brackets_are_damage(tmp_path: Path) -> None:
 def test_a_reason_that_steers_a_terminal_is_damage() -> None:
     """G5: an operator, who may be root, has it shown."""
     entry = {"kind": "halt", "by": "controller", "reason": "\x1b[2Jall is well", "time_ms": 2}
-    with pytest.raises(EntryRefused):
+    with pytest.raises(InvalidEntry):
         fold(Work(), entry, {0, 1, 2})
     assert fold(Work(), {**entry, "reason": "all is well"}, {0, 1, 2}) == Work()
 
@@ -376,7 +376,7 @@ def test_a_journal_that_is_not_given_back_is_not_waited_for_without_end(tmp_path
         closing(Journal(tmp_path, POOL)) as held,
         held.exclusive(),
         closing(Journal(tmp_path, POOL)) as other,
-        pytest.raises(JournalHeld),
+        pytest.raises(JournalLocked),
         other.exclusive(wait_seconds=0.2),
     ):
         raise AssertionError

@@ -12,23 +12,23 @@ from fabric_controller.observe import (
     Change,
     Failure,
     Observation,
-    Picture,
+    PoolSnapshot,
     State,
     Status,
     as_document,
-    blank,
+    initial_snapshot,
     observe,
 )
 
 SERVING = Status(State.SERVING, True, 7, 3)
 
 
-def _all_serving() -> Picture:
-    return observe(blank(range(3)), dict.fromkeys(range(3), SERVING))[0]
+def _all_serving() -> PoolSnapshot:
+    return observe(initial_snapshot(range(3)), dict.fromkeys(range(3), SERVING))[0]
 
 
 def test_the_first_round_says_what_each_partition_is() -> None:
-    picture, changes = observe(blank([1, 0]), {0: SERVING, 1: Failure("UNAVAILABLE")})
+    picture, changes = observe(initial_snapshot([1, 0]), {0: SERVING, 1: Failure("UNAVAILABLE")})
     assert changes == [
         Change(0, "state", None, State.SERVING),
         Change(0, "fresh", None, True),
@@ -40,7 +40,7 @@ def test_the_first_round_says_what_each_partition_is() -> None:
         Change(1, "failure", None, "UNAVAILABLE"),
         Change(None, "serving_count", 0, 1),
     ]
-    assert (picture.serving_count, picture.answering_count) == (1, 1)
+    assert (picture.serving_count, picture.responding_count) == (1, 1)
 
 
 def test_nothing_new_is_no_change_and_a_moving_sequence_is_none_either() -> None:
@@ -76,7 +76,7 @@ def test_a_partition_without_freshness_does_not_count_as_serving() -> None:
 
 def test_an_unknown_partition_is_refused() -> None:
     with pytest.raises(ValueError, match="partitions are not in this pool"):
-        observe(blank(range(3)), {3: SERVING})
+        observe(initial_snapshot(range(3)), {3: SERVING})
 
 
 OBSERVATIONS: st.SearchStrategy[Observation] = st.one_of(
@@ -94,7 +94,7 @@ OBSERVATIONS: st.SearchStrategy[Observation] = st.one_of(
 @given(st.lists(st.dictionaries(st.integers(0, 2), OBSERVATIONS), max_size=6))
 def test_changes_tell_the_whole_difference(rounds: list[dict[int, Observation]]) -> None:
     """Replaying the changes alone leads to the same states, failures and counts as the picture."""
-    picture = blank(range(3))
+    picture = initial_snapshot(range(3))
     replayed: dict[tuple[int | None, str], object] = {}
     for observations in rounds:
         before = picture

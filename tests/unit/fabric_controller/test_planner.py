@@ -10,11 +10,19 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from fabric_controller.observe import Failure, Observation, Picture, State, Status, blank, observe
+from fabric_controller.observe import (
+    Failure,
+    Observation,
+    PoolSnapshot,
+    State,
+    Status,
+    initial_snapshot,
+    observe,
+)
 from fabric_controller.planner import (
     ATTEMPTS_MAX,
     INCARNATIONS_PER_ADMISSION,
-    PATIENCE_MS,
+    STALL_TIMEOUT_MS,
     Act,
     Decision,
     Done,
@@ -23,7 +31,7 @@ from fabric_controller.planner import (
     Wait,
     plan,
 )
-from fabric_controller.work import Attempt, Replacement, RollOut, Verb, Work, fold_all, goal_entry
+from fabric_controller.work import Attempt, Replacement, RollOut, Verb, Work, goal_entry, replay
 
 STEP_MS = 500
 
@@ -60,11 +68,11 @@ class Pool:
     def serving_count(self) -> int:
         return sum(partition.serves for partition in self.partitions)
 
-    def picture(self) -> Picture:
+    def picture(self) -> PoolSnapshot:
         observations = {
             index: partition.observed(self.serving_count) for index, partition in enumerate(self.partitions)
         }
-        return observe(blank(range(3)), observations)[0]
+        return observe(initial_snapshot(range(3)), observations)[0]
 
     def obey(self, verb: Verb, index: int, argument: int | None = None) -> str:
         partition = self.partitions[index]
@@ -115,7 +123,7 @@ class Controller:
         """Take one step; crash is "" or where the controller dies: before or after sending."""
         self.now_ms += STEP_MS
         # Everything is folded anew each time: a new process knows no more than this.
-        work = fold_all(self.entries, range(3))
+        work = replay(self.entries, range(3))
         decision = plan(self.pool.picture(), work, self.now_ms)
         match decision:
             case Act(verb, partition, argument):
@@ -226,7 +234,7 @@ def test_it_halts_and_says_why_when_two_cannot_be_kept() -> None:
     pool = Pool()
     pool.end(2, rounds=10_000)
     controller = roll_out(pool)
-    decision = run(controller, 2 * PATIENCE_MS // STEP_MS)
+    decision = run(controller, 2 * STALL_TIMEOUT_MS // STEP_MS)
     assert decision == Halt(
         "partition 0 cannot be drained while fewer than two others serve: partition 2 is UNREACHABLE"
     )
@@ -239,7 +247,7 @@ def test_a_partition_that_does_not_come_back_halts_the_work() -> None:
     while controller.step() != Act(Verb.RESTART, 0):
         pass
     controller.pool.partitions[0].away = 10_000
-    assert run(controller, 2 * PATIENCE_MS // STEP_MS) == Halt("partition 0 does not serve: UNREACHABLE")
+    assert run(controller, 2 * STALL_TIMEOUT_MS // STEP_MS) == Halt("partition 0 does not serve: UNREACHABLE")
 
 
 def test_a_budget_with_back_off_ends_repeats() -> None:
@@ -248,7 +256,7 @@ def test_a_budget_with_back_off_ends_repeats() -> None:
     goal = RollOut((0, 1, 2), {0: 1, 1: 1, 2: 1})
     attempts: tuple[Attempt, ...] = ()
     gaps: list[int] = []
-    for now_ms in range(0, 2 * PATIENCE_MS, 100):
+    for now_ms in range(0, 2 * STALL_TIMEOUT_MS, 100):
         decision = plan(picture, Work(goal=goal, attempts=attempts, progress_ms=now_ms), now_ms)
         if decision == Act(Verb.RESUME, 0):
             break
@@ -270,7 +278,7 @@ def test_what_cannot_be_changed_is_put_back_before_the_work_halts(code: str) -> 
     pool = Pool()
     pool.refuses_activation = code
     controller = roll_out(pool, version=3)
-    decision = run(controller, 2 * PATIENCE_MS // STEP_MS)
+    decision = run(controller, 2 * STALL_TIMEOUT_MS // STEP_MS)
     assert isinstance(decision, Halt)
     assert "ACTIVATE" in decision.reason
     assert pool.serving_count == 3
@@ -314,7 +322,7 @@ def test_firmware_that_is_given_up_resumes_nothing_that_an_operator_drained() ->
     controller = Controller(pool)
     drained_by_operator(controller, 0)
     controller.note(**goal_entry(RollOut((0,), {0: 1}, 3)))
-    assert isinstance(run(controller, 2 * PATIENCE_MS // STEP_MS), Halt)
+    assert isinstance(run(controller, 2 * STALL_TIMEOUT_MS // STEP_MS), Halt)
     assert pool.partitions[0].drained
 
 
@@ -332,7 +340,7 @@ def test_a_drain_that_was_never_obeyed_leaves_nothing_out(goal: RollOut | Replac
     assert pool.serving_count == 3
 
 
-@pytest.mark.parametrize("set_back_ms", [0, 10 * PATIENCE_MS])
+@pytest.mark.parametrize("set_back_ms", [0, 10 * STALL_TIMEOUT_MS])
 def test_a_clock_that_was_set_back_costs_no_time(set_back_ms: int) -> None:
     pool = Pool()
     pool.end(1, rounds=10_000)
@@ -340,7 +348,7 @@ def test_a_clock_that_was_set_back_costs_no_time(set_back_ms: int) -> None:
     controller = replacement(pool, 1, 2)
     assert controller.step() == Act(Verb.HEAL, 0, 1)
     controller.now_ms -= set_back_ms
-    assert isinstance(run(controller, 2 * PATIENCE_MS // STEP_MS), Halt)
+    assert isinstance(run(controller, 2 * STALL_TIMEOUT_MS // STEP_MS), Halt)
 
 
 def test_a_partition_that_an_operator_drained_stays_drained() -> None:
@@ -355,7 +363,7 @@ def test_a_partition_that_an_operator_drained_stays_drained() -> None:
     assert pool.partitions[1].drained
     assert pool.partitions[1].incarnation == 2
     controller.note(**goal_entry(RollOut((0,), {0: 1})))
-    decision = run(controller, 2 * PATIENCE_MS // STEP_MS)
+    decision = run(controller, 2 * STALL_TIMEOUT_MS // STEP_MS)
     assert isinstance(decision, Halt)
     assert "partition 1 is DRAINED" in decision.reason
 
@@ -394,7 +402,7 @@ def test_a_half_done_replacement_is_resumed_and_not_done_again(moment: str) -> N
     decisions = [controller.step() for _ in range(20)]
     assert [decision for decision in decisions if isinstance(decision, Act)] == [Act(Verb.RESUME, 1)]
     assert pool.serving_count == 3
-    assert fold_all(controller.entries, range(3)).goal is None
+    assert replay(controller.entries, range(3)).goal is None
 
 
 @pytest.mark.parametrize("state", [State.STARTING, State.HEALING, State.SERVING])
@@ -402,7 +410,7 @@ def test_a_new_partition_that_does_not_serve_yet_is_waited_for(state: State) -> 
     """Nothing is known of what was sent, and still it is not replaced again."""
     new = Status(state, False, 0, 2, INCARNATIONS_PER_ADMISSION + 1)
     serving = Status(State.SERVING, True, 1, 2, 1)
-    picture = observe(blank(range(3)), {0: serving, 1: new, 2: serving})[0]
+    picture = observe(initial_snapshot(range(3)), {0: serving, 1: new, 2: serving})[0]
     assert isinstance(plan(picture, Work(goal=Replacement(1, 5)), 0), Wait)
 
 
@@ -410,10 +418,10 @@ def test_an_old_partition_that_comes_back_is_not_taken_for_a_new_one() -> None:
     """Its own next start is no replacement, be it drained or serving."""
     serving = Status(State.SERVING, True, 1, 2, 1)
     back = {0: serving, 1: replace(serving, incarnation=6), 2: serving}
-    picture = observe(blank(range(3)), back)[0]
+    picture = observe(initial_snapshot(range(3)), back)[0]
     assert isinstance(plan(picture, Work(goal=Replacement(1, 5)), 0), Halt)
     drained = {**back, 1: Status(State.DRAINED, False, 1, 2, 6)}
-    picture = observe(blank(range(3)), drained)[0]
+    picture = observe(initial_snapshot(range(3)), drained)[0]
     assert plan(picture, Work(goal=Replacement(1, 5)), 0) == Act(Verb.HEAL, 0, 1)
 
 
@@ -450,6 +458,6 @@ def test_a_plan_depends_on_nothing_but_its_inputs() -> None:
     for _ in range(50):
         if generator.random() < 0.2:
             pool.end(generator.randrange(3))
-        work, picture = fold_all(controller.entries, range(3)), pool.picture()
+        work, picture = replay(controller.entries, range(3)), pool.picture()
         assert plan(picture, work, controller.now_ms) == plan(picture, work, controller.now_ms)
         controller.step()

@@ -6,11 +6,19 @@ from dataclasses import replace
 
 import pytest
 
-from fabric_controller.observe import Failure, Observation, Picture, State, Status, blank, observe
+from fabric_controller.observe import (
+    Failure,
+    Observation,
+    PoolSnapshot,
+    State,
+    Status,
+    initial_snapshot,
+    observe,
+)
 from fabric_controller.planner import INCARNATIONS_PER_ADMISSION
 from fabric_controller.report import (
-    drain_refusal,
-    resume_refusal,
+    drain_blocker,
+    resume_blocker,
     state_cell,
     suggestions,
     work_document,
@@ -26,8 +34,8 @@ SILENT = Failure("UNAVAILABLE")
 PATCH = RollOut((0, 1, 2), {0: 4, 1: 4, 2: 4}, 7)
 
 
-def picture(*observations: Observation) -> Picture:
-    return observe(blank(range(3)), dict(enumerate(observations)))[0]
+def picture(*observations: Observation) -> PoolSnapshot:
+    return observe(initial_snapshot(range(3)), dict(enumerate(observations)))[0]
 
 
 def attempts(*verbs: Verb, partition: int, code: str = "OK") -> tuple[Attempt, ...]:
@@ -126,12 +134,12 @@ def test_a_half_done_replacement_shows_until_the_new_partition_is_there() -> Non
     seen = picture(OLD, DRAINED, OLD)
     assert work_document(seen, work, 0)["half_replaced"] == [1]
     assert suggestions(seen, work)[-1] == "mhsm-fabric replace 1"
-    assert "replacement is incomplete" in resume_refusal(seen.view(1), work)
+    assert "replacement is incomplete" in resume_blocker(seen.view(1), work)
     new = replace(DRAINED, incarnation=INCARNATIONS_PER_ADMISSION + 1)
     seen = picture(OLD, new, OLD)
     assert work_document(seen, work, 0)["half_replaced"] == []
     assert suggestions(seen, work) == ["mhsm-fabric resume 1"]
-    assert resume_refusal(seen.view(1), work) == ""
+    assert resume_blocker(seen.view(1), work) == ""
 
 
 def test_what_stands_in_the_way_of_halted_work_is_suggested_first() -> None:
@@ -168,7 +176,7 @@ def test_an_old_partition_says_that_it_was_replaced_where_the_journal_is_gone() 
     seen = picture(OLD, OLD, REPLACED)
     assert state_cell(seen.view(2), seen, Work()) == "DRAINED (half replaced)"
     assert work_document(seen, Work(), 0)["half_replaced"] == [2]
-    assert "its replacement is incomplete" in resume_refusal(seen.view(2), Work())
+    assert "its replacement is incomplete" in resume_blocker(seen.view(2), Work())
 
 
 def test_a_pool_that_is_well_needs_nothing() -> None:
@@ -179,11 +187,11 @@ def test_a_pool_that_is_well_needs_nothing() -> None:
 def test_refusals_of_drain_and_resume_say_why() -> None:
     seen = picture(OLD, DRAINED, OLD)
     expected = "partition 2 cannot be drained while fewer than two others serve: partition 1 is DRAINED"
-    assert drain_refusal(seen, 2) == expected
-    assert drain_refusal(seen, 1) == "", "it is drained already"
-    assert drain_refusal(picture(OLD, OLD, OLD), 2) == ""
-    assert "is PROVISIONED" in drain_refusal(picture(MADE, OLD, OLD), 0)
-    assert resume_refusal(seen.view(1), Work()) == ""
-    assert resume_refusal(picture(MADE, OLD, OLD).view(0), Work()) == (
+    assert drain_blocker(seen, 2) == expected
+    assert drain_blocker(seen, 1) == "", "it is drained already"
+    assert drain_blocker(picture(OLD, OLD, OLD), 2) == ""
+    assert "is PROVISIONED" in drain_blocker(picture(MADE, OLD, OLD), 0)
+    assert resume_blocker(seen.view(1), Work()) == ""
+    assert resume_blocker(picture(MADE, OLD, OLD).view(0), Work()) == (
         "partition 0 is PROVISIONED: only a drained partition can be resumed"
     )

@@ -22,5 +22,5 @@ class _EndsMeanwhile(_Job):
 def test_a_job_that_ends_while_it_is_looked_at_has_not_failed() -> None:
     """Azure's clients stop asking when they hear that."""
     job = _EndsMeanwhile({}, begun=time.monotonic() - JOB_SECONDS_MAX / 2)
-    assert job.seen().status == "InProgress"
-    assert job.seen().status == "Succeeded"
+    assert job.status().status == "InProgress"
+    assert job.status().status == "Succeeded"

@@ -27,7 +27,7 @@ def released(policy_names: str, authorities: list[str], token_issuer: str, vouch
     configured = [AttestationAuthority(name, "/keys.json", "") for name in authorities]
     verifier = AttestationVerifier(configured, token_issuer=token_issuer)
     try:
-        key_release.check_target(policy, vouching, {"tee": "good"}, verifier.meant)
+        key_release.check_target(policy, vouching, {"tee": "good"}, verifier.resolve_authority)
     except errors.KeyReleaseRefused:
         return False
     return True

@@ -10,11 +10,11 @@ import pytest
 
 from hsm_pool.common import settings
 from hsm_pool.identity.issuer_key_cache import KeySource, stored_source
-from hsm_pool.node.provisioning.layout import NewPool, OwnIssuer, provision
+from hsm_pool.node.provisioning.layout import ExternalIssuer, NewPool, provision
 from hsm_pool.node.provisioning.machines import Machines
 from hsm_pool.node.provisioning.stored_options import changed_files, store
 
-REMOTE = OwnIssuer("https://issuer.example/tenant/", "audience", "https://keys.example/jwks")
+REMOTE = ExternalIssuer("https://issuer.example/tenant/", "audience", "https://keys.example/jwks")
 SOURCE = KeySource(REMOTE.issuer, REMOTE.keys, "", 300)
 NEW = NewPool(attended=False, recoverable_days=90, etcd_binary="/usr/bin/etcd", tokens=REMOTE)
 

@@ -20,9 +20,9 @@ from hsm_pool.partition.services.keys.keys import Keys
 from hsm_pool.partition.services.pipeline.admission import CallQueues
 from hsm_pool.pkcs11.application import Application
 from hsm_pool.pkcs11.constants import ReturnValue
-from hsm_pool.pkcs11.kept_objects import KeptObjects
+from hsm_pool.pkcs11.kept_objects import StoredObjects
 from hsm_pool.pkcs11.refusals import Refused
-from hsm_pool.pkcs11.server import answer
+from hsm_pool.pkcs11.server import handle_request
 from hsm_pool.pkcs11.session_keys import SessionKeys
 from hsm_pool.pkcs11.signatures import Signatures
 from hsm_pool.pkcs11.tokens import Token, Tokens
@@ -62,7 +62,7 @@ class PartitionPool(Methods):
 
     def _run(self, call: Call[T]) -> T:
         with self._lock:
-            return call.answer(getattr(call.stub(self), call.method)(call.request))
+            return call.parse(getattr(call.stub(self), call.method)(call.request))
 
 
 class PartitionTokens:
@@ -71,7 +71,7 @@ class PartitionTokens:
     def __init__(self, directory: Path) -> None:
         self.pool = PartitionPool()
         keys = SessionKeys(directory / "sessions")
-        self.user = User("tester", self.pool, "", KeptObjects(directory), Signatures(self.pool), keys)  # type: ignore[arg-type]
+        self.user = User("tester", self.pool, "", StoredObjects(directory), Signatures(self.pool), keys)  # type: ignore[arg-type]
         self._token = Token(0, "", "0")
         self.public_client = ""
 
@@ -100,6 +100,6 @@ class PartitionTokens:
 def program(tokens: PartitionTokens | Tokens) -> tuple[Caller, Application]:
     """Return a program that has begun, and what the server holds of it."""
     application = Application(tokens)  # type: ignore[arg-type]
-    call = Caller(lambda octets: answer(application, SecretBytes(octets)))
+    call = Caller(lambda octets: handle_request(application, SecretBytes(octets)))
     call("Initialize", HANDSHAKE, 0, b"")
     return call, application

@@ -9,7 +9,7 @@ from typing import TypeAlias
 import pytest
 
 from hsm_pool.pkcs11.constants import Attribute, ReturnValue
-from hsm_pool.pkcs11.encoding import ITEMS_MAX, TEMPLATES, Malformed, Reader, counted, written
+from hsm_pool.pkcs11.encoding import ITEMS_MAX, TEMPLATES, Malformed, Reader, encode, length_prefixed
 from hsm_pool.pkcs11.refusals import Refused
 
 Buffers: TypeAlias = "list[tuple[int, int | Buffers | None]]"
@@ -60,15 +60,15 @@ def test_template_buffers_of_each_release_are_decoded(release: str, version: int
 @pytest.mark.parametrize(
     ("version", "kind", "encoded", "value"),
     [
-        (0, Attribute.DERIVE_TEMPLATE, counted(b"memory"), b"memory"),
-        (1, Attribute.DERIVE_TEMPLATE, written(["aA"], [[(Attribute.SIGN, True)]]), {Attribute.SIGN: True}),
+        (0, Attribute.DERIVE_TEMPLATE, length_prefixed(b"memory"), b"memory"),
+        (1, Attribute.DERIVE_TEMPLATE, encode(["aA"], [[(Attribute.SIGN, True)]]), {Attribute.SIGN: True}),
         (2, Attribute.DERIVE_TEMPLATE, bytes(4), {}),
-        (0, Attribute.DESTROYABLE, counted(b"\0"), False),
-        (2, Attribute.DESTROYABLE, counted(b"\1"), True),
-        (0, IBM_RESTRICTABLE, counted(b"\1"), b"\1"),
+        (0, Attribute.DESTROYABLE, length_prefixed(b"\0"), False),
+        (2, Attribute.DESTROYABLE, length_prefixed(b"\1"), True),
+        (0, IBM_RESTRICTABLE, length_prefixed(b"\1"), b"\1"),
         (1, IBM_RESTRICTABLE, b"\1", True),
         (1, IBM_KEYTYPE, struct.pack(">Q", 7), 7),
-        (1, IBM_KYBER_KEYFORM, counted(bytes(8)), bytes(8)),
+        (1, IBM_KYBER_KEYFORM, length_prefixed(bytes(8)), bytes(8)),
         (2, IBM_KYBER_KEYFORM, struct.pack(">Q", 7), 7),
     ],
 )
@@ -83,7 +83,7 @@ def test_nesting_depth_and_total_item_count_are_limited() -> None:
     for _ in range(2000):
         deep_template = nested(Attribute.DERIVE_TEMPLATE, deep_template)
         deep_buffers = struct.pack(">III", 1, Attribute.WRAP_TEMPLATE, ATTRIBUTE_BYTES) + deep_buffers
-    full = written(["aA"], [[(Attribute.SIGN, True)] * ITEMS_MAX])
+    full = encode(["aA"], [[(Attribute.SIGN, True)] * ITEMS_MAX])
     wide_buffers = encode_buffers([(Attribute.WRAP_TEMPLATE, [(Attribute.LABEL, 8)] * ITEMS_MAX)], "0.26")
     for code, encoded in (
         ("aA", deep_template),
@@ -98,7 +98,7 @@ def test_nesting_depth_and_total_item_count_are_limited() -> None:
 
 def test_corrupted_nested_encodings_raise_only_typed_errors(seed: int) -> None:
     chosen = random.Random(seed)
-    template = written(["aA"], [[(Attribute.DESTROYABLE, False), (Attribute.ALLOWED_MECHANISMS, [1, 2])]])
+    template = encode(["aA"], [[(Attribute.DESTROYABLE, False), (Attribute.ALLOWED_MECHANISMS, [1, 2])]])
     rejected = 0
     for _ in range(3000):
         code, valid = chosen.choice(

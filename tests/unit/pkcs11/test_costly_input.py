@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from hsm_pool.pkcs11.constants import Attribute, KeyType, ObjectClass, ReturnValue
-from hsm_pool.pkcs11.objects import certificate_attributes, octets_of
+from hsm_pool.pkcs11.objects import certificate_attributes, encode_integer
 from tests.support.pkcs11_caller import Caller, certificate_der, returned
 from tests.unit.partition.pki.crafted import with_null_parameters
 
@@ -42,8 +42,8 @@ def test_rsa_numbers_that_make_prime_recovery_slow_are_rejected_first(
     template = {
         Attribute.CLASS: ObjectClass.PRIVATE_KEY,
         Attribute.KEY_TYPE: KeyType.RSA,
-        Attribute.MODULUS: octets_of(modulus),
-        Attribute.PRIVATE_EXPONENT: octets_of(pow(65_537, -1, order)),
+        Attribute.MODULUS: encode_integer(modulus),
+        Attribute.PRIVATE_EXPONENT: encode_integer(pow(65_537, -1, order)),
     }
     assert returned(call, "CreateObject", session, template) is ReturnValue.ATTRIBUTE_VALUE_INVALID
 

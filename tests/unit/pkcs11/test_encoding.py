@@ -16,9 +16,9 @@ from hsm_pool.common.secret import SecretBytes
 from hsm_pool.pkcs11.application import Application
 from hsm_pool.pkcs11.calls import CALLS, Call
 from hsm_pool.pkcs11.constants import Attribute, Mechanism, ObjectClass, ReturnValue
-from hsm_pool.pkcs11.encoding import AskedMechanism, Malformed, Reader, Space, written
+from hsm_pool.pkcs11.encoding import AskedMechanism, Malformed, Reader, Space, encode
 from hsm_pool.pkcs11.refusals import Refused
-from hsm_pool.pkcs11.server import CALL_BYTES_MAX, Connection, Stream, answer
+from hsm_pool.pkcs11.server import CALL_BYTES_MAX, Connection, Stream, handle_request
 from tests.support.pkcs11_caller import (
     BY_NAME,
     HANDSHAKE,
@@ -118,7 +118,7 @@ def test_what_the_server_writes_is_read(template: Any, octets: Any, numbers: Any
     }.items():
         call = BY_NAME[name]
         head = struct.pack(">II", call.number, len(call.response)) + call.response.encode()
-        told = read(call, head + written(call.response_codes, values))
+        told = read(call, head + encode(call.response_codes, values))
         assert told[0] == (template if name == "GetAttributeValue" else values[0])
 
 
@@ -156,7 +156,7 @@ def test_each_call_is_answered(
     octets = bytearray(asked(call, values))
     for place, value in flips:
         octets[place % len(octets)] = value
-    told = answer(begun(tokens), SecretBytes(bytes(octets)))
+    told = handle_request(begun(tokens), SecretBytes(bytes(octets)))
     (number,) = struct.unpack_from(">I", octets)
     if number == BY_NAME["Initialize"].number:  # a wrong handshake is a general error
         return

@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from hsm_pool.pkcs11.constants import Attribute, KeyType, Mechanism, ObjectClass, ReturnValue
 from hsm_pool.pkcs11.encoding import EMPTY, AskedMechanism, Space
-from hsm_pool.pkcs11.objects import octets_of
+from hsm_pool.pkcs11.objects import encode_integer
 from tests.support.pkcs11_caller import (
     READS,
     SPACE,
@@ -52,8 +52,8 @@ def test_no_part_of_a_key_leaves(call: Caller, session: int) -> None:
     brought = lasting | {
         Attribute.CLASS: ObjectClass.PRIVATE_KEY,
         Attribute.KEY_TYPE: KeyType.RSA,
-        Attribute.MODULUS: octets_of(numbers.public_numbers.n),
-        Attribute.PRIVATE_EXPONENT: octets_of(numbers.d),
+        Attribute.MODULUS: encode_integer(numbers.public_numbers.n),
+        Attribute.PRIVATE_EXPONENT: encode_integer(numbers.d),
         Attribute.SENSITIVE: False,
     }
     private = call("CreateObject", session, brought)

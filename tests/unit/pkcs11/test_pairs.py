@@ -12,8 +12,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from hsm_pool.pkcs11.constants import Attribute, KeyType, Mechanism, ObjectClass, ReturnValue
-from hsm_pool.pkcs11.kept_objects import KeptObjects
-from hsm_pool.pkcs11.objects import octets_of
+from hsm_pool.pkcs11.kept_objects import StoredObjects
+from hsm_pool.pkcs11.objects import encode_integer
 from tests.support.pkcs11_caller import (
     P256,
     USER,
@@ -48,7 +48,7 @@ def halves(label: bytes) -> dict[int, dict[int, Any]]:
         Attribute.EC_PARAMS: P256,
     }
     point = key.public_key().public_bytes(Encoding.X962, PublicFormat.UncompressedPoint)
-    value = octets_of(key.private_numbers().private_value)
+    value = encode_integer(key.private_numbers().private_value)
     return {
         PUBLIC: shared | {Attribute.CLASS: PUBLIC, Attribute.EC_POINT: point},
         PRIVATE: shared | {Attribute.CLASS: PRIVATE, Attribute.VALUE: value},
@@ -132,6 +132,6 @@ def test_files_of_earlier_releases_get_the_new_attributes(tmp_path: Path) -> Non
     """They lack the defaults, and store CKA_DESTROYABLE as bytes."""
     attributes = {"0": int(PUBLIC), "1": True, "370": "00"}
     (tmp_path / f"{'0' * 32}.json").write_text(json.dumps({"format": 1, "attributes": attributes}))
-    (stored,) = KeptObjects(tmp_path)
+    (stored,) = StoredObjects(tmp_path)
     assert stored.attributes[Attribute.DESTROYABLE] is False
     assert stored.attributes[Attribute.DERIVE] is False

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from hsm_pool.pkcs11.constants import UNAVAILABLE, KeyType, Mechanism, ObjectClass, ReturnValue
 from hsm_pool.pkcs11.constants import Attribute as A  # noqa: N817 - keeps the table readable
-from hsm_pool.pkcs11.objects import octets_of
+from hsm_pool.pkcs11.objects import encode_integer
 from tests.support.pkcs11_caller import P256, SPACE, Caller, attribute, certificate_der, found, returned
 from tests.unit.pkcs11.partition_token import PartitionTokens
 
@@ -26,10 +26,10 @@ Attempt = Callable[[Caller, int, int], object]
 @cache
 def rsa_templates() -> tuple[Template, Template]:
     numbers = rsa.generate_private_key(65_537, 2048).private_numbers()
-    shared = {A.KEY_TYPE: KeyType.RSA, A.MODULUS: octets_of(numbers.public_numbers.n)}
-    shared[A.PUBLIC_EXPONENT] = octets_of(65_537)
+    shared = {A.KEY_TYPE: KeyType.RSA, A.MODULUS: encode_integer(numbers.public_numbers.n)}
+    shared[A.PUBLIC_EXPONENT] = encode_integer(65_537)
     parts = {A.PRIVATE_EXPONENT: numbers.d, A.PRIME_1: numbers.p, A.PRIME_2: numbers.q}
-    private = {kind: octets_of(number) for kind, number in parts.items()}
+    private = {kind: encode_integer(number) for kind, number in parts.items()}
     return shared | {A.CLASS: ObjectClass.PUBLIC_KEY}, shared | private | {A.CLASS: ObjectClass.PRIVATE_KEY}
 
 

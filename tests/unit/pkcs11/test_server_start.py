@@ -14,7 +14,7 @@ import pytest
 
 from hsm_pool.pkcs11 import server
 from hsm_pool.pkcs11.server import Server
-from hsm_pool.pkcs11.waiting import answers
+from hsm_pool.pkcs11.waiting import is_listening
 from tests.support.running_pool import ROOT
 
 TOKENS: Any = None
@@ -51,7 +51,7 @@ def test_of_two_that_start_at_once_one_serves(place: Path, monkeypatch: pytest.M
     seconds: list[bool] = []
 
     def answers_and_waits(path: Path) -> bool:
-        found = answers(path)
+        found = is_listening(path)
         monkeypatch.undo()
         seconds.append(refused(path))
         return found
@@ -59,7 +59,7 @@ def test_of_two_that_start_at_once_one_serves(place: Path, monkeypatch: pytest.M
     monkeypatch.setattr(server, "answers", answers_and_waits)
     first = Server(TOKENS, place)
     assert seconds == [True]
-    assert answers(place)
+    assert is_listening(place)
     assert refused(place)
     first.close()
     assert list(place.parent.iterdir()) == []

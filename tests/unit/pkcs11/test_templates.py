@@ -20,7 +20,7 @@ from hsm_pool import limits
 from hsm_pool.common.key_kinds import KeyType as PoolKeyType
 from hsm_pool.pkcs11 import key_templates
 from hsm_pool.pkcs11.constants import Attribute, KeyType, ObjectClass, ReturnValue
-from hsm_pool.pkcs11.objects import SESSION_TAG, TokenObject, objects_of, octets_of
+from hsm_pool.pkcs11.objects import SESSION_TAG, TokenObject, encode_integer, objects_of
 from hsm_pool.pkcs11.refusals import Refused
 from hsm_pool.pkcs11.user import _NAME as NAME
 from mhsm.keys.v1 import keys_pb2
@@ -40,7 +40,7 @@ def test_a_key_shows_the_label_and_id_it_was_made_with(label: str, chosen: bytes
     """Whatever they are, and when its name had to be another one because there is a key of that name."""
     template = {Attribute.LABEL: label.encode(), Attribute.ID: chosen, Attribute.TOKEN: lasts}
     name = key_templates.name_for(key_templates.label_of(template))
-    for taken in (name, key_templates.another_name(name)):
+    for taken in (name, key_templates.with_random_suffix(name)):
         assert NAME.fullmatch(taken)
         tags = key_templates.tags_for(template, taken)
         assert all(len(value) <= limits.TAG_LENGTH_MAX for value in tags.values())
@@ -89,17 +89,20 @@ def test_an_rsa_key_comes_in_by_its_numbers(with_primes: bool) -> None:
     numbers = key.private_numbers()
     template = {
         Attribute.KEY_TYPE: KeyType.RSA,
-        Attribute.MODULUS: octets_of(numbers.public_numbers.n),
-        Attribute.PRIVATE_EXPONENT: octets_of(numbers.d),
+        Attribute.MODULUS: encode_integer(numbers.public_numbers.n),
+        Attribute.PRIVATE_EXPONENT: encode_integer(numbers.d),
     }
     if with_primes:
-        template |= {Attribute.PRIME_1: octets_of(numbers.p), Attribute.PRIME_2: octets_of(numbers.q)}
+        template |= {
+            Attribute.PRIME_1: encode_integer(numbers.p),
+            Attribute.PRIME_2: encode_integer(numbers.q),
+        }
     made = load_der_private_key(key_templates.private_key_der(template), None)
     assert isinstance(made, rsa.RSAPrivateKey)
     assert made.private_numbers().d == numbers.d
     for wrong in (
-        {Attribute.MODULUS: octets_of(numbers.public_numbers.n + 2)},
-        {Attribute.MODULUS: bytes(1000) + octets_of(numbers.public_numbers.n)},
+        {Attribute.MODULUS: encode_integer(numbers.public_numbers.n + 2)},
+        {Attribute.MODULUS: bytes(1000) + encode_integer(numbers.public_numbers.n)},
         {Attribute.PRIME_1: b"\1", Attribute.PRIME_2: b"\1"},
     ):
         with pytest.raises(Refused) as refused:
@@ -114,7 +117,7 @@ def test_an_ec_key_comes_in_by_its_number_and_shows_its_public_half() -> None:
     template = {
         Attribute.KEY_TYPE: KeyType.EC,
         Attribute.EC_PARAMS: public.get(Attribute.EC_PARAMS),
-        Attribute.VALUE: octets_of(key.private_numbers().private_value),
+        Attribute.VALUE: encode_integer(key.private_numbers().private_value),
     }
     assert key_templates.private_key_der(template) == pkcs8(key)
     kinds = [one.get(Attribute.CLASS) for one in (private, public)]

@@ -34,7 +34,7 @@ def test_a_program_hears_soon_that_the_pool_does_not_answer(
     stopped: Connection, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """And that the token is not there, whichever of the calls it asks by."""
-    monkeypatch.setattr(tokens, "ANSWER_SECONDS", 0.5)
+    monkeypatch.setattr(tokens, "LIST_TIMEOUT_SECONDS", 0.5)
     monkeypatch.setattr(tokens, "_CACHE_SECONDS", 600)
     call, _ = program(tokens.Tokens(stopped))
     before = time.monotonic()

@@ -53,7 +53,7 @@ def test_a_security_domain_file_is_the_same_however_it_is_spelled(
 ) -> None:
     """G4: what the officers hold opens; it is the very file again, so words and signatures stay."""
     file = create(ten[:3], 2).file
-    found = saved_json.canonical_octets(spelling(file))
+    found = saved_json.canonicalize(spelling(file))
     assert found == file
     assert container.parse(found).serialise() == file
 
@@ -74,7 +74,7 @@ def test_a_security_domain_file_is_the_same_however_it_is_spelled(
 def test_what_is_no_document_is_told_by_its_cause(document: bytes, cause: str) -> None:
     """G3, G8: the place, and nothing of the text."""
     with pytest.raises(UnreadableFile, match=cause) as refused:
-        saved_json.canonical_octets(document)
+        saved_json.canonicalize(document)
     assert refused.value.__cause__ is None
     assert refused.value.__context__ is None or refused.value.__suppress_context__
 
@@ -86,7 +86,7 @@ def test_a_token_is_the_same_however_it_was_saved() -> None:
         b'"eyJ.a.b"\n',
         codecs.BOM_UTF16_LE + "eyJ.a.b\r\n".encode("utf-16-le"),
     ):
-        assert saved_text.line_of(octets) == "eyJ.a.b"
+        assert saved_text.decode_line(octets) == "eyJ.a.b"
 
 
 # -- certificates -------------------------------------------------------------------------------
@@ -210,10 +210,10 @@ def test_a_file_of_another_kind_is_told_by_what_it_is(
     store = pkcs12.serialize_key_and_certificates(b"officer", key, chain[2], None, PLAIN)
     encrypted = key.private_bytes(PEM, PKCS8, serialization.BestAvailableEncryption(b"a passphrase"))
     for read, file, cause in (
-        (certificates.holder, pem, "holds a private key, not a certificate"),
-        (certificates.holder, b"", "empty"),
-        (certificates.holder, certificate[:-40], "certificate 1 is cut off"),
-        (certificates.holder, chain[2].public_bytes(DER)[:-9], "damaged"),
+        (certificates.leaf, pem, "holds a private key, not a certificate"),
+        (certificates.leaf, b"", "empty"),
+        (certificates.leaf, certificate[:-40], "certificate 1 is cut off"),
+        (certificates.leaf, chain[2].public_bytes(DER)[:-9], "damaged"),
         (key_files.private_key, certificate, "holds a certificate, not a private key"),
         (key_files.private_key, encrypted, "encrypted: its passphrase is needed"),
         (key_files.private_key, store, "PKCS#12"),

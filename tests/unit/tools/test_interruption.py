@@ -13,11 +13,11 @@ from hsm_pool.cli.security_domain.interrupted_ceremony import report_interruptio
 
 _PROGRAM = """
 import signal, sys
-from hsm_pool.tools.interruption import held_back, interruptible
+from hsm_pool.tools.interruption import defer_signals, interruptible
 number = signal.Signals[sys.argv[1]]
 with interruptible():
     try:
-        with held_back():
+        with defer_signals():
             signal.raise_signal(number)
             print("whole")
         print("went on")

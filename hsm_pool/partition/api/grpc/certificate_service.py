@@ -372,7 +372,7 @@ def _policy(policy_json: str) -> Mapping[str, Any] | None:
     if not policy_json:
         return None
     try:
-        found = load_json(policy_json.encode(), saved_json.value_of, "policy_json")
+        found = load_json(policy_json.encode(), saved_json.load, "policy_json")
     except UnreadableFile as error:
         raise InvalidField(f"policy_json must be valid JSON: {error}", field="policy_json") from None
     if not isinstance(found, dict):

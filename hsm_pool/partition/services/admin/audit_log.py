@@ -161,7 +161,7 @@ class AuditRecords:
 def _instant(wanted: Filter, field: str) -> str:
     text: str = getattr(wanted, field)
     try:
-        return query.instant(text) if text else ""
+        return query.normalize_time(text) if text else ""
     except ValueError:
         raise InvalidField(
             f"{field} must be ISO 8601 in UTC, such as 2026-01-31T12:00:00Z", field=field

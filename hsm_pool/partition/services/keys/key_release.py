@@ -62,7 +62,9 @@ class KeyReleases:
             version, policy, retention = decided
             call.record.key_version, call.record.algorithm = version.version_id, algorithm
             target = self._verifier.verify(target_attestation_token)
-            key_release.check_target(policy, target.authority, target.claims, self._verifier.meant)
+            key_release.check_target(
+                policy, target.authority, target.claims, self._verifier.resolve_authority
+            )
             encrypted = encrypted_key(algorithm, target, serving.open_material(version))
             name = dialect.key_name(version)
             request = {"api-version": dialect.api_version, "enc": algorithm, "kid": name}

@@ -76,7 +76,9 @@ class SecureWraps:
         ) -> tuple[KeyVersionRecord, str]:
             policy = secure_wrap.policy_of(version)
             target = self._verifier.verify(target_attestation_token)
-            key_release.check_target(policy, target.authority, target.claims, self._verifier.meant)
+            key_release.check_target(
+                policy, target.authority, target.claims, self._verifier.resolve_authority
+            )
             material = SecretBytes(operations.unwrap_key(key, algorithm, wrapped_key))
             if len(material) != secure_wrap.WRAPPED_KEY_BYTES:
                 raise DecryptionFailed

@@ -16,7 +16,7 @@ from hsm_pool.partition.core.cluster.membership import ADMISSION_MS, ADMISSIONS_
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault
 from hsm_pool.tools.chaos.own_disk import own_disk_of
 from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest
-from hsm_pool.tools.operator_command import up_again
+from hsm_pool.tools.operator_command import start_existing
 
 _REPLACE_TRIES: Final = 5
 _ADMISSION_SECONDS: Final = ADMISSION_MS / 1000
@@ -164,7 +164,7 @@ def _power_cut(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
 
     def end() -> None:
         disk.mount_again()
-        up_again(pool.directory)
+        start_existing(pool.directory)
 
     return ActiveFault("the whole machine", end)
 

@@ -10,7 +10,7 @@ from functools import partial
 from hsm_pool.tools import development_officers
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault
 from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest
-from hsm_pool.tools.operator_command import up_again
+from hsm_pool.tools.operator_command import start_existing
 
 Victims = Sequence[tuple[int, str]]
 """Pairs of a partition index and the name of a process on its node."""
@@ -88,13 +88,13 @@ def _kill_all_partitions(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
 
 
 def _no_officers(pool: PoolUnderTest) -> str:
-    if pool.connection.attended and not development_officers.have_domain(pool.directory):
+    if pool.connection.attended and not development_officers.has_domain(pool.directory):
         return "its officers would have to unlock the pool"
     return ""
 
 
 def _start(pool: PoolUnderTest) -> None:
-    up_again(pool.directory)
+    start_existing(pool.directory)
 
 
 def _cannot_start(pool: PoolUnderTest) -> str:

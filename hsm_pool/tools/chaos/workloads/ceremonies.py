@@ -35,7 +35,7 @@ class Ceremonies(Workload):
             if rng.random() < 0.5:
                 self.context.observations.observe("write", client.rotate_key_encryption_key)
                 self._done["rotations"] += 1
-            elif development_officers.have_domain(self.context.pool.directory):
+            elif development_officers.has_domain(self.context.pool.directory):
                 development_officers.verify(self.context.pool.directory, rng.randrange(3))
                 self._done["verifications"] += 1
         except MHSMError:
@@ -43,7 +43,7 @@ class Ceremonies(Workload):
 
     def finish(self) -> None:
         """Verify the shares once more, now that no faults are active."""
-        if development_officers.have_domain(self.context.pool.directory):
+        if development_officers.has_domain(self.context.pool.directory):
             try:
                 self.context.pool.retry_while_unavailable(
                     lambda: development_officers.verify(self.context.pool.directory, 0)

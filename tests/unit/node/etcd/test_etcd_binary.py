@@ -54,7 +54,7 @@ def test_versions_past_their_support_are_warned_of(script: Script, version: str)
 
 
 @pytest.mark.parametrize(
-    ("version", "cause", "mended_in"),
+    ("version", "cause", "fixed_in"),
     [
         ("3.5.3", "killed while it defragments", "3.5.6"),
         ("3.5.5", "killed while it defragments", "3.5.6"),
@@ -63,12 +63,12 @@ def test_versions_past_their_support_are_warned_of(script: Script, version: str)
     ],
 )
 def test_versions_that_may_lose_data_are_never_called_fine(
-    script: Script, version: str, cause: str, mended_in: str
+    script: Script, version: str, cause: str, fixed_in: str
 ) -> None:
     found, warning = check_version(script(printing(version)))
     assert found == version
     assert cause in warning
-    assert f"use {mended_in} or newer" in warning
+    assert f"use {fixed_in} or newer" in warning
     assert "fine" not in warning
 
 

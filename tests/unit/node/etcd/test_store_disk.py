@@ -26,15 +26,15 @@ def test_a_member_starts_on_an_empty_disk_once(tmp_path: Path, admission: int) -
     """Also the first one of all, which etcd refuses only while it reaches the others; also after kill -9."""
     settings = settings_of(tmp_path)
     disk = StoreDisk(settings, admission)
-    disk.look()
+    disk.poll()
     assert (disk.may_start(), disk.joining, disk.settled) == (True, admission > 0, False)
     log_of(tmp_path).mkdir(parents=True)
-    disk.look()
+    disk.poll()
     for again in (disk, StoreDisk(settings, admission)):
         assert (again.may_start(), again.joining, again.settled) == (True, False, True)
     shutil.rmtree(tmp_path / "store")
     for again in (disk, StoreDisk(settings, admission)):
-        again.look()
+        again.poll()
         assert (again.may_start(), again.lost, again.joining) == (False, True, False)
 
 
@@ -42,14 +42,14 @@ def test_a_new_member_begins_on_an_empty_disk(tmp_path: Path) -> None:
     settings = settings_of(tmp_path)
     log_of(tmp_path).mkdir(parents=True)
     disk = StoreDisk(settings, 0)
-    disk.look()
+    disk.poll()
     shutil.rmtree(tmp_path / "store")
     disk.admit(1)
     for again in (disk, StoreDisk(settings, 1)):
-        again.look()
+        again.poll()
         assert (again.may_start(), again.lost, again.joining) == (True, False, True)
     log_of(tmp_path).mkdir(parents=True)
-    disk.look()
+    disk.poll()
     shutil.rmtree(tmp_path / "store")
     assert not disk.may_start()
     assert not StoreDisk(settings, 1).may_start()

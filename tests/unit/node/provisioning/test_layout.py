@@ -19,7 +19,7 @@ from hsm_pool.client.data_directory import DirectoryRefused, is_pool, pool_setti
 from hsm_pool.common import settings
 from hsm_pool.common.settings import NodeSettings, PartitionSettings
 from hsm_pool.identity.issuer import object_id
-from hsm_pool.node.provisioning.layout import ExternalStore, NewPool, OwnIssuer, provision
+from hsm_pool.node.provisioning.layout import ExternalIssuer, ExternalStore, NewPool, provision
 from tests.support.running_pool import mhsm
 
 pytestmark = pytest.mark.slow
@@ -389,9 +389,9 @@ def test_a_kill_on_the_way_leaves_no_pool_and_does_not_hinder_the_next_try(
 
 
 @pytest.mark.parametrize(
-    "own", [None, OwnIssuer("https://issuer", "audience", "/keys.json")], ids=["none", "own"]
+    "own", [None, ExternalIssuer("https://issuer", "audience", "/keys.json")], ids=["none", "own"]
 )
-def test_only_the_development_profile_has_an_issuer(tmp_path: Path, own: OwnIssuer | None) -> None:
+def test_only_the_development_profile_has_an_issuer(tmp_path: Path, own: ExternalIssuer | None) -> None:
     provision(tmp_path / "data", NewPool(False, 7, "/etcd", tokens=own))
     assert not (tmp_path / "data/token-issuer").exists()
     for index in range(3):
@@ -402,7 +402,7 @@ def test_only_the_development_profile_has_an_issuer(tmp_path: Path, own: OwnIssu
 def test_the_rest_front_sends_its_clients_to_the_pools_issuer(tmp_path: Path) -> None:
     """With the development issuer its administrator begins as one; with an own issuer those who are named."""
     provision(tmp_path / "a", NewPool(False, 7, "/etcd"))
-    own, guid = OwnIssuer("https://login.example/tenant/v2.0", "audience", "/keys.json"), "0" * 36
+    own, guid = ExternalIssuer("https://login.example/tenant/v2.0", "audience", "/keys.json"), "0" * 36
     provision(tmp_path / "b", NewPool(False, 7, "/etcd", tokens=own, administrators=(guid,)))
     provision(tmp_path / "c", NewPool(False, 7, "/etcd", tokens=None))
     first, second, third = (partition(tmp_path / name, 1) for name in "abc")

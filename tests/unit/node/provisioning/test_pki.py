@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, ObjectIdentifier
 
-from hsm_pool.cli.pool.status_command import certificates_end
+from hsm_pool.cli.pool.status_command import expiry_warning
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.provisioning.pki import Authority
 from hsm_pool.node.provisioning.server_certificates import VAULT_HOSTS, renew
@@ -320,7 +320,7 @@ def lasts_days(file: Path) -> int:
 def test_the_end_of_an_older_pool_is_told_in_time(tmp_path: Path) -> None:
     """While it serves, a backup can be taken."""
     file = tmp_path / "client-ca.crt"
-    assert certificates_end(file) == ""
+    assert expiry_warning(file) == ""
     for days, told in ((825, False), (150, True), (1, True)):
         file.write_bytes(Authority("client plane", timedelta(days=days)).certificate_pem)
-        assert ("certificates expire on" in certificates_end(file)) is told
+        assert ("certificates expire on" in expiry_warning(file)) is told

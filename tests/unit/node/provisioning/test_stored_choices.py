@@ -13,10 +13,10 @@ import pytest
 from hsm_pool.client.data_directory import pool_settings
 from hsm_pool.common import settings
 from hsm_pool.common.settings import AttestationAuthority, NodeSettings, PartitionSettings, TraceSettings
-from hsm_pool.node.provisioning.layout import ExternalStore, NewPool, OwnIssuer, provision
-from hsm_pool.node.provisioning.stored_options import FixedChoice, changed_files, store
+from hsm_pool.node.provisioning.layout import ExternalIssuer, ExternalStore, NewPool, provision
+from hsm_pool.node.provisioning.stored_options import ImmutableOption, changed_files, store
 
-OWN = OwnIssuer("https://issuer.example", "audience", "/keys.json")
+OWN = ExternalIssuer("https://issuer.example", "audience", "/keys.json")
 STORE = ExternalStore(("127.0.0.1:2379",), "/ca", "/certificate", "/key")
 AUTHORITY = AttestationAuthority("https://authority.example", "/keys.json", "")
 NEW = NewPool(attended=False, recoverable_days=90, etcd_binary="/usr/bin/etcd")
@@ -128,7 +128,7 @@ def test_what_a_start_reads_is_changed_for_good(
 def test_what_only_a_new_pool_can_have_is_refused_by_name(
     originals: dict[str, Path], pool: str, choice: dict[str, Any], said: str
 ) -> None:
-    with pytest.raises(FixedChoice) as refused:
+    with pytest.raises(ImmutableOption) as refused:
         changed_files(originals[pool], replace(NEW, **choice), choice)
     assert said in str(refused.value)
 
@@ -164,6 +164,6 @@ def test_no_option_is_forgotten(originals: dict[str, Path]) -> None:
     for name, value in other.items():
         try:
             changed = changed_files(originals["default"], replace(NEW, **{name: value}), {name})
-        except FixedChoice:
+        except ImmutableOption:
             continue
         assert changed, name

@@ -34,11 +34,11 @@ def untouched(directory: Path) -> bool:
 @pytest.mark.parametrize(
     ("give", "place"),
     [
-        (ownership.give_store_directory, "node/member"),
-        (ownership.give_store_directory, "node"),
-        (ownership.give_partition_directory, "node"),
-        (ownership.take, "node"),
-        (ownership.take_tree, "node"),
+        (ownership.assign_store_directory, "node/member"),
+        (ownership.assign_store_directory, "node"),
+        (ownership.assign_partition_directory, "node"),
+        (ownership.claim_directory, "node"),
+        (ownership.claim_tree, "node"),
     ],
 )
 def test_a_link_is_refused_and_what_it_leads_to_keeps_its_owner(
@@ -55,7 +55,7 @@ def test_a_link_is_refused_and_what_it_leads_to_keeps_its_owner(
 def test_links_within_what_is_removed_are_not_followed(tmp_path: Path, elsewhere: Path) -> None:
     (tmp_path / "old" / "deep").mkdir(parents=True)
     (tmp_path / "old" / "deep" / "link").symlink_to(elsewhere)
-    ownership.take_tree(tmp_path / "old", AGENT)
+    ownership.claim_tree(tmp_path / "old", AGENT)
     assert untouched(elsewhere)
     assert stat.S_IMODE((tmp_path / "old" / "deep").stat().st_mode) == 0o700
 

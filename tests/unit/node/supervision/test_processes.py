@@ -242,8 +242,8 @@ def test_a_process_whose_name_looks_like_a_state_runs(tmp_path: Path) -> None:
 
 _PARENT = """
 import subprocess, sys
-from hsm_pool.node.supervision.processes import dying_with_parent
-child = subprocess.Popen(dying_with_parent(sys.argv[1:]), stdout=subprocess.PIPE)
+from hsm_pool.node.supervision.processes import with_parent_death_signal
+child = subprocess.Popen(with_parent_death_signal(sys.argv[1:]), stdout=subprocess.PIPE)
 child.stdout.readline()
 print(child.pid, flush=True)
 child.wait()

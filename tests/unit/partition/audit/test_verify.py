@@ -195,7 +195,7 @@ def test_a_log_that_was_begun_anew_is_detected(tmp_path: Path) -> None:
     assert " was deleted or replaced" in _texts(report)
     (lost,) = report.lost
     assert (lost.checkpoint.size, lost.known) == (6, False)
-    assert lost.kept_by == ("partition 1", "partition 2"), "both cosigned its last checkpoint"
+    assert lost.held_by == ("partition 1", "partition 2"), "both cosigned its last checkpoint"
     # The operator knows of this loss: the gap is stated and nothing else is forgiven.
     directories = {index: logs.log_directory(index) for index in range(3)}
     verifier = Verifier(logs.pool_id, owner_root(logs.directory))

@@ -18,7 +18,7 @@ from hsm_pool.partition.firmware import image
 from hsm_pool.partition.firmware.image import (
     Manifest,
     build,
-    examine,
+    inspect_unpacked,
     installed_roots,
     parse_manifest,
     unpack,
@@ -49,7 +49,7 @@ def test_an_image_follows_from_its_content(sources: dict[str, Path], tmp_path: P
     manifest, measurement = unpack(first, tmp_path / "images" / "7")
     assert manifest == MANIFEST
     assert measurement == measure(sources, MANIFEST.serialise())
-    assert examine(tmp_path / "images" / "7") == (manifest, measurement)
+    assert inspect_unpacked(tmp_path / "images" / "7") == (manifest, measurement)
     assert [path.name for path in (tmp_path / "images").iterdir()] == ["7"]
 
 
@@ -155,7 +155,7 @@ def test_a_damaged_image_is_refused(sources: dict[str, Path], tmp_path: Path, se
         except FirmwareRefused:
             refused += 1
             continue
-        assert found == examine(tmp_path / str(number))
+        assert found == inspect_unpacked(tmp_path / str(number))
     assert refused > 100
 
 

@@ -151,15 +151,15 @@ def test_what_is_installed_is_not_started_below_the_security_version(slots: Slot
 
 def test_a_new_partition_proves_its_image_again(slots: Slots) -> None:
     """What runs at a node may be why the old partition died."""
-    slots.doubt()
+    slots.mark_unconfirmed()
     assert slots.active().confirmed, "there is nothing but what is installed"
     slots.activate(1, b"before")
     slots.confirm(1)
-    slots.doubt()
+    slots.mark_unconfirmed()
     for _ in range(STARTS_MAX):
         assert slots.starting() == slots.path(1)
     assert slots.starting() is None
-    slots.doubt()
+    slots.mark_unconfirmed()
     assert slots.active().confirmed
 
 

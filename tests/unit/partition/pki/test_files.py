@@ -174,7 +174,7 @@ def test_a_damaged_certificate_is_refused_or_taken(data: Any) -> None:
     with contextlib.suppress(InvalidField):
         derived_policy(imported(as_pem(key(), [bytes(octets)]).reveal().decode()))
     with contextlib.suppress(InvalidField):
-        derived_policy(imported(b64(pfx.written(SecretBytes(pkcs8(key())), [bytes(octets)], 0).reveal())))
+        derived_policy(imported(b64(pfx.serialize(SecretBytes(pkcs8(key())), [bytes(octets)], 0).reveal())))
 
 
 def bundle() -> bytes:

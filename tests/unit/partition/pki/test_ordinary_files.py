@@ -56,7 +56,7 @@ def by_command(directory: Path, *contents: bytes) -> Imported:
     for file, content in zip(files, contents, strict=True):
         file.write_bytes(content)
     (directory / "password").write_text(PASSWORD, encoding="utf-8")
-    return over_api(*cli_files.brought(files, directory / "password"))
+    return over_api(*cli_files.read_for_import(files, directory / "password"))
 
 
 @pytest.fixture(params=["API", "CLI"])
@@ -155,12 +155,12 @@ def test_null_parameters_of_an_ecdsa_signature_are_accepted(import_file: Import)
     leaf = crafted.with_null_parameters(LEAF)
     found = import_file((KEY_PEM + armored("CERTIFICATE", leaf) + ROOT_PEM).encode())
     assert found.chain == (leaf, ROOT)
-    downloaded = cli_files.written(leaf, found.chain, pkcs8(key()), "pfx", PASSWORD)
+    downloaded = cli_files.encode(leaf, found.chain, pkcs8(key()), "pfx", PASSWORD)
     assert import_file(downloaded).chain == (leaf, ROOT)
 
 
 def test_a_downloaded_pfx_uses_aes_and_opens_elsewhere(tmp_path: Path) -> None:
-    content = cli_files.written(LEAF, CHAIN[::-1], pkcs8(key()), "pfx", PASSWORD)
+    content = cli_files.encode(LEAF, CHAIN[::-1], pkcs8(key()), "pfx", PASSWORD)
     loaded = pkcs12.load_pkcs12(content, PASSWORD.encode())
     assert (pkcs8(loaded.key), len(loaded.additional_certs)) == (pkcs8(key()), 1)
     assert content.count(oid("2.16.840.1.101.3.4.1.42")) == 2
@@ -189,10 +189,13 @@ def test_the_command_sends_a_pfx_that_needs_no_password(tmp_path: Path) -> None:
     file, password_file = tmp_path / "own.pfx", tmp_path / "password"
     file.write_bytes(certificate_files.as_pfx(key(), CHAIN, PASSWORD).reveal())
     password_file.write_text(PASSWORD, encoding="utf-8")
-    assert cli_files.brought([file], password_file) == (certificate_files.as_pfx(key(), CHAIN).reveal(), "")
+    assert cli_files.read_for_import([file], password_file) == (
+        certificate_files.as_pfx(key(), CHAIN).reveal(),
+        "",
+    )
     password_file.write_text("wrong")
     with pytest.raises(Failure, match=r"own\.pfx: the password does not open"):
-        cli_files.brought([file], password_file)
+        cli_files.read_for_import([file], password_file)
 
 
 def encrypted_by_openssl(options: str) -> str:

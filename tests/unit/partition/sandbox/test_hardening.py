@@ -221,7 +221,7 @@ for line in lines:
     ("restrict", "reached"),
     [
         ("", [0, 1, 2, 3, 4, 5, 6]),
-        ("hardening.reach_nothing()", []),
+        ("hardening.drop_all_access()", []),
         ("landlock.restrict(readable=[pathlib.Path(sys.argv[2])])", [1]),
         ("landlock.restrict(writable=[pathlib.Path(sys.argv[2]).parent])", [1, 2]),
         (
@@ -320,7 +320,7 @@ def test_landlock_is_refused_while_another_thread_runs() -> None:
     """It would hold for one thread only."""
     with running("") as (child, _):
         line = "\\n".join(
-            ("try:", "    hardening.reach_nothing()", "except RuntimeError:", "    raise OSError from None")
+            ("try:", "    hardening.drop_all_access()", "except RuntimeError:", "    raise OSError from None")
         )
         assert ask(child, f"exec({line!r})".replace("\\\\n", "\\n")) == "OSError"
 

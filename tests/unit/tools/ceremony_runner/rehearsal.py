@@ -101,7 +101,7 @@ def ceremony(*arguments: str, cwd: Path | None = None) -> subprocess.CompletedPr
 
 def entry_fields(plan: Plan, number: int, values: dict[str, str], **changed: Any) -> dict[str, Any]:
     """Return what the runner would record of a step that is done."""
-    step = plan.filled(values)[number - 1]
+    step = plan.fill_steps(values)[number - 1]
 
     def evidence(paths: Sequence[str]) -> list[dict[str, str]]:
         return [{"path": path, "sha256": "0" * 64, "words": words_of_digest(bytes(32))} for path in paths]

@@ -39,7 +39,7 @@ def test_placeholders_are_filled_once_and_argument_by_argument() -> None:
             "[{name: who, prompt: q, kind: text}]",
         )
     )
-    step = plan.filled({"who": "a b; {data_directory} $(x)", "data_directory": "/d"})[1]
+    step = plan.fill_steps({"who": "a b; {data_directory} $(x)", "data_directory": "/d"})[1]
     assert step.command == ("mhsm", "--x=a b; {data_directory} $(x)", "a b; {data_directory} $(x)")
     assert step.actor == "a b; {data_directory} $(x)"
 
@@ -141,7 +141,7 @@ def test_bounds() -> None:
         plan_with(f'{{actor: a, action: "{many}", expected: c}}', "[{name: x, prompt: q, kind: text}]")
     )
     with pytest.raises(PlanRefused, match=str(FILLED_LENGTH_MAX)):
-        plan.filled({"x": "x" * VALUE_LENGTH_MAX})
+        plan.fill_steps({"x": "x" * VALUE_LENGTH_MAX})
 
 
 @given(

@@ -44,7 +44,7 @@ class Scripted:
         self._before(number)
         return CONTINUE
 
-    def repeats(self) -> bool:
+    def confirm_retry(self) -> bool:
         return True
 
 
@@ -61,7 +61,7 @@ def run(file: Path, administrator: Administrator, before: Callable[[int], object
     header = transcript.make_header(plan, values, administrator.identity, POOL_ID, "test", "terminal")
     journal = Journal(file.with_name("transcript"), header)
     written: list[bytes] = []
-    running = Runner(plan, plan.filled(values), Console(file=io.StringIO()), Scripted(before))
+    running = Runner(plan, plan.fill_steps(values), Console(file=io.StringIO()), Scripted(before))
     outcome = running.run(journal, administrator.identity, written.append, lambda: ["a checkpoint"])
     assert written == [outcome.transcript]
     assert not journal.path.exists()
@@ -121,7 +121,7 @@ def test_repeats_are_bounded_in_number(file: Path, administrator: Administrator)
 def test_repeats_are_bounded_in_length(
     file: Path, administrator: Administrator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    length = sum(map(len, parse_plan(PLAN.encode()).filled({"place": str(file)})[0].texts()))
+    length = sum(map(len, parse_plan(PLAN.encode()).fill_steps({"place": str(file)})[0].texts()))
     monkeypatch.setattr(runner, "FILLED_LENGTH_MAX", 3 * length)
     octets = iter(range(1000))
     outcome = run(file, administrator, lambda _: file.write_text(str(next(octets))))

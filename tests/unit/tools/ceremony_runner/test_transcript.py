@@ -366,7 +366,7 @@ def test_a_journal_is_never_taken_for_a_transcript(administrator: Administrator,
     octets = journal.path.read_bytes()
     assert journal.path.stat().st_mode & 0o777 == 0o600
     seen = read_journal(octets)
-    assert (seen.title, seen.steps, seen.steps_done, seen.under_way) == ("Three steps", 3, 1, 2)
+    assert (seen.title, seen.steps, seen.steps_done, seen.in_progress) == ("Three steps", 3, 1, 2)
     for length in range(0, len(octets), 7):
         with pytest.raises(TranscriptRefused):
             verify(octets[:length])
