@@ -555,14 +555,14 @@ def test_an_ekm_patch_keeps_what_it_leaves_out(new_scene) -> None:
 def test_an_ekm_patch_does_not_undo_a_concurrent_one(new_scene, monkeypatch: pytest.MonkeyPatch) -> None:
     scene = new_scene()
     made(scene.connect_ekm({}))
-    connect = ExternalKeys.connect
+    record = ExternalKeys._record  # runs between the read and the commit
 
     def overtaken(*args: Any, **kwargs: Any) -> Any:
-        monkeypatch.setattr(ExternalKeys, "connect", connect)
+        monkeypatch.setattr(ExternalKeys, "_record", record)
         made(scene.call("PATCH", "/ekm", {"server_subject_common_name": "pinned"}))
-        return connect(*args, **kwargs)
+        return record(*args, **kwargs)
 
-    monkeypatch.setattr(ExternalKeys, "connect", overtaken)
+    monkeypatch.setattr(ExternalKeys, "_record", overtaken)
     after = made(scene.call("PATCH", "/ekm", {"path_prefix": "/b"}))
     assert (after["server_subject_common_name"], after["path_prefix"]) == ("pinned", "/b")
 
