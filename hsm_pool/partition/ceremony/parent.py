@@ -17,7 +17,10 @@ _RESPONSE_SECONDS = 60.0
 
 
 class CeremonyChild:
-    """A running ceremony child process. Use it as a context manager, or call :meth:`close`."""
+    """A running ceremony child process. Use it as a context manager, or call :meth:`close`.
+
+    Not thread-safe: the ceremony lock serializes the commands of an attempt.
+    """
 
     def __init__(self) -> None:
         environment = {
@@ -30,7 +33,6 @@ class CeremonyChild:
             env=environment,
             close_fds=True,
         )
-        self._lock = threading.Lock()
         self.answered = False
         """Whether the child has started and sent at least one response."""
 
@@ -52,17 +54,16 @@ class CeremonyChild:
         """
         assert self._process.stdin
         assert self._process.stdout
-        with self._lock:
-            timer = threading.Timer(_RESPONSE_SECONDS, self._process.kill)
-            timer.start()
-            try:
-                write_frame(self._process.stdin, request)
-                response = read_frame(self._process.stdout, ceremony_pb2.CeremonyResponse)
-            except (OSError, ValueError):
-                response = None
-            finally:
-                timer.cancel()
-                timer.join()
+        timer = threading.Timer(_RESPONSE_SECONDS, self._process.kill)
+        timer.start()
+        try:
+            write_frame(self._process.stdin, request)
+            response = read_frame(self._process.stdout, ceremony_pb2.CeremonyResponse)
+        except (OSError, ValueError):
+            response = None
+        finally:
+            timer.cancel()
+            timer.join()
         if response is None:
             self.close()
             raise CeremonyState(

@@ -178,7 +178,7 @@ class Lifecycle:
             serving = status.holding_keys()
             if serving is None or status.header is None:
                 return True
-            return pool_header.digest(status.header) == serving.replica.state.pool().header_digest
+            return pool_header.digest(status.header) == serving.replica.snapshot.state.pool().header_digest
 
         with self._changed:
             if not self._changed.wait_for(is_current, _WAIT_SECONDS):
