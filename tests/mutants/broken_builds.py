@@ -1699,6 +1699,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            _replace(partition, attempt, requester)\n"
         '            epochs.rotate(partition, requester, b"", new)\n',
         (f"{_CEREMONY_KILL}::test_the_step_that_changes_the_officers[{_KEY_PROPOSED}]",),
+        fails_with="^CeremonyState: the pool keys cannot be decrypted",
     ),
     BrokenBuild(
         "a second ceremony begins at another partition",
