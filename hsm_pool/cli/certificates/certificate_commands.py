@@ -5,28 +5,24 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from typing import Any
 
 import click
 
 from hsm_pool.cli.certificates.certificate_output import (
+    as_dict,
     resource,
     show_certificate,
     show_certificates,
-    show_deleted_certificates,
 )
 from hsm_pool.cli.certificates.certificate_policies import policy_of, policy_options, with_key_type
 from hsm_pool.cli.common.exit_codes import fail
-from hsm_pool.cli.common.files import refuse_existing, write_new
-from hsm_pool.cli.common.input_files import read_bounded
 from hsm_pool.cli.common.lazy import Deferred, LazyGroup
 from hsm_pool.cli.common.options import connect, request_id_option
 from hsm_pool.cli.common.output import report
-from hsm_pool.cli.common.prompts import confirm_by_name
+from hsm_pool.cli.vaults.object_commands import ObjectType, add_object_commands
 from hsm_pool.cli.vaults.vault_objects import document, in_vault, tag_option, version_option
 from hsm_pool.errors import InvalidField
-from hsm_pool.limits import KEY_BACKUP_BYTES_MAX
 
 _DEFERRED = {
     "download": Deferred(
@@ -116,24 +112,6 @@ def show(name: str, vault: str, version: str, **common: Any) -> None:
     show_certificate(found, common, "", "")
 
 
-@certificate_group.command("list")
-@in_vault
-def list_(vault: str, **common: Any) -> None:
-    """List the certificates of a vault."""
-    with connect(common) as pool:
-        show_certificates(list(pool.list_certificates(vault, include_pending=True)), common)
-
-
-@certificate_group.command("versions")
-@click.argument("name")
-@in_vault
-def versions(name: str, vault: str, **common: Any) -> None:
-    """List the versions, oldest first."""
-    with connect(common) as pool:
-        found = list(pool.list_certificate_versions(resource(vault, name)))
-    show_certificates(found, common, versions=True)
-
-
 @certificate_group.command("policy")
 @click.argument("name")
 @in_vault
@@ -186,73 +164,22 @@ def update(name: str, vault: str, version: str, **options: Any) -> None:
     show_certificate(changed, options, f"changed {changed.name}", following)
 
 
-@certificate_group.command("delete")
-@click.argument("name")
-@request_id_option
-@in_vault
-def delete(name: str, vault: str, request_id: str, **common: Any) -> None:
-    """Soft-delete a certificate with its key and its secret."""
-    with connect(common) as pool:
-        deleted = pool.delete_certificate(resource(vault, name), request_id)
-    show_deleted_certificates([deleted], common, f"mhsm certificate recover {name}")
-
-
-@certificate_group.command("list-deleted")
-@in_vault
-def list_deleted(vault: str, **common: Any) -> None:
-    """List the soft-deleted certificates."""
-    with connect(common) as pool:
-        show_deleted_certificates(list(pool.list_deleted_certificates(vault)), common, "")
-
-
-@certificate_group.command("recover")
-@click.argument("name")
-@request_id_option
-@in_vault
-def recover(name: str, vault: str, request_id: str, **common: Any) -> None:
-    """Recover a soft-deleted certificate."""
-    with connect(common) as pool:
-        found = pool.recover_deleted_certificate(resource(vault, name), request_id)
-    show_certificate(found, common, f"recovered {found.name}", f"mhsm certificate show {name}")
-
-
-@certificate_group.command("purge")
-@click.argument("name")
-@click.option("--yes", is_flag=True, help="Do not ask.")
-@request_id_option
-@in_vault
-def purge(name: str, vault: str, yes: bool, request_id: str, **common: Any) -> None:
-    """Permanently delete a soft-deleted certificate."""
-    prompt = "type the certificate's name to destroy it and its key permanently"
-    unattended = f"mhsm certificate purge {name} --yes"
-    if not yes:
-        confirm_by_name(prompt, name, unattended)
-    with connect(common) as pool:
-        pool.purge_deleted_certificate(resource(vault, name), request_id)
-    following = "mhsm certificate list"
-    report({"purged": name}, as_json=common["as_json"], text=f"purged {name}", following=following)
-
-
-@certificate_group.command("backup")
-@click.argument("name")
-@click.option("--output", type=click.Path(path_type=Path), required=True)
-@in_vault
-def backup(name: str, vault: str, output: Path, **common: Any) -> None:
-    """Back up a certificate and its key to a file."""
-    refuse_existing(output)
-    with connect(common) as pool:
-        write_new(output, pool.backup_certificate(resource(vault, name)))
-    following = f"mhsm certificate restore --file {output}"
-    report({"output": str(output)}, as_json=common["as_json"], text=f"wrote {output}", following=following)
-
-
-@certificate_group.command("restore")
-@click.option("--file", type=click.Path(exists=True, dir_okay=False, path_type=Path), required=True)
-@request_id_option
-@in_vault
-def restore(vault: str, file: Path, request_id: str, **common: Any) -> None:
-    """Restore a backup into any vault of the pool."""
-    blob = read_bounded(file, KEY_BACKUP_BYTES_MAX)
-    with connect(common) as pool:
-        found = pool.restore_certificate(vault, blob, request_id)
-    show_certificate(found, common, f"restored {found.name}", "mhsm certificate list")
+add_object_commands(
+    certificate_group,
+    ObjectType(
+        word="certificate",
+        show_command="show",
+        show=show_certificate,
+        show_list=show_certificates,
+        as_dict=as_dict,
+        purge_question="type the certificate's name to destroy it and its key permanently",
+        help={
+            "list": "List the certificates of a vault.",
+            "versions": "List the versions, oldest first.",
+            "delete": "Soft-delete a certificate with its key and its secret.",
+            "list-deleted": "List the soft-deleted certificates.",
+            "backup": "Back up a certificate and its key to a file.",
+        },
+        list_options={"include_pending": True},
+    ),
+)

@@ -79,17 +79,3 @@ def _state(found: certificates_pb2.Certificate) -> str:
 
 def _expires(found: certificates_pb2.Certificate) -> str:
     return found.attributes.expires.ToJsonString() if found.thumbprint else "-"
-
-
-def show_deleted_certificates(
-    found: list[certificates_pb2.DeletedCertificate], common: dict[str, Any], following: str
-) -> None:
-    """Report soft-deleted certificates."""
-    lines = [
-        f"{plain_name(entry.certificate.name)} is soft-deleted; it will be purged at "
-        f"{entry.scheduled_purge_time.ToJsonString()}"
-        for entry in found
-    ]
-    result = [{**document(entry), "certificate": as_dict(entry.certificate)} for entry in found]
-    text = lines or "no certificate is soft-deleted"
-    report({"deleted_certificates": result}, as_json=common["as_json"], text=text, following=following)

@@ -11,13 +11,13 @@ import click
 
 from hsm_pool.cli.common.attribute_options import TIME, utc
 from hsm_pool.cli.common.files import refuse_existing, write_new
-from hsm_pool.cli.common.input_files import read_bounded, read_text
+from hsm_pool.cli.common.input_files import read_text
 from hsm_pool.cli.common.lazy import Deferred, LazyGroup
 from hsm_pool.cli.common.options import connect, request_id_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.plain_table import print_table
-from hsm_pool.cli.common.prompts import confirm_by_name
 from hsm_pool.cli.common.terminal import write_exact
+from hsm_pool.cli.vaults.object_commands import ObjectType, add_object_commands
 from hsm_pool.cli.vaults.vault_objects import (
     document,
     in_vault,
@@ -26,7 +26,7 @@ from hsm_pool.cli.vaults.vault_objects import (
     version_of,
     version_option,
 )
-from hsm_pool.limits import KEY_BACKUP_BYTES_MAX, SECRET_BYTES_MAX
+from hsm_pool.limits import SECRET_BYTES_MAX
 
 if TYPE_CHECKING:
     from mhsm.secrets.v1 import secrets_pb2
@@ -119,23 +119,6 @@ def get(name: str, vault: str, version: str, output: Path | None, **common: Any)
         write_exact(found.value + b"\n")
 
 
-@secret_group.command("list")
-@in_vault
-def list_(vault: str, **common: Any) -> None:
-    """List the secrets of a vault, without their values."""
-    with connect(common) as pool:
-        _report_list(list(pool.list_secrets(vault)), common)
-
-
-@secret_group.command("versions")
-@click.argument("name")
-@in_vault
-def versions(name: str, vault: str, **common: Any) -> None:
-    """List the versions of a secret, oldest first."""
-    with connect(common) as pool:
-        _report_list(list(pool.list_secret_versions(_name(vault, name))), common, versions=True)
-
-
 @secret_group.command("update")
 @click.argument("name")
 @version_option
@@ -158,77 +141,6 @@ def update(name: str, vault: str, version: str, **options: Any) -> None:
             request_id=options["request_id"],
         )
     _report(changed, options, f"changed {changed.name}", "mhsm secret list")
-
-
-@secret_group.command("delete")
-@click.argument("name")
-@request_id_option
-@in_vault
-def delete(name: str, vault: str, request_id: str, **common: Any) -> None:
-    """Soft-delete a secret with all its versions."""
-    with connect(common) as pool:
-        deleted = pool.delete_secret(_name(vault, name), request_id)
-    _report_deleted([deleted], common, f"mhsm secret recover {name}")
-
-
-@secret_group.command("list-deleted")
-@in_vault
-def list_deleted(vault: str, **common: Any) -> None:
-    """List the soft-deleted secrets of a vault."""
-    with connect(common) as pool:
-        _report_deleted(list(pool.list_deleted_secrets(vault)), common, "")
-
-
-@secret_group.command("recover")
-@click.argument("name")
-@request_id_option
-@in_vault
-def recover(name: str, vault: str, request_id: str, **common: Any) -> None:
-    """Recover a soft-deleted secret."""
-    with connect(common) as pool:
-        found = pool.recover_deleted_secret(_name(vault, name), request_id)
-    _report(found, common, f"recovered {found.name}", f"mhsm secret get {name}")
-
-
-@secret_group.command("purge")
-@click.argument("name")
-@click.option("--yes", is_flag=True, help="Do not ask.")
-@request_id_option
-@in_vault
-def purge(name: str, vault: str, yes: bool, request_id: str, **common: Any) -> None:
-    """Permanently delete a soft-deleted secret."""
-    prompt = "type the secret's name to destroy it permanently"
-    if not yes:
-        confirm_by_name(prompt, name, f"mhsm secret purge {name} --yes")
-    with connect(common) as pool:
-        pool.purge_deleted_secret(_name(vault, name), request_id)
-    following = "mhsm secret list"
-    report({"purged": name}, as_json=common["as_json"], text=f"purged {name}", following=following)
-
-
-@secret_group.command("backup")
-@click.argument("name")
-@click.option("--output", type=click.Path(path_type=Path), required=True)
-@in_vault
-def backup(name: str, vault: str, output: Path, **common: Any) -> None:
-    """Back up a secret and its versions to a file."""
-    refuse_existing(output)
-    with connect(common) as pool:
-        write_new(output, pool.backup_secret(_name(vault, name)))
-    following = f"mhsm secret restore --file {output}"
-    report({"output": str(output)}, as_json=common["as_json"], text=f"wrote {output}", following=following)
-
-
-@secret_group.command("restore")
-@click.option("--file", type=click.Path(exists=True, dir_okay=False, path_type=Path), required=True)
-@request_id_option
-@in_vault
-def restore(vault: str, file: Path, request_id: str, **common: Any) -> None:
-    """Restore a backup into any vault of the pool."""
-    blob = read_bounded(file, KEY_BACKUP_BYTES_MAX)
-    with connect(common) as pool:
-        found = pool.restore_secret(vault, blob, request_id)
-    _report(found, common, f"restored {found.name}", "mhsm secret list")
 
 
 def _report(found: secrets_pb2.Secret, common: dict[str, Any], text: str, following: str) -> None:
@@ -258,12 +170,21 @@ def _report_list(found: list[secrets_pb2.Secret], common: dict[str, Any], *, ver
     print_table(("version" if versions else "name", "content type", "state", "created"), rows, "--json")
 
 
-def _report_deleted(found: list[secrets_pb2.DeletedSecret], common: dict[str, Any], following: str) -> None:
-    lines = [
-        f"{plain_name(entry.secret.name)} is soft-deleted; it will be purged at "
-        f"{entry.scheduled_purge_time.ToJsonString()}"
-        for entry in found
-    ]
-    result = {"deleted_secrets": [document(entry) for entry in found]}
-    text = lines or "no secret is soft-deleted"
-    report(result, as_json=common["as_json"], text=text, following=following)
+add_object_commands(
+    secret_group,
+    ObjectType(
+        word="secret",
+        show_command="get",
+        show=_report,
+        show_list=_report_list,
+        as_dict=document,
+        purge_question="type the secret's name to destroy it permanently",
+        help={
+            "list": "List the secrets of a vault, without their values.",
+            "versions": "List the versions of a secret, oldest first.",
+            "delete": "Soft-delete a secret with all its versions.",
+            "list-deleted": "List the soft-deleted secrets of a vault.",
+            "backup": "Back up a secret and its versions to a file.",
+        },
+    ),
+)

@@ -1,0 +1,148 @@
+"""The commands that secrets and certificates share: listing, soft delete, backup and restore."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import click
+
+from hsm_pool.cli.common.files import refuse_existing, write_new
+from hsm_pool.cli.common.input_files import read_bounded
+from hsm_pool.cli.common.options import connect, request_id_option
+from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.prompts import confirm_by_name
+from hsm_pool.cli.vaults.vault_objects import document, in_vault, plain_name
+from hsm_pool.limits import KEY_BACKUP_BYTES_MAX
+
+
+@dataclass(frozen=True, slots=True)
+class ObjectType:
+    """What differs between the commands for secrets and those for certificates."""
+
+    word: str
+    """The name of the command group, which is also part of client method names, such as delete_secret."""
+    show_command: str
+    """The command that shows one object."""
+    show: Callable[[Any, dict[str, Any], str, str], None]
+    """Prints an object, given the common options, a headline and the suggested next command."""
+    show_list: Callable[..., None]
+    """Prints objects or, with ``versions=True``, the versions of one."""
+    as_dict: Callable[[Any], dict[str, Any]]
+    """Returns an object as --json shows it."""
+    purge_question: str
+    help: Mapping[str, str]
+    """The help of list, versions, delete, list-deleted and backup."""
+    list_options: Mapping[str, Any] = field(default_factory=dict)
+    """Additional arguments for the client's list method."""
+
+    def resource(self, vault: str, name: str) -> str:
+        """Return an object's resource name."""
+        return f"vaults/{vault}/{self.word}s/{name}"
+
+
+def add_object_commands(group: click.Group, kind: ObjectType) -> None:
+    """Add list, versions, delete, list-deleted, recover, purge, backup and restore to a group."""
+    _add_listing(group, kind)
+    _add_soft_delete(group, kind)
+    _add_backup(group, kind)
+
+
+def _add_listing(group: click.Group, kind: ObjectType) -> None:
+    word = kind.word
+
+    @group.command("list", help=kind.help["list"])
+    @in_vault
+    def list_(vault: str, **common: Any) -> None:
+        with connect(common) as pool:
+            found = list(getattr(pool, f"list_{word}s")(vault, **kind.list_options))
+        kind.show_list(found, common)
+
+    @group.command("versions", help=kind.help["versions"])
+    @click.argument("name")
+    @in_vault
+    def versions(name: str, vault: str, **common: Any) -> None:
+        with connect(common) as pool:
+            found = list(getattr(pool, f"list_{word}_versions")(kind.resource(vault, name)))
+        kind.show_list(found, common, versions=True)
+
+
+def _add_soft_delete(group: click.Group, kind: ObjectType) -> None:
+    word = kind.word
+
+    @group.command("delete", help=kind.help["delete"])
+    @click.argument("name")
+    @request_id_option
+    @in_vault
+    def delete(name: str, vault: str, request_id: str, **common: Any) -> None:
+        with connect(common) as pool:
+            deleted = getattr(pool, f"delete_{word}")(kind.resource(vault, name), request_id)
+        _show_deleted(kind, [deleted], common, f"mhsm {word} recover {name}")
+
+    @group.command("list-deleted", help=kind.help["list-deleted"])
+    @in_vault
+    def list_deleted(vault: str, **common: Any) -> None:
+        with connect(common) as pool:
+            found = list(getattr(pool, f"list_deleted_{word}s")(vault))
+        _show_deleted(kind, found, common, "")
+
+    @group.command("recover", help=f"Recover a soft-deleted {word}.")
+    @click.argument("name")
+    @request_id_option
+    @in_vault
+    def recover(name: str, vault: str, request_id: str, **common: Any) -> None:
+        with connect(common) as pool:
+            found = getattr(pool, f"recover_deleted_{word}")(kind.resource(vault, name), request_id)
+        kind.show(found, common, f"recovered {found.name}", f"mhsm {word} {kind.show_command} {name}")
+
+    @group.command("purge", help=f"Permanently delete a soft-deleted {word}.")
+    @click.argument("name")
+    @click.option("--yes", is_flag=True, help="Do not ask.")
+    @request_id_option
+    @in_vault
+    def purge(name: str, vault: str, yes: bool, request_id: str, **common: Any) -> None:
+        if not yes:
+            confirm_by_name(kind.purge_question, name, f"mhsm {word} purge {name} --yes")
+        with connect(common) as pool:
+            getattr(pool, f"purge_deleted_{word}")(kind.resource(vault, name), request_id)
+        following = f"mhsm {word} list"
+        report({"purged": name}, as_json=common["as_json"], text=f"purged {name}", following=following)
+
+
+def _add_backup(group: click.Group, kind: ObjectType) -> None:
+    word = kind.word
+
+    @group.command("backup", help=kind.help["backup"])
+    @click.argument("name")
+    @click.option("--output", type=click.Path(path_type=Path), required=True)
+    @in_vault
+    def backup(name: str, vault: str, output: Path, **common: Any) -> None:
+        refuse_existing(output)
+        with connect(common) as pool:
+            write_new(output, getattr(pool, f"backup_{word}")(kind.resource(vault, name)))
+        text, following = f"wrote {output}", f"mhsm {word} restore --file {output}"
+        report({"output": str(output)}, as_json=common["as_json"], text=text, following=following)
+
+    @group.command("restore", help="Restore a backup into any vault of the pool.")
+    @click.option("--file", type=click.Path(exists=True, dir_okay=False, path_type=Path), required=True)
+    @request_id_option
+    @in_vault
+    def restore(vault: str, file: Path, request_id: str, **common: Any) -> None:
+        blob = read_bounded(file, KEY_BACKUP_BYTES_MAX)
+        with connect(common) as pool:
+            found = getattr(pool, f"restore_{word}")(vault, blob, request_id)
+        kind.show(found, common, f"restored {found.name}", f"mhsm {word} list")
+
+
+def _show_deleted(kind: ObjectType, found: list[Any], common: dict[str, Any], following: str) -> None:
+    word = kind.word
+    lines = [
+        f"{plain_name(getattr(entry, word).name)} is soft-deleted; it will be purged at "
+        f"{entry.scheduled_purge_time.ToJsonString()}"
+        for entry in found
+    ]
+    result = [{**document(entry), word: kind.as_dict(getattr(entry, word))} for entry in found]
+    text = lines or f"no {word} is soft-deleted"
+    report({f"deleted_{word}s": result}, as_json=common["as_json"], text=text, following=following)
