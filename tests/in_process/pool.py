@@ -76,10 +76,8 @@ class InProcessPool(PoolAccess):
 
     def records(self) -> dict[RecordName, Record | None]:
         """Return the replicated state, without the audit checkpoints that change by themselves."""
-        replica = self.servers[0].partition.serving().replica
-        with replica.condition:
-            names = [name for name in replica.state.names() if name[0] != checkpoint_name(0)[0]]
-            return {name: replica.state.get(name) for name in names}
+        state = self.servers[0].partition.serving().replica.snapshot.state
+        return {name: state.get(name) for name in state.names() if name[0] != checkpoint_name(0)[0]}
 
     def _start_issuer(self) -> subprocess.Popen[bytes]:
         file = self.directory / "token-issuer/token-issuer.json"

@@ -48,8 +48,9 @@ from hsm_pool.partition.core.model import (
     version_name,
 )
 from hsm_pool.partition.core.objects import lifecycle, rotation
-from hsm_pool.partition.core.state import Overlay, State
+from hsm_pool.partition.core.state import Overlay
 from tests.model.reference import Policy, ReferencePool, Refused, Version
+from tests.support.states import MutableState
 
 KEYS_MAX = 4
 VERSIONS_MAX = 3
@@ -83,7 +84,7 @@ class CoreMachine(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.state = State()
+        self.state = MutableState()
         self.overlay = Overlay(self.state)
         self.begin_pool(protected=False)
         self.made = 0

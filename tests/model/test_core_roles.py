@@ -26,9 +26,10 @@ from hsm_pool.partition.core.commands import (
     DeleteRoleDefinition,
 )
 from hsm_pool.partition.core.model import POOL, PoolRecord, RoleAssignment, RoleDefinitionRecord
-from hsm_pool.partition.core.state import Overlay, State
+from hsm_pool.partition.core.state import Overlay
 from tests.model.reference import Assignment, ReferencePool, Refused
 from tests.support.role_tables import ACTIONS, GUIDS
+from tests.support.states import MutableState
 
 pytestmark = pytest.mark.slow
 
@@ -46,7 +47,7 @@ class RoleMachine(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.state = State()
+        self.state = MutableState()
         self.state.apply({POOL: PoolRecord(7)})
         self.overlay = Overlay(self.state)
         self.reference = ReferencePool()

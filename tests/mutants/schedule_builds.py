@@ -19,8 +19,8 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "the lease is not looked at again before an answer leaves",
         "G2",
         "hsm_pool/partition/store/replica.py",
-        "        return self.lease_remaining() > 0\n",
-        "        return True\n",
+        "        if not self.lease_remaining():\n            return False\n",
+        "",
         _SCHEDULES,
     ),
     BrokenBuild(
@@ -43,8 +43,8 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "what is applied here and not everywhere is shown",
         "G2",
         "hsm_pool/partition/store/replica.py",
-        "                if awaited <= self.tracker.stable_sequence:\n",
-        "                if True:\n",
+        "awaited <= self.tracker.stable_sequence and ",
+        "",
         _SCHEDULES,
     ),
 )

@@ -430,7 +430,10 @@ class Pool:
         for partition in self.partitions:
             replica = partition.replica
             assert replica
-            if replica.head.digest != table.head.digest or replica.table.root() != table.table.root():
+            if (
+                replica.head.digest != table.head.digest
+                or replica.snapshot.table.root() != table.table.root()
+            ):
                 raise Failure(f"partition {partition.index} has applied another history")
             if any(replica.state.get(name) != table.state.get(name) for name in table.state.names()):
                 raise Failure(f"partition {partition.index} holds another state than its chain says")

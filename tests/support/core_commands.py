@@ -8,7 +8,7 @@ from hsm_pool.partition.core import dispatch, read_sets
 from hsm_pool.partition.core.commands import CreateKeyVersion
 from hsm_pool.partition.core.model import Curve, KeyOperation, KeyType, SealedMaterial
 from hsm_pool.partition.core.objects import rotation
-from hsm_pool.partition.core.state import State
+from tests.support.states import MutableState
 
 MATERIAL = SealedMaterial(1, b"n" * 12, b"c" * 32)
 
@@ -28,13 +28,13 @@ def create(key_id: str, version: int, **changes: object) -> CreateKeyVersion:
     return CreateKeyVersion(**{**fields, **changes})  # type: ignore[arg-type]
 
 
-def run(state: State, command: object) -> object:
+def run(state: MutableState, command: object) -> object:
     outcome = dispatch.apply(command, state)  # type: ignore[arg-type]
     state.apply(outcome.changes)
     return outcome.reply
 
 
-def begin_due(state: State, key_id: str, now_ms: int) -> Callable[[object], object]:
+def begin_due(state: MutableState, key_id: str, now_ms: int) -> Callable[[object], object]:
     """Read a due key as the background job does; return a function that commits a command on that read."""
     _, read_set = read_sets.capture(state, lambda view: rotation.still_due(view, key_id, now_ms))
 

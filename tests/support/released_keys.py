@@ -12,8 +12,8 @@ from joserfc.jwk import ECKey
 
 from hsm_pool.partition.core.model import KeyReleasePolicy, KeyVersionRecord
 from hsm_pool.partition.core.objects import lifecycle
-from hsm_pool.partition.core.state import State
 from security_domain.encoding import encode
+from tests.support.states import MutableState
 
 AUTHORITY = "https://attest.example"
 NOW = 1_800_000_000.0
@@ -25,7 +25,7 @@ def policy(claim: str = "tee", value: Any = "good", *, immutable: bool = False) 
     return KeyReleasePolicy(json.dumps(document).encode(), immutable)
 
 
-def newest(state: State, key_id: str = "a") -> KeyVersionRecord:
+def newest(state: MutableState, key_id: str = "a") -> KeyVersionRecord:
     return lifecycle.version_of(state, lifecycle.active_key(state, key_id))
 
 

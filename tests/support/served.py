@@ -23,6 +23,7 @@ from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import PoolKeys, seal_material
 from tests.support.core_commands import create
 from tests.support.role_tables import GUIDS
+from tests.support.states import ReplicaState
 
 LEASE_SECONDS = 600.0
 
@@ -43,7 +44,7 @@ class Served:
     def do(self, command: Command) -> Any:
         """Decide and apply a command; return the core's reply."""
         outcome = dispatch.apply(command, Overlay(self.replica.state))
-        self.replica.state.apply(outcome.changes)
+        ReplicaState(self.replica).apply(outcome.changes)
         return outcome.reply
 
     def submit(self, mutation: Mutation, until: Deadline) -> bytes:

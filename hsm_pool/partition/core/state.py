@@ -1,4 +1,4 @@
-"""The applied state of a pool and a read-tracking overlay over it.
+"""The immutable applied state of a pool, and a read-tracking overlay over it.
 
 Commands are evaluated against a :class:`View`. Their changes are a mapping from
 record name to new record (``None`` deletes). The same classes serve the partition
@@ -7,7 +7,7 @@ and the tests' reference model.
 
 from __future__ import annotations
 
-import bisect
+import copy
 import itertools
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
@@ -30,6 +30,7 @@ from hsm_pool.partition.core.model import (
     stored_bytes,
 )
 from hsm_pool.partition.core.objects import places
+from hsm_pool.partition.core.persistent import OrderedMap, ShardedMap, SortedPairs
 
 Changes = Mapping[RecordName, Record | None]
 """New records by name; None stands for a deletion."""
@@ -72,16 +73,19 @@ class View(Protocol):
         """Return all principals that have role assignments, all custom role definitions and all vaults."""
 
 
-class Unopened(Protocol):
-    """Records that predate all others in the state and are decrypted lazily, on first access."""
+class LazyRecords(Protocol):
+    """An immutable set of records that predate all others in a state and are decrypted on first access."""
 
     def get(self, name: RecordName) -> Record | None:
         """Return a record, or None if it is not in this set. Repeated calls return the same object."""
 
-    def discard(self, name: RecordName) -> None:
-        """Drop a record that was changed or deleted, if it is in this set."""
+    def name_of(self, opaque_id: bytes) -> RecordName:
+        """Return the name of the record in this set that is stored under an id."""
 
-    def opened(self) -> list[RecordName]:
+    def without(self, names: Iterable[RecordName]) -> LazyRecords:
+        """Return this set without the named records. Names that are not in it are ignored."""
+
+    def decrypted_names(self) -> list[RecordName]:
         """Return the names of the records that have been decrypted so far."""
 
     def oldest_requests(self, count: int) -> list[RequestRecord]:
@@ -95,29 +99,37 @@ class Unopened(Protocol):
 
 
 class State:
-    """All records of a pool, by name. Not thread-safe: one writer, guarded by its owner."""
+    """All records of a pool, by name. Immutable, so any thread may read it without a lock.
+
+    A record that :meth:`apply` does not change is the same object in the new state. Callers detect changes by
+    comparing records with ``is``.
+    """
 
     def __init__(
-        self, records: Iterable[tuple[RecordName, Record]] = (), unopened: Unopened | None = None
+        self, records: Iterable[tuple[RecordName, Record]] = (), lazy: LazyRecords | None = None
     ) -> None:
-        self._unopened = unopened
-        self._records: dict[RecordName, Record] = {}
+        self._lazy = lazy
+        self._records: ShardedMap[RecordName, Record] = ShardedMap()
         self._bytes: Counter[str] = Counter()
-        self._key_ids: list[tuple[str, str]] = []
-        """Sorted (namespace, key id) pairs, so objects that are listed together are adjacent."""
-        self._counts: Counter[str] = Counter()
-        """The number of objects in each vault."""
-        self._spellings: dict[str, tuple[str, ...]] = {}
-        self._requests: dict[RecordName, RequestRecord] = {}
-        self._staged: dict[RecordName, StagedRecord] = {}
-        self._access_records: dict[RecordName, AccessRecord] = {}
-        for name, record in records:
-            self._put(name, record)
+        self._key_ids = SortedPairs()
+        """(namespace, key id) pairs, so objects that are listed together are adjacent."""
+        self._counts: Counter[str | None] = Counter()
+        """The number of objects in each vault, and under None in the whole pool."""
+        self._spellings: ShardedMap[str, tuple[str, ...]] = ShardedMap()
+        self._requests: OrderedMap[RecordName, RequestRecord] = OrderedMap()
+        self._staged: OrderedMap[RecordName, StagedRecord] = OrderedMap()
+        self._access_records: OrderedMap[RecordName, AccessRecord] = OrderedMap()
+        self._initialize(dict(records))
+
+    @property
+    def lazy(self) -> LazyRecords | None:
+        """The records that were loaded encrypted and have not changed since."""
+        return self._lazy
 
     def get(self, name: RecordName) -> Record | None:
         """Return a record, or None when it does not exist."""
         record = self._records.get(name)
-        return self._unopened.get(name) if record is None and self._unopened else record
+        return self._lazy.get(name) if record is None and self._lazy else record
 
     def pool(self) -> PoolRecord:
         """Return the record of pool-wide state, or its defaults if none is stored."""
@@ -126,45 +138,42 @@ class State:
 
     def key_count(self, vault: str | None = None) -> int:
         """Count objects, including soft-deleted ones, in a vault, the Managed HSM ("") or all (None)."""
-        return len(self._key_ids) if vault is None else self._counts[vault]
+        return self._counts[vault]
 
     def key_ids_after(self, key_id: str, count: int) -> list[str]:
         """Return up to count key ids after key_id, in order; "" starts at the first."""
-        start = bisect.bisect_right(self._key_ids, _placed(key_id)) if key_id else 0
-        return [found for _, found in self._key_ids[start : start + count]]
+        return [found for _, found in self._pairs_after(_placed(key_id) if key_id else ("", ""), count)]
 
     def key_ids_in(self, place: str, after: str, count: int) -> list[str]:
         """Return up to count key ids of one namespace, in order, following ``after`` ("" for the start)."""
-        start = bisect.bisect_right(self._key_ids, (place, after))
-        return [found for where, found in self._key_ids[start : start + count] if where == place]
+        return [found for where, found in self._pairs_after((place, after), count) if where == place]
 
     def oldest_requests(self, count: int) -> list[RequestRecord]:
         """Return up to count stored responses, oldest first."""
-        found = self._unopened.oldest_requests(count) if self._unopened else []
+        found = self._lazy.oldest_requests(count) if self._lazy else []
         return [*found, *itertools.islice(self._requests.values(), count - len(found))]
 
     def request_count(self) -> int:
         """Return the number of stored responses."""
-        return len(self._requests) + (self._unopened.request_count() if self._unopened else 0)
+        return len(self._requests) + (self._lazy.request_count() if self._lazy else 0)
 
     def bytes_held(self, *kinds: str) -> int:
         """Return how many bytes the records of these kinds take as stored."""
-        unopened = sum(self._unopened.bytes_held(kind) for kind in kinds) if self._unopened else 0
-        return unopened + sum(self._bytes[kind] for kind in kinds)
+        lazy = sum(self._lazy.bytes_held(kind) for kind in kinds) if self._lazy else 0
+        return lazy + sum(self._bytes[kind] for kind in kinds)
 
     def key_ids(self, count: int) -> list[str]:
         """Return up to count key ids in order: Managed HSM keys first, then vault objects."""
-        return [found for _, found in self._key_ids[:count]]
+        return self.key_ids_after("", count)
 
     def key_ids_of_vault(self, vault: str, count: int) -> list[str]:
         """Return up to count ids of a vault's objects."""
-        start = bisect.bisect_left(self._key_ids, (f"{vault}/", ""))
-        found = self._key_ids[start : start + count]
+        found = self._pairs_after((f"{vault}/", ""), count)
         return [key_id for _, key_id in found if places.vault_of(key_id) == vault]
 
     def spellings(self, key_id: str) -> Collection[str]:
         """Return the key ids that match this one when case is ignored, in order."""
-        return self._spellings.get(folded(key_id), ())
+        return self._spellings.get(folded(key_id)) or ()
 
     def staged(self, count: int) -> list[StagedRecord]:
         """Return up to count staged records, the oldest first."""
@@ -180,50 +189,58 @@ class State:
 
     def names(self) -> list[RecordName]:
         """Return the names of all records that may have been read, which excludes undecrypted ones."""
-        return [*self._records, *(self._unopened.opened() if self._unopened else ())]
+        return [*self._records, *(self._lazy.decrypted_names() if self._lazy else ())]
 
-    def apply(self, changes: Changes) -> None:
-        """Store the changed records, and delete those that map to None."""
+    def apply(self, changes: Changes) -> State:
+        """Return a new state with the changed records, and without those that map to None."""
+        state = copy.copy(self)
+        state._lazy = self._lazy.without(changes) if self._lazy else None
+        state._initialize(changes)
+        return state
+
+    def _pairs_after(self, pair: tuple[str, str], count: int) -> Iterable[tuple[str, str]]:
+        return itertools.islice(self._key_ids.after(pair), count)
+
+    def _initialize(self, changes: Changes) -> None:
+        """Add changes to a state that is not shared yet. Fields are replaced, never modified in place."""
+        self._bytes = self._bytes.copy()
+        requests: dict[RecordName, RequestRecord | None] = {}
+        staged: dict[RecordName, StagedRecord | None] = {}
+        access: dict[RecordName, AccessRecord | None] = {}
+        added: list[str] = []
+        removed: list[str] = []
         for name, record in changes.items():
-            if record is None:
-                self._remove(name)
-            else:
-                self._put(name, record)
+            before = self._records.get(name)
+            self._bytes[name[0]] += _bytes_of(record) - _bytes_of(before)
+            either = record or before
+            if isinstance(either, KeyRecord):
+                if before is None or record is None:
+                    (added if record else removed).append(either.key_id)
+            elif isinstance(either, RequestRecord):
+                requests[name] = either if record else None
+            elif isinstance(either, StagedRecord):
+                staged[name] = either if record else None
+            elif isinstance(either, PrincipalRecord | RoleDefinitionRecord | VaultRecord):
+                access[name] = either if record else None
+        self._records = self._records.updated(changes)
+        self._requests = self._requests.updated(requests)
+        self._staged = self._staged.updated(staged)
+        self._access_records = self._access_records.updated(access)
+        if added or removed:
+            self._index_keys(added, removed)
 
-    def _put(self, name: RecordName, record: Record) -> None:
-        if self._unopened:
-            self._unopened.discard(name)
-        self._bytes[name[0]] += stored_bytes(record) - _bytes_of(self._records.get(name))
-        if isinstance(record, KeyRecord) and name not in self._records:
-            bisect.insort(self._key_ids, _placed(record.key_id))
-            self._counts[places.vault_of(record.key_id)] += 1
-            known = self._spellings.get(folded(record.key_id), ())
-            self._spellings[folded(record.key_id)] = tuple(sorted((*known, record.key_id)))
-        if isinstance(record, RequestRecord):
-            self._requests[name] = record
-        if isinstance(record, StagedRecord):
-            self._staged[name] = record
-        if isinstance(record, PrincipalRecord | RoleDefinitionRecord | VaultRecord):
-            self._access_records[name] = record
-        self._records[name] = record
-
-    def _remove(self, name: RecordName) -> None:
-        if self._unopened:
-            self._unopened.discard(name)
-        record = self._records.pop(name, None)
-        self._bytes[name[0]] -= _bytes_of(record)
-        if isinstance(record, KeyRecord):
-            index = bisect.bisect_left(self._key_ids, _placed(record.key_id))
-            del self._key_ids[index]
-            self._counts[places.vault_of(record.key_id)] -= 1
-            left = tuple(other for other in self.spellings(record.key_id) if other != record.key_id)
-            if left:
-                self._spellings[folded(record.key_id)] = left
-            else:
-                del self._spellings[folded(record.key_id)]
-        self._requests.pop(name, None)
-        self._staged.pop(name, None)
-        self._access_records.pop(name, None)
+    def _index_keys(self, added: list[str], removed: list[str]) -> None:
+        self._key_ids = self._key_ids.updated(map(_placed, added), map(_placed, removed))
+        self._counts = self._counts.copy()
+        spellings: dict[str, tuple[str, ...] | None] = {}
+        for key_ids, step in ((added, 1), (removed, -1)):
+            for key_id in key_ids:
+                self._counts[places.vault_of(key_id)] += step
+                folded_id = folded(key_id)
+                known = spellings.get(folded_id, self._spellings.get(folded_id)) or ()
+                spellings[folded_id] = tuple(sorted({*known} ^ {key_id})) or None
+        self._counts[None] += len(added) - len(removed)
+        self._spellings = self._spellings.updated(spellings)
 
 
 class Overlay:

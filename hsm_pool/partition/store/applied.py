@@ -14,9 +14,8 @@ from hsm_pool.partition.core.cluster import membership
 from hsm_pool.partition.core.model import POOL, PoolRecord, Record, RecordName
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.store import chain, loading
-from hsm_pool.partition.store.chain import TableDigest
 from hsm_pool.partition.store.etcd_client import Revision
-from hsm_pool.partition.store.lazy_records import UnopenedRecords, open_as_record
+from hsm_pool.partition.store.lazy_records import open_as_record
 from hsm_pool.partition.store.leases import Leases
 from hsm_pool.partition.store.sealing import PoolKeys, Tampered
 from hsm_pool.partition.store.snapshot import Snapshot
@@ -27,9 +26,7 @@ class Applied(Leases):
 
     def __init__(self, keys: PoolKeys, index: int, incarnation: int) -> None:
         super().__init__(keys, index, incarnation)
-        self.table = TableDigest()
         self._names: dict[bytes, RecordName] = {}
-        self._unopened = UnopenedRecords(keys, range(0))
         self._recent: OrderedDict[int, bytes] = OrderedDict()
         self.on_applied: Callable[[], None] = lambda: None
         self.on_removed: Callable[[RecordName], None] = lambda _: None
@@ -69,9 +66,8 @@ class Applied(Leases):
             recorded = self.mutation_log.sequence
             for sequence, records in loading.audit_records(self.keys, values, head, recorded):
                 self.mutation_log.append_mutations(sequence, records)
-            self._snapshot = Snapshot(head, state, self.keys.at_epoch(head.epoch))
-            self.table = loaded.table
-            self._names, self._unopened = loaded.names, loaded.unopened
+            self._snapshot = Snapshot(head, state, self.keys.at_epoch(head.epoch), loaded.table)
+            self._names = loaded.names
             self.revision = revision
             self._recent = loaded.recent
             self._fresh_until = 0.0
@@ -167,7 +163,7 @@ class Applied(Leases):
         for change in entry.changes:
             key = chain.record_key(change.opaque_id)
             expected.add(key)
-            if change.old_digest != self.table.get(change.opaque_id):
+            if change.old_digest != self._snapshot.table.get(change.opaque_id):
                 raise Tampered(
                     f"sequence {head.sequence} changes a record whose previous digest does not match"
                 )
@@ -184,7 +180,7 @@ class Applied(Leases):
         expected |= self._check_header(values.get(chain.HEADER_KEY), changes.get(POOL))
         if set(values) - expected:
             raise Tampered(f"sequence {head.sequence} changes records that its log entry does not list")
-        table = self.table.after(digests)
+        table = self._snapshot.table.after(digests)
         if table.root() != entry.table_digest:
             raise Tampered(f"the table digest after sequence {head.sequence} does not match its log entry")
         pool = changes.get(POOL)
@@ -192,14 +188,12 @@ class Applied(Leases):
         if not head.epoch == entry.epoch == active_epoch:
             raise Tampered(f"the epoch of sequence {head.sequence} does not match the pool's active epoch")
         self.mutation_log.append_mutations(head.sequence, chain.read_audit(self.keys, entry))
-        self.table = table
-        self.state.apply(changes)
+        self._snapshot = Snapshot(head, self.state.apply(changes), self.keys.at_epoch(active_epoch), table)
         self._names.update(new_names)
         for name, changed in changes.items():
             if changed is None:
                 self._names.pop(self.keys.opaque_id(name), None)
                 self.on_removed(name)
-        self._snapshot = Snapshot(head, self.state, self.keys.at_epoch(active_epoch))
         self._recent[head.sequence] = entry.transaction_id
         while len(self._recent) > loading.RECENT_TRANSACTIONS:
             self._recent.popitem(last=False)
@@ -208,7 +202,8 @@ class Applied(Leases):
 
     def _name_of(self, opaque_id: bytes) -> RecordName:
         """Return the name of a record that is in the table."""
-        return self._names.get(opaque_id) or self._unopened.name_of(opaque_id)
+        lazy = self.state.lazy
+        return lazy.name_of(opaque_id) if lazy and opaque_id not in self._names else self._names[opaque_id]
 
     def _check_header(self, header: bytes | None, pool: Record | None) -> set[str]:
         """Check that the pool header changes exactly when its digest in the pool record changes."""
@@ -222,10 +217,7 @@ class Applied(Leases):
 
     def wait_applied(self, sequence: int, timeout_seconds: float) -> bool:
         """Wait until a sequence is applied or the replica stops; return False on timeout."""
-        with self.condition:
-            return self.condition.wait_for(
-                lambda: self._stopped or self.head.sequence >= sequence, timeout_seconds
-            )
+        return self.wait_until(lambda: self._stopped or self.head.sequence >= sequence, timeout_seconds)
 
     def transaction_at(self, sequence: int) -> bytes | None:
         """Return the id of a recently applied transaction."""

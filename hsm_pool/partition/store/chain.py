@@ -89,13 +89,15 @@ class TableDigest:
 
     def update(self, changes: Iterable[tuple[bytes, bytes]]) -> None:
         """Apply the changes in place. An empty digest deletes a record."""
+        shared = self._buckets.copy()
         for opaque_id, digest in changes:
             index = opaque_id[0]
+            if self._buckets[index] is shared[index]:
+                self._buckets[index] = shared[index].copy()
             bucket = self._buckets[index]
             position = bisect.bisect_left(bucket, opaque_id)
             known = position < len(bucket) and bucket[position].startswith(opaque_id)
-            new = [opaque_id + digest] if digest else []
-            self._buckets[index] = [*bucket[:position], *new, *bucket[position + known :]]
+            bucket[position : position + known] = [opaque_id + digest] if digest else []
             self._changed.add(index)
 
     def root(self) -> bytes:

@@ -43,6 +43,7 @@ from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.etcd_client import Ambiguous, Conflict, EtcdClient, Refused
 from hsm_pool.partition.store.replica import Replica, Stopped
+from hsm_pool.partition.store.snapshot import Snapshot
 
 _log = structlog.get_logger()
 _QUEUE_MAX = 256
@@ -246,19 +247,21 @@ class Committer:
     def _commit(self, batch: list[_Submission]) -> list[_Submission]:
         """Commit one transaction from the batch; return the submissions that must be evaluated again."""
         replica, began = self._replica, time.monotonic()
-        with replica.condition:
-            head = replica.head
-            accepted, deferred, changes = self._decide(batch)
-            if not accepted:
-                return deferred
-            # At most one mutation in a batch sets a header, because each checks the header that it replaces.
-            header = b"".join(submission.mutation.header for submission, _ in accepted)
-            records = [
-                submission.operation.record(head.sequence + 1, len(accepted)) for submission, _ in accepted
-            ]
-            transaction = chain.build_transaction(
-                replica.keys, replica.index, head, replica.table, changes, records, header
-            )
+        # Check the lease first. A lease that starts later does not show that this snapshot is current (G2).
+        leased = replica.lease_remaining() > 0
+        snapshot = replica.snapshot
+        head = snapshot.head
+        accepted, deferred, changes = self._decide(batch, snapshot, leased=leased)
+        if not accepted:
+            return deferred
+        # At most one mutation in a batch sets a header, because each checks the header that it replaces.
+        header = b"".join(submission.mutation.header for submission, _ in accepted)
+        records = [
+            submission.operation.record(head.sequence + 1, len(accepted)) for submission, _ in accepted
+        ]
+        transaction = chain.build_transaction(
+            snapshot.keys, replica.index, head, snapshot.table, changes, records, header
+        )
         try:
             committed = self._settle(head, transaction)
         except Refused:
@@ -289,14 +292,32 @@ class Committer:
         return [submission for submission, _ in accepted] + deferred
 
     def _decide(
-        self, batch: list[_Submission]
+        self, batch: list[_Submission], snapshot: Snapshot, *, leased: bool
     ) -> tuple[list[tuple[_Submission, bytes]], list[_Submission], dict[RecordName, Record | None]]:
-        """Evaluate each mutation of a batch against the applied state. The caller must hold the lock."""
-        replica = self._replica
-        overlay = Overlay(replica.state)
+        """Evaluate each mutation of a batch against a snapshot, and encode its response.
+
+        ``leased`` is whether this partition had a lease just before the snapshot was taken.
+        """
+        overlay = Overlay(snapshot.state)
         accepted: list[tuple[_Submission, bytes]] = []
         deferred: list[_Submission] = []
         used = 0
+
+        def finish_or_defer(
+            submission: _Submission,
+            reads: set[RecordName],
+            reply: bytes = b"",
+            error: MHSMError | None = None,
+        ) -> None:
+            """Finish a submission that changes nothing, or defer it if its result depends on this batch."""
+            counted = isinstance(error, LimitExceeded) and overlay.changes
+            if counted or reads & overlay.changes.keys():
+                deferred.append(submission)
+            elif leased and self._replica.lease_remaining():
+                submission.finish(self._replica.awaited(snapshot, reads, error), reply, error)
+            else:
+                submission.finish(0, error=NotFresh("this partition holds no freshness lease at the moment"))
+
         for submission in batch:
             scratch = Overlay(overlay)
             mutation = submission.mutation
@@ -308,13 +329,13 @@ class Committer:
                     scratch, mutation.request_key, mutation.request_digest
                 )
                 if before:
-                    self._finish_or_defer(submission, scratch, overlay, deferred, reply=before.reply)
+                    finish_or_defer(submission, scratch.reads, reply=before.reply)
                     continue
                 read_sets.validate(scratch, mutation.read_set)
                 store_space.check(self.room, mutation.command)
                 reply = self._apply(mutation, scratch)
             except MHSMError as error:
-                self._finish_or_defer(submission, scratch, overlay, deferred, error=error)
+                finish_or_defer(submission, scratch.reads, error=error)
                 continue
             except Exception as error:  # noqa: BLE001 - fail only this submission
                 submission.finish(0, error=error)
@@ -347,25 +368,6 @@ class Committer:
             room = limits.OPERATIONS_PER_TRANSACTION_MAX - 3 - len(scratch.changes)
             scratch.put(idempotency.remember(scratch, record, room))
         return reply
-
-    def _finish_or_defer(
-        self,
-        submission: _Submission,
-        scratch: Overlay,
-        overlay: Overlay,
-        deferred: list[_Submission],
-        reply: bytes = b"",
-        error: MHSMError | None = None,
-    ) -> None:
-        """Finish a submission that changes nothing, or defer it if its result depends on this batch."""
-        replica = self._replica
-        counted = isinstance(error, LimitExceeded) and overlay.changes
-        if counted or scratch.reads & overlay.changes.keys():
-            deferred.append(submission)
-        elif not replica.lease_remaining():
-            submission.finish(0, error=NotFresh("this partition holds no freshness lease at the moment"))
-        else:
-            submission.finish(replica.awaited(scratch.reads, error), reply, error)
 
     def _settle(self, head: chain.Head, transaction: chain.Transaction) -> bool | None:
         """Send a transaction and find out whether it was committed.
@@ -406,12 +408,13 @@ class Committer:
             _log.debug("not applied everywhere yet", sequence=sequence)
 
     def _force_decision(self, head: chain.Head) -> None:
-        replica = self._replica
-        with replica.condition:
-            if replica.head.sequence != head.sequence:
-                return
-            record = self._internal_operation("ChainDecision").record(head.sequence + 1, 1)
-            empty = chain.build_transaction(replica.keys, replica.index, head, replica.table, {}, [record])
+        snapshot = self._replica.snapshot
+        if snapshot.head.sequence != head.sequence:
+            return
+        record = self._internal_operation("ChainDecision").record(head.sequence + 1, 1)
+        empty = chain.build_transaction(
+            snapshot.keys, self._replica.index, head, snapshot.table, {}, [record]
+        )
         try:
             self._store.transact(chain.HEAD_KEY, head.value, empty.puts)
         except Ambiguous:

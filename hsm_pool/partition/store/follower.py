@@ -213,10 +213,9 @@ class Follower:
             self._watch_stop.set()
             return False
         replica.renewal_committed(counter, result.read)
-        with replica.condition:
-            arrived = replica.condition.wait_for(
-                lambda: replica.revision >= result.revision or self._stopping.is_set(), _STALL_SECONDS
-            )
+        arrived = replica.wait_until(
+            lambda: replica.revision >= result.revision or self._stopping.is_set(), _STALL_SECONDS
+        )
         if arrived and not renewal.lease_remaining_ms and replica.lease_remaining():
             self._renew_now.set()  # tell the peers immediately that this partition serves
         if not arrived:

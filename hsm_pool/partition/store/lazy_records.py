@@ -6,16 +6,21 @@ authenticates each stored value, so a starting partition can serve before it dec
 
 from __future__ import annotations
 
+import copy
 import itertools
+import threading
 from collections import Counter
+from collections.abc import Iterable
 from typing import Final
 
-from hsm_pool.partition.core.model import Record, RecordName, RequestRecord, name_of, stored_bytes
+from hsm_pool.partition.core.model import Record, RecordName, RequestRecord, name_of
+from hsm_pool.partition.core.persistent import OrderedMap, ShardedMap
 from hsm_pool.partition.store import codec
 from hsm_pool.partition.store.sealing import PoolKeys, Tampered, open_record
 
 _KINDS: Final[dict[int, str]] = {codec.REQUEST: "request", codec.KEY_VERSION: "version"}
 """The record types that are decrypted lazily. They are looked up by name and never listed."""
+_KIND_NAMES: Final = frozenset(_KINDS.values())
 
 
 def open_as_record(
@@ -37,86 +42,103 @@ def open_as_record(
     return sequence, name, record
 
 
-class UnopenedRecords:
-    """Sealed records by opaque id, in the order in which they were written.
+class _Entry:
+    """One record, which all snapshots that contain it share. Decrypting replaces its value once."""
 
-    Not thread-safe, like the state that contains it. A record that was already returned may be requested
-    again without the lock.
+    __slots__ = ("opaque_id", "size", "value")
+
+    def __init__(self, opaque_id: bytes, value: bytes) -> None:
+        self.opaque_id = opaque_id
+        self.size = len(value)
+        self.value: bytes | Record = value
+
+
+class SealedRecords:
+    """An immutable set of loaded records that are decrypted on first access. Thread-safe.
 
     Args:
-        keys: The pool's keys.
+        keys: A keyring that holds the epoch of every record.
         epochs: The epochs that a record may be sealed under.
+        records: (record type, opaque id, sealed value) of each record, oldest first.
     """
 
-    def __init__(self, keys: PoolKeys, epochs: range) -> None:
+    def __init__(self, keys: PoolKeys, epochs: range, records: Iterable[tuple[int, bytes, bytes]]) -> None:
         self._keys = keys
         self._epochs = epochs
-        self._records: dict[bytes, bytes | Record] = {}
-        self._requests: dict[bytes, None] = {}
-        self._opened: dict[RecordName, Record] = {}
         self._bytes: Counter[str] = Counter()
+        entries: dict[bytes, _Entry] = {}
+        requests: dict[bytes, _Entry] = {}
+        for record_type, opaque_id, value in records:
+            entry = entries[opaque_id] = _Entry(opaque_id, value)
+            self._bytes[_KINDS[record_type]] += entry.size
+            if record_type == codec.REQUEST:
+                requests[opaque_id] = entry
+        self._entries = ShardedMap[bytes, _Entry]().updated(entries)
+        self._requests = OrderedMap[bytes, _Entry]().updated(requests)
+        self._opaque_ids: dict[RecordName, bytes] = {}
+        """The ids of decrypted records, which saves an HMAC per lookup. All copies share this cache."""
+        self._lock = threading.Lock()
+        """Ensures that threads that decrypt a record concurrently get the same object."""
 
     @staticmethod
     def takes(record_type: int) -> bool:
         """Return whether records of this type may be decrypted lazily."""
         return record_type in _KINDS
 
-    def add(self, record_type: int, opaque_id: bytes, value: bytes) -> None:
-        """Add a sealed record. Records must be added oldest first."""
-        self._records[opaque_id] = value
-        self._bytes[_KINDS[record_type]] += len(value)
-        if record_type == codec.REQUEST:
-            self._requests[opaque_id] = None
-
     def get(self, name: RecordName) -> Record | None:
-        """Return a record, decrypting it on first use, or None if it is not in this collection."""
-        known = self._opened.get(name)
-        if known is not None or not self._records or name[0] not in _KINDS.values():
-            return known
-        opaque_id = self._keys.opaque_id(name)
-        return self._open(opaque_id) if opaque_id in self._records else None
+        """Return a record, decrypting it on first use, or None if it is not in this set."""
+        entry = self._find(name)
+        return self._decrypt(entry) if entry else None
 
     def name_of(self, opaque_id: bytes) -> RecordName:
-        """Decrypt a record and return its name."""
-        return name_of(self._open(opaque_id))
+        """Decrypt a record of this set and return its name."""
+        entry = self._entries.get(opaque_id)
+        assert entry is not None
+        return name_of(self._decrypt(entry))
 
-    def discard(self, name: RecordName) -> None:
-        """Remove a record that was changed or deleted, if it is present."""
-        if not self._records or name[0] not in _KINDS.values():
-            return
-        opaque_id = self._keys.opaque_id(name)
-        record = self._records.pop(opaque_id, None)
-        if record is not None:
-            self._requests.pop(opaque_id, None)
-            self._opened.pop(name, None)
-            self._bytes[name[0]] -= _size(record)
+    def without(self, names: Iterable[RecordName]) -> SealedRecords:
+        """Return this set without the named records. Names that are not in it are ignored."""
+        found = {name: entry for name in names if (entry := self._find(name))}
+        if not found:
+            return self
+        removed = dict.fromkeys(entry.opaque_id for entry in found.values())
+        rest = copy.copy(self)
+        rest._entries, rest._requests = self._entries.updated(removed), self._requests.updated(removed)
+        rest._bytes = self._bytes.copy()
+        for name, entry in found.items():
+            rest._bytes[name[0]] -= entry.size
+            self._opaque_ids.pop(name, None)
+        return rest
 
-    def opened(self) -> list[RecordName]:
+    def decrypted_names(self) -> list[RecordName]:
         """Return the names of the records that have been decrypted."""
-        return list(self._opened)
+        return [name for name, opaque_id in self._opaque_ids.copy().items() if self._entries.get(opaque_id)]
 
     def oldest_requests(self, count: int) -> list[RequestRecord]:
         """Return up to ``count`` cached responses, oldest first."""
-        found = (self._open(opaque_id) for opaque_id in itertools.islice(self._requests, count))
+        found = map(self._decrypt, itertools.islice(self._requests.values(), count))
         return [record for record in found if isinstance(record, RequestRecord)]
 
     def request_count(self) -> int:
-        """Return the number of cached responses in this collection."""
+        """Return the number of cached responses in this set."""
         return len(self._requests)
 
     def bytes_held(self, kind: str) -> int:
         """Return the stored size in bytes of all records of one kind."""
         return self._bytes[kind]
 
-    def _open(self, opaque_id: bytes) -> Record:
-        value = self._records[opaque_id]
+    def _find(self, name: RecordName) -> _Entry | None:
+        if name[0] not in _KIND_NAMES or not self._entries:
+            return None
+        return self._entries.get(self._opaque_ids.get(name) or self._keys.opaque_id(name))
+
+    def _decrypt(self, entry: _Entry) -> Record:
+        value = entry.value
         if not isinstance(value, bytes):
             return value
-        _, name, record = open_as_record(self._keys, opaque_id, value, self._epochs)
-        self._bytes[name[0]] += _size(record) - _size(value)
-        self._records[opaque_id] = self._opened[name] = record
-        return record
-
-
-def _size(record: bytes | Record) -> int:
-    return len(record) if isinstance(record, bytes) else stored_bytes(record)
+        _, name, record = open_as_record(self._keys, entry.opaque_id, value, self._epochs)
+        with self._lock:
+            if isinstance(entry.value, bytes):
+                self._opaque_ids[name] = entry.opaque_id
+                entry.value = record
+            return entry.value

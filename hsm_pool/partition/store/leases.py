@@ -24,7 +24,7 @@ from hsm_pool.partition.core.cluster.freshness import (
 from hsm_pool.partition.core.state import State
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.store import chain
-from hsm_pool.partition.store.chain import Head
+from hsm_pool.partition.store.chain import Head, TableDigest
 from hsm_pool.partition.store.sealing import PoolKeys, Tampered
 from hsm_pool.partition.store.snapshot import Snapshot
 from mhsm.record.v1 import record_pb2
@@ -79,13 +79,14 @@ class _NoLog:
 
 
 class Leases:
-    """One partition's view of which partitions may serve. Its lock also guards the applied state."""
+    """One partition's view of which partitions may serve. Its lock also orders the snapshots."""
 
     def __init__(self, keys: PoolKeys, index: int, incarnation: int) -> None:
         self.index = index
         self.incarnation = incarnation
         self.condition = threading.Condition()
-        self._snapshot = Snapshot(Head(0, chain.genesis_digest(keys.pool_id), b""), State(), keys)
+        genesis = Head(0, chain.genesis_digest(keys.pool_id), b"")
+        self._snapshot = Snapshot(genesis, State(), keys, TableDigest())
         """Replaced by a single assignment, under the lock."""
         self.revision = 0
         self.tracker = FreshnessTracker(index)
@@ -122,6 +123,14 @@ class Leases:
     def keys(self) -> PoolKeys:
         """The keyring of the latest snapshot."""
         return self._snapshot.keys
+
+    def wait_until(self, predicate: Callable[[], bool], timeout_seconds: float) -> bool:
+        """Wait until a predicate on the snapshot or the leases is true; return False on timeout.
+
+        No revision is applied while the predicate runs, so it must be quick and must not block.
+        """
+        with self.condition:
+            return self.condition.wait_for(predicate, timeout_seconds)
 
     def _note_drained(self) -> None:
         self._leaving = self.index in self.state.pool().drained
@@ -328,6 +337,11 @@ class Leases:
         """Return the newest incarnation of another partition that was seen, 0 for none."""
         with self.condition:
             return self.tracker.incarnation_seen(index)
+
+    def newest_peer_sequence(self) -> int:
+        """Return the highest sequence that another partition has reported as applied, 0 for none."""
+        with self.condition:
+            return max((peer.applied_sequence for peer in self.tracker.peers().values()), default=0)
 
     def half_replaced(self) -> frozenset[int]:
         """Return the partitions whose replacement was admitted but has not been seen yet.

@@ -13,7 +13,7 @@ from hsm_pool.partition.core.model import Record, RecordName
 from hsm_pool.partition.core.state import State
 from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.chain import Head, TableDigest
-from hsm_pool.partition.store.lazy_records import UnopenedRecords, open_as_record
+from hsm_pool.partition.store.lazy_records import SealedRecords, open_as_record
 from hsm_pool.partition.store.sealing import MissingEpoch, PoolKeys, RolledBack, Tampered, read_envelope
 from mhsm.record.v1 import record_pb2
 
@@ -31,8 +31,6 @@ class LoadedTable:
     table: TableDigest
     names: dict[bytes, RecordName]
     """Names of the decrypted records, by opaque id."""
-    unopened: UnopenedRecords
-    """The records that are not decrypted yet. ``state`` includes them too."""
     recent: OrderedDict[int, bytes]
     """Ids of the newest transactions, by sequence."""
 
@@ -55,7 +53,7 @@ def read_table(keys: PoolKeys, values: Mapping[str, bytes], known: tuple[int, by
         raise RolledBack(
             f"the store was rolled back: it ends in epoch {head.epoch}, but the active epoch is {keys.epoch}"
         )
-    state, table, names, unopened = _read_records(keys, values, head.epoch)
+    state, table, names = _read_records(keys, values, head.epoch)
     last = chain.read_log_entry(keys, values[chain.log_key(head.sequence)])
     if last.table_digest != table.root():
         raise Tampered(
@@ -67,7 +65,7 @@ def read_table(keys: PoolKeys, values: Mapping[str, bytes], known: tuple[int, by
     header = values.get(chain.HEADER_KEY, b"")
     if state.pool().header_digest != chain.value_digest(header):
         raise Tampered("the pool header in the store does not match its digest in the chain")
-    return LoadedTable(head, header, state, table, names, unopened, recent)
+    return LoadedTable(head, header, state, table, names, recent)
 
 
 def log_slots(
@@ -206,7 +204,7 @@ def _known_head(keys: PoolKeys, values: Mapping[str, bytes], sequence: int, dige
 
 def _read_records(
     keys: PoolKeys, values: Mapping[str, bytes], newest_epoch: int
-) -> tuple[State, TableDigest, dict[bytes, RecordName], UnopenedRecords]:
+) -> tuple[State, TableDigest, dict[bytes, RecordName]]:
     epochs = range(1, newest_epoch + 1)
     digests: list[tuple[bytes, bytes]] = []
     records: list[tuple[int, RecordName, Record]] = []
@@ -218,7 +216,7 @@ def _read_records(
         opaque_id = opaque_id_of(key)
         digests.append((opaque_id, chain.value_digest(value)))
         epoch, sequence, record_type = read_envelope(value)
-        if UnopenedRecords.takes(record_type) and epoch in epochs and keys.holds(epoch):
+        if SealedRecords.takes(record_type) and epoch in epochs and keys.holds(epoch):
             deferred.append((sequence, record_type, opaque_id, value))
             continue
         sequence, name, record = open_as_record(keys, opaque_id, value, epochs)
@@ -226,8 +224,7 @@ def _read_records(
         names[opaque_id] = name
     table = TableDigest()
     table.update(digests)
-    unopened = UnopenedRecords(keys, epochs)
-    for _, record_type, opaque_id, value in sorted(deferred, key=itemgetter(0)):
-        unopened.add(record_type, opaque_id, value)
+    deferred.sort(key=itemgetter(0))
+    lazy = SealedRecords(keys, epochs, map(itemgetter(1, 2, 3), deferred))
     records.sort(key=itemgetter(0))
-    return State(((name, record) for _, name, record in records), unopened), table, names, unopened
+    return State(((name, record) for _, name, record in records), lazy), table, names

@@ -1,8 +1,12 @@
 """Linearizable reads of a partition's applied state, for the threads that serve requests (G2).
 
 One object with one lock has three layers: :class:`~hsm_pool.partition.store.leases.Leases` decides whether
-the partition may serve, :class:`~hsm_pool.partition.store.applied.Applied` holds the state, and
+the partition may serve, :class:`~hsm_pool.partition.store.applied.Applied` publishes snapshots, and
 :class:`Replica` decides when a response may be sent.
+
+A read checks the lease, takes the latest snapshot, and runs without the lock. The order matters: a snapshot
+taken after a successful lease check contains every write that was acknowledged before that check. The result
+is returned once the writes that it depends on are stable, so no later read elsewhere can return older data.
 """
 
 from __future__ import annotations
@@ -18,6 +22,7 @@ from hsm_pool.partition.deadline import Deadline, boot_time
 from hsm_pool.partition.store.applied import Applied
 from hsm_pool.partition.store.chain import Head
 from hsm_pool.partition.store.sealing import PoolKeys
+from hsm_pool.partition.store.snapshot import Snapshot
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -54,7 +59,7 @@ class Replica(Applied):
     def consult(
         self, decide: Callable[[View], T], deadline: Deadline, question: Hashable = None
     ) -> Consulted[T]:
-        """Run a read on applied state, with a valid lease and no pending changes to the records read.
+        """Run a read on a snapshot, with a valid lease and no pending changes to the records read.
 
         Args:
             decide: Reads the view, and returns a value or raises an MHSMError.
@@ -79,39 +84,46 @@ class Replica(Applied):
         return consulted
 
     def _read_stable(self, decide: Callable[[View], T], deadline: Deadline) -> Consulted[T]:
-        with self.condition:
-            while True:
-                self._await_lease(deadline)
-                overlay = Overlay(self.state)
-                error: MHSMError | None = None
-                value: T | None = None
-                try:
-                    value = decide(overlay)
-                except MHSMError as raised:
-                    error = raised
-                if isinstance(error, LimitExceeded):
-                    # A limit error depends on all counted records. Wait for the current head only.
-                    self._wait_stable(self.head.sequence, deadline)
-                    self._await_lease(deadline)
-                    raise error
-                awaited = self.awaited(overlay.reads)
-                if awaited <= self.tracker.stable_sequence:
-                    if error is not None:
-                        raise error
-                    basis = {name: self.state.get(name) for name in overlay.reads}
-                    return Consulted(value, basis)  # type: ignore[arg-type]
+        while True:
+            self._await_lease(deadline)
+            snapshot = self._snapshot
+            overlay = Overlay(snapshot.state)
+            error: MHSMError | None = None
+            value: T | None = None
+            try:
+                value = decide(overlay)
+            except LimitExceeded:
+                # A limit error depends on all counted records, so a retry might never find them stable.
+                self._confirm(snapshot, deadline)
+                raise
+            except MHSMError as raised:
+                error = raised
+            with self.condition:
+                awaited = self.awaited(snapshot, overlay.reads)
+                if awaited <= self.tracker.stable_sequence and self.lease_remaining():
+                    break
                 self._wait_stable(awaited, deadline)
+        if error is not None:
+            raise error
+        basis = {name: snapshot.state.get(name) for name in overlay.reads}
+        return Consulted(value, basis, snapshot.head)  # type: ignore[arg-type]
 
-    def awaited(self, reads: Collection[RecordName], error: MHSMError | None = None) -> int:
-        """Return the sequence that must be stable before responding (G2). The caller holds the lock.
+    def awaited(
+        self, snapshot: Snapshot, reads: Collection[RecordName], error: MHSMError | None = None
+    ) -> int:
+        """Return the sequence that must be stable before responding with data from a snapshot (G2).
 
         Args:
+            snapshot: The snapshot that was read. It may be older than the latest one.
             reads: The records that were read for the response.
             error: The error response, if any. A limit error also depends on records that were not read.
         """
         if isinstance(error, LimitExceeded):
-            return self.head.sequence
-        return max((self.tracker.pending_sequence(name) for name in reads), default=0)
+            return snapshot.head.sequence
+        with self.condition:
+            pending = max(map(self.tracker.pending_sequence, reads), default=0)
+        # The tracker knows only a record's latest change, which may hide an earlier one in the snapshot.
+        return min(pending, snapshot.head.sequence)
 
     def answer(
         self,
@@ -143,25 +155,34 @@ class Replica(Applied):
 
     def unchanged(self, consulted: Consulted[T]) -> bool:
         """Return whether the records of a read are unchanged and the lease is still valid (G2)."""
-        # Read the head before the records, because the follower updates it after them.
-        head = self.head
-        if consulted.seen_at is not head:
-            find = self.state.get
+        if not self.lease_remaining():
+            return False
+        snapshot = self._snapshot
+        if consulted.seen_at is not snapshot.head:
+            find = snapshot.state.get
             for name, record in consulted.basis.items():
                 if find(name) is not record:
                     return False
-            consulted.seen_at = head
-        return self.lease_remaining() > 0
+            consulted.seen_at = snapshot.head
+        return True
+
+    def stable_snapshot(self, deadline: Deadline) -> Snapshot:
+        """Return a snapshot that contains every acknowledged write and no write that is still pending (G2).
+
+        Raises:
+            NotFresh: There is no lease, or the snapshot did not become stable in time.
+            PartitionDrained: This partition is drained.
+        """
+        self._await_lease(deadline)
+        snapshot = self._snapshot
+        self._confirm(snapshot, deadline)
+        return snapshot
 
     def consult_all(self, decide: Callable[[State], T], deadline: Deadline) -> T:
-        """Run a read on the whole state, and return its result once that state is stable."""
-        with self.condition:
-            self._await_lease(deadline)
-            sequence = self.head.sequence
-            value = decide(self.state)
-            self._wait_stable(sequence, deadline)
-            self._await_lease(deadline)
-            return value
+        """Run a read that depends on the whole state, such as a listing, on a stable snapshot."""
+        value = decide(self.stable_snapshot(deadline).state)
+        self._await_lease(deadline)
+        return value
 
     def wait_stable(self, sequence: int, deadline: Deadline) -> None:
         """Wait until a sequence is stable: every partition that may hold a lease has applied it.
@@ -173,18 +194,26 @@ class Replica(Applied):
         with self.condition:
             self._wait_stable(sequence, deadline)
 
+    def _confirm(self, snapshot: Snapshot, deadline: Deadline) -> None:
+        """Wait until a whole snapshot is stable and this partition has a lease."""
+        self.wait_stable(snapshot.head.sequence, deadline)
+        self._await_lease(deadline)
+
     def _await_lease(self, deadline: Deadline) -> None:
+        if self.lease_remaining():
+            return
         until = min(deadline.at, boot_time() + _LEASE_WAIT_SECONDS)
-        while not self.lease_remaining():
-            if self._stopped:
-                raise Stopped
-            if self._drained:
-                raise PartitionDrained("this partition is drained; send the request to another partition")
-            remaining = until - boot_time()
-            if remaining <= 0:
-                raise NotFresh("this partition holds no freshness lease at the moment")
-            with deadline.idle():
-                self.condition.wait(remaining)
+        with self.condition:
+            while not self.lease_remaining():
+                if self._stopped:
+                    raise Stopped
+                if self._drained:
+                    raise PartitionDrained("this partition is drained; send the request to another partition")
+                remaining = until - boot_time()
+                if remaining <= 0:
+                    raise NotFresh("this partition holds no freshness lease at the moment")
+                with deadline.idle():
+                    self.condition.wait(remaining)
 
     def _wait_stable(self, sequence: int, deadline: Deadline) -> None:
         while self.tracker.stable_sequence < sequence:

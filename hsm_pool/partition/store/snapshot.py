@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from hsm_pool.partition.core.state import State
-from hsm_pool.partition.store.chain import Head
+from hsm_pool.partition.store.chain import Head, TableDigest
 from hsm_pool.partition.store.sealing import PoolKeys
 
 
@@ -20,3 +20,5 @@ class Snapshot:
     head: Head
     state: State
     keys: PoolKeys
+    table: TableDigest
+    """The digests of the stored records, from which the next transaction is built."""

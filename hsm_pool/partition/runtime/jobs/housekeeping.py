@@ -27,6 +27,7 @@ from hsm_pool.partition.core.model import (
     RestoreRecord,
     checkpoint_name,
 )
+from hsm_pool.partition.core.state import State
 from hsm_pool.partition.deadline import Deadline, boot_time
 from hsm_pool.partition.runtime.jobs.periodic_job import PeriodicJob
 from hsm_pool.partition.store.committer import Committer, Mutation
@@ -81,14 +82,15 @@ class Housekeeper(PeriodicJob):
     def _report(self) -> None:
         """Report the running firmware's security version if the pool has not recorded it."""
         serves = self._replica.lease_remaining() > 0
-        command = self._report_firmware(self._replica.state.pool(), serves=serves)
+        command = self._report_firmware(self._replica.snapshot.state.pool(), serves=serves)
         if command is not None:
             self._submit(command)
 
     def _hold(self) -> None:
         """Fetch the key of a proposed epoch and acknowledge it on the chain."""
-        pool, index = self._replica.state.pool(), self._replica.index
-        holds = self._replica.keys.holds(pool.next_epoch)
+        snapshot = self._replica.snapshot
+        pool, index = snapshot.state.pool(), self._replica.index
+        holds = snapshot.keys.holds(pool.next_epoch)
         self._asked = epochs.asked(self._asked, pool, boot_time())
         if not epochs.must_ask(self._asked, pool, index, boot_time(), holds=holds):
             return
@@ -104,11 +106,9 @@ class Housekeeper(PeriodicJob):
         if boot_time() < self._note_at or replica.withdrawn:
             return
         self._note_at = boot_time() + limits.AUDIT_NOTE_SECONDS
-        with replica.condition:
-            sequence, known = replica.head.sequence, self._recorded_logs()
-            peers = replica.tracker.peers().values()
+        elsewhere, snapshot = replica.newest_peer_sequence(), replica.snapshot
+        sequence, known = snapshot.head.sequence, self._recorded_logs(snapshot.state)
         recorded = known.get(self._trail.log.log_id)
-        elsewhere = max((peer.applied_sequence for peer in peers), default=0)
         removal = self._trail.removals.step(recorded.kept if recorded else None, sequence, elsewhere)
         note = self._trail.worth_noting(recorded.size if recorded else 0)
         note = note or (self._trail.history.newest_cosigned if removal else None)
@@ -119,11 +119,12 @@ class Housekeeper(PeriodicJob):
         first = (removal.first_record, removal.first_checkpoint) if removal else (0, 0)
         self._submit(NoteCheckpoint(replica.index, note.checkpoint.number, note.text, *first), operation)
 
-    def _recorded_logs(self) -> dict[str, _RecordedLog]:
+    @staticmethod
+    def _recorded_logs(state: State) -> dict[str, _RecordedLog]:
         """Return the audit log states recorded on the chain, keyed by log ID."""
         found = {}
         for index in range(limits.PARTITIONS):
-            record = self._replica.state.get(checkpoint_name(index))
+            record = state.get(checkpoint_name(index))
             if isinstance(record, CheckpointRecord):
                 checkpoint = Note.parse(record.checkpoint).checkpoint
                 log_id = log_id_of(checkpoint)
@@ -133,7 +134,7 @@ class Housekeeper(PeriodicJob):
 
     def _advance(self) -> bool:
         """Apply one batch of the current restore, and return whether there may be more."""
-        record = self._replica.state.get(RESTORE)
+        record = self._replica.snapshot.state.get(RESTORE)
         if not isinstance(record, RestoreRecord) or record.phase not in _DECIDED:
             return False
         if not self._replica.is_housekeeper():

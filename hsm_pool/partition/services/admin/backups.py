@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import threading
 from dataclasses import dataclass, field
-from functools import partial
 from typing import TypeVar
 
 from hsm_pool import limits
@@ -36,18 +35,13 @@ from hsm_pool.partition.runtime.serving import Serving
 from hsm_pool.partition.services.pipeline import mutations, named_keys, values
 from hsm_pool.partition.services.pipeline.call import Call, KeyReference
 from hsm_pool.partition.services.pipeline.mutations import Request
-from hsm_pool.partition.store.chain import Head
 from hsm_pool.partition.store.committer import Mutation
-from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import PoolKeys
 from security_domain import container
 from security_domain.encoding import canonical
 
 A = TypeVar("A")
 _SNAPSHOT_SECONDS = 600.0
-_DECRYPT_BATCH_KEYS = 50
-"""Keys to decrypt per batch. Each version takes about 0.1 ms."""
-_PAUSE_SECONDS = 0.001
 
 
 @dataclass(slots=True)
@@ -109,16 +103,11 @@ class Backups:
                     "another backup is being taken from this partition; finish it, or use another partition"
                 )
 
-            access = call.access()
-            serving.replica.consult(partial(roles.check, access=access), call.deadline)
-            open_all(serving.replica)
-
-            def decide(state: State) -> tuple[Head, list[StoredKey], list[StoredAccess]]:
-                restore.refuse_while_restoring(state)
-                assigned = [StoredAccess(record) for record in state.access_records()]
-                return serving.replica.head, all_keys(state), assigned
-
-            head, keys, assigned = serving.replica.consult_all(roles.permitted(access, decide), call.deadline)
+            source = serving.replica.stable_snapshot(call.deadline)
+            roles.check(source.state, call.access())
+            restore.refuse_while_restoring(source.state)
+            assigned = [StoredAccess(record) for record in source.state.access_records()]
+            head, keys = source.head, all_keys(source.state)
             partition = self._partition
             checkpoints = (*partition.audit.newest_checkpoints(), *partition.noted_checkpoints())
             snapshot = Snapshot(
@@ -310,7 +299,8 @@ class Backups:
             return stored
 
         def sealed(stored: list[StoredKey]) -> bytes:
-            head, keys = serving.replica.head, serving.keyring()
+            source = serving.replica.snapshot
+            head, keys = source.head, source.keys
             snapshot = Snapshot(self._partition.settings.pool_id, head.sequence, head.digest, 1)
             plaintext, domain = contents.take(keys, stored), self._domain()
             return bundle.seal_key_backup(domain, _backup_key(keys, domain), snapshot, plaintext.reveal())
@@ -421,17 +411,6 @@ def _manifest(data: bytes) -> bytes:
 
 def _part(data: bytes) -> bytes:
     return values.octets(data, limits.BACKUP_PART_BYTES_MAX, "part", "content")
-
-
-def open_all(replica: Replica) -> None:
-    """Decrypt all lazily loaded records in batches. Doing a large pool at once would let the lease expire."""
-    position = ""
-    with replica.condition:
-        while key_ids := replica.state.key_ids_after(position, _DECRYPT_BATCH_KEYS):
-            for key_id in key_ids:
-                _stored(replica.state, key_id)
-            position = key_ids[-1]
-            replica.condition.wait(_PAUSE_SECONDS)  # release the lock for other threads
 
 
 def all_keys(state: State) -> list[StoredKey]:

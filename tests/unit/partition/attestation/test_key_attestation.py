@@ -29,12 +29,12 @@ from hsm_pool.partition.core.model import (
     RotationPolicy,
     SealedMaterial,
 )
-from hsm_pool.partition.core.state import State
 from hsm_pool.partition.store import codec
 from mhsm.evidence.v1 import evidence_pb2
 from tests.support.attested import POOL, Node, TestPool, signer
 from tests.support.core_commands import create, run
 from tests.support.released_keys import newest
+from tests.support.states import MutableState
 
 PUBLIC_KEY = b"a public key"
 DIGEST = hashlib.sha256(PUBLIC_KEY).digest()
@@ -57,7 +57,7 @@ def node(pool: TestPool) -> Node:
 
 
 def made(**fields: Any) -> KeyVersionRecord:
-    state = State()
+    state = MutableState()
     run(state, create("a", 1, **{"public_key_der": PUBLIC_KEY, "origin": KeyOrigin.GENERATED, **fields}))
     return newest(state)
 
@@ -91,7 +91,7 @@ def test_an_attestation_verifies_and_says_what_the_key_is(pool: TestPool, node: 
 
 def test_it_is_the_same_after_an_update_and_holds_nothing_else(node: Node) -> None:
     """As Azure's: its clients compare it. Another partition signs the same claims with its own keys."""
-    state = State()
+    state = MutableState()
     run(state, create("a", 1, public_key_der=PUBLIC_KEY, tags={"customers-tag": "customers-tag"}))
     first = key_attestation.attest(newest(state), node.attester)
     changed = UpdateKeyVersion(
@@ -104,7 +104,7 @@ def test_it_is_the_same_after_an_update_and_holds_nothing_else(node: Node) -> No
 
 def test_another_version_is_attested_otherwise_and_a_rotated_one_was_made_here() -> None:
     """The origin is that of each version, and the store keeps it."""
-    state = State()
+    state = MutableState()
     run(state, create("a", 1, origin=KeyOrigin.IMPORTED))
     assert newest(state).origin is KeyOrigin.IMPORTED
     run(state, UpdateRotationPolicy(2, "a", RotationPolicy(time_after_create="P90D")))

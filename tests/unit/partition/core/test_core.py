@@ -40,9 +40,10 @@ from hsm_pool.partition.core.model import (
     checkpoint_name,
 )
 from hsm_pool.partition.core.objects import lifecycle, pool_limits
-from hsm_pool.partition.core.state import Overlay, State
+from hsm_pool.partition.core.state import Overlay
 from hsm_pool.partition.store import codec
 from tests.support.core_commands import create, run
+from tests.support.states import MutableState
 
 _BY_THEMSELVES = {KeyOperation.IMPORT, KeyOperation.SECURE_WRAP_KEY, KeyOperation.SECURE_UNWRAP_KEY}
 USES = tuple(operation for operation in KeyOperation if operation not in _BY_THEMSELVES)
@@ -51,7 +52,7 @@ NOW = 1_800_000_000_000
 
 
 def test_a_key_lives_through_its_whole_cycle() -> None:
-    state = State()
+    state = MutableState()
     run(state, create("a", 1))
     run(state, create("a", 2))
     key = lifecycle.active_key(state, "a")
@@ -72,7 +73,7 @@ def test_a_key_lives_through_its_whole_cycle() -> None:
 
 def test_a_refused_command_changes_nothing() -> None:
     """G8: every refusal leaves the state as it was."""
-    state = State()
+    state = MutableState()
     run(state, create("a", 1))
     before = {name: state.get(name) for name in state.names()}
     refused = [
@@ -93,7 +94,7 @@ def test_a_refused_command_changes_nothing() -> None:
 
 def test_a_pool_that_was_made_smaller_holds_less() -> None:
     """The limits are on the chain, so that no partition has others; soft-deleted keys count."""
-    state = State()
+    state = MutableState()
     state.apply({POOL: PoolRecord(keys_max=2, versions_per_key_max=2)})
     assert codec.decode(*codec.encode(lifecycle.pool_record(state))) == lifecycle.pool_record(state)
     for number in range(2):
@@ -116,7 +117,7 @@ def test_a_pool_that_was_made_smaller_holds_less() -> None:
 
 def restored(key_id: str, versions: int) -> RestoreKey:
     """Return the restore of a key as another pool had it."""
-    elsewhere = State()
+    elsewhere = MutableState()
     for number in range(versions):
         run(elsewhere, create(key_id, number))
     key = lifecycle.active_key(elsewhere, key_id)
@@ -126,7 +127,7 @@ def restored(key_id: str, versions: int) -> RestoreKey:
 def test_limits_of_versions_and_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "VERSIONS_PER_KEY_MAX", 3)
     monkeypatch.setattr(limits, "KEYS_MAX", 2)
-    state = State()
+    state = MutableState()
     for version in range(3):
         run(state, create("a", version))
     with pytest.raises(errors.LimitExceeded):
@@ -139,7 +140,7 @@ def test_limits_of_versions_and_keys(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("operation", USES)
 def test_use_of_disabled_and_expired_versions(operation: KeyOperation) -> None:
     """G2: a disabled key does nothing. Azure: decrypt, unwrap and verify go on outside of its times."""
-    state = State()
+    state = MutableState()
     run(state, create("a", 1, key_operations=USES, not_before_ms=100, expires_ms=200))
     version = lifecycle.version_of(state, lifecycle.active_key(state, "a"))
     exempt = operation in {KeyOperation.DECRYPT, KeyOperation.UNWRAP_KEY, KeyOperation.VERIFY}
@@ -163,7 +164,7 @@ def test_use_of_disabled_and_expired_versions(operation: KeyOperation) -> None:
 def test_a_restart_needs_a_drained_partition_and_two_others() -> None:
     """G5: whatever the controller asks for, two go on serving; a restart itself changes nothing."""
     everybody = frozenset({0, 1, 2})
-    state = State()
+    state = MutableState()
     with pytest.raises(errors.NotDrained):
         run(state, RestartPartition(0, everybody))
     run(state, DrainPartition(0, everybody))
@@ -178,7 +179,7 @@ def test_a_restart_needs_a_drained_partition_and_two_others() -> None:
 def test_the_security_version_of_a_pool_only_rises() -> None:
     """G5: firmware below what the whole pool ran is neither activated nor reported; records keep it."""
     everybody = frozenset({0, 1, 2})
-    state = State()
+    state = MutableState()
     run(state, DrainPartition(0, everybody))
     with pytest.raises(errors.NotDrained):
         run(state, ActivateFirmware(1, 1))
@@ -200,7 +201,7 @@ def test_the_security_version_of_a_pool_only_rises() -> None:
 
 def test_the_housekeeping_role_is_held_by_one_and_falls_to_the_next() -> None:
     everybody = frozenset({0, 1, 2})
-    state = State()
+    state = MutableState()
 
     def holder(serving: frozenset[int]) -> int | None:
         return membership.housekeeper(state.pool().housekeeper, serving)
@@ -219,7 +220,7 @@ def test_the_housekeeping_role_is_held_by_one_and_falls_to_the_next() -> None:
 
 def test_the_boot_count_that_evidence_may_claim_only_rises() -> None:
     """G5, G6: neither the newest renewal that was seen nor an admission is undercut."""
-    state = State()
+    state = MutableState()
     assert membership.boot_count_min(state.pool(), 2, 0) == 0
     assert membership.boot_count_min(state.pool(), 2, 7) == 7
     run(state, AdmitPartition(NOW, 2, 8, 77, frozenset({0, 1})))
@@ -234,7 +235,7 @@ def test_the_boot_count_that_evidence_may_claim_only_rises() -> None:
 def test_only_a_dead_partition_is_replaced_and_a_repeat_goes_on_with_it() -> None:
     """G5: two others serve, the one to be replaced does not; the member that goes is named once."""
     everybody = frozenset({0, 1, 2})
-    state = State()
+    state = MutableState()
     with pytest.raises(errors.PartitionServes):
         run(state, AdmitPartition(NOW, 2, 5, 77, everybody))
     with pytest.raises(errors.FloorOfTwo):
@@ -269,7 +270,7 @@ def test_only_a_dead_partition_is_replaced_and_a_repeat_goes_on_with_it() -> Non
 def test_a_partition_is_replaced_four_times_at_once_and_then_once_an_hour() -> None:
     """G5: nobody uses up the replacements of a partition, nor a disk with what they leave behind."""
     others = frozenset({0, 1})
-    state = State()
+    state = MutableState()
     now_ms = NOW
 
     def replaced(index: int = 2, serving: frozenset[int] = others) -> bool:
@@ -298,7 +299,7 @@ def test_a_partition_is_replaced_four_times_at_once_and_then_once_an_hour() -> N
 
 def test_two_drains_cannot_both_win() -> None:
     """G5: the second drain sees the first, whatever both controllers believed."""
-    state = State()
+    state = MutableState()
     everybody = frozenset({0, 1, 2})
     run(state, DrainPartition(0, everybody))
     with pytest.raises(errors.FloorOfTwo):
@@ -308,7 +309,7 @@ def test_two_drains_cannot_both_win() -> None:
 
 
 def test_request_ids_are_remembered_and_forgotten() -> None:
-    state = State()
+    state = MutableState()
     first = RequestRecord(b"k1", b"d1", b"reply", 1_000)
     state.apply(idempotency.remember(state, first, room=2))
     assert idempotency.answered_before(state, b"k1", b"d1") == first
@@ -321,7 +322,7 @@ def test_request_ids_are_remembered_and_forgotten() -> None:
 
 
 def test_an_overlay_reads_its_own_changes_and_notes_what_was_read() -> None:
-    state = State()
+    state = MutableState()
     run(state, create("a", 1))
     overlay = Overlay(state)
     overlay.put(dispatch.apply(DeleteKey(2, "a"), overlay).changes)
@@ -416,7 +417,7 @@ def test_the_clock_of_one_is_compared_with_the_median_of_three() -> None:
 
 def test_the_newest_checkpoint_of_a_log_is_noted() -> None:
     """G7: an older one changes nothing; a log that was begun anew counts from 1 again."""
-    state = State()
+    state = MutableState()
     for number, text in ((3, "one\n3"), (2, "one\n2"), (3, "one\n3"), (4, "one\n4"), (1, "two\n1")):
         before = state.get(checkpoint_name(1))
         run(state, NoteCheckpoint(1, number, text))
@@ -429,7 +430,7 @@ def test_the_newest_checkpoint_of_a_log_is_noted() -> None:
 
 def test_what_is_kept_of_a_log_is_noted_and_never_taken_back() -> None:
     """G7: by a note of another checkpoint neither; a log that was begun anew is whole again."""
-    state = State()
+    state = MutableState()
     noted = []
     for command in (
         NoteCheckpoint(1, 3, "one\n3"),

@@ -36,7 +36,8 @@ from hsm_pool.partition.core.model import (
     key_name,
 )
 from hsm_pool.partition.core.objects import key_names, lifecycle
-from hsm_pool.partition.core.state import Overlay, State
+from hsm_pool.partition.core.state import Overlay
+from tests.support.states import MutableState
 
 SEALED = SealedMaterial(1, b"n" * 12, b"c")
 USER = roles.CRYPTO_USER.role_definition_id
@@ -55,24 +56,24 @@ def rotate(key_id: str) -> RotateKey:
     return RotateKey(1, key_id, f"{next(_versions):032x}", KeyType.OCT, Curve.NONE, 256, b"", SEALED)
 
 
-def do(state: State, command: Command) -> Any:
+def do(state: MutableState, command: Command) -> Any:
     outcome = dispatch.apply(command, Overlay(state))
     state.apply(outcome.changes)
     return outcome.reply
 
 
-def as_first_released(*key_ids: str) -> State:
+def as_first_released(*key_ids: str) -> MutableState:
     """Return a pool of the first release, where names that differ in case were names of several keys."""
-    state = State()
+    state = MutableState()
     for key_id in key_ids:
-        alone = State()
+        alone = MutableState()
         do(alone, create(key_id))
         state.apply({name: alone.get(name) for name in alone.names()})
     return state
 
 
 def test_a_key_is_found_in_every_case_and_keeps_its_name() -> None:
-    state = State()
+    state = MutableState()
     do(state, create("Signer"))
     for asked in ("signer", "SIGNER", "Signer"):
         assert lifecycle.active_key(state, asked).key_id == "Signer"
@@ -96,7 +97,7 @@ def test_material_that_is_sealed_for_another_spelling_changes_nothing(
     make: Callable[[str], CreateKeyVersion | RotateKey],
 ) -> None:
     """G1, G2: of two creates at once, one makes the key, and the other learns its name and adds a version."""
-    state = State()
+    state = MutableState()
     do(state, create("a"))
     do(state, UpdateRotationPolicy(1, "A", RotationPolicy(expiry_time="P90D")))
     with pytest.raises(errors.KeyChanged, match="stored name is a, not A"):
@@ -158,7 +159,7 @@ def test_that_no_spelling_is_there_waits_for_each_of_them() -> None:
 
 def test_what_one_transaction_changes_is_read_in_every_case() -> None:
     """G2: a refusal that rests on a purge of the same transaction is not given before that is committed."""
-    state = State()
+    state = MutableState()
     do(state, create("Signer"))
     do(state, DeleteKey(1, "Signer"))
     batch = Overlay(state)
@@ -174,13 +175,13 @@ def test_what_one_transaction_changes_is_read_in_every_case() -> None:
 # -- roles -----------------------------------------------------------------------------------
 
 
-def give(state: State, scope: str, who: str = "client/a") -> RoleAssignment:
+def give(state: MutableState, scope: str, who: str = "client/a") -> RoleAssignment:
     name = f"{next(_versions):08x}-0000-4000-8000-000000000000"
     given: RoleAssignment = do(state, CreateRoleAssignment(RoleAssignment(name, who, USER, scope))).assignment
     return given
 
 
-def may_sign(state: State, scope: str, who: str = "client/a") -> bool:
+def may_sign(state: MutableState, scope: str, who: str = "client/a") -> bool:
     try:
         roles.check(state, Access((who,), DataAction.KEYS_SIGN, scope))
     except errors.PermissionDenied:
@@ -189,7 +190,7 @@ def may_sign(state: State, scope: str, who: str = "client/a") -> bool:
 
 
 def test_a_role_holds_at_a_key_whatever_the_case_of_its_scope() -> None:
-    state = State()
+    state = MutableState()
     do(state, create("Signer"))
     given = give(state, "/keys/SIGNER")
     assert given.scope == "/keys/Signer", "partitions of the first release compare it letter by letter"
@@ -222,7 +223,7 @@ def test_a_role_at_one_of_two_old_keys_is_none_at_the_other() -> None:
 
 def test_every_version_can_be_exportable_and_a_rotation_keeps_it() -> None:
     """Azure: exportable is said of each version, with its release policy; a rotation takes both over."""
-    state = State()
+    state = MutableState()
     do(state, create("a"))
     assert do(state, create("a", exportable=True, release_policy=POLICY)).version.exportable
     do(state, UpdateRotationPolicy(1, "a", RotationPolicy(expiry_time="P90D")))

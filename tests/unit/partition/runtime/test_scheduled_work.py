@@ -9,9 +9,9 @@ import pytest
 
 from hsm_pool.errors import LimitExceeded
 from hsm_pool.partition.core.objects.rotation import RotationDue
-from hsm_pool.partition.core.state import State
 from hsm_pool.partition.runtime.jobs import scheduled_work
 from hsm_pool.partition.runtime.jobs.scheduled_work import DueWork
+from tests.support.states import MutableState
 
 
 @pytest.mark.parametrize(
@@ -36,7 +36,7 @@ def test_a_key_is_rotated_once_that_is_possible_again(
         snapshot=SimpleNamespace(state=None, keys=SimpleNamespace(pool_id="pool")),
         condition=threading.Condition(),
         lease_remaining=lambda: 1.0,
-        consult=lambda decide, _: SimpleNamespace(value=decide(State())),
+        consult=lambda decide, _: SimpleNamespace(value=decide(MutableState())),
         is_housekeeper=lambda: True,
         agreed_time_ms=lambda: 1,
     )

@@ -8,7 +8,6 @@ import ssl
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
@@ -65,7 +64,7 @@ from hsm_pool.tools.external_key_manager.server import ExternalKeyManager, Key
 from tests.expensive_inputs.certificates import diffie_hellman_certificate
 from tests.support.core_commands import create
 from tests.support.served import Served, call_of
-from tests.support.states import publish
+from tests.support.states import ReplicaState
 
 pytestmark = pytest.mark.slow
 
@@ -187,7 +186,7 @@ def test_nothing_leaves_that_a_change_meanwhile_forbids(
 ) -> None:
     """G2: key, roles and connection are looked at again when the external key manager has answered."""
     pool.create("a", "aes")
-    replica, state = pool.served.replica, pool.served.replica.state
+    state = ReplicaState(pool.served.replica)
 
     def disable() -> None:
         pool.served.do(UpdateKeyVersion(2_000, "a", enabled=False))
@@ -205,16 +204,10 @@ def test_nothing_leaves_that_a_change_meanwhile_forbids(
     ]
     for change, refusal in changes:
         before = {name: state.get(name) for name in state.names()}
-
-        def meanwhile(change: Callable[[], None] = change) -> None:
-            change()
-            publish(replica, head=replace(replica.head))  # the chain goes on
-
-        asked(manager, monkeypatch, meanwhile)
+        asked(manager, monkeypatch, change)
         with pytest.raises(refusal):
             pool.wrap("a", "A256KW")
         state.apply(before)
-        publish(replica, head=replace(replica.head))
         assert pool.wrap("a", "A256KW")
 
 

@@ -38,10 +38,11 @@ from hsm_pool.partition.core.model import (
     name_of,
     stored_bytes,
 )
-from hsm_pool.partition.core.state import Overlay, State
+from hsm_pool.partition.core.state import Overlay
 from hsm_pool.partition.services.admin.backups import all_keys
 from hsm_pool.partition.store import vault_authority
 from hsm_pool.partition.store.sealing import PoolKeys, open_version, seal_material
+from tests.support.states import MutableState
 
 KIND = KeyType.OCT, Curve.NONE, 0
 SEALED = SealedMaterial(1, b"", b"")
@@ -105,10 +106,10 @@ def opened(keys: PoolKeys, record: Record | None) -> object:
 
 
 def test_a_full_backup_brings_back_all_that_a_pool_held_and_nothing_else() -> None:
-    held = State((name_of(record), record) for record in everything())
+    held = MutableState((name_of(record), record) for record in everything())
     assigned = [contents.StoredAccess(record) for record in held.access_records()]
     parts = contents.into_parts([*all_keys(held), *assigned])
-    state = State()
+    state = MutableState()
 
     def do(command: Command) -> None:
         changes = dispatch.apply(command, Overlay(state)).changes

@@ -49,7 +49,7 @@ from hsm_pool.partition.store.chain import Head
 from hsm_pool.partition.store.committer import Mutation
 from mhsm.crypto.v1 import crypto_pb2
 from tests.support.served import Served, call_of
-from tests.support.states import publish
+from tests.support.states import ReplicaState, publish
 
 WHO = "client/somebody"
 
@@ -79,7 +79,7 @@ def test_a_change_that_took_effect_is_not_refused_because_a_token_expired_meanwh
     """G8: the caller would read that nothing was changed."""
     served, now = Served(), [time.time()]
     served.give(WHO, "Administrator", "/")
-    served.replica.state.apply({RESTORE: RestoreRecord("0" * 32, RestorePhase.STAGING, b"", 1)})
+    ReplicaState(served.replica).apply({RESTORE: RestoreRecord("0" * 32, RestorePhase.STAGING, b"", 1)})
     monkeypatch.setattr(call_module.time, "time", lambda: now[0])
     call = call_of(WHO, "/mhsm.backup.v1.BackupService/CancelRestore", expires_at=now[0] + 1)
     submit = served.submit
@@ -108,7 +108,7 @@ def test_no_backup_is_made_of_a_certificate_that_no_restore_takes() -> None:
         for n in range(50)
     ]
     key = KeyRecord(key_id, tuple(one.version_id for one in versions), certificate=CertificateRecord("{}"))
-    served.replica.state.apply({name_of(record): record for record in (key, *versions)})
+    ReplicaState(served.replica).apply({name_of(record): record for record in (key, *versions)})
     call = call_of(WHO, "/mhsm.certificates.v1.CertificateService/BackupCertificate")
     call.vault = "kv1"
     backups = Backups(cast("Any", SimpleNamespace(serving=lambda: served.serving)))

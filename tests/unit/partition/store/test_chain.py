@@ -106,7 +106,9 @@ def history(keys: PoolKeys, length: int = 4) -> tuple[list[chain.Transaction], R
         changes: dict[RecordName, Record | None]
         record: Record = PoolRecord() if number == 0 else KeyRecord(f"key-{number}", ("a" * 32,))
         changes = {name_of(record): record}
-        transaction = chain.build_transaction(keys, 0, replica.head, replica.table, changes, [b"audit"])
+        transaction = chain.build_transaction(
+            keys, 0, replica.head, replica.snapshot.table, changes, [b"audit"]
+        )
         replica.apply(revision_of(transaction, number + 2))
         made.append(transaction)
     return made, replica
@@ -212,10 +214,10 @@ def test_a_replica_takes_each_transaction_once_and_in_order(keys: PoolKeys) -> N
     for puts in (more, fewer, other):
         replica = Replica(keys, 0, 1)
         replica.apply(revision_of(made[0], 2))
-        root = replica.table.root()
+        root = replica.snapshot.table.root()
         with pytest.raises(Tampered):
             replica.apply(Revision(3, tuple(KeyValue(key, value) for key, value in puts.items())))
-        assert (replica.head.sequence, replica.table.root()) == (1, root), "nothing was applied"
+        assert (replica.head.sequence, replica.snapshot.table.root()) == (1, root), "nothing was applied"
     assert done.head.sequence == 4
 
 
@@ -228,7 +230,9 @@ def test_an_answer_leaves_only_if_what_it_rests_on_still_holds(keys: PoolKeys) -
     def change() -> None:
         nonlocal revision
         changes: dict[RecordName, Record | None] = {name: KeyRecord("key-3", (f"{revision:032x}",))}
-        transaction = chain.build_transaction(keys, 0, replica.head, replica.table, changes, [b"audit"])
+        transaction = chain.build_transaction(
+            keys, 0, replica.head, replica.snapshot.table, changes, [b"audit"]
+        )
         replica.apply(revision_of(transaction, revision))
         revision += 1
 
@@ -265,14 +269,18 @@ def test_a_limit_is_refused_when_all_that_was_counted_is_stable(keys: PoolKeys) 
         if renewed:  # partition 2 holds a lease, and has not applied what comes next
             replica.tracker.observe_renewal(2, PeerRenewal(1, 1, 0, False, boot_time() + 60))
         change: dict[RecordName, Record | None] = {key_name("new"): KeyRecord("new", (f"{renewed:032x}",))}
-        transaction = chain.build_transaction(keys, 0, replica.head, replica.table, change, [b"audit"])
+        transaction = chain.build_transaction(
+            keys, 0, replica.head, replica.snapshot.table, change, [b"audit"]
+        )
         replica.apply(revision_of(transaction, 10 + renewed))
         replica._fresh_until = boot_time() + 60
         with pytest.raises(expected):
             replica.consult(full, Deadline.after(0.2 if renewed else 60))
         reads, refusal = {key_name("other")}, LimitExceeded("")
-        assert replica.awaited(reads, refusal) == replica.head.sequence
-        assert (replica.awaited(reads, refusal) <= replica.tracker.stable_sequence) is not renewed
+        assert replica.awaited(replica.snapshot, reads, refusal) == replica.head.sequence
+        assert (
+            replica.awaited(replica.snapshot, reads, refusal) <= replica.tracker.stable_sequence
+        ) is not renewed
 
 
 def test_a_cached_read_is_repeated_after_its_record_changes(keys: PoolKeys) -> None:
@@ -282,7 +290,7 @@ def test_a_cached_read_is_repeated_after_its_record_changes(keys: PoolKeys) -> N
     for number in range(2):
         record = KeyRecord("cached", (f"{number:032x}",))
         transaction = chain.build_transaction(
-            keys, 0, replica.head, replica.table, {name: record}, [b"audit"]
+            keys, 0, replica.head, replica.snapshot.table, {name: record}, [b"audit"]
         )
         replica.apply(revision_of(transaction, 10 + number))
         replica._fresh_until = boot_time() + 60
@@ -295,7 +303,9 @@ def test_a_replica_keeps_nothing_of_a_removed_record(keys: PoolKeys) -> None:
     record = KeyRecord("key-3", ("a" * 32,))
     for number in range(4):
         change: dict[RecordName, Record | None] = {name_of(record): record if number % 2 else None}
-        transaction = chain.build_transaction(keys, 0, replica.head, replica.table, change, [b"audit"])
+        transaction = chain.build_transaction(
+            keys, 0, replica.head, replica.snapshot.table, change, [b"audit"]
+        )
         replica.apply(revision_of(transaction, 10 + number))
         assert (replica.state.get(name_of(record)) is not None) is bool(number % 2)
         assert len(replica._names) == len(made) - 1 + number % 2

@@ -49,10 +49,12 @@ def story() -> Story:
 def refuse(story: Story, puts: Puts, match: str) -> None:
     """Check that neither a replica that follows nor one that starts takes what was written."""
     replica = story.replica()
-    root = replica.table.root()
+    root = replica.snapshot.table.root()
     with pytest.raises(Tampered, match=match):
         replica.apply(revision_of(puts))
-    assert (replica.head.sequence, replica.table.root()) == (story.head.sequence, root), "nothing was applied"
+    assert (replica.head.sequence, replica.snapshot.table.root()) == (story.head.sequence, root), (
+        "nothing was applied"
+    )
     known = (replica.head.sequence, replica.head.digest)
     for one in (replica, Replica(copy_of(story.new, 2), 0, 1)):
         with pytest.raises(Tampered):

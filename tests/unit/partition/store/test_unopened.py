@@ -22,7 +22,6 @@ from hsm_pool.partition.core.model import (
     version_name,
 )
 from hsm_pool.partition.core.state import Overlay
-from hsm_pool.partition.services.admin import backups
 from hsm_pool.partition.store import chain, lazy_records
 from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import PoolKeys
@@ -140,9 +139,12 @@ def test_a_changed_version_is_the_new_one_and_a_purged_one_is_gone(story: Story)
             [b"audit"],
         )
         replica.apply(revision_of(dict(puts.puts) | dict.fromkeys(puts.deletes), 101))  # type: ignore[arg-type]
-        assert [state.get(name) for name in names] == [changed, None, version(2)]
+        assert [replica.state.get(name) for name in names] == [changed, None, version(2)]
         assert sorted(removed) == sorted([names[1], key_name("key-1")])
-        assert state.key_count() == 2
+        assert replica.state.key_count() == 2
+        assert [state.get(name) for name in names] == [version(number) for number in range(3)]
+        assert state.get(names[2]) is replica.state.get(names[2])
+        assert names[1] not in replica.state.names()
 
 
 def test_a_table_that_is_loaded_again_names_what_is_gone(story: Story) -> None:
@@ -159,16 +161,18 @@ def test_a_table_that_is_loaded_again_names_what_is_gone(story: Story) -> None:
     assert sorted(removed) == sorted([name, key_name("key-1")])
 
 
-def test_a_backup_opens_a_pool_in_steps(
-    story: Story, opened: list[RecordName], monkeypatch: pytest.MonkeyPatch
+def test_threads_that_decrypt_a_record_concurrently_get_one_object(
+    story: Story, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whoever holds the lock for longer than a lease loses it, and the backup is refused."""
-    monkeypatch.setattr(backups, "_DECRYPT_BATCH_KEYS", 2)
-    replica = loaded(story)
-    opened.clear()
-    steps: list[int] = []
-    monkeypatch.setattr(replica.condition, "wait", lambda _: steps.append(len(opened)))
-    backups.open_all(replica)
-    assert steps == [2, 3]
-    backups.all_keys(replica.state)
-    assert len(opened) == 3
+    """A second object would look like a change to a request that holds the first."""
+    state, name = loaded(story).state, name_of(version(1))
+    open_as_record = lazy_records.open_as_record
+    first: list[Record | None] = []
+
+    def overtaken(*arguments: object) -> tuple[int, RecordName, Record]:
+        monkeypatch.undo()
+        first.append(state.get(name))
+        return open_as_record(*arguments)  # type: ignore[arg-type]
+
+    monkeypatch.setattr(lazy_records, "open_as_record", overtaken)
+    assert state.get(name) is first[0] is state.get(name)

@@ -20,7 +20,6 @@ from hsm_pool.partition.api.grpc.enclave_service import EnclaveService
 from hsm_pool.partition.api.grpc.plane_services import NodeService, PeerService
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core.model import POOL, Admission, PoolRecord
-from hsm_pool.partition.core.state import State
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.runtime.command_counter import CommandCounter
 from hsm_pool.partition.runtime.status import PartitionState
@@ -30,6 +29,7 @@ from hsm_pool.partition.services.pipeline.operations import Kind
 from mhsm.enclave.v1 import enclave_pb2
 from mhsm.node.v1 import node_pb2
 from mhsm.peer.v1 import peer_pb2
+from tests.support.states import MutableState
 
 CALL: Any = SimpleNamespace(
     caller=Caller("spiffe://pool/fabric", Kind.FABRIC),
@@ -47,7 +47,7 @@ class Partition:
         self.state = PartitionState.DRAINED
         self.lease = 3.0
         self.commit: Callable[[], None] = lambda: None
-        self.core = State()
+        self.core = MutableState()
         self.submitted: list[Any] = []
         replica = SimpleNamespace(
             drained=True,

@@ -51,6 +51,7 @@ from hsm_pool.partition.store.committer import Committer, Mutation, _Submission
 from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import PoolKeys
 from tests.support import role_tables
+from tests.support.states import MutableState, ReplicaState
 
 WHO = "client/somebody"
 SCOPES = ("/", "/keys", "/keys/a", "/keys/b", "/keys/A")
@@ -62,7 +63,7 @@ def guid(number: int) -> str:
     return str(uuid.UUID(int=number))
 
 
-def do(state: State, command: Command) -> object:
+def do(state: MutableState, command: Command) -> object:
     """Decide and apply a command, within the bounds of a transaction."""
     outcome = dispatch.apply(command, Overlay(state))
     assert len(outcome.changes) <= limits.OPERATIONS_PER_TRANSACTION_MAX - 2
@@ -83,7 +84,7 @@ def custom(number: int = 1, name: str = "signers", *actions: str) -> RoleDefinit
     return RoleDefinitionRecord(guid(1000 + number), name, "", actions or ("keys/sign/action",), ())
 
 
-def allowed(state: State, access: Access) -> bool:
+def allowed(state: MutableState, access: Access) -> bool:
     try:
         roles.check(state, access)
     except errors.PermissionDenied as refusal:
@@ -111,7 +112,7 @@ def test_the_built_in_roles_are_azures() -> None:
 def test_no_access_without_its_data_action_at_its_scope(role: str) -> None:
     """Each role, given at each scope, against each data action at each scope: the table, no more, no less."""
     for at in SCOPES:
-        state = State()
+        state = MutableState()
         give(state, assigned(role_tables.GUIDS[role], at))
         for action, scope in itertools.product(DataAction, SCOPES):
             wanted = action.value in role_tables.ALLOWED[role] and (
@@ -129,7 +130,7 @@ def test_no_access_without_its_data_action_at_its_scope(role: str) -> None:
 
 
 def test_nobody_may_do_anything_without_a_role() -> None:
-    state = State()
+    state = MutableState()
     for action, scope in itertools.product(DataAction, SCOPES):
         assert not allowed(state, Access((WHO,), action, scope))
         assert not allowed(state, Access((), action, scope))
@@ -141,7 +142,7 @@ def test_an_administrator_uses_no_key() -> None:
 
 
 def test_a_group_gives_its_members_what_it_has() -> None:
-    state = State()
+    state = MutableState()
     group = guid(77)
     give(state, assigned(USER, principal=group))
     assert allowed(state, Access((WHO, group), DataAction.KEYS_SIGN, "/keys/a"))
@@ -150,7 +151,7 @@ def test_a_group_gives_its_members_what_it_has() -> None:
 
 def test_what_a_check_read_is_what_it_depends_on() -> None:
     """G2: the principal's record is among the reads, granted or not, so its change is awaited."""
-    state = State()
+    state = MutableState()
     overlay = Overlay(state)
     with pytest.raises(errors.PermissionDenied):
         roles.check(overlay, SIGN)
@@ -167,7 +168,7 @@ def test_what_a_check_read_is_what_it_depends_on() -> None:
 
 
 def test_a_custom_role_allows_its_data_actions_less_the_others() -> None:
-    state = State()
+    state = MutableState()
     definition = RoleDefinitionRecord(
         guid(1001), "x", "", ("keys/read/action", "keys/sign/action"), ("keys/read/action",)
     )
@@ -183,7 +184,7 @@ def test_a_custom_role_allows_its_data_actions_less_the_others() -> None:
 
 def test_a_deleted_role_allows_nothing_and_its_assignments_stay() -> None:
     """As the real service: the assignments become defunct."""
-    state = State()
+    state = MutableState()
     do(state, CreateRoleDefinition(custom()))
     give(state, assigned(guid(1001)))
     do(state, DeleteRoleDefinition(guid(1001)))
@@ -197,7 +198,7 @@ def test_a_deleted_role_allows_nothing_and_its_assignments_stay() -> None:
 
 @pytest.mark.parametrize("role", list(roles.BUILT_IN_ROLES.values()), ids=lambda role: role.role_name)
 def test_a_built_in_role_can_be_neither_changed_nor_deleted(role: roles.BuiltInRole) -> None:
-    state = State()
+    state = MutableState()
     stolen_id = RoleDefinitionRecord(role.role_definition_id, "mine", "", ("keys/sign/action",), ())
     with pytest.raises(errors.InvalidField):
         do(state, CreateRoleDefinition(stolen_id))
@@ -211,7 +212,7 @@ def test_a_built_in_role_can_be_neither_changed_nor_deleted(role: roles.BuiltInR
 
 
 def test_a_pool_has_fifty_custom_roles_each_with_a_name_of_its_own() -> None:
-    state = State()
+    state = MutableState()
     for number in range(50):
         do(state, CreateRoleDefinition(custom(number, f"role {number}")))
     with pytest.raises(errors.LimitExceeded):
@@ -255,7 +256,7 @@ def test_what_is_no_scope(scope: str) -> None:
 
 def test_an_assignment_lives_once() -> None:
     """G8: the same name, or the same role, principal and scope again, is refused; a removal works once."""
-    state = State()
+    state = MutableState()
     give(state, assigned(USER))
     names = set(state.names())
     for again in (assigned(USER, number=2), assigned(role_tables.GUIDS["Backup User"])):
@@ -275,7 +276,7 @@ def test_an_assignment_lives_once() -> None:
 
 def test_limits_of_assignments() -> None:
     """Fifty for the whole pool, "/" and "/keys" together; ten for a key (Azure's limits)."""
-    state = State()
+    state = MutableState()
     for number in range(50):
         give(state, assigned(USER, "/" if number % 2 else "/keys", f"client/{number}", number))
     for scope in ("/", "/keys"):
@@ -289,7 +290,7 @@ def test_limits_of_assignments() -> None:
 
 
 def test_one_principal_has_a_bounded_number_of_assignments() -> None:
-    state = State()
+    state = MutableState()
     for number in range(limits.ROLE_ASSIGNMENTS_OF_PRINCIPAL_MAX):
         give(state, assigned(USER, f"/keys/k{number}", number=number))
     with pytest.raises(errors.LimitExceeded):
@@ -297,7 +298,7 @@ def test_one_principal_has_a_bounded_number_of_assignments() -> None:
 
 
 def test_a_purged_key_leaves_its_assignments() -> None:
-    state = State()
+    state = MutableState()
     sealed = SealedMaterial(1, b"n" * 12, b"c")
     create = CreateKeyVersion(1, "a", "0" * 32, KeyType.OCT, Curve.NONE, 256, b"", sealed, ())
     do(state, create)
@@ -310,7 +311,7 @@ def test_a_purged_key_leaves_its_assignments() -> None:
 
 def test_lists_and_refusals_rest_on_one_record() -> None:
     """G2: every change of roles touches it, so a list or "exists" never rests on a change still pending."""
-    state = State()
+    state = MutableState()
     steps: list[Command] = [
         CreateRoleDefinition(custom()),
         CreateRoleAssignment(assigned(guid(1001))),
@@ -346,7 +347,7 @@ _commands: st.SearchStrategy[Command] = st.one_of(
 @given(st.lists(_commands, max_size=30))
 def test_every_story_of_roles_against_a_set(commands: list[Command]) -> None:
     """The core against a set of assignments and a dictionary of definitions; also over an overlay."""
-    overlay = Overlay(State())
+    overlay = Overlay(MutableState())
     held: dict[tuple[str, str], RoleAssignment] = {}
     definitions: dict[str, tuple[str, ...]] = {USER: ("keys/sign/action",)}
     for command in commands:
@@ -371,7 +372,7 @@ def test_every_story_of_roles_against_a_set(commands: list[Command]) -> None:
             case DeleteRoleDefinition(role_definition_id):
                 assert done == (role_definition_id in definitions)
                 definitions.pop(role_definition_id, None)
-        state = State()
+        state = MutableState()
         state.apply(overlay.changes)
         for who, scope in itertools.product((WHO, "client/b"), SCOPES):
             wanted = any(
@@ -403,7 +404,7 @@ def test_a_restore_brings_the_roles_of_the_backup_and_keeps_the_restorers(sizes:
     """Whoever restores keeps his assignments; every other one is the backup's; nothing of both is doubled."""
     administrator = role_tables.GUIDS["Administrator"]
     before, after = sizes
-    state = State()
+    state = MutableState()
     give(state, assigned(administrator, principal="client/admin"))
     give(state, assigned(role_tables.GUIDS["Backup User"], "/keys/y", "client/admin", 4))
     do(state, CreateRoleDefinition(custom(1, "gone")))
@@ -451,7 +452,7 @@ def test_a_restore_keeps_the_custom_role_that_its_restorer_has(in_backup: bool) 
     actions = (DataAction.RESTORE_START, DataAction.RESTORE_STATUS)
     names = [action.value for action in (*actions, DataAction.ROLE_ASSIGNMENTS_WRITE)]
     his, earlier = custom(1, "restorers", *names), custom(1, "restorers", "keys/read/action")
-    state = State()
+    state = MutableState()
     do(state, CreateRoleDefinition(his))
     for number in range(40):
         do(state, CreateRoleDefinition(custom(2 + number, f"gone-{number}")))
@@ -476,7 +477,7 @@ def test_a_mutation_is_decided_again_in_its_batch() -> None:
     replica = Replica(keys, 0, 1)
     replica._fresh_until = boot_time() + 60
     administrator = role_tables.GUIDS["Administrator"]
-    give(replica.state, assigned(USER), assigned(administrator, principal="client/admin", number=2))
+    give(ReplicaState(replica), assigned(USER), assigned(administrator, principal="client/admin", number=2))
     sealed = SealedMaterial(1, b"n" * 12, b"c")
     create = CreateKeyVersion(1, "a", "0" * 32, KeyType.OCT, Curve.NONE, 256, b"", sealed, ())
     remove = DeleteRoleAssignment("/", guid(1))
@@ -491,16 +492,16 @@ def test_a_mutation_is_decided_again_in_its_batch() -> None:
     committer = Committer(None, replica)  # type: ignore[arg-type]  # nothing is sent here
     try:
         first = submitted(create, may_create, b"earlier")
-        accepted, later, changes = committer._decide([first])
+        accepted, later, changes = committer._decide([first], replica.snapshot, leased=True)
         assert (len(accepted), later) == (1, [])
-        replica.state.apply(changes)
+        ReplicaState(replica).apply(changes)
         batch = [submitted(remove, may_remove, b"remove"), submitted(create, may_create, b"create")]
-        accepted, later, changes = committer._decide(batch)
+        accepted, later, changes = committer._decide(batch, replica.snapshot, leased=True)
         assert [submission for submission, _ in accepted] == batch[:1]
         assert later == batch[1:], "it rests on this very batch"
-        replica.state.apply(changes)
+        ReplicaState(replica).apply(changes)
         repeated = submitted(create, may_create, b"earlier")
-        accepted, later, changes = committer._decide([*later, repeated])
+        accepted, later, changes = committer._decide([*later, repeated], replica.snapshot, leased=True)
         assert (accepted, later, changes) == ([], [], {})
         for refused in (batch[1], repeated):  # also the repeat of what was answered before
             assert isinstance(refused.error, errors.PermissionDenied)
@@ -518,7 +519,7 @@ def _refusal(operation: Callable[[], object]) -> str:
 
 
 def test_the_initial_administrators_and_nobody_else_begin_with_roles() -> None:
-    state = State()
+    state = MutableState()
     state.apply(
         role_management.initial([assigned(role_tables.GUIDS["Administrator"]), assigned(USER, number=2)])
     )

@@ -40,12 +40,12 @@ from hsm_pool.partition.core.model import (
 )
 from hsm_pool.partition.core.objects import places, rotation
 from hsm_pool.partition.core.objects.places import ObjectKind, in_vault
-from hsm_pool.partition.core.state import State
 from hsm_pool.partition.crypto.key_generation import KeyGenerator
 from hsm_pool.partition.pki import certificate_creation as making
 from hsm_pool.partition.pki.certificate_creation import NewCertificate
 from hsm_pool.partition.store.sealing import PoolKeys
 from tests.support.core_commands import begin_due
+from tests.support.states import MutableState
 from tests.unit.partition.pki.made import NOW_MS, YEAR_MS
 
 KEY_ID = in_vault("kv1", ObjectKind.CERTIFICATE, "web")
@@ -66,14 +66,14 @@ def keys() -> PoolKeys:
     return PoolKeys.generate("pool", 1, SecretBytes(os.urandom(32)))
 
 
-def done(state: State, command: Command) -> None:
+def done(state: MutableState, command: Command) -> None:
     state.apply(dispatch.apply(command, state).changes)
 
 
 @pytest.fixture
-def state(keys: PoolKeys, generator: KeyGenerator) -> State:
+def state(keys: PoolKeys, generator: KeyGenerator) -> MutableState:
     """A vault with one certificate of a year."""
-    state = State()
+    state = MutableState()
     done(state, CreateVault(VaultRecord("kv1", 1, 90), ()))
     vault = state.get(vault_name("kv1"))
     assert isinstance(vault, VaultRecord)
@@ -84,7 +84,7 @@ def state(keys: PoolKeys, generator: KeyGenerator) -> State:
     return state
 
 
-def renewal(state: State, keys: PoolKeys, generator: KeyGenerator, now_ms: int) -> StoreCertificate:
+def renewal(state: MutableState, keys: PoolKeys, generator: KeyGenerator, now_ms: int) -> StoreCertificate:
     vault, key = state.get(vault_name("kv1")), state.get(key_name(KEY_ID))
     assert isinstance(vault, VaultRecord)
     assert isinstance(key, KeyRecord)
@@ -95,7 +95,7 @@ def renewal(state: State, keys: PoolKeys, generator: KeyGenerator, now_ms: int) 
 
 
 def test_a_renewal_that_two_partitions_found_due_happens_once(
-    state: State, keys: PoolKeys, generator: KeyGenerator
+    state: MutableState, keys: PoolKeys, generator: KeyGenerator
 ) -> None:
     """G1: the second one, or one that came too early, is refused."""
     late = NOW_MS + YEAR_MS * 9 // 10
@@ -115,7 +115,7 @@ def test_a_renewal_that_two_partitions_found_due_happens_once(
     assert rotation.due_work(state, late)[0] == []
 
 
-def test_no_key_is_made_for_an_issuer_that_is_gone(state: State, keys: PoolKeys) -> None:
+def test_no_key_is_made_for_an_issuer_that_is_gone(state: MutableState, keys: PoolKeys) -> None:
     """Renewals are tried again each second: that has to cost nothing."""
     policy = replace(POLICY, key_props=KeyProperties(), issuer=Issuer("gone"))
     done(state, ChangeCertificate(NOW_MS, KEY_ID, json.dumps(certificate_policy.as_document(policy))))
@@ -127,7 +127,7 @@ def test_no_key_is_made_for_an_issuer_that_is_gone(state: State, keys: PoolKeys)
 
 @pytest.mark.parametrize("said", [{"ekus": ("1.50.1",)}, {"subject": "CN=web, SERIALNUMBER=12_34"}])
 def test_a_policy_that_no_certificate_can_follow_ends_no_partition(
-    state: State, keys: PoolKeys, said: dict[str, object]
+    state: MutableState, keys: PoolKeys, said: dict[str, object]
 ) -> None:
     """G8: whoever may change a policy ended one partition after the other, as soon as it was due."""
     policy = replace(POLICY, x509_props=replace(POLICY.x509_props, **said))  # type: ignore[arg-type]
@@ -138,7 +138,7 @@ def test_a_policy_that_no_certificate_can_follow_ends_no_partition(
         renewal(state, keys, closed, NOW_MS + YEAR_MS)
 
 
-def test_the_key_of_a_certificate_is_not_rotated_by_itself(state: State) -> None:
+def test_the_key_of_a_certificate_is_not_rotated_by_itself(state: MutableState) -> None:
     command = UpdateRotationPolicy(
         NOW_MS, places.linked(KEY_ID, ObjectKind.KEY), RotationPolicy(time_after_create="P28D")
     )
@@ -160,7 +160,7 @@ def test_an_authority_ends_with_its_vault(keys: PoolKeys, generator: KeyGenerato
     assert len({key.public_numbers() for key in found if isinstance(key, EllipticCurvePublicKey)}) == 3
 
 
-def backup(state: State, key_id: str = KEY_ID) -> RestoreKey:
+def backup(state: MutableState, key_id: str = KEY_ID) -> RestoreKey:
     """Return what a backup of it brings back."""
     found = []
     for kind in (ObjectKind.CERTIFICATE, ObjectKind.KEY, ObjectKind.SECRET):
@@ -172,7 +172,7 @@ def backup(state: State, key_id: str = KEY_ID) -> RestoreKey:
     return RestoreKey(*found[0], linked=tuple(found[1:]))
 
 
-def test_no_secret_gets_under_a_certificate_that_has_still_to_come(state: State) -> None:
+def test_no_secret_gets_under_a_certificate_that_has_still_to_come(state: MutableState) -> None:
     """G1: it would get the certificate's versions, and end with it. Whichever is restored is refused."""
     saved = backup(state)
     done(state, DeleteKey(1, KEY_ID))
@@ -193,7 +193,7 @@ def test_no_secret_gets_under_a_certificate_that_has_still_to_come(state: State)
 
 
 def test_a_policy_that_is_set_while_a_certificate_is_made_stays(
-    state: State, keys: PoolKeys, generator: KeyGenerator
+    state: MutableState, keys: PoolKeys, generator: KeyGenerator
 ) -> None:
     """G1: an RSA key takes seconds; the policy of before came back with it."""
     made = renewal(state, keys, generator, NOW_MS + YEAR_MS)
@@ -212,7 +212,7 @@ def test_a_policy_that_is_set_while_a_certificate_is_made_stays(
     assert key.certificate.pending == made.certificate.pending
 
 
-def test_the_key_of_a_certificate_ends_with_it_and_not_before(state: State) -> None:
+def test_the_key_of_a_certificate_ends_with_it_and_not_before(state: MutableState) -> None:
     """G1: due work may come by the key first; whoever then recovers the certificate gets all of it."""
     saved = backup(state)
     done(state, DeleteKey(NOW_MS, KEY_ID))
@@ -230,7 +230,7 @@ def test_the_key_of_a_certificate_ends_with_it_and_not_before(state: State) -> N
 
 @pytest.mark.parametrize("content_type", [certificate_policy.PKCS12, certificate_policy.PEM])
 def test_a_key_that_is_kept_is_one_of_the_policy_and_never_leaves_later(
-    state: State, keys: PoolKeys, generator: KeyGenerator, content_type: str
+    state: MutableState, keys: PoolKeys, generator: KeyGenerator, content_type: str
 ) -> None:
     """G3: whoever may change a policy got the key that was not exportable, with the next version."""
 

@@ -54,12 +54,13 @@ from hsm_pool.partition.core.model import (
     stored_bytes,
 )
 from hsm_pool.partition.core.objects import lifecycle
-from hsm_pool.partition.core.state import Overlay, State
+from hsm_pool.partition.core.state import Overlay
+from tests.support.states import MutableState
 
 SEALED = SealedMaterial(1, b"n" * 12, b"c")
 
 
-def do(state: State, command: Command) -> None:
+def do(state: MutableState, command: Command) -> None:
     """Decide and apply a command, within the bounds of a transaction."""
     outcome = dispatch.apply(command, Overlay(state))
     assert len(outcome.changes) <= limits.OPERATIONS_PER_TRANSACTION_MAX - 2
@@ -82,13 +83,13 @@ def key(key_id: str, versions: int = 1) -> tuple[KeyRecord, tuple[KeyVersionReco
     return KeyRecord(key_id, ids), records
 
 
-def phase(state: State) -> RestorePhase:
+def phase(state: MutableState) -> RestorePhase:
     record = state.get(RESTORE)
     assert isinstance(record, RestoreRecord)
     return record.phase
 
 
-def finish(state: State) -> int:
+def finish(state: MutableState) -> int:
     """Advance until the restore is over; return how many batches it took."""
     count = 0
     while not phase(state).over:
@@ -107,7 +108,7 @@ def test_a_restore_ends_with_one_set_of_keys_or_the_other(
     before: dict[str, int], backup: dict[str, int], commit: bool
 ) -> None:
     """G1: whatever was there and whatever comes, also with many versions; in bounded transactions."""
-    state = State()
+    state = MutableState()
     for key_id, versions in before.items():
         for number in range(versions):
             do(state, create(key_id, f"{number:032x}"))
@@ -146,7 +147,7 @@ def _records(key_id: str, versions: int) -> list[KeyRecord | KeyVersionRecord]:
 )
 def test_any_order_of_commands_keeps_the_rules(orders: list[str]) -> None:
     """G2: no key is made, read or removed by a client in between; a phase never goes back."""
-    state = State()
+    state = MutableState()
     do(state, create("old"))
     commands: dict[str, Command] = {
         "start": StartRestore("r", b"m", 1),
@@ -178,7 +179,7 @@ def test_any_order_of_commands_keeps_the_rules(orders: list[str]) -> None:
 
 
 def test_a_commit_needs_every_part() -> None:
-    state = State()
+    state = MutableState()
     do(state, StartRestore("r", b"m", 2))
     do(state, StageRecords("r", 1, (), last=True))
     with pytest.raises(RestoreState):
@@ -195,7 +196,7 @@ def test_a_commit_needs_every_part() -> None:
 
 def test_a_key_with_all_its_versions_is_removed_and_restored_in_one_transaction() -> None:
     """G1: the most versions that a key may have fit into one transaction."""
-    state = State()
+    state = MutableState()
     record, versions = key("k", limits.VERSIONS_PER_KEY_MAX)
     do(state, RestoreKey(record, versions))
     with pytest.raises(KeyExists):
@@ -210,7 +211,7 @@ def test_a_key_with_all_its_versions_is_removed_and_restored_in_one_transaction(
 def test_a_key_never_grows_beyond_one_transaction() -> None:
     """G1: versions with the largest tags, made or changed, until refused; purge and restore fit."""
     tags = {f"{number:02d}" + "x" * 254: "\U0001f511" * 256 for number in range(15)}
-    state = State()
+    state = MutableState()
     for number in range(limits.VERSIONS_PER_KEY_MAX):
         try:
             do(state, replace(create("k", f"{number:032x}"), tags=tags))
@@ -221,7 +222,7 @@ def test_a_key_never_grows_beyond_one_transaction() -> None:
     record = state.get(key_name("k"))
     assert isinstance(record, KeyRecord)
     assert 10 < len(record.version_ids) < limits.VERSIONS_PER_KEY_MAX
-    small = State()
+    small = MutableState()
     for number in range(limits.VERSIONS_PER_KEY_MAX):
         do(small, create("k", f"{number:032x}"))
     with pytest.raises(LimitExceeded):
@@ -231,14 +232,14 @@ def test_a_key_never_grows_beyond_one_transaction() -> None:
         versions = full.get(key_name("k"))
         assert isinstance(versions, KeyRecord)
         stored = tuple(lifecycle.version_of(full, versions, version) for version in versions.version_ids)
-        changes = dispatch.apply(RestoreKey(versions, stored), State()).changes
+        changes = dispatch.apply(RestoreKey(versions, stored), MutableState()).changes
         assert sum(stored_bytes(r) for r in changes.values() if r) < limits.TRANSACTION_BYTES_MAX
 
 
 def test_every_batch_of_a_restore_fits_a_transaction() -> None:
     """G1: whatever the tags, also when what was staged in full batches is placed and dropped at once."""
     tags = {f"{number:02d}" + "x" * 254: "y" * 256 for number in range(15)}
-    state = State()
+    state = MutableState()
     do(state, StartRestore("r", b"m", 1))
     for number in range(60):
         record, (version,) = key(f"k{number}")
@@ -256,7 +257,7 @@ def test_the_largest_vault_is_staged_beside_the_longest_manifest() -> None:
     policies = tuple(AccessPolicy(f"client/{number:032}", tuple(PERMISSIONS)) for number in range(940))
     vault = VaultRecord("kv1", 1, role_based=False, policies=policies)
     assert stored_bytes(vault) < limits.TRANSACTION_BYTES_MAX
-    state = State()
+    state = MutableState()
     do(state, StartRestore("r", bytes(limits.BACKUP_MANIFEST_BYTES_MAX), 1))
     batches = contents.into_batches([contents.StoredAccess(vault)])
     for number, batch in enumerate(batches, start=1):
@@ -271,7 +272,7 @@ def test_the_largest_vault_is_staged_beside_the_longest_manifest() -> None:
 def test_a_pool_that_was_made_for_fewer_keys_refuses_a_backup_whole() -> None:
     """G1: what vaults hold does not count as the HSM's own; a refusal leaves all as it was."""
     for own in (2, 3):
-        state = State()
+        state = MutableState()
         state.apply({POOL: PoolRecord(keys_max=2)})
         do(state, create("before"))
         do(state, StartRestore("r", b"m", 1))
@@ -291,7 +292,7 @@ def test_a_pool_that_was_made_for_fewer_keys_refuses_a_backup_whole() -> None:
 
 def test_a_restored_key_counts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "KEYS_MAX", 1)
-    state = State()
+    state = MutableState()
     do(state, create("only"))
     with pytest.raises(LimitExceeded):
         do(state, RestoreKey(*key("second")))
@@ -300,7 +301,7 @@ def test_a_restored_key_counts(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("kind", ["keys", "secrets"])
 def test_a_restored_certificate_overwrites_no_key_and_no_secret(kind: str) -> None:
     """G1: somebody may have given its name to another one since it was purged."""
-    state = State()
+    state = MutableState()
     do(state, CreateVault(VaultRecord("kv1", 1)))
     do(state, create(f"kv1/{kind}/web", "f" * 32))
     certificate, *linked = (key(f"kv1/{each}/web") for each in ("certificates", "keys", "secrets"))
@@ -311,14 +312,14 @@ def test_a_restored_certificate_overwrites_no_key_and_no_secret(kind: str) -> No
 
 def test_a_key_that_was_deleted_when_the_backup_was_taken_comes_back_to_stay() -> None:
     """G1: whoever restores it alone wants to have it, and its purge date may be over."""
-    state = State()
+    state = MutableState()
     record, versions = key("k")
     do(state, RestoreKey(replace(record, deleted_time_ms=1, scheduled_purge_time_ms=2), versions))
     assert state.get(key_name("k")) == record
 
 
 def test_who_restores_a_certificate_is_told_of_it_and_not_of_the_renewal_that_waits() -> None:
-    state = State()
+    state = MutableState()
     do(state, CreateVault(VaultRecord("kv1", 1)))
     record, (had, comes) = key("kv1/certificates/web", 2)
     pending = PendingCertificate("r", comes.version_id, "inProgress")
@@ -338,7 +339,7 @@ def activate(epoch: int, serving: set[int], old: bytes = b"", new: bytes = b"h")
 @pytest.mark.parametrize("holders", [{0}, {0, 1}, {0, 2}])
 def test_an_epoch_needs_every_serving_partition_and_two(holders: set[int]) -> None:
     """G1: a key that one partition alone holds is not used; nor one that a serving one lacks."""
-    state = State()
+    state = MutableState()
     do(state, ProposeEpoch(2, 0))
     for index in holders - {0}:
         do(state, HoldEpoch(2, index))
@@ -358,7 +359,7 @@ def test_an_epoch_needs_every_serving_partition_and_two(holders: set[int]) -> No
 
 def test_a_hold_counts_for_the_epoch_that_it_names_only() -> None:
     """G1: who holds a key that was left behind does not hold the one proposed after it."""
-    state = State()
+    state = MutableState()
     do(state, ProposeEpoch(2, 0))
     do(state, ProposeEpoch(3, 0))
     do(state, HoldEpoch(2, 1))  # late
@@ -373,7 +374,7 @@ def test_a_hold_counts_for_the_epoch_that_it_names_only() -> None:
 
 def test_a_new_proposal_begins_with_its_proposer_alone() -> None:
     """G1: the holders of the proposal before it have another key."""
-    state = State()
+    state = MutableState()
     do(state, ProposeEpoch(2, 0))
     do(state, HoldEpoch(2, 1))
     do(state, ProposeEpoch(3, 0))
@@ -384,7 +385,7 @@ def test_a_new_proposal_begins_with_its_proposer_alone() -> None:
 
 def test_only_the_newest_proposal_is_put_in_force() -> None:
     """G1, G4: holders are counted for it alone; one that was left behind is never used."""
-    state = State()
+    state = MutableState()
     do(state, ProposeEpoch(2, 0))
     do(state, ProposeEpoch(3, 0))
     do(state, HoldEpoch(3, 1))
@@ -404,7 +405,7 @@ def test_only_the_newest_proposal_is_put_in_force() -> None:
 )
 def test_epochs_only_rise_and_are_held(steps: list[tuple[str, int, int]]) -> None:
     """G1: against a model that remembers who ever said that he holds which proposal."""
-    state = State()
+    state = MutableState()
     held: dict[int, set[int]] = {}
     for what, epoch, index in steps:
         before = state.pool()
@@ -428,7 +429,7 @@ def test_epochs_only_rise_and_are_held(steps: list[tuple[str, int, int]]) -> Non
 
 def test_a_partition_that_was_drained_says_anew_that_it_holds_the_key() -> None:
     """G1, G5: it may have been restarted without it, and would end itself as soon as the key is used."""
-    state = State()
+    state = MutableState()
     do(state, ProposeEpoch(2, 0))
     for index in (1, 2):
         do(state, HoldEpoch(2, index))
@@ -444,7 +445,7 @@ def test_a_partition_that_was_drained_says_anew_that_it_holds_the_key() -> None:
 
 def test_an_epoch_is_not_activated_over_a_drain_or_a_resumption() -> None:
     """G5: who serves was asked before; the one that came back since serves, and has no such key."""
-    state = State()
+    state = MutableState()
     do(state, DrainPartition(1, frozenset({0, 1, 2})))
     do(state, ProposeEpoch(2, 0))
     do(state, HoldEpoch(2, 2))
@@ -474,7 +475,7 @@ def test_a_proposal_is_asked_for_while_somebody_waits_for_it() -> None:
 
 def test_a_header_is_replaced_once() -> None:
     """G4: of two ceremonies that began with the same header, the second is refused."""
-    state = State()
+    state = MutableState()
     do(state, ProposeEpoch(2, 0))
     do(state, HoldEpoch(2, 1))
     do(state, ReplaceSecurityDomain(b"", b"first"))

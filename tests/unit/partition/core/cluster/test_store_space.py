@@ -41,12 +41,13 @@ from hsm_pool.partition.core.model import (
     request_name,
     stored_bytes,
 )
-from hsm_pool.partition.core.state import Overlay, State
+from hsm_pool.partition.core.state import Overlay
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.store import codec
 from hsm_pool.partition.store.committer import Committer, Mutation, _Submission
 from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import PoolKeys, seal_record
+from tests.support.states import MutableState, ReplicaState
 
 SEALED = SealedMaterial(1, b"n" * 12, b"c")
 ROOM = limits.OPERATIONS_PER_TRANSACTION_MAX - 6
@@ -64,11 +65,11 @@ def create(key_id: str, number: int = 0, tags: dict[str, str] | None = None) -> 
     )
 
 
-def run(state: State, command: Command) -> None:
+def run(state: MutableState, command: Command) -> None:
     state.apply(dispatch.apply(command, Overlay(state)).changes)
 
 
-def kept(state: State) -> list[RequestRecord]:
+def kept(state: MutableState) -> list[RequestRecord]:
     return state.oldest_requests(limits.REQUESTS_MAX + 1)
 
 
@@ -80,7 +81,7 @@ def test_kept_answers_never_weigh_more_than_their_bound(seed: int, monkeypatch: 
     monkeypatch.setattr(limits, "REQUESTS_BYTES_MAX", 500_000)
     chosen = random.Random(seed)
     for _ in range(30):
-        state = State()
+        state = MutableState()
         fat = chosen.random()
         answers = [
             answer(number, chosen.randrange(50_000) if chosen.random() < fat else chosen.randrange(200))
@@ -109,7 +110,7 @@ def test_kept_answers_never_weigh_more_than_their_bound(seed: int, monkeypatch: 
 
 def test_kept_answers_are_counted_within_a_batch_too(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "REQUESTS_MAX", 10)
-    state = State()
+    state = MutableState()
     for start in range(0, 40, 4):
         overlay = Overlay(state)
         for number in range(start, start + 4):
@@ -122,7 +123,7 @@ def test_kept_answers_are_counted_within_a_batch_too(monkeypatch: pytest.MonkeyP
 def test_a_mutation_without_room_to_forget_leaves_it_to_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
     """A key restored with a hundred versions leaves few operations of its transaction."""
     monkeypatch.setattr(limits, "REQUESTS_BYTES_MAX", 200_000)
-    state = State()
+    state = MutableState()
     for number in range(200):
         state.apply(idempotency.remember(state, answer(number, 1), ROOM))
     least = limits.OPERATIONS_PER_TRANSACTION_MAX - 3 - (limits.VERSIONS_PER_KEY_MAX + 1)
@@ -164,9 +165,9 @@ def test_the_weight_of_a_record_is_not_less_than_what_is_stored() -> None:
 # -- keys ----------------------------------------------------------------------------------
 
 
-def filled(monkeypatch: pytest.MonkeyPatch, keys: int = 4) -> State:
+def filled(monkeypatch: pytest.MonkeyPatch, keys: int = 4) -> MutableState:
     """Return a pool with keys, whose bound has room for nothing more."""
-    state = State()
+    state = MutableState()
     for number in range(keys):
         run(state, create(f"k{number}", tags={"a": "b" * 200}))
     run(state, UpdateRotationPolicy(1, "k0", RotationPolicy(time_after_create="P28D")))
@@ -210,7 +211,7 @@ def test_no_order_of_commands_stores_more_than_the_bound(seed: int, monkeypatch:
     chosen = random.Random(seed)
     refused = 0
     for story in range(30):
-        state = State()
+        state = MutableState()
         for number in range(60):
             overlay = Overlay(state)
             for step in range(chosen.randrange(1, 4)):
@@ -329,10 +330,10 @@ def test_a_full_store_refuses_what_grows_answers_repeats_and_takes_deletions() -
     def decided(command: Command, key: bytes) -> _Submission:
         mutation = _kept(command, key, key, 1)
         submission = _Submission(mutation, Operation("KeyCreate", "spiffe://pool/client/one"))
-        accepted, later, changes = committer._decide([submission])
+        accepted, later, changes = committer._decide([submission], replica.snapshot, leased=True)
         assert not later
         assert bool(accepted) == bool(changes)
-        replica.state.apply(changes)
+        ReplicaState(replica).apply(changes)
         return submission
 
     try:
@@ -366,17 +367,17 @@ def test_a_large_answer_forgets_no_more_than_a_transaction_holds(monkeypatch: py
     committer = Committer(None, replica)  # type: ignore[arg-type]  # nothing is sent here
     longest = 0
     try:
-        run(replica.state, create("a"))
+        run(ReplicaState(replica), create("a"))
         for number in range(904):
             octets = bytes(100 if number < 900 else 300_000)
             command = UpdateKeyVersion(1, "a", tags={"n": str(number)})
             request = number.to_bytes(2, "big")
             mutation = _kept(command, octets, request, number)
             submission = _Submission(mutation, Operation("KeyUpdate", "spiffe://pool/client/one"))
-            accepted, _, changes = committer._decide([submission])
+            accepted, _, changes = committer._decide([submission], replica.snapshot, leased=True)
             assert accepted
             longest = max(longest, len(changes) + 2)
-            replica.state.apply(changes)
+            ReplicaState(replica).apply(changes)
         assert 100 < longest <= limits.OPERATIONS_PER_TRANSACTION_MAX, "it is the bound that was met"
     finally:
         committer.close()
@@ -388,7 +389,7 @@ def test_the_committer_weighs_the_answers_that_it_keeps(monkeypatch: pytest.Monk
     replica = Replica(PoolKeys.generate("0" * 32, 1, SecretBytes(bytes(32))), 0, 1)
     committer = Committer(None, replica)  # type: ignore[arg-type]  # nothing is sent here
     try:
-        run(replica.state, create("a"))
+        run(ReplicaState(replica), create("a"))
         for start in range(0, 60, 6):
             batch = []
             for number in range(start, start + 6):
@@ -396,12 +397,12 @@ def test_the_committer_weighs_the_answers_that_it_keeps(monkeypatch: pytest.Monk
                 mutation = _kept(command, bytes(48_000), bytes([number]), number)
                 batch.append(_Submission(mutation, Operation("KeyUpdate", "spiffe://pool/client/one")))
             while batch:
-                accepted, batch, changes = committer._decide(batch)
+                accepted, batch, changes = committer._decide(batch, replica.snapshot, leased=True)
                 assert len(changes) + 2 <= limits.OPERATIONS_PER_TRANSACTION_MAX
                 assert accepted
                 size = sum(stored_bytes(record) for record in changes.values() if record)
                 assert len(accepted) == 1 or size <= limits.GROUP_BYTES_MAX, "etcd keeps it in memory"
-                replica.state.apply(changes)
+                ReplicaState(replica).apply(changes)
                 assert replica.state.bytes_held("request") <= 400_000
         assert replica.state.get(request_name(bytes([59])))
         assert replica.state.get(request_name(bytes([0]))) is None

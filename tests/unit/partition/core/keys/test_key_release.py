@@ -23,7 +23,6 @@ from hsm_pool.identity.issuer import Issuer
 from hsm_pool.partition.core.commands import RotateKey, UpdateKeyVersion, UpdateRotationPolicy
 from hsm_pool.partition.core.keys import key_release
 from hsm_pool.partition.core.model import Curve, KeyReleasePolicy, KeyType, RotationPolicy, SealedMaterial
-from hsm_pool.partition.core.state import State
 from hsm_pool.partition.crypto import key_transport
 from hsm_pool.partition.store import codec
 from hsm_pool.partition.tokens.attestation import AttestationVerifier
@@ -42,13 +41,14 @@ from tests.support.released_keys import (
     policy,
     token,
 )
+from tests.support.states import MutableState
 from tests.unit.node.provisioning.whole_settings import IDENTITY
 
 # -- the core: which versions have a policy, and which ----------------------------------------
 
 
 def test_an_exportable_key_has_a_policy_and_no_other_has_one() -> None:
-    state = State()
+    state = MutableState()
     for refused in (
         {"exportable": True},
         {"release_policy": policy()},
@@ -77,7 +77,7 @@ def test_an_exportable_key_has_a_policy_and_no_other_has_one() -> None:
 
 def test_a_policy_is_replaced_until_it_is_immutable() -> None:
     """G8: after that nothing changes it, not even an update of something else."""
-    state = State()
+    state = MutableState()
     run(state, create("a", 1, exportable=True, release_policy=policy()))
     run(state, UpdateKeyVersion(2, "a", release_policy=policy(value="better")))
     assert newest(state).release_policy == policy(value="better")
@@ -97,7 +97,7 @@ def test_a_policy_is_replaced_until_it_is_immutable() -> None:
 
 def test_an_expired_version_is_still_released_and_a_disabled_one_is_not() -> None:
     """As Azure has it: decrypt, release, unwrap and verify are exempt from times, and from nothing else."""
-    state = State()
+    state = MutableState()
     run(state, create("a", 1, exportable=True, release_policy=policy(), expires_ms=2))
     assert key_release.check_exportable(newest(state)) == policy()
     run(state, UpdateKeyVersion(2, "a", enabled=False))
@@ -106,7 +106,7 @@ def test_an_expired_version_is_still_released_and_a_disabled_one_is_not() -> Non
 
 
 def test_a_rotated_key_keeps_exportable_and_policy_and_the_store_keeps_them() -> None:
-    state = State()
+    state = MutableState()
     run(state, create("a", 1, exportable=True, release_policy=policy(immutable=True)))
     run(state, UpdateRotationPolicy(2, "a", RotationPolicy(time_after_create="P90D")))
     material = SealedMaterial(1, b"m" * 12, b"d" * 32)

@@ -18,13 +18,13 @@ from hsm_pool.partition.core.access.roles import key_scope
 from hsm_pool.partition.core.commands import UpdateKeyVersion
 from hsm_pool.partition.core.keys import key_transfer
 from hsm_pool.partition.core.model import Curve, KeyOperation, KeyType
-from hsm_pool.partition.core.state import State
 from hsm_pool.partition.crypto import key_transport
 from hsm_pool.partition.crypto.key_generation import import_pkcs8
 from hsm_pool.partition.services.keys.key_creation import Form, imported_material
 from tests.support.core_commands import create, run
 from tests.support.released_keys import newest, policy
 from tests.support.served import Served, call_of
+from tests.support.states import MutableState
 from tests.support.transfer_blobs import VERSION, blob, ciphertext
 
 EXCHANGE = rsa.generate_private_key(65_537, 2048)
@@ -131,7 +131,7 @@ def test_a_key_that_imports_does_nothing_else_for_ever() -> None:
     ):
         with pytest.raises(errors.InvalidField):
             algorithms.check_key_operations(key_type, 256, operations)
-    state = State()
+    state = MutableState()
     run(state, create("a", 1, **RSA, key_operations=importing))
     run(state, create("b", 1, **RSA, key_operations=(KeyOperation.DECRYPT,)))
     for key_id, operations in (("a", (KeyOperation.DECRYPT,)), ("b", importing)):

@@ -24,7 +24,6 @@ from hsm_pool.partition.core.model import (
     RotationPolicy,
     SealedMaterial,
 )
-from hsm_pool.partition.core.state import State
 from hsm_pool.partition.crypto import operations
 from hsm_pool.partition.crypto.key_generation import generate
 from hsm_pool.partition.crypto.loaded_keys import load
@@ -37,6 +36,7 @@ from tests.support.attested import TestPool
 from tests.support.core_commands import create, run
 from tests.support.released_keys import AUTHORITY, NOW, SIGNER, newest, policy, token
 from tests.support.served import Served, call_of
+from tests.support.states import MutableState
 
 WRAP, UNWRAP = KeyOperation.SECURE_WRAP_KEY, KeyOperation.SECURE_UNWRAP_KEY
 BOTH = (WRAP, UNWRAP)
@@ -54,7 +54,7 @@ def secure(*, policy_: KeyReleasePolicy | None = None, **fields: object) -> obje
 @pytest.mark.parametrize("one", BOTH, ids=lambda o: o.name)
 def test_a_key_that_wraps_securely_does_nothing_else(one: KeyOperation, other: KeyOperation) -> None:
     """G3: with an unwrap or a decrypt it would give what it wraps to whoever calls, without attestation."""
-    state = State()
+    state = MutableState()
     with pytest.raises(errors.InvalidField):
         run(state, secure(key_operations=(other, one)))
     assert state.names() == []
@@ -67,7 +67,7 @@ def test_a_key_that_wraps_securely_does_nothing_else(one: KeyOperation, other: K
 
 def test_no_other_key_becomes_one() -> None:
     """G3: what was unwrapped with it before is known."""
-    state = State()
+    state = MutableState()
     run(state, create("a", 1, exportable=True, release_policy=policy()))
     run(state, create("b", 1))
     for key_id in ("a", "b"):
@@ -77,7 +77,7 @@ def test_no_other_key_becomes_one() -> None:
 
 
 def test_it_has_a_policy_and_is_not_exportable() -> None:
-    state = State()
+    state = MutableState()
     for refused in (
         {"release_policy": None},
         {"exportable": True},
@@ -95,7 +95,7 @@ def test_it_has_a_policy_and_is_not_exportable() -> None:
 
 
 def test_its_policy_is_replaced_until_it_is_immutable() -> None:
-    state = State()
+    state = MutableState()
     run(state, secure())
     run(state, UpdateKeyVersion(2, "a", release_policy=policy(value="better", immutable=True)))
     with pytest.raises(errors.ReleasePolicyImmutable):
@@ -105,7 +105,7 @@ def test_its_policy_is_replaced_until_it_is_immutable() -> None:
 
 
 def test_a_rotated_one_wraps_securely_under_the_same_policy_and_the_store_keeps_it() -> None:
-    state = State()
+    state = MutableState()
     run(state, secure())
     run(state, UpdateRotationPolicy(2, "a", RotationPolicy(time_after_create="P90D")))
     material = SealedMaterial(1, b"m" * 12, b"d" * 32)
@@ -116,7 +116,7 @@ def test_a_rotated_one_wraps_securely_under_the_same_policy_and_the_store_keeps_
 
 
 def test_an_expired_one_still_unwraps_and_a_disabled_one_does_nothing() -> None:
-    state = State()
+    state = MutableState()
     run(state, secure(expires_ms=2))
     key_use.check_use(newest(state), UNWRAP, 3)
     with pytest.raises(errors.KeyNotUsable):

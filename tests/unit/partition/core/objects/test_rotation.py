@@ -47,13 +47,13 @@ from hsm_pool.partition.core.model import (
 from hsm_pool.partition.core.objects import lifecycle, rotation
 from hsm_pool.partition.core.objects.places import ObjectKind, in_vault
 from hsm_pool.partition.core.objects.rotation import DAY_MS, PurgeDue, RotationDue
-from hsm_pool.partition.core.state import State
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.services.keys.keys import Keys
 from hsm_pool.partition.store import codec
 from mhsm.keys.v1 import keys_pb2
 from tests.support.core_commands import begin_due, create, run
 from tests.support.served import Served, call_of
+from tests.support.states import MutableState, ReplicaState
 
 START_MS = 1_000
 RELEASE_POLICY = b'{"version":"1.0.0","anyOf":[{"authority":"a","allOf":[{"claim":"c","equals":1}]}]}'
@@ -73,24 +73,24 @@ def rotate(key_id: str, version: int, time_ms: int, **changes: object) -> Rotate
     return RotateKey(**{**fields, **changes})  # type: ignore[arg-type]
 
 
-def key_of(state: State, key_id: str = "a") -> KeyRecord:
+def key_of(state: MutableState, key_id: str = "a") -> KeyRecord:
     record = state.get(key_name(key_id))
     assert isinstance(record, KeyRecord)
     return record
 
 
-def newest_of(state: State, key_id: str = "a") -> KeyVersionRecord:
+def newest_of(state: MutableState, key_id: str = "a") -> KeyVersionRecord:
     return lifecycle.version_of(state, key_of(state, key_id))
 
 
-def with_policy(policy: RotationPolicy, **changes: object) -> State:
-    state = State()
+def with_policy(policy: RotationPolicy, **changes: object) -> MutableState:
+    state = MutableState()
     run(state, create("a", 1, **changes))
     run(state, UpdateRotationPolicy(START_MS, "a", policy))
     return state
 
 
-def due(state: State, now_ms: int) -> list[rotation.DueAction]:
+def due(state: MutableState, now_ms: int) -> list[rotation.DueAction]:
     return rotation.due_work(state, now_ms)[0]
 
 
@@ -208,7 +208,7 @@ def test_a_key_has_at_most_a_hundred_versions_however_they_were_made(
 
 def test_a_key_of_a_vault_is_rotated_until_it_has_the_versions_of_a_vault() -> None:
     """Those of the HSM's own keys are fewer: it was rotated no more, and nobody was told."""
-    state, key_id = State(), in_vault("kv1", ObjectKind.KEY, "a")
+    state, key_id = MutableState(), in_vault("kv1", ObjectKind.KEY, "a")
     run(state, CreateVault(VaultRecord("kv1", 1)))
     state.apply({POOL: PoolRecord(versions_per_key_max=2)})
     for version in (1, 2):
@@ -223,7 +223,7 @@ def test_a_key_of_a_vault_is_rotated_until_it_has_the_versions_of_a_vault() -> N
 
 def test_no_key_is_made_for_a_deleted_vault() -> None:
     """Each second one was, and refused, until the vault was purged."""
-    state, key_id = State(), in_vault("kv1", ObjectKind.KEY, "a")
+    state, key_id = MutableState(), in_vault("kv1", ObjectKind.KEY, "a")
     run(state, CreateVault(VaultRecord("kv1", 1)))
     run(state, create(key_id, 1))
     run(state, UpdateRotationPolicy(START_MS, key_id, RotationPolicy(time_after_create="P28D")))
@@ -280,7 +280,7 @@ def test_a_rotation_before_expiry_needs_a_version_that_expires() -> None:
 
 
 def test_a_deleted_key_is_purged_at_its_date_and_a_recovered_one_never() -> None:
-    state = State()
+    state = MutableState()
     run(state, create("a", 1))
     run(state, DeleteKey(START_MS, "a"))
     at_ms = START_MS + 90 * DAY_MS
@@ -301,7 +301,7 @@ def test_a_deleted_key_is_purged_at_its_date_and_a_recovered_one_never() -> None
 
 
 def test_purge_protection_refuses_a_purge_before_the_date() -> None:
-    state = State([(POOL, PoolRecord(7, purge_protection=True))])
+    state = MutableState([(POOL, PoolRecord(7, purge_protection=True))])
     run(state, create("a", 1))
     run(state, DeleteKey(START_MS, "a"))
     at_ms = START_MS + 7 * DAY_MS
@@ -317,7 +317,7 @@ def test_a_protected_purge_waits_for_a_time_that_a_majority_agrees_on() -> None:
     """The own clock alone never brings the date: it may be the wrong one of three."""
     served = Served()
     served.give("client/somebody", "Crypto Officer", "/")
-    served.replica.state.apply({POOL: PoolRecord(7, purge_protection=True)})
+    ReplicaState(served.replica).apply({POOL: PoolRecord(7, purge_protection=True)})
     served.do(create("a", 1))
     at_ms = served.do(DeleteKey(START_MS, "a")).key.scheduled_purge_time_ms
     assert served.serving.now_ms() > at_ms, "the own clock is far beyond the date"
@@ -355,7 +355,7 @@ def test_a_pass_is_bounded_and_the_next_one_goes_on(monkeypatch: pytest.MonkeyPa
     """Whatever the bounds, passes one after the other find every due key once."""
     monkeypatch.setattr(limits, "DUE_KEYS_PER_PASS", 5)
     monkeypatch.setattr(limits, "DUE_ACTIONS_PER_PASS", 2)
-    state = State()
+    state = MutableState()
     for number in range(13):
         run(state, create(f"key-{number:02}", number))
         if number % 3 == 0 or number in {4, 5}:

@@ -42,7 +42,6 @@ from hsm_pool.partition.core.model import (
 )
 from hsm_pool.partition.core.objects import places
 from hsm_pool.partition.core.objects.places import ObjectKind, in_vault
-from hsm_pool.partition.core.state import State
 from hsm_pool.partition.store import codec
 from hsm_pool.partition.store.sealing import (
     PoolKeys,
@@ -52,13 +51,14 @@ from hsm_pool.partition.store.sealing import (
     seal_material,
     seal_record,
 )
+from tests.support.states import MutableState
 
 WHO = "client/tenant"
 DAY_MS = 24 * 3600 * 1000
 KIND = KeyType.OCT, Curve.NONE, 0
 
 
-def done(state: State, command: Command) -> object:
+def done(state: MutableState, command: Command) -> object:
     outcome = dispatch.apply(command, state)
     state.apply(outcome.changes)
     return outcome.reply
@@ -70,8 +70,8 @@ def secret(vault: str, name: str, version: int = 0) -> CreateKeyVersion:
     return CreateKeyVersion(1, key_id, f"{version:032x}", *KIND, b"", sealed, ())
 
 
-def with_vaults(*names: str) -> State:
-    state = State()
+def with_vaults(*names: str) -> MutableState:
+    state = MutableState()
     for name in names:
         role = VAULT_ADMINISTRATOR.role_definition_id
         given = RoleAssignment(f"of-{name}", WHO, role, roles.vault_scope(name))
@@ -133,7 +133,7 @@ def test_a_purged_vault_takes_all_with_it_in_steps(monkeypatch: pytest.MonkeyPat
 
 def test_policies_of_others_stay_whoever_is_second() -> None:
     """Programs set up several at once, and each names its own principals."""
-    state = State()
+    state = MutableState()
     done(state, CreateVault(VaultRecord("kv1", 1, role_based=False)))
     one, other = AccessPolicy("client/one", ("keys/get",)), AccessPolicy("client/other", ("keys/get",))
 
@@ -154,7 +154,7 @@ def test_policies_of_others_stay_whoever_is_second() -> None:
 
 def test_purge_protection_holds_a_vault_and_what_is_in_it() -> None:
     """Until its date, and no longer."""
-    state = State()
+    state = MutableState()
     done(state, CreateVault(VaultRecord("safe", 1, recoverable_days=7, purge_protection=True)))
     done(state, secret("safe", "kept"))
     done(state, DeleteKey(1, "safe/secrets/kept"))
@@ -195,7 +195,7 @@ def test_a_record_of_one_vault_does_not_open_in_another() -> None:
             open_record(keys, ids[1], sealed)
 
 
-def with_tenants() -> State:
+def with_tenants() -> MutableState:
     """Return vaults of all sorts; WHO may do everything in "mine" and "by-policy", and nothing elsewhere."""
     state = with_vaults("mine")
     others = AccessPolicy("client/other", tuple(PERMISSIONS))

@@ -1,0 +1,147 @@
+"""Immutable collections whose updated copies share most of their memory with the original.
+
+Each one is split into small built-in containers. An update copies the list of containers and those that it
+changes: a few thousand references in a pool of the maximum size. Lookups and bulk loading run at nearly the
+speed of a ``dict``, which is several times faster than a hash trie.
+"""
+
+from __future__ import annotations
+
+import bisect
+import itertools
+from collections.abc import Hashable, Iterable, Iterator, Mapping
+from typing import Generic, TypeVar
+
+K = TypeVar("K", bound=Hashable)
+V = TypeVar("V")
+Pair = tuple[str, str]
+
+_SHARDS = 1024
+_CHUNK_ITEMS = 256
+
+
+class ShardedMap(Generic[K, V]):
+    """An immutable, unordered map. None is not a valid value."""
+
+    __slots__ = ("_length", "_shards")
+
+    def __init__(self) -> None:
+        self._shards: list[dict[K, V]] = [{}] * _SHARDS
+        self._length = 0
+
+    def __len__(self) -> int:
+        return self._length
+
+    def __iter__(self) -> Iterator[K]:
+        return itertools.chain.from_iterable(self._shards)
+
+    def get(self, key: K) -> V | None:
+        """Return the value of a key, or None if the key is absent."""
+        return self._shards[hash(key) % _SHARDS].get(key)
+
+    def updated(self, changes: Mapping[K, V | None]) -> ShardedMap[K, V]:
+        """Return a map with the changes applied. None removes a key."""
+        if not changes:
+            return self
+        shards, length = self._shards.copy(), self._length
+        for key, value in changes.items():
+            index = hash(key) % _SHARDS
+            shard = shards[index]
+            if shard is self._shards[index]:
+                shard = shards[index] = shard.copy()
+            length += (value is not None) - (key in shard)
+            if value is None:
+                shard.pop(key, None)
+            else:
+                shard[key] = value
+        result: ShardedMap[K, V] = object.__new__(ShardedMap)
+        result._shards, result._length = shards, length
+        return result
+
+
+class OrderedMap(Generic[K, V]):
+    """An immutable map in insertion order. As in a ``dict``, replacing a value keeps its position."""
+
+    __slots__ = ("_chunk_numbers", "_chunks", "_inserted")
+
+    def __init__(self) -> None:
+        self._chunks: dict[int, dict[K, V]] = {}
+        self._chunk_numbers: ShardedMap[K, int] = ShardedMap()
+        self._inserted = 0
+
+    def __len__(self) -> int:
+        return len(self._chunk_numbers)
+
+    def values(self) -> Iterator[V]:
+        """Iterate over the values, oldest first."""
+        return itertools.chain.from_iterable(chunk.values() for chunk in self._chunks.values())
+
+    def updated(self, changes: Mapping[K, V | None]) -> OrderedMap[K, V]:
+        """Return a map with the changes applied in their order. None removes a key."""
+        if not changes:
+            return self
+        chunks, inserted = self._chunks.copy(), self._inserted
+        numbers: dict[K, int | None] = {}
+        for key, value in changes.items():
+            number = self._chunk_numbers.get(key)
+            if number is None:
+                if value is None:
+                    continue
+                number = numbers[key] = inserted // _CHUNK_ITEMS
+                inserted += 1
+            if chunks.get(number) is self._chunks.get(number) or number not in chunks:
+                chunks[number] = dict(chunks.get(number, {}))
+            if value is not None:
+                chunks[number][key] = value
+                continue
+            numbers[key] = None
+            del chunks[number][key]
+            if not chunks[number]:
+                del chunks[number]
+        result: OrderedMap[K, V] = object.__new__(OrderedMap)
+        result._chunks, result._inserted = chunks, inserted
+        result._chunk_numbers = self._chunk_numbers.updated(numbers)
+        return result
+
+
+class SortedPairs:
+    """An immutable, sorted set of string pairs."""
+
+    __slots__ = ("_chunks", "_firsts")
+
+    def __init__(self) -> None:
+        self._chunks: list[list[Pair]] = []
+        self._firsts: list[Pair] = []
+        """The first pair of each chunk. No chunk is empty."""
+
+    def after(self, pair: Pair) -> Iterator[Pair]:
+        """Iterate in order over the pairs that are greater than this one."""
+        for chunk in itertools.islice(self._chunks, self._chunk_index(pair), None):
+            yield from chunk[bisect.bisect_right(chunk, pair) :]
+
+    def updated(self, added: Iterable[Pair], removed: Iterable[Pair]) -> SortedPairs:
+        """Return a set with absent pairs added and present pairs removed."""
+        edited: dict[int, list[Pair]] = {}
+
+        def chunk_of(pair: Pair) -> list[Pair]:
+            index = self._chunk_index(pair)
+            if index not in edited:
+                edited[index] = self._chunks[index].copy() if self._chunks else []
+            return edited[index]
+
+        for pair in removed:
+            chunk_of(pair).remove(pair)
+        for pair in added:
+            chunk_of(pair).append(pair)
+        result = SortedPairs()
+        result._chunks, result._firsts = self._chunks.copy(), self._firsts.copy()
+        for index in sorted(edited, reverse=True):
+            chunk = sorted(edited[index])
+            size = _CHUNK_ITEMS if len(chunk) > 2 * _CHUNK_ITEMS else 2 * _CHUNK_ITEMS
+            pieces = [chunk[start : start + size] for start in range(0, len(chunk), size)]
+            result._chunks[index : index + 1] = pieces
+            result._firsts[index : index + 1] = [piece[0] for piece in pieces]
+        return result
+
+    def _chunk_index(self, pair: Pair) -> int:
+        return max(0, bisect.bisect_right(self._firsts, pair) - 1)
