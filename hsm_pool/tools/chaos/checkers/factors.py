@@ -50,6 +50,8 @@ class Factors:
     def scan(self, data: bytes) -> Counter[str]:
         """Return how often a factor of each modulus occurs, as "name (divides n, ... endian)"."""
         found: Counter[str] = Counter()
+        if not self._products:
+            return found
         for start, end in _regions(data):
             region = data[start:end]
             for size in self._products:

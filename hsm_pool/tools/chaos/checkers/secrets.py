@@ -30,6 +30,8 @@ _CAP_SYS_PTRACE = 19
 
 _CHUNK_BYTES = 8 * 1024 * 1024
 _OVERLAP_BYTES = 4096
+_BLOCK_BYTES = 4096
+_ZERO_BLOCK = bytes(_BLOCK_BYTES)
 _SEPARATORS = (" ", "\n", ",", '","', '", "', "', '")
 
 
@@ -133,7 +135,10 @@ class Scanner:
     def _occurrences(self, data: bytes) -> set[tuple[Needle, int]]:
         padded = data + bytes(-len(data) % 8)
         found: set[tuple[Needle, int]] = set()
-        for word in self._known.intersection(memoryview(padded).cast("Q")):
+        # Most of a process's memory and of etcd's files was never written.
+        blocks = (padded[start : start + _BLOCK_BYTES] for start in range(0, len(padded), _BLOCK_BYTES))
+        condensed = b"".join(bytes(8) if block == _ZERO_BLOCK else block for block in blocks)
+        for word in self._known.intersection(memoryview(condensed).cast("Q")):
             pattern = word.to_bytes(8, "little")
             position = padded.find(pattern)
             while position >= 0:
