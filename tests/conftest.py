@@ -81,6 +81,12 @@ def officers() -> list[TestOfficer]:
     return make_officers(3)
 
 
+@pytest.fixture(scope="session")
+def other_officers() -> list[TestOfficer]:
+    """Three more officers, with other keys. Generating a key takes about a third of a second."""
+    return make_officers(3)
+
+
 @pytest.fixture(scope="module")
 def make_pool(
     tmp_path_factory: pytest.TempPathFactory,

@@ -117,6 +117,8 @@ def test_ctrl_c_in_the_middle_ends_with_130(command: list[str], said: str, tmp_p
             return None
 
     writer = until(reads, 60, "the command reads")
+    stat = Path(f"/proc/{process.pid}/stat")
+    until(lambda: stat.read_text().rpartition(")")[2].split()[0] == "S", 60, "the command blocks in read")
 
     def ended() -> bool:
         # Python notices a signal that comes just before a read when that returns: this one never does.

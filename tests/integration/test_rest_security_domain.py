@@ -34,7 +34,7 @@ from tests.support.rest_client import (
     send,
     upload_body,
 )
-from tests.support.running_pool import RunningPool, TestOfficer, make_officers, until
+from tests.support.running_pool import RunningPool, TestOfficer, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 
@@ -58,9 +58,9 @@ def new_pool(make_pool: Callable[..., RunningPool]) -> Iterator[RunningPool]:
 
 
 @pytest.fixture(scope="module")
-def others() -> list[TestOfficer]:
+def others(other_officers: list[TestOfficer]) -> list[TestOfficer]:
     """Three other officers."""
-    return make_officers(3)
+    return other_officers
 
 
 def port_of(pool: RunningPool) -> int:

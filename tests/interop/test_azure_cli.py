@@ -35,7 +35,7 @@ from security_domain.azure.transfer_key import ExchangeKey
 from security_domain.errors import InvalidFile
 from security_domain.officers import save_private_key
 from security_domain.secret import Secret
-from tests.support.running_pool import RunningPool, TestOfficer, make_officers
+from tests.support.running_pool import RunningPool, TestOfficer
 
 pytestmark = pytest.mark.slow
 
@@ -44,9 +44,9 @@ PASSPHRASE = "of the second officer"
 
 
 @pytest.fixture(scope="module")
-def four() -> list[TestOfficer]:
+def four(officers: list[TestOfficer], other_officers: list[TestOfficer]) -> list[TestOfficer]:
     """Four officers."""
-    return make_officers(4)
+    return [*officers, other_officers[0]]
 
 
 @pytest.fixture(scope="module")

@@ -188,8 +188,9 @@ class FloorWatcher:
     meanwhile, and the first answer of one lies between both answers of the other.
     """
 
-    def __init__(self, fabric: Fabric) -> None:
+    def __init__(self, fabric: Fabric, interval_seconds: float = 0.1) -> None:
         self._fabric = fabric
+        self._interval_seconds = interval_seconds
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run)
         self._drained: set[int] = set()
@@ -204,7 +205,7 @@ class FloorWatcher:
         self._thread.join()
 
     def _run(self) -> None:
-        while not self._stop.wait(0.1):
+        while not self._stop.wait(self._interval_seconds):
             out = self._out(range(3))
             if len(out) > 1:
                 out &= self._out(sorted(index for index, _, _ in out))

@@ -30,7 +30,7 @@ from security_domain.azure import domain as azure_domain
 from security_domain.fingerprints import words
 from security_domain.officers import certificate_pem, save_private_key
 from tests.support.attested import TestPool
-from tests.support.running_pool import TestOfficer, make_officers
+from tests.support.running_pool import TestOfficer
 from tests.unit.client.protocol_server import Servers
 
 pytestmark = pytest.mark.slow
@@ -68,9 +68,14 @@ class Desk:
 
 
 @pytest.fixture
-def desk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Desk:
+def desk(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    officers: list[TestOfficer],
+    other_officers: list[TestOfficer],
+) -> Desk:
     monkeypatch.chdir(tmp_path)
-    officers = make_officers(4)
+    officers = [*officers, other_officers[0]]
     certificates = [officer.certificate_der for officer in officers[:3]]
     pool = TestPool(tmp_path / "pool", OTHER_POOL)
     for generation in (1, 2):

@@ -18,7 +18,7 @@ from security_domain.azure import domain as azure_domain
 from security_domain.azure import submission as azure_submission
 from security_domain.azure.restore_blob import make_restore_blob
 from security_domain.submission import RECOVERY, VERIFICATION, make_submission
-from tests.support.running_pool import TestOfficer, make_officers
+from tests.support.running_pool import TestOfficer
 
 pytestmark = pytest.mark.slow
 
@@ -54,18 +54,19 @@ def opened(
 
 
 @pytest.mark.parametrize("give_keys", [True, False], ids=["recovery", "verification"])
-def test_keys_that_no_partition_has_sealed_are_not_the_pool_s(give_keys: bool) -> None:
+def test_keys_that_no_partition_has_sealed_are_not_the_pool_s(
+    give_keys: bool, officers: list[TestOfficer], other_officers: list[TestOfficer]
+) -> None:
     """G3, G6: whoever holds the store can seal keys that he knows to the public recovery key.
 
     Given to a partition they would be the pool's: he would read every key that is made afterwards.
     """
-    officers = make_officers(3)
     new = made(officers)
     own = PoolKeys.generate(POOL, 1, SecretBytes(new.backup_private_key.reveal()))
     result = opened(officers, new, own, give_keys=give_keys)
     assert result.complete
     assert bool(result.pool_keys_secret) is give_keys
-    other = made(make_officers(3))
+    other = made(other_officers)
     for backup_key in (os.urandom(32), other.backup_private_key.reveal()):
         forged = PoolKeys.generate(POOL, 1, SecretBytes(backup_key))
         with pytest.raises(CeremonyState, match="not sealed by a partition"):
@@ -75,9 +76,11 @@ def test_keys_that_no_partition_has_sealed_are_not_the_pool_s(give_keys: bool) -
         opened(officers, new, without, give_keys=give_keys)
 
 
-def test_a_restore_blob_is_not_taken_in_the_place_of_an_announced_file() -> None:
+def test_a_restore_blob_is_not_taken_in_the_place_of_an_announced_file(
+    officers: list[TestOfficer], other_officers: list[TestOfficer]
+) -> None:
     """G4: officers of one domain have agreed; the blob of another one does not finish what they began."""
-    officers, others = make_officers(3), make_officers(3)
+    others = other_officers
     documents = []
     for people, pool_id in ((officers, POOL), (others, "q" * 32)):
         new = made(people, pool_id)

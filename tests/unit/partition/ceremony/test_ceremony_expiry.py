@@ -13,7 +13,7 @@ from hsm_pool.partition.runtime.status import PartitionState, Status
 from hsm_pool.partition.store.committer import Requester
 from security_domain.submission import ACTIVATION, make_submission
 from tests.support.provisioned_partition import provisioned
-from tests.support.running_pool import make_officers, until
+from tests.support.running_pool import TestOfficer, until
 
 pytestmark = pytest.mark.slow
 
@@ -23,10 +23,11 @@ REQUESTER = Requester(
 )
 
 
-def test_an_attempt_that_nobody_asks_for_ends_with_its_child(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_attempt_that_nobody_asks_for_ends_with_its_child(
+    monkeypatch: pytest.MonkeyPatch, officers: list[TestOfficer]
+) -> None:
     """G3, G4: no call is needed; the status shows no shares of it any more."""
     monkeypatch.setattr(limits, "CEREMONY_SECONDS", 1)
-    officers = make_officers(3)
     held = ceremonies.Ceremonies(provisioned())
     try:
         begun = held.download([officer.certificate_der for officer in officers], 2, "r" * 36)
@@ -41,11 +42,12 @@ def test_an_attempt_that_nobody_asks_for_ends_with_its_child(monkeypatch: pytest
         held.close()
 
 
-def test_an_expired_exchange_key_is_gone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_expired_exchange_key_is_gone(
+    monkeypatch: pytest.MonkeyPatch, officers: list[TestOfficer]
+) -> None:
     """A real child and real shares; only the partition around them, and the clock, are the test's."""
     now = [1000.0]
     monkeypatch.setattr(ceremony_attempts, "boot_time", lambda: now[0])
-    officers = make_officers(3)
     partition = provisioned()
     held = ceremonies.Ceremonies(partition)
     try:
@@ -72,16 +74,16 @@ def test_an_expired_exchange_key_is_gone(monkeypatch: pytest.MonkeyPatch) -> Non
         held.close()
 
 
-def test_a_timer_ends_no_attempt_but_its_own() -> None:
+def test_a_timer_ends_no_attempt_but_its_own(officers: list[TestOfficer]) -> None:
     """G4: it may have fired, and waited for the lock, while its attempt was cancelled and another begun."""
-    officers = [officer.certificate_der for officer in make_officers(3)]
+    certificates = [officer.certificate_der for officer in officers]
     held = ceremonies.Ceremonies(provisioned())
     try:
-        begun = held.download(officers, 2, "r" * 36)
+        begun = held.download(certificates, 2, "r" * 36)
         first = held._attempts.current
         assert first is not None
         held.cancel(begun.attempt_id)
-        held.download(officers, 2, "s" * 36)
+        held.download(certificates, 2, "s" * 36)
         second = held._attempts.current
         assert second is not None
         held._attempts._expire(first)

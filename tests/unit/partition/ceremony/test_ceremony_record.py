@@ -9,14 +9,16 @@ from hsm_pool.partition.store.committer import Requester
 from security_domain import container, domain
 from security_domain.submission import SHARE_ROTATION, make_submission, officers_digest
 from tests.support.provisioned_partition import activated
-from tests.support.running_pool import make_officers
+from tests.support.running_pool import TestOfficer
 
 ACCESS = Access(("client/administrator",), DataAction.SECURITY_DOMAIN_UPLOAD)
 
 
-def test_the_old_officer_who_decides_a_change_is_named() -> None:
+def test_the_old_officer_who_decides_a_change_is_named(
+    officers: list[TestOfficer], other_officers: list[TestOfficer]
+) -> None:
     """With his share the new file is made, and nobody has submitted for that one yet."""
-    old, new = make_officers(3), make_officers(3)
+    old, new = officers, other_officers
     file = domain.create("p" * 32, 1, [officer.certificate_der for officer in old], 2).file
     held = Ceremonies(activated(file))
     try:

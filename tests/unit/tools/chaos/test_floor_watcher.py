@@ -41,7 +41,7 @@ class Looked:
 
 def fewest(looked: Looked) -> int:
     fabric: Any = looked
-    watcher = FloorWatcher(fabric)
+    watcher = FloorWatcher(fabric, interval_seconds=0.001)
     try:
         until(lambda: looked.looks > 30, 30, "it looks")
     finally:

@@ -13,7 +13,7 @@ from hsm_pool.partition.runtime.status import PartitionState, Status
 from hsm_pool.partition.store.committer import Requester
 from security_domain import domain
 from tests.support.provisioned_partition import activated, with_status
-from tests.support.running_pool import make_officers
+from tests.support.running_pool import TestOfficer
 
 REQUESTER = Requester(
     Access(("client/administrator",), DataAction.SECURITY_DOMAIN_UPLOAD),
@@ -21,11 +21,13 @@ REQUESTER = Requester(
 )
 
 
-def test_no_key_is_rotated_while_a_ceremony_is_open(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_key_is_rotated_while_a_ceremony_is_open(
+    monkeypatch: pytest.MonkeyPatch, officers: list[TestOfficer]
+) -> None:
     """The ceremony would be refused at its last share; a real child, only the partition is the test's."""
     rotated: list[object] = []
     monkeypatch.setattr(epochs, "rotate", lambda *_: rotated.append(_) or 2)
-    certificates = [officer.certificate_der for officer in make_officers(3)]
+    certificates = [officer.certificate_der for officer in officers]
     file = domain.create("p" * 32, 1, certificates, 2).file
     held = Ceremonies(activated(file))
     try:
