@@ -22,7 +22,7 @@ KILLED_WHILE_IT_STARTS = """
 import os, signal, sys
 from pathlib import Path
 from hsm_pool.pkcs11 import server
-server.answers = lambda _: os.kill(os.getpid(), signal.SIGKILL)
+server.is_listening = lambda _: os.kill(os.getpid(), signal.SIGKILL)
 server.Server(None, Path(sys.argv[1]))
 """
 
@@ -56,7 +56,7 @@ def test_of_two_that_start_at_once_one_serves(place: Path, monkeypatch: pytest.M
         seconds.append(refused(path))
         return found
 
-    monkeypatch.setattr(server, "answers", answers_and_waits)
+    monkeypatch.setattr(server, "is_listening", answers_and_waits)
     first = Server(TOKENS, place)
     assert seconds == [True]
     assert is_listening(place)
