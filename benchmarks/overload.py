@@ -187,7 +187,7 @@ def _cost_us() -> dict[str, float]:
     admission, metrics = CallQueues(), CallMetrics(CollectorRegistry())
 
     def admit() -> None:
-        with admission.call("client/application", LoadClass.OPERATION, Deadline.after(1)):
+        with admission.slot("client/application", LoadClass.OPERATION, Deadline.after(1)):
             pass
 
     def measure() -> None:

@@ -17,7 +17,7 @@ class WouldBlock(Exception):
     """An inline call needs to block, so it must be restarted on a worker thread."""
 
 
-class Place(Protocol):
+class Slot(Protocol):
     """A call's running slot in an admission queue. Neither method blocks."""
 
     def pause(self) -> None:
@@ -31,7 +31,7 @@ class Deadline(NamedTuple):
     """A deadline on the boot clock, and the slot that the call releases while it is blocked."""
 
     at: float
-    place: Place | None = None
+    slot: Slot | None = None
     inline: bool = False
     """Whether the call runs on a thread that must not block, such as the one that reads all connections."""
     alone: bool = False
@@ -64,11 +64,11 @@ class Deadline(NamedTuple):
             WouldBlock: The call is running inline.
         """
         self.may_block()
-        if self.place is None:
+        if self.slot is None:
             yield
             return
-        self.place.pause()
+        self.slot.pause()
         try:
             yield
         finally:
-            self.place.resume()
+            self.slot.resume()

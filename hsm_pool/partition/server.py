@@ -49,7 +49,6 @@ class PartitionServer:
             with listening(settings.rest.endpoint):
                 self._rest = rest_server(
                     settings,
-                    self.partition.audit.log,
                     self.services,
                     self._grpc.observer,
                     settings.rest,

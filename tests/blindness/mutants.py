@@ -69,9 +69,9 @@ MUTANTS: tuple[Mutant, ...] = (
     ),
     Mutant(
         "the text of an exception reaches the controller",
-        "hsm_pool/partition/api/grpc/gate.py",
+        "hsm_pool/partition/api/grpc/interceptor.py",
         '            context.abort(getattr(grpc.StatusCode, failure.code), "")\n',
-        "            context.abort(getattr(grpc.StatusCode, failure.code), str(error))\n",
+        "            context.abort(getattr(grpc.StatusCode, failure.code), failure.message)\n",
         _SHORT_RUN,
         r"StageFirmware: a text in an error \(PERMISSION_DENIED\)",
     ),

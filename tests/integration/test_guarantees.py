@@ -16,7 +16,7 @@ from hsm_pool.client import calls
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import AvailabilityError, KeyNotUsable, MHSMError, ShareRefused
 from hsm_pool.partition.core.model import key_name
-from hsm_pool.partition.services.pipeline.pipeline import typed
+from hsm_pool.partition.services.pipeline.error_translation import to_typed_error
 from hsm_pool.partition.store.sealing import PoolKeys, Tampered, open_record, seal_record
 from mhsm.keys.v1 import keys_pb2
 from security_domain import container, shares
@@ -232,6 +232,6 @@ def test_a_store_rolled_back_while_the_pool_sleeps_is_noticed(
 
 def test_an_unhandled_exception_shows_a_correlation_id_only() -> None:
     """G3, G8: the text of an exception may quote a value; it stays inside."""
-    shown = typed(ValueError("secret value 4711"), "/any/Method", None)
+    shown = to_typed_error(ValueError("secret value 4711"), "/any/Method", None)
     assert "4711" not in shown.message
     assert "correlation id" in shown.message

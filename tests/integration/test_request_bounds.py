@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 from hsm_pool import limits
 from hsm_pool.common.request_bounds import DEPTH_MAX, ITEMS_MAX, VALUES_MAX, load_json
 from hsm_pool.errors import InvalidField
-from hsm_pool.partition.api.grpc.requests import parsed
+from hsm_pool.partition.api.grpc.requests import parse_request
 from mhsm.certificates.v1 import certificates_pb2
 from mhsm.keys.v1 import keys_pb2
 from mhsm.vaults.v1 import vaults_pb2
@@ -73,14 +73,14 @@ def test_json_beyond_a_limit_is_rejected(value: Any, message: str) -> None:
 )
 def test_a_grpc_request_beyond_a_limit_is_rejected(request_message: Message, field: str) -> None:
     with pytest.raises(InvalidField, match="must have at most") as rejected:
-        parsed(request_message.SerializeToString(), request_message.FromString)
+        parse_request(request_message.SerializeToString(), request_message.FromString)
     assert rejected.value.metadata["field"] == field
 
 
 def test_a_grpc_request_within_the_limits_is_accepted() -> None:
     policies = [{"permissions": ["keys/get"] * 64}] * limits.ACCESS_POLICIES_MAX
     request = vaults_pb2.UpdateVaultRequest(access_policies=policies)
-    assert parsed(request.SerializeToString(), request.FromString) == request
+    assert parse_request(request.SerializeToString(), request.FromString) == request
 
 
 @pytest.mark.parametrize(

@@ -299,9 +299,9 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "the controller reads why a partition is not available",
         "G5",
-        "hsm_pool/partition/api/grpc/gate.py",
+        "hsm_pool/partition/api/grpc/interceptor.py",
         '            context.abort(getattr(grpc.StatusCode, failure.code), "")\n',
-        '            text = str(error) if failure.code == "UNAVAILABLE" else ""\n'
+        '            text = failure.message if failure.code == "UNAVAILABLE" else ""\n'
         "            context.abort(getattr(grpc.StatusCode, failure.code), text)\n",
         (f"{_FABRIC_PLANE}::test_a_refusal_is_its_code_alone",),
     ),
@@ -409,7 +409,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "the text of an unhandled exception reaches the client",
         "G8",
-        "hsm_pool/partition/services/pipeline/pipeline.py",
+        "hsm_pool/partition/services/pipeline/error_translation.py",
         '    return InternalError(f"internal error, correlation id {correlation_id}")\n',
         '    return InternalError(f"internal error {error}, correlation id {correlation_id}")\n',
         ("tests/integration/test_guarantees.py::test_an_unhandled_exception_shows_a_correlation_id_only",),
@@ -1032,11 +1032,10 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
         "a record is written after the answer has left",
         "G7",
-        "hsm_pool/partition/api/grpc/gate.py",
-        "                self._responses.hold(caller.uri, response, context)\n                self.succeed(record, method)\n",
-        "                if not record.on_chain and not OPERATIONS[method].polled:\n"
-        "                    late = lambda: self._audit_log.append(record.record())\n"
-        '                    __import__("threading").Timer(0.3, late).start()\n',
+        "hsm_pool/partition/services/pipeline/pipeline.py",
+        "            self._audit_log.append(call.record.record())\n",
+        "            late = lambda: self._audit_log.append(call.record.record())\n"
+        '            __import__("threading").Timer(0.3, late).start()\n',
         ("tests/integration/test_audit.py::test_every_operation_is_on_record_before_its_answer",),
     ),
     BrokenBuild(
@@ -1405,12 +1404,12 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         (f"{_ADMISSION}::test_a_call_that_finds_no_place_is_refused_before_its_request_is_read",),
     ),
     BrokenBuild(
-        "the gate reads what it will refuse",
+        "the pipeline reads a request that it will reject",
         "G8",
-        "hsm_pool/partition/api/grpc/gate.py",
-        "            self._queues.check(caller.uri, load)\n",
-        "            pass\n",
-        (f"{_ADMISSION}::test_the_gate_asks_for_a_place_before_it_reads",),
+        "hsm_pool/partition/services/pipeline/pipeline.py",
+        "                queues.check(principal, rule.load)\n",
+        "                pass\n",
+        ("tests/unit/partition/services/test_pipeline.py::test_steps_run_in_order",),
     ),
     BrokenBuild(
         "halted work resumes what an operator drained",
@@ -1596,8 +1595,8 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "an unhandled exception is shown by its text over REST",
         "G8",
         "hsm_pool/partition/api/rest/dispatcher.py",
-        "            return self._error_response(request, failure, record)\n",
-        '            return _plain_error(500, "InternalError", str(error))\n',
+        "            return self._error_response(request, failure.error, failure.record)\n",
+        '            return _plain_error(500, "InternalError", str(error.__context__))\n',
         (
             "tests/unit/partition/api/rest/test_dispatcher.py::test_an_unhandled_exception_shows_a_correlation_id_only",
         ),

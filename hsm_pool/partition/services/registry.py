@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from hsm_pool.partition.ceremony.ceremonies import Ceremonies
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.services.admin.audit_log import AuditRecords
@@ -19,7 +21,9 @@ from hsm_pool.partition.services.keys.key_release import KeyReleases
 from hsm_pool.partition.services.keys.keys import Keys
 from hsm_pool.partition.services.keys.secure_wrap import SecureWraps
 from hsm_pool.partition.services.pipeline.admission import CallQueues
-from hsm_pool.partition.services.pipeline.pipeline import RoleGate, Translator
+from hsm_pool.partition.services.pipeline.error_translation import ErrorTranslator
+from hsm_pool.partition.services.pipeline.pipeline import RequestPipeline
+from hsm_pool.partition.services.pipeline.role_check import RoleCheck
 from hsm_pool.partition.services.vaults.certificates import Certificates
 from hsm_pool.partition.services.vaults.secrets import Secrets
 from hsm_pool.partition.services.vaults.vaults import Vaults
@@ -34,8 +38,14 @@ class Services:
         token_issuer = settings.tokens.issuer if settings.tokens and settings.has_development_issuer else ""
         attestations = AttestationVerifier(settings.attestation_authorities, token_issuer=token_issuer)
         self.queues = CallQueues()
-        self.role_gate = RoleGate(partition)
-        self.translate = Translator(partition)
+        self.translate = ErrorTranslator(partition)
+        pipeline = partial(
+            RequestPipeline, settings.index, partition.audit.log, RoleCheck(partition), self.translate
+        )
+        self.pipeline = pipeline(self.queues)
+        """The pipeline of every API that clients call."""
+        self.internal_pipeline = pipeline(None)
+        """The pipeline of the peer, fabric and node planes."""
         self.backups = Backups(partition)
         self.backup_jobs = BackupJobs(settings)
         self.keys = Keys(partition, self.backups)

@@ -45,7 +45,7 @@ class _Wire:
     def get_extra_info(self, _: str) -> tuple[str, int]:
         return "127.0.0.1", 1
 
-    def take(self, _: Connection, request: HttpRequest) -> None:
+    def dispatch(self, _: Connection, request: HttpRequest) -> None:
         self.requests.append(request)
 
     def write(self, _: bytes) -> None:
@@ -78,7 +78,7 @@ def _serve(data: bytes, read_bytes: int) -> None:
     for start in range(0, len(data), read_bytes):
         connection.data_received(data[start : start + read_bytes])
         while wire.requests:
-            connection.answer(_respond(wire.requests.popleft()))
+            connection.respond(_respond(wire.requests.popleft()))
     connection.connection_lost(None)
     assert (wire.body_bytes, wire.connections) == (0, {}), "the connection is still accounted for"
 

@@ -31,7 +31,7 @@ class _Rejected(Exception):
 
 @cache
 def _api() -> tuple[Any, str]:
-    """Start the pool; return the REST front of one partition and an Authorization header."""
+    """Start the pool; return the REST dispatcher of one partition and an Authorization header."""
     directory = Path(_resources.enter_context(tempfile.TemporaryDirectory()))
     _resources.callback(_api.cache_clear)
     _resources.callback(structlog.configure, **structlog.get_config())
@@ -41,8 +41,8 @@ def _api() -> tuple[Any, str]:
     _resources.callback(pool.down)
     pool.activate(make_officers(3), 2)
     authorization = prepare(pool).authorization["Authorization"]
-    front = pool.servers[0]._rest._application
-    to_typed_error = front._pipeline.fail
+    dispatcher = pool.servers[0]._rest._application
+    to_typed_error = dispatcher._pipeline._translate
 
     def fail(error: Exception, *arguments: Any) -> MHSMError:
         shown: MHSMError = to_typed_error(error, *arguments)
@@ -50,19 +50,19 @@ def _api() -> tuple[Any, str]:
             raise error  # with its traceback, in place of a 500 response
         return shown
 
-    front._pipeline.fail = fail
-    return front, authorization
+    dispatcher._pipeline._translate = fail
+    return dispatcher, authorization
 
 
 def _send(request: Request, body: bytes) -> None:
-    front, authorization = _api()
+    dispatcher, authorization = _api()
     path = request.path.replace(UNIQUE, f"name-{next(_numbers) // _REQUESTS_PER_NAME}")
     headers = {"host": request.host, "authorization": authorization}
     message = HttpRequest(request.method, f"{path}?api-version=7.5", headers, body, "127.0.0.1")
 
     def response(message: HttpRequest) -> Any:
         """A busy machine can delay a lease renewal, which says nothing about the input."""
-        return until(lambda: (found := front.answer(message)).status != 503 and found, 60, "a response")
+        return until(lambda: (found := dispatcher.handle(message)).status != 503 and found, 60, "a response")
 
     answer = response(message)
     if answer.status >= 400:

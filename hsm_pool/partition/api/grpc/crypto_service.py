@@ -14,8 +14,8 @@ from hsm_pool.partition.api.grpc.errors import error_status
 from hsm_pool.partition.services.keys.crypto import Ciphertext, Crypto, EncryptedData, Plaintext, Use
 from hsm_pool.partition.services.keys.secure_wrap import SecureWraps
 from hsm_pool.partition.services.pipeline.call import Call
+from hsm_pool.partition.services.pipeline.error_translation import Translate
 from hsm_pool.partition.services.pipeline.operations import audit_name
-from hsm_pool.partition.services.pipeline.pipeline import typed
 from mhsm.crypto.v1 import crypto_pb2
 
 M = TypeVar("M")  # a message
@@ -40,9 +40,7 @@ _UsesKey = (
 class CryptoService:
     """Cryptographic operations."""
 
-    def __init__(
-        self, crypto: Crypto, secure_wraps: SecureWraps, translate: Callable[[Exception], Exception]
-    ) -> None:
+    def __init__(self, crypto: Crypto, secure_wraps: SecureWraps, translate: Translate) -> None:
         self._crypto = crypto
         self._secure_wraps = secure_wraps
         self._translate = translate
@@ -128,7 +126,7 @@ class CryptoService:
             try:
                 self._dispatch(request, response, call)
             except Exception as error:  # noqa: BLE001 - returned as this batch's error
-                failure = typed(self._translate(error), "StreamOperations", call.record)
+                failure = self._translate(error, "StreamOperations", call.record)
                 call.record.refused(failure.code, failure.reason)
                 status: status_pb2.Status = error_status(failure)
                 response.error.CopyFrom(status)

@@ -1,10 +1,9 @@
 """Strict message validation for the fabric plane: only what the contract declares may pass (G5).
 
-The gate (:mod:`hsm_pool.partition.api.grpc.gate`) authenticates the caller and reduces every error to a
-status code. It consults :class:`CallFrequency` first, so rate-limited calls are cheap to reject. The guard
-runs after the gate. It rejects undeclared metadata, oversized messages, unknown fields, undefined enum values
-and out-of-range integers. It validates responses in the same way, so a bug in a service cannot leak more bits
-to the controller than the bounds allow.
+The pipeline interceptor consults :class:`CallFrequency` first, so rate-limited calls are cheap to reject, and
+it reduces every error to a status code. The guard runs after it, and rejects undeclared metadata, oversized
+messages, unknown fields, undefined enum values and out-of-range integers. It validates responses in the same
+way, so a bug in a service cannot leak more bits to the controller than the bounds allow.
 """
 
 from __future__ import annotations
@@ -21,6 +20,7 @@ from google.protobuf.unknown_fields import UnknownFieldSet
 
 from hsm_pool import limits
 from hsm_pool.errors import AuditUnavailable, InvalidField, Overloaded
+from hsm_pool.partition.api.grpc.interceptor import GrpcCall
 from hsm_pool.partition.audit.log import AuditLog
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.deadline import boot_time
@@ -170,23 +170,23 @@ class CallFrequency:
 
 
 class EnclaveGuard(grpc.ServerInterceptor):
-    """Validates requests and responses between the gate and the fabric plane's services."""
+    """Validates requests and responses between the pipeline and the fabric plane's services."""
 
     def intercept_service(self, continuation: Any, handler_call_details: Any) -> Any:
         """Wrap the handler of a method."""
         handler = continuation(handler_call_details)
-        # The permission table has no streaming methods, so the gate rejects them.
+        # The permission table has no streaming methods, so the pipeline rejects them.
         if handler is None or handler.unary_unary is None:
             return handler
         parse = handler.request_deserializer
 
-        def call(data: bytes, grpc_call: Any) -> Any:
+        def call(data: bytes, grpc_call: GrpcCall) -> Any:
             _check_metadata(grpc_call.context)
             reply = handler.unary_unary(_parse_strictly(data, parse), grpc_call)
             check(reply)
             return reply
 
-        # Receive the raw bytes from the gate, so that they are parsed strictly here.
+        # Receive the raw bytes from the interceptor, so that they are parsed strictly here.
         return grpc.unary_unary_rpc_method_handler(call, lambda data: data, handler.response_serializer)
 
 

@@ -8,7 +8,7 @@ import grpc
 
 from hsm_pool.errors import Unauthenticated
 from hsm_pool.partition.services.pipeline.authorization import Caller, identify
-from hsm_pool.partition.services.pipeline.bearer_tokens import Bearers
+from hsm_pool.partition.services.pipeline.bearer_tokens import BearerAuthenticator
 
 
 class CertificateIdentities:
@@ -32,8 +32,8 @@ class CertificateIdentities:
 class TokenIdentities:
     """Authenticates callers by the bearer token in the ``authorization`` metadata."""
 
-    def __init__(self, bearers: Bearers) -> None:
-        self._bearers = bearers
+    def __init__(self, authenticator: BearerAuthenticator) -> None:
+        self._authenticator = authenticator
 
     def __call__(self, context: grpc.ServicerContext) -> Caller:
         """Return the caller.
@@ -44,4 +44,4 @@ class TokenIdentities:
         presented = [value for name, value in context.invocation_metadata() if name == "authorization"]
         if len(presented) != 1 or not isinstance(presented[0], str):
             raise Unauthenticated("the authorization metadata must contain exactly one bearer token")
-        return self._bearers.identify(presented[0])
+        return self._authenticator.identify(presented[0])

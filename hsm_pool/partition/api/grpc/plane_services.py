@@ -12,8 +12,8 @@ from grpc_health.v1 import health_pb2
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.errors import MHSMError, NotFresh, PartitionStarting, PermissionDenied, Unauthenticated
 from hsm_pool.partition.api.grpc.errors import final_status
-from hsm_pool.partition.api.grpc.gate import GrpcCall
 from hsm_pool.partition.api.grpc.health_watchers import HealthWatchers, Watcher
+from hsm_pool.partition.api.grpc.interceptor import GrpcCall
 from hsm_pool.partition.attestation.evidence import certificate_key
 from hsm_pool.partition.firmware.running import running
 from hsm_pool.partition.runtime.partition import Partition

@@ -66,7 +66,7 @@ class RequestReader:
         raise RequestLost("the request did not arrive")
 
 
-def parsed(data: bytes, parse: Callable[[bytes], Any]) -> Any:
+def parse_request(data: bytes, parse: Callable[[bytes], Any]) -> Any:
     """Parse a serialized request and enforce the size limits.
 
     Raises:

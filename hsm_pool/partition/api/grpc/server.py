@@ -24,9 +24,9 @@ from hsm_pool.partition.api.grpc.certificate_service import CertificateService
 from hsm_pool.partition.api.grpc.crypto_service import CryptoService
 from hsm_pool.partition.api.grpc.enclave_guard import CallFrequency, EnclaveGuard
 from hsm_pool.partition.api.grpc.enclave_service import EnclaveService
-from hsm_pool.partition.api.grpc.gate import Gate
 from hsm_pool.partition.api.grpc.health_watchers import HealthWatchers
 from hsm_pool.partition.api.grpc.identities import CertificateIdentities, TokenIdentities
+from hsm_pool.partition.api.grpc.interceptor import PipelineInterceptor
 from hsm_pool.partition.api.grpc.key_service import KeyService
 from hsm_pool.partition.api.grpc.listening import listening
 from hsm_pool.partition.api.grpc.plane_services import (
@@ -49,7 +49,8 @@ from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.services.admin.controller import Commands
 from hsm_pool.partition.services.pipeline.admission import THREADS
 from hsm_pool.partition.services.pipeline.authorization import Caller
-from hsm_pool.partition.services.pipeline.bearer_tokens import Bearers
+from hsm_pool.partition.services.pipeline.bearer_tokens import BearerAuthenticator
+from hsm_pool.partition.services.pipeline.pipeline import RequestPipeline
 from hsm_pool.partition.services.registry import Services
 from hsm_pool.partition.tokens.trusted_issuers import token_verifier
 from mhsm.audit.v1 import audit_pb2_grpc
@@ -116,8 +117,7 @@ class PlaneServers:
         settings = partition.settings
         certificates = CertificateIdentities(settings.pool_id)
         log = partition.audit.log
-        queues, translate = services.queues, services.translate
-        metrics = PartitionMetrics(partition, queues)
+        metrics = PartitionMetrics(partition, services.queues)
         self._tracing = _tracing(settings)
         self._metrics_endpoint, self._registry = settings.metrics_endpoint, metrics.registry
         self._metrics_listener: MetricsListener | None = None
@@ -127,29 +127,20 @@ class PlaneServers:
         self.health_watchers = HealthWatchers(services.pool_status.is_healthy)
         health = HealthService(services.pool_status, self.health_watchers)
 
-        def gate(
+        def interceptor(
             identify: Callable[[grpc.ServicerContext], Caller],
             reads: tuple[int, int] = _INNER_READS,
+            pipeline: RequestPipeline = services.internal_pipeline,
             **options: Any,
-        ) -> Gate:
+        ) -> PipelineInterceptor:
             reader, responses = RequestReader(*reads), UnreadResponses()
             self._watches += (reader, responses)
-            return Gate(
-                settings.index,
-                identify,
-                translate,
-                services.role_gate,
-                log,
-                observer,
-                reader,
-                responses,
-                **options,
-            )
+            return PipelineInterceptor(pipeline, identify, observer, reader, responses, **options)
 
         def client_plane(server: grpc.Server) -> None:
             index, backups = settings.index, services.backups
             keys = KeyService(services.keys, services.key_creation, services.key_releases, backups)
-            crypto = CryptoService(services.crypto, services.secure_wraps, translate)
+            crypto = CryptoService(services.crypto, services.secure_wraps, services.translate)
             ceremony = SecurityDomainService(index, services.security_domain)
             keys_pb2_grpc.add_KeyServiceServicer_to_server(_servicer(keys), server)
             backup_pb2_grpc.add_BackupServiceServicer_to_server(
@@ -184,7 +175,7 @@ class PlaneServers:
             commands = Commands(partition, counter, self.health_watchers.announce_drain)
             enclave = EnclaveService(commands)
             enclave_pb2_grpc.add_EnclaveServiceServicer_to_server(_servicer(enclave), server)
-            # The controller may call only Check; the gate rejects and audits Watch and List.
+            # The controller may call only Check; the pipeline rejects and audits Watch and List.
             health_pb2_grpc.add_HealthServicer_to_server(health, server)
 
         def node_plane(server: grpc.Server) -> None:
@@ -194,26 +185,26 @@ class PlaneServers:
             _server(
                 settings.client_endpoint,
                 settings.client_plane,
-                gate(certificates, _CLIENT_READS, queues=queues),
+                interceptor(certificates, _CLIENT_READS, services.pipeline),
                 client_plane,
                 backlog=Backlog(THREADS, limits.CLIENT_CALLS_MAX),
                 options=_CLIENT_OPTIONS,
             ),
-            _server(settings.peer_endpoint, settings.peer_plane, gate(certificates), peer_plane),
+            _server(settings.peer_endpoint, settings.peer_plane, interceptor(certificates), peer_plane),
             _server(
                 settings.enclave_endpoint,
                 settings.fabric_plane,
-                gate(
+                interceptor(
                     certificates,
                     _SOLE_CALLER_READS,
-                    frequency=self._frequency,
+                    rate_limit=self._frequency.take,
                     bare_errors=True,
                 ),
                 fabric_plane,
                 guards=(EnclaveGuard(),),
                 options=_FABRIC_OPTIONS,
             ),
-            _server(settings.node_endpoint, settings.node_plane, gate(certificates), node_plane),
+            _server(settings.node_endpoint, settings.node_plane, interceptor(certificates), node_plane),
         ]
         tokens = settings.tokens
         if tokens is not None:
@@ -222,7 +213,9 @@ class PlaneServers:
                 _server(
                     tokens.endpoint,
                     settings.client_plane,
-                    gate(TokenIdentities(Bearers(verifier)), _CLIENT_READS, queues=queues),
+                    interceptor(
+                        TokenIdentities(BearerAuthenticator(verifier)), _CLIENT_READS, services.pipeline
+                    ),
                     client_plane,
                     backlog=Backlog(THREADS, limits.CLIENT_CALLS_MAX),
                     filters=(WatchNeedsToken(),),
@@ -256,7 +249,7 @@ class PlaneServers:
 def _servicer(service: object) -> Any:
     """Cast a service to ``Any``, because the generated stubs expect its methods to take a gRPC context.
 
-    The gate passes a :class:`~hsm_pool.partition.api.grpc.gate.GrpcCall` instead.
+    The interceptor passes a :class:`~hsm_pool.partition.api.grpc.interceptor.GrpcCall` instead.
     """
     return service
 
@@ -273,7 +266,7 @@ def _tracing(settings: PartitionSettings) -> Tracing | None:
 def _server(
     endpoint: str,
     identity: Identity,
-    gate: Gate,
+    interceptor: PipelineInterceptor,
     add_services: Callable[[grpc.Server], None],
     *,
     backlog: Backlog | None = None,
@@ -289,7 +282,7 @@ def _server(
     )
     server = grpc.server(
         backlog or ThreadPoolExecutor(_INNER_THREADS, thread_name_prefix="call"),
-        interceptors=[*([backlog] if backlog else []), *filters, gate, *guards],
+        interceptors=[*([backlog] if backlog else []), *filters, interceptor, *guards],
         options=options,
         maximum_concurrent_rpcs=None if backlog else limits.CALLS_IN_FLIGHT_MAX,
     )

@@ -52,7 +52,7 @@ _REJECTIONS: Final = {
 }
 
 
-class _Refused(Exception):
+class _Rejected(Exception):
     """The request is malformed or exceeds a limit, and is rejected with this HTTP status."""
 
     def __init__(self, status: int) -> None:
@@ -71,8 +71,8 @@ class Listener(Protocol):
     def make_room(self, connection: Connection) -> None:
         """Close the connection with the oldest unfinished upload, to free memory for this one's body."""
 
-    def take(self, connection: Connection, request: HttpRequest) -> None:
-        """Dispatch a request. :meth:`Connection.answer` is called with the response after this returns."""
+    def dispatch(self, connection: Connection, request: HttpRequest) -> None:
+        """Dispatch a request. :meth:`Connection.respond` is called with the response after this returns."""
 
 
 class Connection(asyncio.Protocol):
@@ -85,7 +85,7 @@ class Connection(asyncio.Protocol):
         self._address = ""
         self._requests: deque[tuple[HttpRequest, bool]] = deque()
         """Complete requests that await a response, each with its keep-alive flag."""
-        self._answering = False
+        self._busy = False
         self._ended = False
         self._unread = False
         """Whether the write buffer is full because the client is not reading responses."""
@@ -136,14 +136,14 @@ class Connection(asyncio.Protocol):
                 lines = data.rfind(b"\n") + 1
                 self._line_bytes = len(data) - lines + (0 if lines else self._line_bytes)
                 self._count(0)
-        except _Refused as refused:
-            self._refuse(refused.status)
+        except _Rejected as refused:
+            self._reject(refused.status)
         except httptools.HttpParserCallbackError as error:
             cause = error.__context__
-            self._refuse(cause.status if isinstance(cause, _Refused) else 400)
+            self._reject(cause.status if isinstance(cause, _Rejected) else 400)
         except httptools.HttpParserError:
-            self._refuse(400)
-        if self._answering and not self._ended:
+            self._reject(400)
+        if self._busy and not self._ended:
             # Apply backpressure to a client that pipelines requests.
             self._paused = True
             self._transport.pause_reading()
@@ -173,7 +173,7 @@ class Connection(asyncio.Protocol):
         self._past_head = False
         self._headers, self._target, self._head_bytes, self._line_bytes = {}, b"", 0, 0
         self._framing = []
-        if not self._answering:
+        if not self._busy:
             self.until = boot_time() + limits.REST_REQUEST_SECONDS
 
     def on_url(self, url: bytes) -> None:
@@ -190,11 +190,11 @@ class Connection(asyncio.Protocol):
         if name in _STORED_HEADERS:
             header = name.decode("ascii")
             if header in self._headers:
-                raise _Refused(400)
+                raise _Rejected(400)
             self._headers[header] = value.decode("latin-1").rstrip(" \t")
         elif name in _FRAMING_HEADERS:
             if value.isdigit() and int(value) > limits.REST_BODY_BYTES_MAX:
-                raise _Refused(413)
+                raise _Rejected(413)
             self._framing.append((name, value))
         elif name == b"expect" and value.lower() == b"100-continue":
             self._headers["expect"] = ""
@@ -204,8 +204,8 @@ class Connection(asyncio.Protocol):
         self._in_head, self._past_head = False, True
         self._count(len(self._target))
         if "host" not in self._headers and self._parser.get_http_version() == "1.1":
-            raise _Refused(400)
-        if self._headers.pop("expect", None) is not None and not self._answering and not self._requests:
+            raise _Rejected(400)
+        if self._headers.pop("expect", None) is not None and not self._busy and not self._requests:
             self._transport.write(_CONTINUE)
 
     def on_chunk_header(self) -> None:
@@ -218,11 +218,11 @@ class Connection(asyncio.Protocol):
         self._listener.body_bytes += len(data)
         self._body += data
         if len(self._body) > limits.REST_BODY_BYTES_MAX:
-            raise _Refused(413)
+            raise _Rejected(413)
         if self._listener.body_bytes > limits.REST_BODIES_BYTES_MAX:
             self._listener.make_room(self)
             if self._ended:
-                raise _Refused(503)
+                raise _Rejected(503)
 
     def on_message_complete(self) -> None:
         """Queue the complete request for dispatch."""
@@ -236,16 +236,16 @@ class Connection(asyncio.Protocol):
             if authority:
                 self._headers["host"] = authority  # RFC 9112, 3.2.2
         if len(self._headers.get("host", "")) > _HOST_LENGTH_MAX:
-            raise _Refused(400)
+            raise _Rejected(400)
         request = HttpRequest(method, target, self._headers, bytes(self._body), self._address)
         self._drop_body()
         self._requests.append((request, self._parser.should_keep_alive()))
 
     # -- responses -------------------------------------------------------------------------
 
-    def answer(self, response: HttpResponse) -> None:
+    def respond(self, response: HttpResponse) -> None:
         """Send the response to the current request and dispatch the next one."""
-        self._answering = False
+        self._busy = False
         if not self._ended:
             self._send(response)
             self._advance()
@@ -263,15 +263,15 @@ class Connection(asyncio.Protocol):
         return bool(self._body)
 
     @property
-    def answering(self) -> bool:
+    def busy(self) -> bool:
         """Whether a request is being handled."""
-        return self._answering
+        return self._busy
 
     def _advance(self) -> None:
-        if self._requests and not (self._answering or self._unread or self._ended):
-            self._answering = True
+        if self._requests and not (self._busy or self._unread or self._ended):
+            self._busy = True
             self.until = math.inf
-            self._listener.take(self, self._requests[0][0])
+            self._listener.dispatch(self, self._requests[0][0])
 
     def _send(self, response: HttpResponse) -> None:
         request, keep_alive = self._requests.popleft()
@@ -301,7 +301,7 @@ class Connection(asyncio.Protocol):
         while True:
             method, version = self._parser.get_method(), self._parser.get_http_version()
             if method == b"CONNECT":
-                raise _Refused(400)
+                raise _Rejected(400)
             headers = [(name.encode(), value.encode("latin-1")) for name, value in self._headers.items()]
             headers += self._framing
             if not self._parser.should_keep_alive():
@@ -318,11 +318,11 @@ class Connection(asyncio.Protocol):
             else:
                 return
 
-    def _refuse(self, status: int) -> None:
+    def _reject(self, status: int) -> None:
         """Send an error for a rejected request and stop parsing: the next request's start is unknown."""
         code, message = _REJECTIONS[status]
         self._drop_body()
-        if self._answering or self._requests or self._ended:
+        if self._busy or self._requests or self._ended:
             self.close()
             return
         response = HttpResponse(status, {}, orjson.dumps(error_body(code, message)))
@@ -334,7 +334,7 @@ class Connection(asyncio.Protocol):
     def _count(self, size: int) -> None:
         self._head_bytes += size
         if self._head_bytes + self._line_bytes > limits.REST_HEADER_BYTES_MAX:
-            raise _Refused(431)
+            raise _Rejected(431)
 
     def _mark_idle(self) -> None:
         """Restart the idle timeout and mark this connection as the most recently active."""

@@ -34,16 +34,16 @@ _INLINE_BODY_BYTES: Final = 128 * 1024
 
 
 class Application(Protocol):
-    """The request handler, implemented by :class:`hsm_pool.partition.api.rest.dispatcher.Front`."""
+    """The request handler, implemented by :class:`hsm_pool.partition.api.rest.dispatcher.RestDispatcher`."""
 
-    def answer(self, request: HttpRequest, *, inline: bool = False, alone: bool = False) -> HttpResponse:
+    def handle(self, request: HttpRequest, *, inline: bool = False, alone: bool = False) -> HttpResponse:
         """Handle a request and return its response.
 
         Raises:
             WouldBlock: ``inline`` is set and the request would block.
         """
 
-    def commit(self) -> HttpResponse | None:
+    def flush_audit(self) -> HttpResponse | None:
         """Audit the inline requests. Return None, or an error to send instead of their responses."""
 
 
@@ -92,14 +92,14 @@ class HttpServer:
         )
         self._thread = threading.Thread(target=self._loop.run_forever, name="rest", daemon=True)
 
-    def share(self, listener: socket.socket, answers: Callable[[], bool]) -> None:
+    def share(self, listener: socket.socket, should_accept: Callable[[], bool]) -> None:
         """Also serve on the port that all partitions share. Call this before :meth:`start`.
 
         Args:
             listener: This partition's socket for the shared port.
-            answers: Returns whether this partition should currently accept the pool's connections.
+            should_accept: Returns whether this partition should currently accept the pool's connections.
         """
-        self._shared = SharedListener(self._loop, listener, self._context, self._connection, answers)
+        self._shared = SharedListener(self._loop, listener, self._context, self._connection, should_accept)
 
     def start(self) -> None:
         """Start the event loop thread and accept connections."""
@@ -120,7 +120,7 @@ class HttpServer:
 
     # -- callbacks for connections -----------------------------------------------------------
 
-    def take(self, connection: Connection, request: HttpRequest) -> None:
+    def dispatch(self, connection: Connection, request: HttpRequest) -> None:
         """Handle a request in the next iteration of the event loop, or pass it to a worker thread.
 
         Requests that arrive together are handled as a batch. That costs a third less than handling them one
@@ -141,7 +141,7 @@ class HttpServer:
         alone = len(batch) == 1 and not self._in_progress
         for connection, request in batch:
             try:
-                ready.append((connection, self._application.answer(request, inline=True, alone=alone)))
+                ready.append((connection, self._application.handle(request, inline=True, alone=alone)))
             except WouldBlock:
                 if len(self._slow_targets) < _SLOW_TARGETS_MAX:
                     self._slow_targets.add(request.target)
@@ -149,13 +149,13 @@ class HttpServer:
             except Exception as error:  # noqa: BLE001 - the application handles expected errors itself
                 _abort(connection, error)
         try:
-            failure = self._application.commit()
+            failure = self._application.flush_audit()
         except Exception as error:  # noqa: BLE001 - as above
             for connection, _ in ready:
                 _abort(connection, error)
             return
         for connection, response in ready:
-            connection.answer(failure or response)
+            connection.respond(failure or response)
 
     def make_room(self, connection: Connection) -> None:
         """Close the other connection with the oldest unfinished upload, or this one if there is none."""
@@ -174,7 +174,7 @@ class HttpServer:
     def _handle_in_worker(self, connection: Connection, request: HttpRequest) -> None:
         callback: Callable[[], None] = connection.close
         try:
-            callback = partial(connection.answer, self._application.answer(request))
+            callback = partial(connection.respond, self._application.handle(request))
         except Exception as error:  # noqa: BLE001 - the application handles expected errors itself
             _log.error("request failed without a response", kind=type(error).__name__)
         with suppress(RuntimeError):  # the server was closed meanwhile
@@ -182,7 +182,7 @@ class HttpServer:
 
     def _connection(self) -> Connection:
         if len(self.connections) >= limits.REST_CONNECTIONS_MAX:
-            idle = next((other for other in self.connections if not other.answering), None)
+            idle = next((other for other in self.connections if not other.busy), None)
             if idle is not None:
                 self.connections.pop(idle)
                 idle.close()

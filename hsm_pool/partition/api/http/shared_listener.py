@@ -22,7 +22,7 @@ class SharedListener:
         listener: A bound socket, which may not be listening yet.
         context: The TLS context for accepted connections.
         connection: Creates the protocol object for a connection.
-        answers: Returns whether this partition should currently accept the pool's connections.
+        should_accept: Returns whether this partition should currently accept the pool's connections.
     """
 
     def __init__(
@@ -31,10 +31,10 @@ class SharedListener:
         listener: socket.socket,
         context: ssl.SSLContext,
         connection: Callable[[], asyncio.Protocol],
-        answers: Callable[[], bool],
+        should_accept: Callable[[], bool],
     ) -> None:
         self._loop, self._listener, self._context = loop, listener, context
-        self._connection, self._should_accept = connection, answers
+        self._connection, self._should_accept = connection, should_accept
         self._accepting = False
         """Whether this process is accepting connections on the socket."""
         self._handshakes: set[asyncio.Task[object]] = set()

@@ -1,4 +1,4 @@
-"""Authenticates, authorizes and audits every REST request, and converts errors to responses.
+"""Authenticates and routes REST requests, runs them through the pipeline and converts errors to responses.
 
 Each route names an entry in the operations table, which sets its permissions, load class and audit name.
 """
@@ -14,18 +14,17 @@ from typing import Any, Final
 import orjson
 
 from hsm_pool.common.router import NoSuchMethod, NoSuchPath, Router
-from hsm_pool.errors import AuditUnavailable, MHSMError, Overloaded, RequestError, Unauthenticated
+from hsm_pool.errors import AuditUnavailable, MHSMError, Overloaded, Unauthenticated
 from hsm_pool.partition.api.http.messages import HttpRequest, HttpResponse, error_body
 from hsm_pool.partition.api.rest import errors, vault_errors
-from hsm_pool.partition.api.rest.call import Response, RestCall, Route
+from hsm_pool.partition.api.rest.call import RestCall, Route
 from hsm_pool.partition.api.rest.vault_hosts import vault_of
 from hsm_pool.partition.audit.record import Operation
-from hsm_pool.partition.deadline import Deadline, WouldBlock, boot_time
+from hsm_pool.partition.deadline import Deadline, WouldBlock
 from hsm_pool.partition.observability.calls import HTTP, CallObserver
-from hsm_pool.partition.services.pipeline.admission import CallQueues
-from hsm_pool.partition.services.pipeline.bearer_tokens import Bearers
+from hsm_pool.partition.services.pipeline.bearer_tokens import BearerAuthenticator
 from hsm_pool.partition.services.pipeline.call import Call
-from hsm_pool.partition.services.pipeline.pipeline import RequestPipeline
+from hsm_pool.partition.services.pipeline.pipeline import IncomingRequest, RequestPipeline
 from hsm_pool.partition.tokens.audiences import service_for
 
 _NO_DEADLINE: Final = Deadline(math.inf)
@@ -35,14 +34,13 @@ _CACHED_TARGET_LENGTH: Final = 256
 _CACHED_TARGETS_MAX: Final = 1_024
 
 
-class Front:
+class RestDispatcher:
     """Handles the REST requests of one partition. Thread-safe.
 
     Args:
-        pipeline: Authorizes and audits calls.
-        queues: The partition's admission queues, shared by all APIs.
+        pipeline: Authorizes, admits and audits requests.
         observer: Records metrics and traces.
-        bearers: Identifies callers by their bearer tokens.
+        authenticator: Identifies callers by their bearer tokens.
         challenge: Returns the WWW-Authenticate value for a Host header.
         routes: The routes of the Managed HSM.
         vault_routes: The routes of a vault.
@@ -51,31 +49,29 @@ class Front:
     def __init__(
         self,
         pipeline: RequestPipeline,
-        queues: CallQueues,
         observer: CallObserver,
-        bearers: Bearers,
+        authenticator: BearerAuthenticator,
         challenge: Callable[[str], str],
         routes: Sequence[Route],
         vault_routes: Sequence[Route] = (),
     ) -> None:
         self._pipeline = pipeline
-        self._queues = queues
         self._observer = observer
-        self._bearers = bearers
+        self._authenticator = authenticator
         self._challenge = challenge
         self._router, self._vault_router = _router(routes), _router(vault_routes)
-        self._found: dict[tuple[str, str, bool], tuple[Route, Mapping[str, str]]] = {}
+        self._route_cache: dict[tuple[str, str, bool], tuple[Route, Mapping[str, str]]] = {}
         """A cache of route lookups for recent request targets."""
-        self._drafts: list[bytes] = []
-        """Audit records of the requests handled inline since the last :meth:`commit`."""
+        self._audit_batch: list[bytes] = []
+        """Audit records of the requests handled inline since the last :meth:`flush_audit`."""
 
-    def answer(self, request: HttpRequest, *, inline: bool = False, alone: bool = False) -> HttpResponse:
+    def handle(self, request: HttpRequest, *, inline: bool = False, alone: bool = False) -> HttpResponse:
         """Handle a request and return its response.
 
         Args:
             request: The request.
             inline: Handle the request only if it does not block. Inline calls must all use the same thread,
-                and their responses must not be sent before :meth:`commit`.
+                and their responses must not be sent before :meth:`flush_audit`.
             alone: Whether no other request is waiting for that thread.
 
         Raises:
@@ -83,18 +79,17 @@ class Front:
         """
         method, authorization = "", request.headers.get("authorization")
         vault = vault_of(request.headers.get("host", ""))
-        record: Operation | None = None
         # Send the challenge before examining the path or body, so that any request can discover the issuer.
         if authorization is None:
             return self._error_response(
                 request, Unauthenticated("the request must have a bearer token in the Authorization header")
             )
-        until = _NO_DEADLINE
+        deadline = _NO_DEADLINE
         if inline:
-            until = _ALONE if alone else _INLINE
+            deadline = _ALONE if alone else _INLINE
         observed = None
         try:
-            caller = self._bearers.identify(authorization, until, service_for(vault))
+            caller = self._authenticator.identify(authorization, deadline, service_for(vault))
             try:
                 route, names = self._find(request, in_vault=bool(vault))
             except NoSuchPath:
@@ -105,81 +100,52 @@ class Front:
                     405, "MethodNotAllowed", "the HTTP method is not allowed for this path", Allow=allow
                 )
             if not route.inline:
-                until.may_block()
+                deadline.may_block()
             method = route.operation
             observed = self._observer.begin(method, request.headers.items, HTTP)
-            record = self._pipeline.record(caller, request.address, method)
-            call = self._pipeline.begin(record, caller, method, until)
-            call.vault = vault
-            if inline:
-                response = self._run_inline(route, request, call, names)
-                self._drafts.append(self._pipeline.draft(record, method))
-            else:
-                with self._queues.call(caller.uri, call.rule.load, call.deadline) as turn:
-                    call.deadline = turn
-                    self._pipeline.admit(call)
-                    call.deadline = self._pipeline.operation(call.rule, until, turn)
-                    response = route.handle(RestCall(request, call, names, route.path))
-                self._pipeline.succeed(record, method)
+
+            def run(call: Call) -> HttpResponse:
+                value, status, headers = route.handle(RestCall(request, call, names, route.path))
+                return _json_response(value, status, headers, call.record.correlation_id)
+
+            incoming = IncomingRequest(caller, method, request.address, deadline, vault)
+            response = self._pipeline.execute(
+                incoming, run, audit_batch=self._audit_batch if inline else None
+            )
             self._observer.end(observed)
-            return _json_response(response.value, response.status, response.headers, record.correlation_id)
+            return response
         except WouldBlock:
             raise
         except Exception as error:  # noqa: BLE001 - all errors become responses here
-            failure = self._pipeline.fail(error, method, record)
+            failure = self._pipeline.to_failure(error, method)
             if observed:
-                observed.code = failure.code
+                observed.code = failure.error.code
                 self._observer.end(observed)
-            return self._error_response(request, failure, record)
+            return self._error_response(request, failure.error, failure.record)
 
-    def commit(self) -> HttpResponse | None:
+    def flush_audit(self) -> HttpResponse | None:
         """Write the audit records of the inline requests in one batch, which amortizes the cost (G7).
 
         Returns:
             None on success. If the write fails, the error to send instead of each of their responses.
         """
-        drafts, self._drafts = [draft for draft in self._drafts if draft], []
         try:
-            if drafts:
-                self._pipeline.write(drafts)
+            self._pipeline.flush(self._audit_batch)
         except AuditUnavailable as error:
             return self._error_response(HttpRequest("", ""), error)
         return None
 
     def _find(self, request: HttpRequest, *, in_vault: bool) -> tuple[Route, Mapping[str, str]]:
         cache_key = request.method, request.target, in_vault
-        found = self._found.get(cache_key)
+        found = self._route_cache.get(cache_key)
         if found is None:
             router = self._vault_router if in_vault else self._router
             found = router.find(request.method, request.parts)
             if len(request.target) <= _CACHED_TARGET_LENGTH:
-                if len(self._found) >= _CACHED_TARGETS_MAX:
-                    self._found.clear()
-                self._found[cache_key] = found
+                if len(self._route_cache) >= _CACHED_TARGETS_MAX:
+                    self._route_cache.clear()
+                self._route_cache[cache_key] = found
         return found
-
-    def _run_inline(
-        self, route: Route, request: HttpRequest, call: Call, names: Mapping[str, str]
-    ) -> Response:
-        """Run a non-blocking call. It takes no queue slot, but one must be available.
-
-        A scoped operation checks the caller's roles itself, so they are normally checked only once. If the
-        request is invalid, they are checked here, so that an unauthorized caller does not see the validation
-        error.
-        """
-        principal, rule = call.identity.uri, call.rule
-        self._queues.begin_inline(principal, rule.load)
-        began = boot_time()
-        try:
-            if not rule.scoped:
-                self._pipeline.admit(call)
-            return route.handle(RestCall(request, call, names, route.path))
-        except RequestError:
-            if rule.scoped:
-                self._pipeline.admit(call)
-            raise
-        finally:
-            self._queues.end_inline(principal, rule.load, boot_time() - began)
 
     def _error_response(
         self, request: HttpRequest, failure: MHSMError, record: Operation | None = None
@@ -195,7 +161,7 @@ class Front:
         if vault := vault_of(request.headers.get("host", "")):
             parts = request.parts
             resource = "/".join(["", "vaults", vault, *map(str.lower, parts[:1]), *parts[1:2]])
-            status, body = vault_errors.refusal(failure, record, resource)
+            status, body = vault_errors.error_response(failure, record, resource)
             return _json_response(body, status, headers, correlation_id)
         return _json_response(errors.body_of(failure, correlation_id), status, headers, correlation_id)
 

@@ -16,7 +16,7 @@ from hsm_pool.partition.api.rest.call import Route
 from hsm_pool.partition.api.rest.certificate_routes import CertificateRoutes
 from hsm_pool.partition.api.rest.challenge import Challenge
 from hsm_pool.partition.api.rest.crypto_routes import CryptoRoutes
-from hsm_pool.partition.api.rest.dispatcher import Front
+from hsm_pool.partition.api.rest.dispatcher import RestDispatcher
 from hsm_pool.partition.api.rest.external_endpoint_routes import ExternalEndpointRoutes
 from hsm_pool.partition.api.rest.external_key_routes import ExternalKeyRoutes
 from hsm_pool.partition.api.rest.key_routes import KeyRoutes
@@ -25,17 +25,14 @@ from hsm_pool.partition.api.rest.role_routes import RoleRoutes
 from hsm_pool.partition.api.rest.secret_routes import SecretRoutes
 from hsm_pool.partition.api.rest.security_domain_routes import SecurityDomainRoutes
 from hsm_pool.partition.api.rest.setting_routes import SettingRoutes
-from hsm_pool.partition.audit.log import AuditLog
 from hsm_pool.partition.observability.calls import CallObserver
-from hsm_pool.partition.services.pipeline.bearer_tokens import Bearers
-from hsm_pool.partition.services.pipeline.pipeline import RequestPipeline
+from hsm_pool.partition.services.pipeline.bearer_tokens import BearerAuthenticator
 from hsm_pool.partition.services.registry import Services
 from hsm_pool.partition.tokens.trusted_issuers import token_verifier
 
 
 def rest_server(
     settings: PartitionSettings,
-    log: AuditLog,
     services: Services,
     observer: CallObserver,
     rest: RestSettings,
@@ -46,8 +43,7 @@ def rest_server(
     Raises:
         OSError: The endpoint is already in use.
     """
-    pipeline = RequestPipeline(settings.index, services.translate, services.role_gate, log)
-    bearers = Bearers(token_verifier(settings, tokens))
+    authenticator = BearerAuthenticator(token_verifier(settings, tokens))
     cloud = cloud_identity.load(settings)
     own_issuer = settings.has_development_issuer
     authority = f"{tokens.issuer}/{ISSUER_TENANT}" if own_issuer else rest.authority
@@ -56,9 +52,9 @@ def rest_server(
     )
     routes = [*all_routes(services, cloud.hsm_name if cloud else ""), *ResourceRoutes(services).routes()]
     vault_routes = all_vault_routes(services)
-    front = Front(pipeline, services.queues, observer, bearers, challenge, routes, vault_routes)
+    dispatcher = RestDispatcher(services.pipeline, observer, authenticator, challenge, routes, vault_routes)
     return HttpServer(
-        listened_on(rest.endpoint), settings.client_plane, front, cloud.certificate_file if cloud else ""
+        listened_on(rest.endpoint), settings.client_plane, dispatcher, cloud.certificate_file if cloud else ""
     )
 
 

@@ -36,7 +36,7 @@ from hsm_pool.partition.tokens import group_overage
 _HELP: Final = "For help resolving this issue, please see https://go.microsoft.com/fwlink/?linkid=2125182"
 
 
-def refusal(error: MHSMError, record: Operation | None, resource: str) -> tuple[int, dict[str, Any]]:
+def error_response(error: MHSMError, record: Operation | None, resource: str) -> tuple[int, dict[str, Any]]:
     """Return the HTTP status and JSON body for a typed error.
 
     Args:

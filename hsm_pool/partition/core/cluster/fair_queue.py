@@ -37,7 +37,7 @@ class Ticket:
 
     principal: str
     standing: Standing = Standing.WAITING
-    patient: bool = False
+    in_stream: bool = False
     """Whether the call is exempt from the queue limit. Used for stream messages, which are few."""
     paused: bool = False
     """Whether the call is blocked and has given its running slot to another call."""
@@ -88,7 +88,7 @@ class FairQueue:
         """Return whether a new call from this principal would be rejected immediately."""
         if len(self._queue) < self.bounds.waiting or self._may_run(principal):
             return False
-        waiting = [entry for entry in self._queue if not entry.patient]
+        waiting = [entry for entry in self._queue if not entry.in_stream]
         if len(waiting) < self.bounds.waiting:
             return False
         newest = Ticket(principal)
@@ -105,21 +105,21 @@ class FairQueue:
         self._used[principal] = self._virtual_time + seconds
         self.service_seconds += _SMOOTHING * (seconds - self.service_seconds)
 
-    def arrive(self, principal: str, now: float, *, patient: bool = False) -> tuple[Ticket, list[Ticket]]:
+    def arrive(self, principal: str, now: float, *, in_stream: bool = False) -> tuple[Ticket, list[Ticket]]:
         """Start, queue or reject a new call.
 
         Returns:
             The call's ticket, and the tickets of other calls that were started or rejected as a result.
         """
         self._evict_idle()
-        ticket = Ticket(principal, patient=patient)
+        ticket = Ticket(principal, in_stream=in_stream)
         self._used[principal] = max(self._used.get(principal, 0.0), self._virtual_time)
         if self.has_room(principal):
             self._begin(ticket, now)
             return ticket, []
         self._queue.append(ticket)
         changed = self._start(now)
-        waiting = [entry for entry in self._queue if not entry.patient]
+        waiting = [entry for entry in self._queue if not entry.in_stream]
         if len(waiting) > self.bounds.waiting:
             displaced = self._newest_of_greediest(waiting)
             self._queue.remove(displaced)

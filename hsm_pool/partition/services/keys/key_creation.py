@@ -186,7 +186,7 @@ class KeyMaking:
         if key_type is not KeyType.RSA:
             yield
             return
-        with self._queues.call(call.caller.uri, Load.RSA_KEY, call.deadline):
+        with self._queues.slot(call.caller.uri, Load.RSA_KEY, call.deadline):
             yield
 
 

@@ -32,7 +32,7 @@ BOUNDS: dict[Load, Bounds] = {
         limits.RSA_KEYS_RUNNING_MAX, limits.RSA_KEYS_RUNNING_MAX, limits.RSA_KEYS_WAITING_MAX
     ),
 }
-_DECIDING_THREADS = 8
+_ADMISSION_THREADS = 8
 THREADS = (
     sum(
         bounds.running + bounds.waiting + bounds.paused
@@ -42,30 +42,30 @@ THREADS = (
     + limits.STREAMS_MAX
     + limits.CONTROL_STREAMS_MAX
     + limits.REQUESTS_READ_MAX
-    + _DECIDING_THREADS
+    + _ADMISSION_THREADS
 )
 """Threads for a client-plane listener: one per running or waiting call, plus a few to admit and reject."""
 
 
-def _longest(load: Load, patient: bool) -> float:
-    if patient:
+def _wait_seconds_max(load: Load, in_stream: bool) -> float:
+    if in_stream:
         return limits.STREAM_WAIT_SECONDS
     return limits.RSA_KEY_WAIT_SECONDS if load is Load.RSA_KEY else limits.QUEUE_SECONDS_MAX
 
 
-class Turn:
+class QueueSlot:
     """A call's running slot. It is held within a ``with`` block and released while the call is blocked."""
 
-    __slots__ = ("_calls", "_deadline", "_load", "_patient", "_principal", "_queue", "_ticket")
+    __slots__ = ("_deadline", "_in_stream", "_load", "_principal", "_queue", "_queues", "_ticket")
 
     def __init__(
-        self, calls: CallQueues, principal: str, load: Load, deadline: Deadline, *, patient: bool
+        self, queues: CallQueues, principal: str, load: Load, deadline: Deadline, *, in_stream: bool
     ) -> None:
-        self._calls = calls
+        self._queues = queues
         self._principal = principal
         self._load = load
         self._deadline = deadline
-        self._patient = patient
+        self._in_stream = in_stream
 
     def __enter__(self) -> Deadline:
         """Wait for a slot, and return the call's deadline with the slot attached.
@@ -73,33 +73,35 @@ class Turn:
         Raises:
             Overloaded: No slot became free in time. The error includes a retry delay.
         """
-        self._queue, self._ticket, event = self._calls.arrive(self._principal, self._load, self._patient)
+        self._queue, self._ticket, event = self._queues.arrive(self._principal, self._load, self._in_stream)
         deadline = self._deadline
         try:
             if event is not None:
                 deadline.may_block()
                 # Wait for at most half the remaining time, so that a rejection still arrives before the
                 # deadline.
-                event.wait(max(0.0, min(_longest(self._load, self._patient), deadline.remaining() / 2)))
+                event.wait(
+                    max(0.0, min(_wait_seconds_max(self._load, self._in_stream), deadline.remaining() / 2))
+                )
             # Do not run a call whose deadline has passed: it would only delay others.
             if self._ticket.standing is not Standing.RUNNING or not deadline.remaining():
-                raise self._calls.overloaded(self._queue)
+                raise self._queues.overloaded(self._queue)
         except BaseException:
-            self._calls.leave(self._queue, self._ticket)
+            self._queues.leave(self._queue, self._ticket)
             raise
         return Deadline(deadline.at, self, deadline.inline)
 
     def __exit__(self, *_: object) -> None:
         """Release the slot."""
-        self._calls.leave(self._queue, self._ticket)
+        self._queues.leave(self._queue, self._ticket)
 
     def pause(self) -> None:
         """Lend the slot to another call while this one is blocked."""
-        self._calls.pause(self._queue, self._ticket)
+        self._queues.pause(self._queue, self._ticket)
 
     def resume(self) -> None:
         """Take the slot back after :meth:`pause`."""
-        self._calls.resume(self._queue, self._ticket)
+        self._queues.resume(self._queue, self._ticket)
 
 
 class CallQueues:
@@ -132,24 +134,24 @@ class CallQueues:
             queue.refused += 1
         raise self.overloaded(queue)
 
-    def call(self, principal: str, load: Load, deadline: Deadline, *, patient: bool = False) -> Turn:
+    def slot(self, principal: str, load: Load, deadline: Deadline, *, in_stream: bool = False) -> QueueSlot:
         """Return a context manager that holds a slot while the call runs.
 
         Args:
             principal: The caller's identity.
             load: The call's load class.
             deadline: Limits the wait for a slot, as does the queue's own maximum wait.
-            patient: Exempts the call from the queue's length limit. Used for stream messages.
+            in_stream: Whether this is a stream message, which is exempt from the queue's length limit.
         """
-        return Turn(self, principal, load, deadline, patient=patient)
+        return QueueSlot(self, principal, load, deadline, in_stream=in_stream)
 
     def arrive(
-        self, principal: str, load: Load, patient: bool
+        self, principal: str, load: Load, in_stream: bool
     ) -> tuple[FairQueue, Ticket, threading.Event | None]:
         """Enqueue a call. Return its queue, its ticket and, if it must wait, the event to wait on."""
         queue = self._queues[load]
         with self._lock:
-            ticket, changed = queue.arrive(principal, boot_time(), patient=patient)
+            ticket, changed = queue.arrive(principal, boot_time(), in_stream=in_stream)
             if changed:
                 self._wake(changed)
             event = None

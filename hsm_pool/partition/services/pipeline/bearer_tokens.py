@@ -17,7 +17,7 @@ _SCHEME = "bearer "
 _NO_DEADLINE = Deadline(math.inf)
 
 
-class Bearers:
+class BearerAuthenticator:
     """Authenticates callers by their bearer tokens."""
 
     def __init__(self, verifier: TokenVerifier | TwoIssuers) -> None:

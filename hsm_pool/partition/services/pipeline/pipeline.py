@@ -1,22 +1,24 @@
-"""The steps that every request goes through, in this order, whichever API receives it.
+"""The request pipeline: the steps that every request goes through, whichever API receives it.
 
-1. The API authenticates the caller by client certificate or bearer token (G3).
-2. ``begin`` starts the audit record. While the audit log is unavailable, only polled methods are served (G7).
-3. ``begin`` looks the method up in the operations table, and denies it if this kind of caller has no row.
-4. The API takes a slot for the call (:mod:`~hsm_pool.partition.services.pipeline.admission`) and parses the
-   request.
-5. ``admit`` checks that the caller's roles allow the method, at any scope if the request names one. For an
-   inline request, REST leaves this to step 6 and calls ``admit`` only before it reports an invalid request.
-6. The operation authorizes again, against the same state that it reads (G2).
-7. ``succeed`` or ``fail`` writes the audit record before the response is sent.
+An API authenticates the caller (G3) and calls :meth:`RequestPipeline.execute`, which does the rest in order:
 
-Callers only ever get typed errors. Any other exception is logged under a correlation id (G3, G8).
+1. Check that the audit log is available. While it is not, only polled methods are served (G7).
+2. Look the method up in the operations table, and deny it if this kind of caller has no row.
+3. Wait for a slot (:mod:`~hsm_pool.partition.services.pipeline.admission`).
+4. Check that the caller's roles allow the method, at any scope if the request names one.
+5. Call the API's handler, which parses the request and runs the operation. The operation authorizes again,
+   against the same state that it reads (G2).
+6. Convert any exception to a typed error (G8).
+7. Write the audit record, before the API gets the response or the error (G7).
 """
 
 from __future__ import annotations
 
-import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from dataclasses import dataclass
+from functools import partial
+from typing import Protocol, TypeVar
 
 import structlog
 
@@ -24,218 +26,268 @@ from hsm_pool import limits
 from hsm_pool.errors import (
     AccessError,
     AuditUnavailable,
-    AvailabilityError,
-    InternalError,
     MHSMError,
-    NotActivated,
-    PermissionDenied,
-    PoolLocked,
+    RequestError,
 )
 from hsm_pool.partition.audit.log import AuditLog
 from hsm_pool.partition.audit.record import Operation
-from hsm_pool.partition.core.access import roles
-from hsm_pool.partition.core.state import View
-from hsm_pool.partition.deadline import Deadline, boot_time
-from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.deadline import Deadline, WouldBlock, boot_time
 from hsm_pool.partition.services.pipeline import operations
+from hsm_pool.partition.services.pipeline.admission import CallQueues
 from hsm_pool.partition.services.pipeline.authorization import Caller, authorize
 from hsm_pool.partition.services.pipeline.call import Call
-from hsm_pool.partition.services.pipeline.operations import CEREMONY_SERVICE, Rule
-from hsm_pool.partition.store.replica import Stopped
-from hsm_pool.partition.store.sealing import Tampered
-from hsm_pool.partition.tokens import group_overage
+from hsm_pool.partition.services.pipeline.error_translation import Translate
+from hsm_pool.partition.services.pipeline.operations import Load, Rule
 
+R = TypeVar("R")
 _log = structlog.get_logger()
 
 
-class RoleGate:
-    """Checks a caller's roles before the request is parsed. Inline calls with a scope check their own.
+@dataclass(slots=True)
+class IncomingRequest:
+    """What an API knows about a request before it parses the body."""
 
-    A pool-wide call is fully authorized here. A call whose request names a scope, or may name a vault, passes
-    if the caller has the data action at any scope; the operation then checks the exact scope.
-    """
-
-    def __init__(self, partition: Partition) -> None:
-        self._partition = partition
-
-    def admit(self, call: Call) -> None:
-        """Check the caller's roles.
-
-        Raises:
-            PermissionDenied: The roles do not allow the call.
-            MHSMError: The partition cannot read the roles at the moment.
-        """
-        try:
-            self._decide(call)
-        except (AvailabilityError, NotActivated, PoolLocked):
-            # A stream may still open: each of its messages is authorized separately when it arrives.
-            if len(call.rule.actions) == 1:
-                raise
-
-    def _decide(self, call: Call) -> None:
-        caller, rule = call.identity, call.rule
-        serving = self._partition.holding_keys()
-        if serving is None:
-            self._admit_without_state(caller, rule.method)
-            return
-
-        def decide(view: View) -> None:
-            elsewhere = tuple(operations.in_vault(rule.method, action) for action in rule.actions)
-            if rule.scoped or (elsewhere != rule.actions and not call.vault):
-                actions = elsewhere if call.vault else rule.actions
-                roles.check_anywhere(view, caller.principals, actions, call.vault, elsewhere)
-            else:
-                roles.check(view, call.access())
-
-        address = call.record.address if call.vault else ""
-        serving.replica.consult(decide, call.deadline, (rule.method, caller.principals, call.vault, address))
-
-    def _admit_without_state(self, caller: Caller, method: str) -> None:
-        """Before the partition has keys, allow only ceremonies by the initial administrators."""
-        if not method.startswith(CEREMONY_SERVICE):
-            raise self._partition.refusal()
-        if not set(caller.principals) & set(self._partition.settings.initial_administrators):
-            raise PermissionDenied("only an initial administrator may run a ceremony on a pool without keys")
+    caller: Caller
+    method: str
+    """The method's key in the operations table."""
+    address: str
+    """The client's IP address."""
+    deadline: Deadline
+    """The caller's deadline. If it is marked inline, the request runs only if it does not have to wait."""
+    vault: str = ""
+    """The target vault, if the API knows it from the host name."""
 
 
-class Translator:
-    """Converts store shutdown and tampering exceptions into typed errors for the caller."""
+class UnreadBody(Protocol):
+    """A request body that has not been received yet. It is read only if the queue has room for the call."""
 
-    def __init__(self, partition: Partition) -> None:
-        self._partition = partition
+    def check_capacity(self) -> None:
+        """Raise Overloaded if the transport has no room. Called before the read and after queueing."""
 
-    def __call__(self, error: Exception) -> Exception:
-        """Return the error for the caller. Tampering also quarantines the partition."""
-        if isinstance(error, Tampered):
-            self._partition.quarantine(str(error))
-            return self._partition.refusal()
-        if isinstance(error, Stopped):
-            return self._partition.refusal()
-        return error
+    def read(self) -> None:
+        """Receive the body. The call holds no slot meanwhile, so a slow client delays no other."""
 
 
-def typed(error: Exception, method: str, record: Operation | None) -> MHSMError:
-    """Return a typed error for any exception. Unexpected ones are logged and become InternalError."""
-    if isinstance(error, MHSMError):
-        return group_overage.explain(error) if record and record.groups_omitted else error
-    correlation_id = record.correlation_id if record else uuid.uuid4().hex
-    # Log the type and location but not the message, which might contain a secret value.
-    trace = error.__traceback__
-    while trace and trace.tb_next:
-        trace = trace.tb_next
-    place = f"{trace.tb_frame.f_code.co_filename}:{trace.tb_lineno}" if trace else ""
-    _log.error(
-        "internal error",
-        method=method,
-        correlation_id=correlation_id,
-        kind=type(error).__name__,
-        place=place,
-    )
-    return InternalError(f"internal error, correlation id {correlation_id}")
+class MessageExecutor(Protocol):
+    """Runs the messages of an open stream."""
+
+    def __call__(self, deadline: Deadline, handler: Callable[[Call], R]) -> R:
+        """Run and audit one message, as :meth:`RequestPipeline.execute` does a request."""
+
+
+class RequestFailed(Exception):
+    """A request has failed and been audited. The API only has to send ``error``."""
+
+    def __init__(self, error: MHSMError, record: Operation | None) -> None:
+        super().__init__(error.reason)
+        self.error = error
+        self.record = record
+        """None if the request failed before it entered the pipeline."""
 
 
 class RequestPipeline:
-    """The transport-independent steps of request handling: authorization, deadlines and auditing."""
+    """Authorizes, admits and audits requests. Thread-safe.
+
+    Args:
+        partition: The partition's index, for audit records.
+        audit_log: The partition's audit log.
+        check_roles: Raises if the caller's roles do not allow a call.
+        translate: Converts exceptions to typed errors.
+        queues: The admission queues; None on internal planes, whose calls must not wait behind clients.
+    """
 
     def __init__(
         self,
         partition: int,
-        translate: Callable[[Exception], Exception],
-        roles: RoleGate,
         audit_log: AuditLog,
+        check_roles: Callable[[Call], None],
+        translate: Translate,
+        queues: CallQueues | None,
     ) -> None:
         self._partition = partition
-        self._roles = roles
-        self._translate = translate
         self._audit_log = audit_log
+        self._check_roles = check_roles
+        self._translate = translate
+        self._queues = queues
 
-    def record(self, caller: Caller, address: str, method: str) -> Operation:
-        """Create the audit record for a call or a stream message."""
-        name = operations.audit_name(method)
-        return Operation(
-            name, caller.uri, address, partition=self._partition, groups_omitted=caller.groups_omitted
-        )
-
-    def begin(self, record: Operation, caller: Caller, method: str, until: Deadline) -> Call:
-        """Check that the audit log is available and the method is allowed, and create the call's context.
+    def execute(
+        self,
+        request: IncomingRequest,
+        handler: Callable[[Call], R],
+        *,
+        body: UnreadBody | None = None,
+        audit_batch: list[bytes] | None = None,
+    ) -> R:
+        """Run a request through all steps, and return the handler's response.
 
         Args:
-            record: The call's audit record, which is also written if the call is rejected.
-            caller: The authenticated caller.
-            method: The method's name in the operations table.
-            until: The caller's deadline.
+            request: The authenticated request.
+            handler: Parses the request and runs the operation.
+            body: The request's body, unless the API has already received it.
+            audit_batch: Collects the audit record of a successful request, to write many at once. The API
+                must then :meth:`flush` the batch before it sends the response.
 
         Raises:
-            MHSMError: The audit log is unavailable, or this kind of caller may not call the method.
+            RequestFailed: Any step failed.
+            WouldBlock: An inline request would have to wait. It has had no effect and is not audited.
         """
-        if not operations.is_polled(method):
-            self._audit_log.check()
-        return Call(caller, authorize(caller, method), record, self.turn(until))
-
-    @staticmethod
-    def turn(until: Deadline) -> Deadline:
-        """Return the deadline for reading a request or stream message and waiting for a slot."""
-        if until.inline:
-            return until  # an inline call never waits
-        return Deadline(min(until.at, boot_time() + limits.MUTATION_SECONDS_MAX), None, until.inline)
-
-    @staticmethod
-    def operation(rule: Rule, until: Deadline, turn: Deadline) -> Deadline:
-        """Return the deadline for running an operation that has just got a slot, with the slot attached."""
-        return Deadline(min(until.at, boot_time() + rule.seconds_max), turn.place, until.inline)
-
-    def admit(self, call: Call) -> None:
-        """Check the caller's roles, unless the method needs none. This may block.
-
-        Raises:
-            MHSMError: The roles do not allow the call, or cannot be read.
-        """
-        if call.rule.actions:
-            self._roles.admit(call)
-
-    def succeed(self, record: Operation, method: str) -> None:
-        """Write the audit record of a successful call. This must happen before the response is sent."""
-        draft = self.draft(record, method)
-        if draft:
-            self.write([draft])
-
-    @staticmethod
-    def draft(record: Operation, method: str) -> bytes:
-        """Return the audit record to :meth:`write` before responding, or b"" if none is needed."""
-        return b"" if record.on_chain or operations.is_polled(method) else record.record()
-
-    def write(self, drafts: Sequence[bytes]) -> None:
-        """Append records to the audit log.
-
-        Raises:
-            AuditUnavailable: The write failed, so the responses to these calls must not be sent.
-        """
-        self._audit_log.append(*drafts)
-
-    def fail(self, error: Exception, method: str, record: Operation | None) -> MHSMError:
-        """Audit a failed call, and return the error to send to the caller."""
-        shown = self._recorded(typed(self._translate(error), method, record), method, record)
-        if isinstance(shown, AccessError):
-            # Log the data action instead of the message, which may contain key names.
-            cause = shown.metadata.get("action", shown.message)
-            _log.warning("access refused", method=method, reason=shown.reason, cause=cause)
-        return shown
-
-    def check_log(self) -> None:
-        """Check that the audit log is available before handling a stream message.
-
-        Raises:
-            AuditUnavailable: The audit log cannot be written.
-        """
-        self._audit_log.check()
-
-    def _recorded(self, shown: MHSMError, method: str, record: Operation | None) -> MHSMError:
-        if record is None or (operations.is_polled(method) and not isinstance(shown, AccessError)):
-            return shown
-        record.refused(shown.code, shown.reason)
+        rule = operations.OPERATIONS.get(request.method)
+        record = self._new_record(request, rule)
         try:
-            self._audit_log.append(record.record())
-        except AuditUnavailable as unavailable:
-            # If the outcome is unknown, keep the error that says so.
-            return unavailable if shown.definite else shown
-        return shown
+            call = self._authorize(request, rule, record)
+            if request.deadline.inline and self._queues is not None:
+                response = self._run_inline(call, handler, self._queues)
+            else:
+                response = self._run_queued(call, handler, body)
+            self._audit_success(call, audit_batch)
+        except Exception as error:
+            if request.deadline.inline and isinstance(error, WouldBlock):
+                raise
+            raise self._fail(error, request.method, record) from None
+        return response
+
+    @contextmanager
+    def open_stream(self, request: IncomingRequest) -> Iterator[MessageExecutor]:
+        """Admit a stream, and yield the function that runs each of its messages.
+
+        Each message is queued and audited separately. The stream itself is audited only if it is rejected.
+
+        Raises:
+            RequestFailed: The stream is rejected.
+        """
+        rule = operations.OPERATIONS.get(request.method)
+        record = self._new_record(request, rule)
+        with ExitStack() as stack:
+            try:
+                call = self._authorize(request, rule, record)
+                call.deadline = _queue_deadline(request.deadline)
+                if call.rule.actions:
+                    self._check_roles(call)
+                if self._queues is not None:
+                    stack.enter_context(self._queues.stream(request.caller.uri, call.rule.load))
+            except Exception as error:  # noqa: BLE001 - translated
+                raise self._fail(error, request.method, record) from None
+            yield partial(self._execute_message, request, call.rule)
+
+    def flush(self, audit_batch: list[bytes]) -> None:
+        """Write a batch of audit records, and empty it.
+
+        Raises:
+            AuditUnavailable: The write failed, so the responses to these requests must not be sent.
+        """
+        records = audit_batch.copy()
+        audit_batch.clear()
+        if records:
+            self._audit_log.append(*records)
+
+    def to_failure(self, error: Exception, method: str) -> RequestFailed:
+        """Return the failure to send for any exception that an API caught.
+
+        An error from outside the pipeline, such as a failed authentication, is translated but not audited.
+        """
+        return error if isinstance(error, RequestFailed) else self._fail(error, method, None)
+
+    def _new_record(self, request: IncomingRequest, rule: Rule | None) -> Operation:
+        caller = request.caller
+        name = rule.audit_name if rule else operations.audit_name(request.method)
+        return Operation(
+            name, caller.uri, request.address, partition=self._partition, groups_omitted=caller.groups_omitted
+        )
+
+    def _authorize(self, request: IncomingRequest, rule: Rule | None, record: Operation) -> Call:
+        if rule is None or not rule.polled:
+            self._audit_log.check()
+        rule = authorize(request.caller, request.method)
+        return Call(request.caller, rule, record, request.deadline, vault=request.vault)
+
+    def _run_queued(self, call: Call, handler: Callable[[Call], R], body: UnreadBody | None) -> R:
+        principal, rule, deadline, queues = call.identity.uri, call.rule, call.deadline, self._queues
+        queue_deadline = _queue_deadline(deadline)
+        if body is not None:
+            body.check_capacity()
+            if queues is not None:
+                queues.check(principal, rule.load)
+            body.read()
+        slot = queues.slot(principal, rule.load, queue_deadline) if queues else nullcontext(queue_deadline)
+        with slot as admitted:
+            call.deadline = admitted
+            if body is not None:
+                body.check_capacity()  # the caller's other calls may have completed while this one waited
+            if rule.actions:
+                self._check_roles(call)
+            call.deadline = _operation_deadline(rule, deadline, admitted)
+            return handler(call)
+
+    def _run_inline(self, call: Call, handler: Callable[[Call], R], queues: CallQueues) -> R:
+        """Run a non-blocking call. It takes no slot, but one must be available.
+
+        A scoped operation checks the caller's roles itself, so they are normally checked only once. If the
+        request is invalid, they are checked here, so that an unauthorized caller does not see the validation
+        error.
+        """
+        principal, rule = call.identity.uri, call.rule
+        queues.begin_inline(principal, rule.load)
+        began = boot_time()
+        try:
+            if rule.actions and not rule.scoped:
+                self._check_roles(call)
+            return handler(call)
+        except RequestError:
+            if rule.scoped:
+                self._check_roles(call)
+            raise
+        finally:
+            queues.end_inline(principal, rule.load, boot_time() - began)
+
+    def _execute_message(
+        self, stream: IncomingRequest, rule: Rule, deadline: Deadline, handler: Callable[[Call], R]
+    ) -> R:
+        """Run a stream message. Its operation checks the roles, because each message may need another."""
+        record = self._new_record(stream, rule)
+        try:
+            self._audit_log.check()
+            queue_deadline = _queue_deadline(deadline)
+            slot: AbstractContextManager[Deadline] = nullcontext(queue_deadline)
+            if self._queues is not None:
+                slot = self._queues.slot(stream.caller.uri, Load.OPERATION, queue_deadline, in_stream=True)
+            with slot as admitted:
+                running = _operation_deadline(rule, deadline, admitted)
+                call = Call(stream.caller, rule, record, running, vault=stream.vault)
+                response = handler(call)
+            self._audit_success(call, None)
+        except Exception as error:  # noqa: BLE001 - translated
+            raise self._fail(error, stream.method, record) from None
+        return response
+
+    def _audit_success(self, call: Call, batch: list[bytes] | None) -> None:
+        if call.record.on_chain or call.rule.polled:
+            return
+        if batch is None:
+            self._audit_log.append(call.record.record())
+        else:
+            batch.append(call.record.record())
+
+    def _fail(self, cause: Exception, method: str, record: Operation | None) -> RequestFailed:
+        error = self._translate(cause, method, record)
+        if record is not None and (isinstance(error, AccessError) or not operations.is_polled(method)):
+            record.refused(error.code, error.reason)
+            try:
+                self._audit_log.append(record.record())
+            except AuditUnavailable as unavailable:
+                if error.definite:  # otherwise keep the error that says that the outcome is unknown
+                    error = unavailable
+        if isinstance(error, AccessError):
+            # Log the data action instead of the message, which may contain key names.
+            detail = error.metadata.get("action", error.message)
+            _log.warning("access refused", method=method, reason=error.reason, cause=detail)
+        return RequestFailed(error, record)
+
+
+def _queue_deadline(deadline: Deadline) -> Deadline:
+    """Return the deadline for reading a request, waiting for a slot and checking roles."""
+    return Deadline(min(deadline.at, boot_time() + limits.MUTATION_SECONDS_MAX), None, deadline.inline)
+
+
+def _operation_deadline(rule: Rule, deadline: Deadline, admitted: Deadline) -> Deadline:
+    """Return the deadline of an operation that starts now, with the slot that ``admitted`` carries."""
+    return Deadline(min(deadline.at, boot_time() + rule.seconds_max), admitted.slot, deadline.inline)

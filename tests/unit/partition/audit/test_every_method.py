@@ -1,7 +1,6 @@
 """G7: every method leaves one record a call, whatever becomes of it; the few exceptions are named here.
 
-The gate and the log are the real ones; what is behind the gate is the test's own, so that no method needs
-a request that fits it.
+The interceptor, the pipeline and the log are real. The handlers are stubs that accept any request.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ import pytest
 from google.protobuf.empty_pb2 import Empty
 
 from hsm_pool.errors import CommitUnknown, KeyNotFound
-from hsm_pool.partition.api.grpc.gate import Gate
+from hsm_pool.partition.api.grpc.interceptor import PipelineInterceptor
 from hsm_pool.partition.api.grpc.requests import RequestReader
 from hsm_pool.partition.api.grpc.responses import UnreadResponses
 from hsm_pool.partition.audit import query
@@ -28,6 +27,7 @@ from hsm_pool.partition.observability.calls import CallObserver
 from hsm_pool.partition.services.pipeline.authorization import Caller
 from hsm_pool.partition.services.pipeline.operations import Kind, audit_name
 from tests.support.operation_tables import PERMISSIONS, REFLECTION
+from tests.support.pipelines import pipeline_without_roles
 
 pytestmark = pytest.mark.slow
 
@@ -79,7 +79,7 @@ def _identify(context: grpc.ServicerContext) -> Caller:
 
 
 class Calls:
-    """Calls methods through a gate, and reads what its log has got of each."""
+    """Calls methods through a interceptor, and reads what its log has got of each."""
 
     def __init__(self, channel: grpc.Channel, directory: Path) -> None:
         self._channel = channel
@@ -116,12 +116,10 @@ def calls(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Calls]:
     directory = tmp_path_factory.mktemp("audit")
     log = AuditLog(directory, "spiffe://pool/partition/0", 0)
     reader, answers = RequestReader(8, 8), UnreadResponses()
-    # Whom his roles let through is shown elsewhere; here everybody of the right kind is.
-    roles: Any = SimpleNamespace(admit=lambda *_: None)
     durations: Any = SimpleNamespace(observe=lambda *_: None)
     observer = CallObserver(durations, None)
-    gate = Gate(0, _identify, lambda error: error, roles, log, observer, reader, answers)
-    server = grpc.server(ThreadPoolExecutor(2), interceptors=[gate])
+    interceptor = PipelineInterceptor(pipeline_without_roles(log), _identify, observer, reader, answers)
+    server = grpc.server(ThreadPoolExecutor(2), interceptors=[interceptor])
     for method in METHODS:
         _, service, name = method.split("/")
         one = grpc.unary_unary_rpc_method_handler(_answer, bytes, Empty.SerializeToString)

@@ -6,23 +6,18 @@ import random
 import threading
 import time
 from contextlib import ExitStack, suppress
-from types import SimpleNamespace
-from typing import Any, cast
 
 import pytest
 
 from hsm_pool import limits
 from hsm_pool.errors import Overloaded
-from hsm_pool.partition.api.grpc.gate import Gate
 from hsm_pool.partition.core.cluster.fair_queue import Bounds, FairQueue, Standing, Ticket
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.services.pipeline.admission import BOUNDS, THREADS, CallQueues
-from hsm_pool.partition.services.pipeline.authorization import Caller
-from hsm_pool.partition.services.pipeline.operations import OPERATIONS, Kind, Load
+from hsm_pool.partition.services.pipeline.operations import OPERATIONS, Load
 from tests.support.operation_tables import DATA_ACTIONS, FREE_OF_DATA
 from tests.support.running_pool import until
 
-CALLER = Caller("spiffe://pool/client/greedy", Kind.CLIENT)
 BOUNDS_HERE = Bounds(running=4, running_of_principal=3, waiting=6)
 
 
@@ -167,7 +162,7 @@ def test_the_store_gives_the_place_of_a_waiting_call_away() -> None:
     go_on, pausing = threading.Event(), threading.Semaphore(0)
 
     def call() -> None:
-        with admission.call("slow", Load.OPERATION, Deadline.after(60)) as deadline, deadline.idle():
+        with admission.slot("slow", Load.OPERATION, Deadline.after(60)) as deadline, deadline.idle():
             pausing.release()
             go_on.wait(60)
 
@@ -176,7 +171,7 @@ def test_the_store_gives_the_place_of_a_waiting_call_away() -> None:
         caller.start()
     for _ in callers:
         assert pausing.acquire(timeout=60), "each found a place that was given away"
-    with admission.call("slow", Load.OPERATION, Deadline.after(60)):
+    with admission.slot("slow", Load.OPERATION, Deadline.after(60)):
         assert admission.counts(Load.OPERATION)[0] == 1
     go_on.set()
     for caller in callers:
@@ -195,7 +190,7 @@ def test_calls_wait_for_their_turn_and_a_refusal_says_when_to_come_back() -> Non
 
     def call() -> None:
         try:
-            with admission.call("greedy", Load.OPERATION, Deadline.after(60)):
+            with admission.slot("greedy", Load.OPERATION, Deadline.after(60)):
                 running.release()
                 go_on.wait(60)
                 outcomes.append("done")
@@ -210,9 +205,9 @@ def test_calls_wait_for_their_turn_and_a_refusal_says_when_to_come_back() -> Non
     for _ in range(bounds.running_of_principal):
         assert running.acquire(timeout=60)
     until(lambda: sum(admission.counts(Load.OPERATION)) == len(callers), 60, "all calls are there")
-    with admission.call("modest", Load.OPERATION, Deadline.after(60)):
+    with admission.slot("modest", Load.OPERATION, Deadline.after(60)):
         assert admission.counts(Load.OPERATION)[0] == bounds.running_of_principal + 1
-    with admission.call("greedy", Load.CONTROL, Deadline.after(60)):
+    with admission.slot("greedy", Load.CONTROL, Deadline.after(60)):
         pass  # health, status and ceremonies are apart
     go_on.set()
     for caller in callers:
@@ -224,7 +219,7 @@ def test_calls_wait_for_their_turn_and_a_refusal_says_when_to_come_back() -> Non
 
 def test_a_call_whose_time_is_over_is_not_begun() -> None:
     admission = CallQueues()
-    with pytest.raises(Overloaded), admission.call("a", Load.OPERATION, Deadline.after(-1)):
+    with pytest.raises(Overloaded), admission.slot("a", Load.OPERATION, Deadline.after(-1)):
         pytest.fail("it was begun")
     assert admission.counts(Load.OPERATION)[:2] == (0, 0)
 
@@ -255,7 +250,7 @@ def test_a_call_that_finds_no_place_is_refused_before_its_request_is_read() -> N
     bounds = BOUNDS[Load.OPERATION]
     with ExitStack() as held:
         for _ in range(bounds.running_of_principal):
-            held.enter_context(admission.call("greedy", Load.OPERATION, Deadline.after(60)))
+            held.enter_context(admission.slot("greedy", Load.OPERATION, Deadline.after(60)))
         waiters = [threading.Thread(target=_wait_in, args=(admission,)) for _ in range(bounds.waiting)]
         for waiter in waiters:
             waiter.start()
@@ -271,29 +266,8 @@ def test_a_call_that_finds_no_place_is_refused_before_its_request_is_read() -> N
         waiter.join(60)
 
 
-def test_the_gate_asks_for_a_place_before_it_reads() -> None:
-    """G8: whoever is refused anyway has cost neither memory nor a thread that waits for his request."""
-    refuses = cast("CallQueues", SimpleNamespace(check=_refuse))
-    answers = SimpleNamespace(check=lambda _: None)
-    gate = Gate(*cast("Any", (0, None, None, None, None, None, _Unread(), answers)), queues=refuses)
-    with pytest.raises(Overloaded):
-        gate._read_request(CALLER, Load.OPERATION, iter(()), cast("Any", None))
-
-
-class _Unread:
-    """Stands for the reader of requests, which must not be asked."""
-
-    def read(self, *_: object) -> bytes:
-        raise AssertionError("it was read")
-
-
-def _refuse(principal: str, kind: Load) -> None:
-    assert (principal, kind) == (CALLER.uri, Load.OPERATION)
-    raise Overloaded("no place")
-
-
 def _wait_in(admission: CallQueues) -> None:
-    with suppress(Overloaded), admission.call("greedy", Load.OPERATION, Deadline.after(60)):
+    with suppress(Overloaded), admission.slot("greedy", Load.OPERATION, Deadline.after(60)):
         pass
 
 

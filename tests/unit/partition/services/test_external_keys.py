@@ -563,7 +563,7 @@ def test_calls_that_wait_for_it_take_nobody_elses_place(
 
     def wrap() -> None:
         call: Call = call_of(USER, "/mhsm.crypto.v1.CryptoService/WrapKey")
-        call.deadline = call.deadline._replace(place=cast("Any", place))
+        call.deadline = call.deadline._replace(slot=cast("Any", place))
         pool.crypto.wrap_key(call, Use(KeyReference("a"), "A256KW"), (SECRET,))
 
     threads = [threading.Thread(target=wrap) for _ in range(limits.EXTERNAL_KEY_CALLS_MAX)]

@@ -44,7 +44,7 @@ from hsm_pool.partition.services.admin.backups import Backups
 from hsm_pool.partition.services.keys.crypto import Crypto
 from hsm_pool.partition.services.pipeline import call as call_module
 from hsm_pool.partition.services.pipeline.call import KeyReference
-from hsm_pool.partition.services.pipeline.pipeline import RoleGate
+from hsm_pool.partition.services.pipeline.role_check import RoleCheck
 from hsm_pool.partition.store.chain import Head
 from hsm_pool.partition.store.committer import Mutation
 from mhsm.crypto.v1 import crypto_pb2
@@ -165,9 +165,9 @@ def test_whoever_lost_his_last_right_is_refused_before_his_request_is_read() -> 
     served = Served()
     policy = AccessPolicy(WHO, ("secrets/get",))
     served.do(CreateVault(VaultRecord("kv1", 1, role_based=False, policies=(policy,))))
-    gate = RoleGate(cast("Any", SimpleNamespace(holding_keys=lambda: served.serving)))
+    check_roles = RoleCheck(cast("Any", SimpleNamespace(holding_keys=lambda: served.serving)))
     call = call_of(WHO, "/mhsm.secrets.v1.SecretService/GetSecret")
-    gate.admit(call)
+    check_roles(call)
     served.do(UpdateVault("kv1", policies=(AccessPolicy(WHO, ()),)))
     with pytest.raises(PermissionDenied):
-        gate.admit(call)
+        check_roles(call)

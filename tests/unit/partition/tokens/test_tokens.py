@@ -317,7 +317,7 @@ def test_group_overage_is_recognized(tmp_path: Path, claims: dict[str, Any], *, 
 
 def test_a_denial_by_access_policy_names_group_overage() -> None:
     denial = DeniedByAccessPolicy("denied", action="Microsoft.KeyVault/vaults/keys/read")
-    _, body = vault_errors.refusal(group_overage.explain(denial), None, "/vaults/kv1/keys")
+    _, body = vault_errors.error_response(group_overage.explain(denial), None, "/vaults/kv1/keys")
     assert body["error"]["innererror"] == {"code": "ForbiddenByPolicy"}
     assert "group overage" in body["error"]["message"]
 

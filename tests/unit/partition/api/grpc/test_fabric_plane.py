@@ -1,4 +1,4 @@
-"""G5, G7: gate and guard of the fabric plane as they stand before a service, through a real listener."""
+"""G5, G7: the fabric plane's interceptor and guard, through a real listener."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import grpc
 import pytest
@@ -16,7 +16,7 @@ from prometheus_client import CollectorRegistry
 
 from hsm_pool import errors, limits
 from hsm_pool.partition.api.grpc.enclave_guard import CallFrequency, EnclaveGuard
-from hsm_pool.partition.api.grpc.gate import Gate
+from hsm_pool.partition.api.grpc.interceptor import PipelineInterceptor
 from hsm_pool.partition.api.grpc.requests import RequestReader
 from hsm_pool.partition.api.grpc.responses import UnreadResponses
 from hsm_pool.partition.audit import query
@@ -25,15 +25,15 @@ from hsm_pool.partition.observability.calls import CallObserver
 from hsm_pool.partition.observability.metrics import CallMetrics
 from hsm_pool.partition.services.pipeline.authorization import Caller
 from hsm_pool.partition.services.pipeline.operations import Kind
-from hsm_pool.partition.services.pipeline.pipeline import RoleGate
 from mhsm.enclave.v1 import enclave_pb2, enclave_pb2_grpc
+from tests.support.pipelines import pipeline_without_roles
 
 CONTROLLER = Caller("spiffe://pool/fabric", Kind.FABRIC)
 FLOOD = 50
 
 
 class Obedient(enclave_pb2_grpc.EnclaveServiceServicer, health_pb2_grpc.HealthServicer):
-    """Answers whatever the gate lets through."""
+    """Answers whatever the interceptor lets through."""
 
     def __init__(self) -> None:
         self.answer: Callable[[], enclave_pb2.GetStatusResponse] = enclave_pb2.GetStatusResponse
@@ -54,19 +54,16 @@ class Plane:
         self._directory = directory
         self.reader, self.answers = RequestReader(1, 1), UnreadResponses()
         self.frequency = CallFrequency(0, self.log, lambda: self.now)
-        gate = Gate(
-            0,
+        interceptor = PipelineInterceptor(
+            pipeline_without_roles(self.log),
             lambda _: CONTROLLER,
-            lambda error: error,
-            cast("RoleGate", None),
-            self.log,
             CallObserver(CallMetrics(CollectorRegistry()), None),
             self.reader,
             self.answers,
-            frequency=self.frequency,
+            rate_limit=self.frequency.take,
             bare_errors=True,
         )
-        self.server = grpc.server(ThreadPoolExecutor(1), interceptors=[gate, EnclaveGuard()])
+        self.server = grpc.server(ThreadPoolExecutor(1), interceptors=[interceptor, EnclaveGuard()])
         self.service = Obedient()
         enclave_pb2_grpc.add_EnclaveServiceServicer_to_server(self.service, self.server)
         health_pb2_grpc.add_HealthServicer_to_server(self.service, self.server)

@@ -12,7 +12,7 @@ import pytest
 
 from hsm_pool import limits
 from hsm_pool.errors import InvalidField, MHSMError, Overloaded, PayloadTooLarge, RequestLost
-from hsm_pool.partition.api.grpc.requests import RequestReader, parsed
+from hsm_pool.partition.api.grpc.requests import RequestReader, parse_request
 from tests.support.running_pool import until
 
 _SECONDS = 60.0
@@ -38,7 +38,7 @@ class Server(grpc.GenericRpcHandler):
         try:
             principal = dict(context.invocation_metadata()).get("principal", "one")
             octets = self.reader.read(str(principal), messages, context)
-            self.got.append(parsed(octets, bytes))
+            self.got.append(parse_request(octets, bytes))
             return b"answer"
         except MHSMError as error:
             self.got.append(error)

@@ -1,4 +1,4 @@
-"""The messages of a stream, through the real gate: each one stands for itself."""
+"""The messages of a stream, through the real interceptor: each one stands for itself."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import grpc
 import pytest
 
 from hsm_pool.partition.api.grpc.crypto_service import CryptoService
-from hsm_pool.partition.api.grpc.gate import Gate
+from hsm_pool.partition.api.grpc.interceptor import PipelineInterceptor
 from hsm_pool.partition.audit.log import AuditLog
 from hsm_pool.partition.core.commands import CreateVault
 from hsm_pool.partition.core.model import AccessPolicy, Curve, KeyOperation, KeyType, VaultRecord
@@ -19,8 +19,10 @@ from hsm_pool.partition.crypto.key_generation import generate
 from hsm_pool.partition.observability.calls import CallObserver
 from hsm_pool.partition.services.keys.crypto import Crypto
 from hsm_pool.partition.services.pipeline.authorization import Caller
+from hsm_pool.partition.services.pipeline.error_translation import to_typed_error
 from hsm_pool.partition.services.pipeline.operations import Kind
 from mhsm.crypto.v1 import crypto_pb2
+from tests.support.pipelines import pipeline_without_roles
 from tests.support.served import Served
 
 WHO = "client/somebody"
@@ -39,15 +41,17 @@ class Stream:
             served.hold(key_id, generate(KeyType.OCT, Curve.NONE, 256), (KeyOperation.ENCRYPT,))
         self.counted: list[str] = []
         self.log = AuditLog(directory, "spiffe://pool/partition/0", 0)
-        nothing, roles = cast("Any", None), cast("Any", SimpleNamespace(admit=lambda *_: None))
+        nothing = cast("Any", None)
         durations: Any = SimpleNamespace(observe=lambda _, code, *__: self.counted.append(code))
         caller = Caller(f"spiffe://pool/{WHO}", Kind.CLIENT, principals=(WHO,))
         observer = CallObserver(durations, None)
-        gate = Gate(0, lambda _: caller, lambda error: error, roles, self.log, observer, nothing, nothing)
+        interceptor = PipelineInterceptor(
+            pipeline_without_roles(self.log), lambda _: caller, observer, nothing, nothing
+        )
         crypto = Crypto(cast("Any", SimpleNamespace(serving=lambda: served.serving)))
-        service = CryptoService(crypto, nothing, lambda error: error)
+        service = CryptoService(crypto, nothing, to_typed_error)
         parse = crypto_pb2.StreamOperationsRequest.FromString
-        self._answer = gate._stream(service.StreamOperations, parse, METHOD)
+        self._answer = interceptor._stream(service.StreamOperations, parse, METHOD)
 
     def send(self, messages: Iterator[bytes]) -> Iterator[crypto_pb2.StreamOperationsResponse]:
         context = SimpleNamespace(

@@ -36,7 +36,7 @@ class Wire:
     def abort(self) -> None:
         """Do nothing: asyncio reports the loss of the connection later."""
 
-    def take(self, _: Connection, request: HttpRequest) -> None:
+    def dispatch(self, _: Connection, request: HttpRequest) -> None:
         self.taken.append(request)
 
 
@@ -51,7 +51,7 @@ def test_what_was_sent_ahead_is_answered_before_more_is_read() -> None:
     for answered in range(1, 7):
         assert not wire.reads
         assert len(wire.taken) == answered
-        connection.answer(HttpResponse(200, {}))
+        connection.respond(HttpResponse(200, {}))
     assert wire.reads
 
 
@@ -75,7 +75,7 @@ def test_an_upgrade_offer_keeps_the_body_and_the_next_request(framed: bytes, pie
     for start in range(0, len(data), piece_bytes):
         connection.data_received(data[start : start + piece_bytes])
     for _ in range(3):
-        connection.answer(HttpResponse(200, {}))
+        connection.respond(HttpResponse(200, {}))
     put = HttpRequest("PUT", "/a", {"host": "h", "authorization": "t"}, b"ok", "127.0.0.1")
     assert wire.taken == [put, put, HttpRequest("GET", "/b", {"host": "h"}, b"", "127.0.0.1")]
 

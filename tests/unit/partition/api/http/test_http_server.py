@@ -33,7 +33,7 @@ class Echo:
         self.threads: list[str] = []
         self.instead: HttpResponse | None = None
 
-    def answer(self, request: HttpRequest, *, inline: bool = False, **_: bool) -> HttpResponse:
+    def handle(self, request: HttpRequest, *, inline: bool = False, **_: bool) -> HttpResponse:
         """Answer a request."""
         if request.target.startswith("/long"):
             if inline:
@@ -44,7 +44,7 @@ class Echo:
         self.threads.append(threading.current_thread().name)
         return HttpResponse(200, {}, f"{request.method} {request.target} {len(request.body)}".encode())
 
-    def commit(self) -> HttpResponse | None:
+    def flush_audit(self) -> HttpResponse | None:
         """Let all brief answers leave, or none."""
         return self.instead
 

@@ -7,7 +7,7 @@ import json
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import pytest
 from joserfc.jwk import ECKey
@@ -20,16 +20,16 @@ from hsm_pool.partition.api.http.messages import HttpRequest
 from hsm_pool.partition.api.rest import errors
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
 from hsm_pool.partition.api.rest.challenge import Challenge
-from hsm_pool.partition.api.rest.dispatcher import Front
+from hsm_pool.partition.api.rest.dispatcher import RestDispatcher
 from hsm_pool.partition.audit import query
 from hsm_pool.partition.audit.log import AuditLog
 from hsm_pool.partition.audit.record import HTTP_STATUS
 from hsm_pool.partition.observability.calls import CallObserver
 from hsm_pool.partition.services.pipeline.admission import CallQueues
-from hsm_pool.partition.services.pipeline.bearer_tokens import Bearers
-from hsm_pool.partition.services.pipeline.pipeline import RequestPipeline, RoleGate
+from hsm_pool.partition.services.pipeline.bearer_tokens import BearerAuthenticator
 from hsm_pool.partition.tokens.issuer_keys import IssuerKeys
 from hsm_pool.partition.tokens.verification import TokenVerifier
+from tests.support.pipelines import pipeline_without_roles
 
 FREE = "/mhsm.pool.v1.PoolService/GetEvidence"
 """A method that needs no role, so that no state is asked."""
@@ -81,13 +81,13 @@ class Answered:
 
 @dataclass(frozen=True)
 class Client:
-    """Asks a front, with a token unless it is told otherwise."""
+    """Asks a dispatcher, with a token unless it is told otherwise."""
 
-    front: Front
+    dispatcher: RestDispatcher
     token: str
 
     def ask(self, method: str, path: str, body: bytes = b"", **headers: str) -> Answered:
-        answer = self.front.answer(HttpRequest(method, path, headers, body, "127.0.0.1"))
+        answer = self.dispatcher.handle(HttpRequest(method, path, headers, body, "127.0.0.1"))
         return Answered(
             answer.status,
             {name.lower(): value for name, value in answer.headers.items()},
@@ -110,11 +110,11 @@ def client(tmp_path: Path, log: AuditLog) -> Client:
     issuer = Issuer(ISSUER, key=KEY)
     (tmp_path / "keys.json").write_text(json.dumps(issuer.key_set()))
     settings = TokenSettings("127.0.0.1:2", "https://issuer", "audience", str(tmp_path / "keys.json"), "")
-    bearers = Bearers(TokenVerifier(settings, IssuerKeys(settings.keys, "")))
-    pipeline = RequestPipeline(0, lambda error: error, cast("RoleGate", None), log)
+    authenticator = BearerAuthenticator(TokenVerifier(settings, IssuerKeys(settings.keys, "")))
+    pipeline = pipeline_without_roles(log, CallQueues())
     challenge = Challenge("https://issuer/tenant", "https://audience", any_resource=True)
-    front = Front(pipeline, CallQueues(), CallObserver(NoDurations(), None), bearers, challenge, ROUTES)
-    return Client(front, token(ISSUER, KEY))
+    dispatcher = RestDispatcher(pipeline, CallObserver(NoDurations(), None), authenticator, challenge, ROUTES)
+    return Client(dispatcher, token(ISSUER, KEY))
 
 
 def token(settings: TokenIssuerSettings, key: ECKey) -> str:
@@ -183,19 +183,19 @@ def test_a_brief_answer_is_on_record_when_it_leaves(client: Client, tmp_path: Pa
     for _ in range(2):  # then the issuer's keys are here, and the token is known
         assert client.call("GET", "/brief?api-version=7.5").status == 200
     before = len(recorded(tmp_path))
-    answers = [client.front.answer(request, inline=True) for _ in range(3)]
+    answers = [client.dispatcher.handle(request, inline=True) for _ in range(3)]
     assert len(recorded(tmp_path)) == before
-    assert client.front.commit() is None
+    assert client.dispatcher.flush_audit() is None
     ids = [answer.headers["x-ms-request-id"] for answer in answers]
     assert [entry["correlationId"] for entry in recorded(tmp_path)[before:]] == ids
 
-    client.front.answer(request, inline=True)
+    client.dispatcher.handle(request, inline=True)
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr(log, "append", _raise(AuditUnavailable("the disk is full")))
-        instead = client.front.commit()
+        instead = client.dispatcher.flush_audit()
     assert instead is not None
     assert instead.status == 503
-    assert client.front.commit() is None, "what was refused is asked for again"
+    assert client.dispatcher.flush_audit() is None, "what was refused is asked for again"
 
 
 def test_an_unhandled_exception_shows_a_correlation_id_only(client: Client, tmp_path: Path) -> None:

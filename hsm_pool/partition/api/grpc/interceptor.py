@@ -1,0 +1,188 @@
+"""The gRPC interceptor that runs every call through the request pipeline and then its handler.
+
+On the fabric plane, errors carry only a status code (G5).
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+import grpc
+
+from hsm_pool.partition.api.grpc.errors import final_status
+from hsm_pool.partition.api.grpc.requests import RequestReader, parse_request
+from hsm_pool.partition.api.grpc.responses import UnreadResponses
+from hsm_pool.partition.audit.record import caller_address
+from hsm_pool.partition.deadline import Deadline
+from hsm_pool.partition.observability.calls import CallObserver, Observation
+from hsm_pool.partition.services.pipeline.authorization import Caller
+from hsm_pool.partition.services.pipeline.call import Call
+from hsm_pool.partition.services.pipeline.pipeline import IncomingRequest, RequestPipeline
+
+
+@dataclass(slots=True, eq=False)
+class GrpcCall(Call):
+    """The call object that the handlers of unary methods receive instead of the servicer context."""
+
+    context: grpc.ServicerContext
+
+
+@dataclass(slots=True)
+class _UnaryCall:
+    """The transport's part of a unary call: reads the request, runs the handler and counts the response."""
+
+    reader: RequestReader
+    responses: UnreadResponses
+    principal: str
+    messages: Iterator[bytes]
+    context: grpc.ServicerContext
+    handle: Callable[[Any, GrpcCall], Any]
+    parse: Callable[[bytes], Any]
+    data: bytes = b""
+
+    def check_capacity(self) -> None:
+        self.responses.check(self.principal)
+
+    def read(self) -> None:
+        self.data = self.reader.read(self.principal, self.messages, self.context)
+
+    def run(self, call: Call) -> Any:
+        grpc_call = GrpcCall(call.identity, call.rule, call.record, call.deadline, self.context)
+        response = self.handle(parse_request(self.data, self.parse), grpc_call)
+        self.responses.hold(self.principal, response, self.context)
+        return response
+
+
+def _call_deadline(context: grpc.ServicerContext) -> Deadline:
+    remaining = context.time_remaining()
+    return Deadline(math.inf) if remaining is None else Deadline.after(remaining)
+
+
+class PipelineInterceptor(grpc.ServerInterceptor):
+    """Authenticates the calls of one listener, and passes them to the pipeline.
+
+    Args:
+        pipeline: Authorizes, admits and audits the calls.
+        identify: Authenticates the caller.
+        observer: Records metrics and traces.
+        reader: Reads the requests of unary calls.
+        responses: Limits the responses that clients have not read.
+        rate_limit: Gets the caller and the method before the pipeline does, and raises to reject the call.
+        bare_errors: Whether errors carry only their status code.
+    """
+
+    def __init__(
+        self,
+        pipeline: RequestPipeline,
+        identify: Callable[[grpc.ServicerContext], Caller],
+        observer: CallObserver,
+        reader: RequestReader,
+        responses: UnreadResponses,
+        *,
+        rate_limit: Callable[[Caller, str], None] | None = None,
+        bare_errors: bool = False,
+    ) -> None:
+        self._pipeline = pipeline
+        self._identify = identify
+        self._observer = observer
+        self._reader = reader
+        self._responses = responses
+        self._rate_limit = rate_limit
+        self._bare_errors = bare_errors
+        self._wrapped: dict[str, Any] = {}
+
+    def intercept_service(self, continuation: Any, handler_call_details: Any) -> Any:
+        """Wrap the handler of a method, once."""
+        method = handler_call_details.method
+        wrapped = self._wrapped.get(method)
+        if wrapped is None:
+            handler = continuation(handler_call_details)
+            if handler is None:
+                return None
+            wrapped = self._wrapped[method] = self._wrap(handler, method)
+        return wrapped
+
+    def _wrap(self, handler: Any, method: str) -> Any:
+        # Read and parse requests inside the call, so that the caller is known and errors are typed.
+        parse = handler.request_deserializer
+        serialize = handler.response_serializer
+        if getattr(handler.unary_stream, "experimental_non_blocking", False):
+            subscribe = self._subscription(handler.unary_stream, parse, method)
+            return grpc.stream_stream_rpc_method_handler(subscribe, None, serialize)
+        if handler.response_streaming:
+            streamed = self._stream(handler.stream_stream, parse, method)
+            return grpc.stream_stream_rpc_method_handler(streamed, None, serialize)
+        unary = self._unary(handler.unary_unary, parse, method)
+        return grpc.stream_unary_rpc_method_handler(unary, None, serialize)
+
+    def _authenticate(self, context: grpc.ServicerContext, method: str) -> IncomingRequest:
+        caller = self._identify(context)
+        if self._rate_limit is not None:
+            self._rate_limit(caller, method)
+        return IncomingRequest(caller, method, caller_address(context.peer()), _call_deadline(context))
+
+    def _abort(self, context: grpc.ServicerContext, error: Exception, observed: Observation) -> None:
+        failure = self._pipeline.to_failure(error, observed.method).error
+        observed.code = failure.code
+        if self._bare_errors:
+            context.abort(getattr(grpc.StatusCode, failure.code), "")
+        context.abort_with_status(final_status(failure))
+
+    def _unary(self, handle: Any, parse: Any, method: str) -> Any:
+        def serve(messages: Iterator[bytes], context: grpc.ServicerContext) -> Any:
+            observed = self._observer.begin(method, context.invocation_metadata)
+            try:
+                request = self._authenticate(context, method)
+                unary = _UnaryCall(
+                    self._reader, self._responses, request.caller.uri, messages, context, handle, parse
+                )
+                return self._pipeline.execute(request, unary.run, body=unary)
+            except Exception as error:  # noqa: BLE001 - all errors become statuses here
+                return self._abort(context, error, observed)
+            finally:
+                self._observer.end(observed)
+
+        return serve
+
+    def _subscription(self, handle: Any, parse: Any, method: str) -> Any:
+        """Wrap a handler that returns at once and sends its responses later, from other threads.
+
+        Opening the stream is an ordinary unary call: it is authorized, queued and observed as one.
+        """
+
+        def subscribe(messages: Iterator[bytes], context: grpc.ServicerContext, send: Any) -> None:
+            self._unary(partial(handle, send=send), parse, method)(messages, context)
+
+        subscribe.experimental_non_blocking = True  # type: ignore[attr-defined]
+        return subscribe
+
+    def _stream(self, handle: Any, parse: Any, method: str) -> Any:
+        """Wrap a stateless handler that yields one response per request. It is called for each message."""
+
+        def run(data: bytes, observed: Observation, call: Call) -> Any:
+            (response,) = handle(iter((parse_request(data, parse),)), call)
+            observed.code = call.record.code  # a response may carry an error without ending the stream
+            return response
+
+        def serve(messages: Iterator[bytes], context: grpc.ServicerContext) -> Iterator[Any]:
+            observed = self._observer.begin(method, context.invocation_metadata)
+            try:
+                with self._pipeline.open_stream(self._authenticate(context, method)) as execute:
+                    for data in messages:
+                        observed = self._observer.begin(method, context.invocation_metadata)
+                        response = execute(_call_deadline(context), partial(run, data, observed))
+                        self._observer.end(observed)
+                        yield response
+            except grpc.RpcError:
+                pass  # the client disconnected between messages, so no operation was in progress
+            except Exception as error:  # noqa: BLE001 - all errors become statuses here
+                try:
+                    self._abort(context, error, observed)
+                finally:
+                    self._observer.end(observed)
+
+        return serve

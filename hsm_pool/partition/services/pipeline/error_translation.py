@@ -1,0 +1,58 @@
+"""Converts any exception to a typed error that is safe to send to the caller (G3, G8)."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Callable
+
+import structlog
+
+from hsm_pool.errors import (
+    InternalError,
+    MHSMError,
+)
+from hsm_pool.partition.audit.record import Operation
+from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.store.replica import Stopped
+from hsm_pool.partition.store.sealing import Tampered
+from hsm_pool.partition.tokens import group_overage
+
+_log = structlog.get_logger()
+
+Translate = Callable[[Exception, str, Operation | None], MHSMError]
+"""Returns the caller's error for an exception, given the method and the audit record, if there is one."""
+
+
+class ErrorTranslator:
+    """Extends :func:`to_typed_error` to the exceptions that mean that the partition has stopped serving."""
+
+    def __init__(self, partition: Partition) -> None:
+        self._partition = partition
+
+    def __call__(self, error: Exception, method: str, record: Operation | None) -> MHSMError:
+        """Return the error for the caller. Tampering also quarantines the partition."""
+        if isinstance(error, Tampered):
+            self._partition.quarantine(str(error))
+        if isinstance(error, Tampered | Stopped):
+            error = self._partition.refusal()
+        return to_typed_error(error, method, record)
+
+
+def to_typed_error(error: Exception, method: str, record: Operation | None) -> MHSMError:
+    """Return a typed error for any exception. Unexpected ones are logged and become InternalError."""
+    if isinstance(error, MHSMError):
+        return group_overage.explain(error) if record and record.groups_omitted else error
+    correlation_id = record.correlation_id if record else uuid.uuid4().hex
+    # Log the type and location but not the message, which might contain a secret value.
+    trace = error.__traceback__
+    while trace and trace.tb_next:
+        trace = trace.tb_next
+    location = f"{trace.tb_frame.f_code.co_filename}:{trace.tb_lineno}" if trace else ""
+    _log.error(
+        "internal error",
+        method=method,
+        correlation_id=correlation_id,
+        kind=type(error).__name__,
+        place=location,
+    )
+    return InternalError(f"internal error, correlation id {correlation_id}")

@@ -1,0 +1,67 @@
+"""The role check that the pipeline runs before a request is parsed."""
+
+from __future__ import annotations
+
+from hsm_pool.errors import (
+    AvailabilityError,
+    NotActivated,
+    PermissionDenied,
+    PoolLocked,
+)
+from hsm_pool.partition.core.access import roles
+from hsm_pool.partition.core.state import View
+from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.services.pipeline import operations
+from hsm_pool.partition.services.pipeline.authorization import Caller
+from hsm_pool.partition.services.pipeline.call import Call
+from hsm_pool.partition.services.pipeline.operations import CEREMONY_SERVICE
+
+
+class RoleCheck:
+    """Checks a caller's roles before the request is parsed. Inline calls with a scope check their own.
+
+    A pool-wide call is fully authorized here. A call whose request names a scope, or may name a vault, passes
+    if the caller has the data action at any scope; the operation then checks the exact scope.
+    """
+
+    def __init__(self, partition: Partition) -> None:
+        self._partition = partition
+
+    def __call__(self, call: Call) -> None:
+        """Check the caller's roles.
+
+        Raises:
+            PermissionDenied: The roles do not allow the call.
+            MHSMError: The partition cannot read the roles at the moment.
+        """
+        try:
+            self._decide(call)
+        except (AvailabilityError, NotActivated, PoolLocked):
+            # A stream may still open: each of its messages is authorized separately when it arrives.
+            if len(call.rule.actions) == 1:
+                raise
+
+    def _decide(self, call: Call) -> None:
+        caller, rule = call.identity, call.rule
+        serving = self._partition.holding_keys()
+        if serving is None:
+            self._check_without_state(caller, rule.method)
+            return
+
+        def decide(view: View) -> None:
+            vault_actions = tuple(operations.in_vault(rule.method, action) for action in rule.actions)
+            if rule.scoped or (vault_actions != rule.actions and not call.vault):
+                actions = vault_actions if call.vault else rule.actions
+                roles.check_anywhere(view, caller.principals, actions, call.vault, vault_actions)
+            else:
+                roles.check(view, call.access())
+
+        address = call.record.address if call.vault else ""
+        serving.replica.consult(decide, call.deadline, (rule.method, caller.principals, call.vault, address))
+
+    def _check_without_state(self, caller: Caller, method: str) -> None:
+        """Before the partition has keys, allow only ceremonies by the initial administrators."""
+        if not method.startswith(CEREMONY_SERVICE):
+            raise self._partition.refusal()
+        if not set(caller.principals) & set(self._partition.settings.initial_administrators):
+            raise PermissionDenied("only an initial administrator may run a ceremony on a pool without keys")
