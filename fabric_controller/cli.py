@@ -186,7 +186,7 @@ def status(settings: FabricSettings, *, watch: bool, as_json: bool) -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print one line of JSON per entry.")
 @with_settings
 def history(settings: FabricSettings, *, as_json: bool) -> None:
-    """Print the journal: goals, commands and their results, the oldest first."""
+    """Print the journal of goals, commands and their results, oldest first."""
     with contextlib.closing(open_journal(settings)) as journal:
         for entry in journal.history():
             if as_json:

@@ -145,7 +145,7 @@ def _load_settings(settings_file: Path | None, data_directory: Path | None) -> F
 
 
 def with_settings(command: Callable[..., None]) -> Callable[..., None]:
-    """Give a command the options --settings and --data-dir, and the loaded settings as first argument."""
+    """Add --settings and --data-dir to a command, and pass it the loaded settings."""
 
     @click.option(
         "--settings",
@@ -181,7 +181,7 @@ dry_run_option = click.option("--dry-run", is_flag=True, help="Show what would h
 
 
 def open_client(settings: FabricSettings) -> EnclaveClient:
-    """Return a client of the partitions."""
+    """Return a client for the partitions' enclave interface."""
     from fabric_controller.enclave_client import EnclaveClient
 
     try:
@@ -211,7 +211,7 @@ def open_journal(settings: FabricSettings) -> Journal:
 
 
 def fail_on_damaged_journal(settings: FabricSettings, error: JournalDamaged) -> NoReturn:
-    """End a command because of a damaged journal."""
+    """Report a damaged journal and exit."""
     fail(f"{settings.data_directory}: {error}", error.following)
 
 

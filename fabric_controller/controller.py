@@ -56,7 +56,7 @@ FORMAT_VERSION: Final = 3
 
 
 class AlreadyRunningError(Exception):
-    """Another controller holds the data directory."""
+    """Another controller has locked the data directory."""
 
 
 def status_document(pool_id: str, snapshot: PoolSnapshot, work: dict[str, Any]) -> dict[str, Any]:
@@ -129,9 +129,9 @@ def is_alive(data_directory: Path) -> bool:
 
 
 def write_atomically(path: Path, document: dict[str, Any]) -> None:
-    """Replace a file by a JSON document, mode 0600: a reader sees the old one or the new one.
+    """Atomically replace a file with a JSON document, with mode 0600.
 
-    It is not synchronised to disk: the next round writes it again.
+    The file is not synced to disk, because the next polling round rewrites it.
 
     Raises:
         OSError: The old file is untouched and no part of the new one is left.
@@ -169,7 +169,7 @@ def lock_data_directory(data_directory: Path) -> Iterator[None]:
 
 
 def make_logger() -> Any:
-    """Return a logger of JSON lines on standard error."""
+    """Return a logger that writes JSON lines to standard error."""
     return structlog.wrap_logger(
         structlog.WriteLogger(sys.stderr),
         processors=[

@@ -203,7 +203,7 @@ def _is_healthy(check: Future[Any]) -> bool:
 
 
 def _reply(method: Callable[..., Any], request: Any, seconds: float) -> Any:
-    """Call and return the reply; raises EnclaveError."""
+    """Make an RPC and return its response, or raise EnclaveError."""
     try:
         reply, code = method(request, timeout=seconds), None
     except grpc.RpcError as error:

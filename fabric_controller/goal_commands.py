@@ -201,7 +201,7 @@ def _poll_pool(settings: FabricSettings) -> PoolSnapshot:
 
 
 def _incarnations(snapshot: PoolSnapshot, partitions: tuple[int, ...]) -> dict[int, int]:
-    """Return the incarnation of each partition; ends the command if one does not answer."""
+    """Return each partition's incarnation (start count), or exit if one does not respond."""
     incarnations = {}
     for partition in partitions:
         status = snapshot.view(partition).status
@@ -374,7 +374,7 @@ def _follow(settings: FabricSettings, entries_seen: int) -> None:
 
 
 def _reason(settings: FabricSettings) -> str:
-    """Return why the controller waited in its last round, "" when it did not."""
+    """Return what the controller was waiting for in its last polling round, or "" if nothing."""
     from fabric_controller.controller import read_status_file
 
     work = read_status_file(Path(settings.data_directory)).get("work")

@@ -28,7 +28,7 @@ class State(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Status:
-    """Observation: the partition answered."""
+    """The status that a partition reported in a polling round."""
 
     state: State
     fresh: bool
@@ -54,9 +54,9 @@ Observation = Status | Failure
 
 @dataclass(frozen=True, slots=True)
 class PartitionView:
-    """A partition as last seen: the newest status (None: never answered) and the newest failure.
+    """A partition's latest status (None if it has never responded) and latest failure.
 
-    ``failure`` is None exactly when the partition answered in the last round.
+    ``failure`` is None exactly when the partition responded in the last polling round.
     """
 
     index: int
@@ -65,12 +65,12 @@ class PartitionView:
 
     @property
     def responding(self) -> bool:
-        """Whether the partition answered in the last round."""
+        """Whether the partition responded in the last polling round."""
         return self.failure is None and self.status is not None
 
     @property
     def serving(self) -> bool:
-        """Whether the partition answered in the last round, serves, is fresh and healthy."""
+        """Whether the partition was serving, healthy and held a lease in the last polling round."""
         return (
             self.failure is None
             and self.status is not None
@@ -81,7 +81,7 @@ class PartitionView:
 
     @property
     def state_name(self) -> str:
-        """State in a word, UNREACHABLE when it did not answer."""
+        """The name of the partition's state, or UNREACHABLE if it did not respond."""
         return self.status.state.value if self.status and self.responding else "UNREACHABLE"
 
     @property
@@ -99,22 +99,22 @@ class PoolSnapshot:
     partitions: tuple[PartitionView, ...]
 
     def view(self, index: int) -> PartitionView:
-        """Return a partition of the pool."""
+        """Return the view of the partition with this index."""
         return next(view for view in self.partitions if view.index == index)
 
     @property
     def serving_count(self) -> int:
-        """How many partitions serve."""
+        """The number of partitions that are serving."""
         return sum(view.serving for view in self.partitions)
 
     @property
     def responding_count(self) -> int:
-        """How many partitions answered in the last round."""
+        """The number of partitions that responded in the last polling round."""
         return sum(view.responding for view in self.partitions)
 
     @property
     def housekeeper(self) -> int | None:
-        """The partition that says it holds the housekeeping role."""
+        """The partition that reports holding the housekeeping role (compaction and scheduled work)."""
         holders = [v.index for v in self.partitions if v.responding and v.status and v.status.housekeeper]
         return holders[0] if holders else None
 
@@ -161,7 +161,7 @@ def _view_changes(before: PartitionView, after: PartitionView) -> list[Change]:
 def observe(
     previous: PoolSnapshot, observations: Mapping[int, Observation]
 ) -> tuple[PoolSnapshot, list[Change]]:
-    """Fold one round of observations into the snapshot.
+    """Merge one polling round's observations into the snapshot.
 
     Args:
         previous: The snapshot before; only its partitions may be observed.

@@ -209,7 +209,7 @@ def _abandon(settings: FabricSettings, *, dry_run: bool, as_json: bool) -> None:
 @json_option
 @with_settings
 def failover(settings: FabricSettings, *, dry_run: bool, as_json: bool) -> None:
-    """Hand the housekeeping role from the partition that holds it to the next serving one."""
+    """Move the housekeeping role (compaction, scheduled work) to the next serving partition."""
     from fabric_controller.planner import others_serving
     from fabric_controller.work import Verb
 
@@ -245,7 +245,7 @@ def _await_successor(settings: FabricSettings, client: EnclaveClient, holder: in
 
 
 def _check_answering(view: PartitionView) -> None:
-    """End a command to a partition that does not answer, before anything is sent."""
+    """Exit without sending the command if the target partition does not respond."""
     if not view.responding:
         fail(f"partition {view.index} does not respond", "mhsm-fabric status", EXIT_UNREACHABLE)
 

@@ -33,13 +33,13 @@ BACKOFF_MS: Final = {
     Verb.STAGE: 2_000,
     Verb.ACTIVATE: 2_000,
 }
-"""Pause before the second attempt; doubled with each further one."""
+"""Initial retry backoff, which doubles with each further attempt."""
 
 STALL_TIMEOUT_MS: Final = 90_000
 """How long the work may make no progress before it halts."""
 
 INCARNATIONS_PER_ADMISSION: Final = 2**20
-"""A new partition's incarnations begin at a multiple of this, above those of the one it replaces."""
+"""A replacement's incarnation numbers start at a multiple of this, above the old partition's."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,7 +200,7 @@ def is_admitted(view: PartitionView, goal: Replacement) -> bool:
 
 
 def was_restarted(view: PartitionView, goal: RollOut) -> bool:
-    """Return whether a partition was restarted since the roll-out began."""
+    """Return whether a partition has restarted since the rolling restart or patch began."""
     return view.status is not None and view.status.incarnation > goal.incarnations[view.index]
 
 
@@ -212,14 +212,14 @@ def is_updated(view: PartitionView, goal: RollOut) -> bool:
 
 
 def is_finished(view: PartitionView, goal: Goal, work: Work) -> bool:
-    """Return whether nothing is left to do for a partition: it serves, or an operator drained it."""
+    """Return whether a partition has met the goal and is either serving or drained by an operator."""
     there = is_admitted(view, goal) if isinstance(goal, Replacement) else is_updated(view, goal)
     stays_out = view.state_name == State.DRAINED and view.index in work.drained
     return there and (view.serving or stays_out)
 
 
 def _has_rolled_back(view: PartitionView, goal: RollOut, work: Work) -> bool:
-    """Return whether a partition was restarted for its new version and runs another one."""
+    """Return whether a partition was restarted for a new firmware version but rolled back."""
     return (
         bool(goal.version)
         and _sent(Verb.RESTART, view, work)

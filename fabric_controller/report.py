@@ -32,7 +32,7 @@ def partitions_of(goal: Goal | None) -> tuple[int, ...]:
 
 
 def goal_name(goal: Goal | None) -> str | None:
-    """Return the command that sets a goal."""
+    """Return the name of the mhsm-fabric command that creates this goal."""
     match goal:
         case Replacement():
             return "replace"
@@ -81,7 +81,7 @@ def damaged_document(error: str) -> dict[str, Any]:
 
 
 def work_line(snapshot: PoolSnapshot, work: Work, now_ms: int) -> str:
-    """Return the work in one line, "" when there is none."""
+    """Summarize the controller's current goal in one line, or return "" if it has none."""
     if work.goal is None:
         return ""
     document = work_document(snapshot, work, now_ms)
@@ -120,7 +120,7 @@ def state_cell(view: PartitionView, snapshot: PoolSnapshot, work: Work) -> str:
 
 
 def _current(snapshot: PoolSnapshot, work: Work) -> int | None:
-    """Return the partition whose turn it is."""
+    """Return the partition that the controller is currently working on."""
     done = _done(snapshot, work)
     return next((index for index in partitions_of(work.goal) if index not in done), None)
 

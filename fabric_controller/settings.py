@@ -48,7 +48,7 @@ class Partition:
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """The controller's own TLS identity on the fabric plane: files in PEM, absolute paths."""
+    """Absolute paths of the PEM files of the controller's TLS client identity."""
 
     certificate_file: str
     key_file: str
@@ -66,7 +66,7 @@ class FabricSettings:
 
     @property
     def indexes(self) -> tuple[int, ...]:
-        """The partitions of the pool."""
+        """The indexes of the pool's partitions."""
         return tuple(partition.index for partition in self.partitions)
 
 

@@ -12,7 +12,7 @@ from enum import StrEnum
 from typing import Any, Final
 
 Entry = Mapping[str, Any]
-"""One entry: "kind" and "time_ms", further keys by kind (see :func:`fold`)."""
+"""A journal entry: "kind", "time_ms" and fields that depend on the kind (see :func:`fold`)."""
 
 OK = "OK"
 """Result code of a successful command."""
@@ -114,7 +114,7 @@ class Work:
 
     @property
     def running(self) -> bool:
-        """Whether there is something to do."""
+        """Whether a goal is set and not halted."""
         return self.goal is not None and self.halted is None
 
 
@@ -123,7 +123,7 @@ class InvalidEntry(ValueError):
 
 
 def goal_entry(goal: Goal) -> dict[str, Any]:
-    """Return the entry that sets a goal."""
+    """Return the journal entry that records a new goal."""
     if isinstance(goal, Replacement):
         return {
             "kind": "goal",

@@ -35,10 +35,10 @@ ACCESS_POLICIES_MAX: Final = 1_024
 """Access policies of a vault (Azure Key Vault)."""
 
 VERBATIM_POLICIES_BYTES_MAX: Final = 768 * 1024
-"""Access policies of a vault as a client wrote them. Larger lists are merged by principal to fit a record."""
+"""Bytes of a vault's access policies that are stored verbatim. Larger lists are merged by principal."""
 
 VAULT_RESOURCE_BYTES_MAX: Final = 64 * 1024
-"""Resource Manager properties of a vault that are stored but have no effect, including tags."""
+"""Bytes of a vault's Resource Manager properties that are only stored, including tags."""
 
 VAULT_NETWORKS_MAX: Final = 1_000
 """Allowed networks of a vault (Azure Key Vault)."""
@@ -146,7 +146,7 @@ CLIENT_CALLS_MAX: Final = 512
 """Concurrent calls that a client-plane listener accepts and passes to admission control."""
 
 CLIENT_CALLS_PENDING_MAX: Final = 3_000
-"""Calls queued inside gRPC for such a listener. gRPC cancels any more without a typed error."""
+"""Calls queued inside gRPC for a client listener. gRPC cancels any more without a typed error."""
 
 UNREAD_BYTES_COUNTED: Final = 16 * 1024
 """Smaller responses do not count toward UNREAD_BYTES_MAX: 512 of them are only 8 MiB."""
@@ -221,7 +221,7 @@ ROLE_DEFINITIONS_MAX: Final = 50
 """Custom role definitions of a pool (Azure Managed HSM service limits)."""
 
 ROLE_ASSIGNMENTS_AT_POOL_MAX: Final = 50
-"""Role assignments that hold for the whole pool (Azure Managed HSM service limits)."""
+"""Role assignments at the scope of the whole pool (Azure Managed HSM service limits)."""
 
 ROLE_ASSIGNMENTS_AT_KEY_MAX: Final = 10
 """Role assignments at one key's scope (Azure Managed HSM service limits)."""
@@ -239,7 +239,7 @@ ROLE_ASSIGNMENT_DESCRIPTION_LENGTH_MAX: Final = 2_048
 """Characters of a role assignment's description."""
 
 ROLE_ASSIGNMENT_DESCRIPTIONS_BYTES_MAX: Final = 256 * 1024
-"""Descriptions of all role assignments of a pool."""
+"""Total bytes of the descriptions of a pool's role assignments."""
 
 ROLE_NAME_LENGTH_MAX: Final = 256
 """Characters of a custom role's name."""
@@ -260,7 +260,7 @@ DEVELOPMENT_TOKEN_SECONDS: Final = 3600
 """Lifetime of a token from the development issuer."""
 
 TOKEN_SKEW_SECONDS: Final = 60
-"""How far the clock of the issuer may be off."""
+"""Allowed clock skew when a token's times are checked."""
 
 TOKEN_KEYS_BYTES_MAX: Final = 64 * 1024
 """Bytes of a token issuer's key set (JWKS)."""
@@ -298,22 +298,22 @@ OPERATIONS_PER_TRANSACTION_MAX: Final = 120
 """Puts and deletes of mutations that are committed together; etcd's default allows 128 at one level."""
 
 TRANSACTION_BYTES_MAX: Final = 1024 * 1024
-"""Records of one transaction, as they are stored; etcd's default allows 1.5 MiB with everything else."""
+"""Stored bytes of one transaction's records. etcd's default limit for a whole request is 1.5 MiB."""
 
 GROUP_BYTES_MAX: Final = 256 * 1024
-"""Records of mutations that are committed together: etcd keeps its last 6,000 transactions in memory."""
+"""Bytes of the records in one group commit; etcd keeps its last 6,000 transactions in memory."""
 
 KEY_STORED_BYTES_MAX: Final = 900_000
-"""A key with all its versions and tags, as stored: it is restored in one transaction."""
+"""Stored bytes of a key with all its versions and tags, which must fit one restore transaction."""
 
 LOG_RING_ENTRIES: Final = 65_536
 """Log entries kept in the store (sequence modulo this number)."""
 
 LOG_ENTRY_BYTES: Final = 16 * 1024
-"""A log entry of the mutations that one partition runs at once (about 72 changes, 24 audit records)."""
+"""Bytes of the log entry of one group commit (about 72 changes and 24 audit records)."""
 
 KEYS_BYTES_MAX: Final = 512 * 1024 * 1024
-"""All keys of a pool with their versions, as they are stored; every partition holds them in memory, too."""
+"""Stored bytes of all keys of a pool with their versions. Every partition also holds them in memory."""
 
 STAGED_BYTES_MAX: Final = KEYS_BYTES_MAX + KEYS_BYTES_MAX // 8
 """Bytes that a full restore stages next to the existing keys: KEYS_BYTES_MAX plus room for roles."""
@@ -344,10 +344,10 @@ STORE_COMPACT_SHARE: Final = 1 / 32
 """The store is compacted after this fraction of the quota has been written."""
 
 LEASE_SECONDS: Final = 3.0
-"""T: how long a committed renewal lets a partition serve, on its own clock."""
+"""The lease duration T: how long a committed renewal lets a partition serve, on its own clock."""
 
 RENEWAL_SECONDS: Final = 0.5
-"""Renewals are sent this often, and at once after a mutation."""
+"""Interval between lease renewals. One is also sent immediately after each mutation."""
 
 CLOCK_RATE_ERROR: Final = 0.01
 """Bound on the difference of clock rates between machines."""
@@ -356,7 +356,7 @@ WAIT_MARGIN_SECONDS: Final = 0.010
 """Safety margin added to T x (1 + rate error) when waiting for a lease to expire."""
 
 CLOCK_SKEW_SECONDS_MAX: Final = 1.0
-"""A partition whose clock is further from the median is not fresh."""
+"""Maximum difference of a partition's clock from the median; beyond it, it gets no lease."""
 
 CRYPTO_SECONDS_MAX: Final = 10.0
 """How long a cryptographic call may take, regardless of the caller's deadline."""
@@ -372,13 +372,13 @@ CEREMONY_SECONDS: Final = 3600
 """How long a ceremony waits for its officers."""
 
 BACKUP_MANIFEST_BYTES_MAX: Final = 256 * 1024
-"""Manifest of a full backup; it travels with each restore."""
+"""Bytes of a full backup's manifest, which is sent with each restore."""
 
 BACKUP_PART_BYTES_MAX: Final = 2 * 1024 * 1024
-"""One part of a full backup."""
+"""Bytes of one part of a full backup."""
 
 KEY_BACKUP_BYTES_MAX: Final = 2 * 1024 * 1024
-"""Backup of a single key with all its versions."""
+"""Bytes of the backup of a single key with all its versions."""
 
 ENCLAVE_MESSAGE_BYTES_MAX: Final = 64
 """Bytes of one request of the enclave interface; the largest legal one has about 20."""
@@ -393,10 +393,10 @@ ENCLAVE_REFUSALS_RECORD_SECONDS: Final = 1.0
 """Interval at which rate-limited commands are audited."""
 
 COMMAND_SECONDS_MAX: Final = 60
-"""How long a command of the controller may be valid at most."""
+"""Maximum validity of a fabric controller command."""
 
 EVIDENCE_TOKEN_BYTES_MAX: Final = 4096
-"""One token of evidence: claims, a signature and a P-256 certificate have about 1.2 KiB."""
+"""Bytes of one attestation evidence token: claims, a signature and a P-256 certificate have about 1.2 KiB."""
 
 EVIDENCE_NONCE_BYTES_MIN: Final = 16
 """Minimum length of an evidence nonce (RFC 9711 allows 8)."""
@@ -411,25 +411,25 @@ RELEASE_NONCE_LENGTH_MAX: Final = 256
 """Characters of the nonce of a key release."""
 
 RELEASE_POLICY_BYTES_MAX: Final = 16 * 1024
-"""A release policy or admission policy."""
+"""Bytes of a release policy or admission policy."""
 
 RELEASE_POLICY_DEPTH_MAX: Final = 8
-"""Nested allOf and anyOf below an authority."""
+"""Nesting depth of allOf and anyOf below an authority in a release policy."""
 
 RELEASE_POLICY_CONDITIONS_MAX: Final = 256
-"""Conditions and authorities of a policy together."""
+"""Total number of conditions and authorities in a release policy."""
 
 RELEASE_POLICY_NAME_LENGTH_MAX: Final = 256
 """Characters of a claim's name and of an authority."""
 
 AUDIT_LINE_BYTES_MAX: Final = 16 * 1024
-"""One line of an audit log's files; a record has about 400 bytes."""
+"""Bytes of one line in an audit log file; a record has about 400 bytes."""
 
 AUDIT_FILE_BYTES: Final = 16 * 1024 * 1024
 """Size at which an audit record file is rotated."""
 
 AUDIT_PEERS_BYTES_MAX: Final = 16 * 1024 * 1024
-"""A partition's record of its peers' logs: AUDIT_LOGS_MAX checkpoints each, with two signers."""
+"""Bytes of a partition's file of peer checkpoints: AUDIT_LOGS_MAX for each peer, with two signers."""
 
 AUDIT_RETENTION_MEBIBYTES: Final = 1024
 """Audit records that a partition keeps, unless its settings say otherwise."""
@@ -438,7 +438,7 @@ AUDIT_RETENTION_MEBIBYTES_MIN: Final = 64
 """The minimum retention; any less would keep two files or fewer."""
 
 AUDIT_RETENTION_MEBIBYTES_MAX: Final = 1024 * 1024
-"""A tebibyte."""
+"""The maximum configurable audit retention: 1 TiB."""
 
 AUDIT_PAGE_RECORDS_MAX: Final = 1000
 """Records of one page of QueryRecords."""
@@ -450,13 +450,13 @@ AUDIT_SCAN_RECORDS_MAX: Final = 50_000
 """Records that one QueryRecords call scans. The next page continues from there."""
 
 AUDIT_PROOF_BYTES_MAX: Final = 256 * 1024
-"""A proof's file: a record, a checkpoint, three certificates and at most 64 hashes."""
+"""Bytes of an audit proof file: a record, a checkpoint, three certificates and at most 64 hashes."""
 
 AUDIT_NOTE_SECONDS: Final = 30.0
 """Interval at which each partition's checkpoint is recorded in the store's chain, if it changed."""
 
 AUDIT_LOGS_MAX: Final = 16
-"""Logs per partition that a peer remembers. A partition starts only one log in its lifetime."""
+"""Audit logs per partition that a peer tracks. A new log starts only when a partition is replaced."""
 
 REST_CONNECTIONS_MAX: Final = 512
 """Open REST connections per partition. Past it, the one that has been idle longest is closed."""
@@ -474,22 +474,22 @@ REST_STOP_SECONDS: Final = 2
 """Grace period for requests in progress when the partition stops."""
 
 REST_HEADER_BYTES_MAX: Final = 32 * 1024
-"""Request line and headers together; a token may have TOKEN_BYTES_MAX."""
+"""Bytes of a REST request line and headers together; a token may have TOKEN_BYTES_MAX."""
 
 REST_BODY_BYTES_MAX: Final = 2 * 1024 * 1024
-"""The largest backup of one secret or certificate has about 1.5 MB: it is written as base64 twice."""
+"""Bytes of a REST request body. A secret or certificate backup, base64-encoded twice, is up to 1.5 MB."""
 
 REST_BODY_DEPTH_MAX: Final = 16
 """Nesting levels of a JSON request body that is checked for restrictions."""
 
 REST_BODY_VALUES_MAX: Final = 1_000
-"""Fields and list items of such a body."""
+"""Fields and list items of a JSON request body that is checked for restrictions."""
 
 REST_VAULT_BODY_VALUES_MAX: Final = 100_000
-"""The same for a vault resource, which may have ACCESS_POLICIES_MAX policies with every permission."""
+"""Fields and list items of a vault resource: ACCESS_POLICIES_MAX policies with every permission."""
 
 REST_BODIES_BYTES_MAX: Final = 32 * 1024 * 1024
-"""All bodies that are being read at a partition, together."""
+"""Total bytes of the request bodies that a partition receives concurrently."""
 
 STORAGE_TEXT_LENGTH_MAX: Final = 2048
 """Characters of a backup storage URL, SAS signature or folder. Each becomes part of a URL."""
@@ -513,7 +513,7 @@ EXTERNAL_KEY_CERTIFICATES_MAX: Final = 8
 """CA certificates for verifying the external key manager."""
 
 EXTERNAL_KEY_CERTIFICATE_BYTES_MAX: Final = 8 * 1024
-"""Bytes of one such CA certificate, DER."""
+"""Bytes of one DER CA certificate for the external key manager."""
 
 FIRST_USER_ID: Final = 59_990
 """A pool's first Unix user id, at the top of the range for accounts (Debian policy, 9.2.2)."""
@@ -525,7 +525,7 @@ FIRST_USER_ID_MAX: Final = 2**31 - 16
 # -- the local cloud -------------------------------------------------------------------------
 
 GATEWAY_REQUEST_BYTES_MAX: Final = 8 * 1024
-"""A CONNECT request with its headers."""
+"""Bytes of a CONNECT request to the gateway, including its headers."""
 
 GATEWAY_REQUEST_SECONDS: Final = 10.0
 """Time to send a CONNECT request."""
@@ -537,16 +537,16 @@ GATEWAY_PENDING_MAX: Final = 512
 """Connections whose CONNECT request is incomplete. Past it, the oldest is closed."""
 
 GATEWAY_TUNNELS_MAX: Final = 4096
-"""Open tunnels. Past it, a CONNECT request gets a 503."""
+"""Open tunnels through the gateway. Beyond this, a CONNECT request gets a 503."""
 
 GATEWAY_WATCHERS_MAX: Final = 256
-"""``mhsm run`` commands that are told of rejected connections at the same time."""
+"""Concurrent ``mhsm run`` commands that watch the gateway for rejected connections."""
 
 GATEWAY_REPORTED_HOSTS_MAX: Final = 1000
 """Different rejected hosts that a gateway logs, or that ``mhsm run`` prints."""
 
 GATEWAY_ALLOWED_HOSTS_MAX: Final = 100
-"""Patterns of ``--allow-host``."""
+"""Maximum number of ``--allow-host`` patterns."""
 
 FEDERATED_TOKEN_SECONDS: Final = 365 * 86_400
 """Lifetime of the token in AZURE_FEDERATED_TOKEN_FILE. Nothing renews it while a program runs."""
@@ -567,7 +567,7 @@ MANAGED_HSMS_DEFAULT: Final = 3
 """Managed HSMs that Resource Manager runs beside the first pool, unless the user chooses another quota."""
 
 MANAGED_HSMS_MAX: Final = 20
-"""The largest such quota."""
+"""The highest quota of additional Managed HSMs that a user may choose."""
 
 MANAGED_HSM_RECORDS_MAX: Final = 100
 """Running, soft-deleted and purged Managed HSMs together. The oldest purged one is forgotten first."""

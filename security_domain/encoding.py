@@ -13,7 +13,7 @@ from security_domain.errors import InvalidFile, OtherVersion
 from security_domain.versions import other_version
 
 _VALUES_MAX = 100_000
-"""Parsing holds the GIL. The largest valid document, a backup's manifest, has about 4,000 values."""
+"""Maximum JSON values, since parsing holds the GIL. The largest valid document has about 4,000."""
 
 
 def canonical(value: Mapping[str, Any]) -> bytes:

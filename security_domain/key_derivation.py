@@ -56,7 +56,7 @@ class Derivation:
     """A key derivation whose parameters are valid, and which has not run yet."""
 
     cost: int
-    """In hash iterations."""
+    """The cost of the derivation, in hash iterations."""
     run: Callable[[bytes], bytes]
     """Derives the key from an encoded password."""
 

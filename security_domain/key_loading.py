@@ -102,7 +102,7 @@ def certificate_key(certificate: x509.Certificate) -> CertificatePublicKeyTypes:
 
 
 def _check_algorithm(fields: Iterator[bytes]) -> None:
-    """Check the next field, if it is an AlgorithmIdentifier."""
+    """Reject a DSA or Diffie-Hellman key if the next DER field is its AlgorithmIdentifier."""
     field = next(fields, b"")
     if field.startswith(_SEQUENCE) and (name := _REJECTED_DER.get(next(der.children(field), b""))):
         raise _rejected(name)

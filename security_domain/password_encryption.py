@@ -70,7 +70,7 @@ class Password:
 
 
 NO_PASSWORD: Final = Password(b"", b"")
-"""Some programs distinguish a missing password from an empty one."""
+"""A missing password, which some programs encode differently from an empty one."""
 
 
 class Scheme:
@@ -110,7 +110,7 @@ class Scheme:
         self._cipher: str = algorithm.encryption_cipher
 
     def decrypt(self, password: Password, data: bytes) -> bytes:
-        """Decrypt.
+        """Decrypt data with a password.
 
         Raises:
             ValueError: The password is wrong, or the data is damaged.
@@ -118,7 +118,7 @@ class Scheme:
         return _decrypt(self._cipher, *self._key_and_iv(password), data)
 
     def encrypt(self, password: Password, data: bytes) -> bytes:
-        """Encrypt; only with AES or 3DES."""
+        """Encrypt data. Only AES and 3DES schemes support this."""
         key, iv = self._key_and_iv(password)
         padder = PKCS7(8 * len(iv)).padder()
         encryptor = _cbc(self._cipher, key, iv).encryptor()

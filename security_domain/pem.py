@@ -12,7 +12,7 @@ PRIVATE = "PRIVATE KEY"
 OPENSSH_PUBLIC = (b"ssh-", b"ecdsa-sha2-")
 CERTIFICATES = frozenset({"CERTIFICATE", "X509 CERTIFICATE", "X.509 CERTIFICATE", "TRUSTED CERTIFICATE"})
 _DASHES = "-\u2013\u2014"
-"""Word processors replace runs of hyphens with en and em dashes."""
+"""Matches PEM's hyphens, and the en and em dashes that word processors replace them with."""
 _MARKER = re.compile(rf"[{_DASHES}]{{2}}(BEGIN|END) ([A-Z0-9][A-Z0-9 #.]{{0,63}})", re.IGNORECASE | re.ASCII)
 _CERTIFICATE_BEGIN = "-----BEGIN CERTIFICATE"
 _ESCAPE = re.compile(r"\\{1,4}(?:([rnt])|(/)|u00([0-9A-Fa-f]{2}))")

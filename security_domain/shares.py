@@ -25,7 +25,7 @@ WRAPPING_KEY_BYTES = 32
 WORDS = 33
 _CHARACTERS_MAX = WORDS * 9
 _EXPONENT = 0
-"""The key is random and there is no passphrase, so key stretching adds no security."""
+"""SLIP-39's key stretching is minimal, because the key is random and there is no passphrase."""
 
 
 def split(key: Secret, required: int, total: int) -> list[str]:

@@ -45,7 +45,7 @@ ACTIVATION, RECOVERY, VERIFICATION = "activation", "recovery", "verification"
 SHARE_ROTATION, NEW_GENERATION = "share_rotation", "new_generation"
 PURPOSES = frozenset({ACTIVATION, RECOVERY, VERIFICATION, SHARE_ROTATION, NEW_GENERATION})
 WITH_OFFICERS = frozenset({SHARE_ROTATION})
-"""Purposes whose detail is the digest of the new officers."""
+"""The ceremony purposes for which a submission also signs the digest of the new officers."""
 _SHARE_FIELDS: dict[str, type] = {
     "pool_id": str,
     "generation": int,

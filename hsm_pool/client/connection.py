@@ -30,7 +30,7 @@ class NoClient(Exception):
 
 
 class NotAClientDirectory(NoClient):
-    """The directory belongs to one of three machines; client certificates are in the operator's."""
+    """The directory is one machine's part of a pool. Clients must use the operator's directory."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -48,7 +48,7 @@ class ClientIdentity:
 
 @dataclass(frozen=True, slots=True)
 class PartitionConnection:
-    """One partition: endpoints are host:port; process ids are None while a process is down.
+    """How to reach one partition. Endpoints are host:port; a process id is None while it is down.
 
     Process ids and directories are unknown for a partition on another machine.
     """
@@ -122,17 +122,17 @@ class Connection:
     store: dict[str, str]
     fabric_controller: dict[str, Any]
     supervisor_process_id: int | None
-    """None if the pool runs on other machines."""
+    """The supervisor's process id; None if the pool runs on other machines."""
     token_issuer: dict[str, Any] | None = None
     """The development profile's issuer: issuer, audience and process id."""
     users: dict[str, Any] = field(default_factory=dict)
     """Whether the supervisor runs the processes as separate users, and the reason if it does not."""
     rest: RestConnection | None = None
-    """None for a pool without the development profile."""
+    """The settings for Azure SDK clients; None for a pool without the development token issuer."""
     grpc: dict[str, Any] | None = None
     """Settings for standard gRPC clients; None in a file that an older version wrote."""
     gateway: GatewayConnection | None = None
-    """None for a pool on three machines, or without the development profile."""
+    """The gateway; None for a pool on three machines or without the development token issuer."""
 
     @property
     def is_machine_directory(self) -> bool:

@@ -40,7 +40,7 @@ _log = structlog.get_logger()
 
 
 class CloudApi:
-    """Thread-safe.
+    """Serves sign-in, Resource Manager and Graph requests. Thread-safe.
 
     Args:
         directory: The token issuer's directory.

@@ -42,7 +42,7 @@ class Environment:
     unset: tuple[str, ...]
 
     def applied_to(self, inherited: Mapping[str, str]) -> dict[str, str]:
-        """Return the whole environment."""
+        """Return the inherited environment with these changes applied."""
         return {name: value for name, value in inherited.items() if name not in self.unset} | self.variables
 
 

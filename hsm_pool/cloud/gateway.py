@@ -82,7 +82,7 @@ class Gateway:
         self._reading.pop(request, None)
 
     def forget(self, client: asyncio.Transport) -> None:
-        """Release what a closed connection held."""
+        """Release the resources of a closed connection."""
         self._watchers.discard(client)
         if connecting := self._tunnels.pop(client, None):
             connecting.cancel()
@@ -153,7 +153,7 @@ async def _connection(
 
 
 class _Request(asyncio.Protocol):
-    """Reads the one request of a connection."""
+    """Reads the CONNECT request at the start of a connection."""
 
     def __init__(self, gateway: Gateway) -> None:
         self._gateway = gateway

@@ -19,9 +19,9 @@ class Request:
 
     method: str
     target: str = field(repr=False)
-    """Path and query."""
+    """The request path with its query string."""
     headers: Mapping[str, str] = field(default_factory=dict, repr=False)
-    """By lower-case name."""
+    """The request headers, keyed by lowercase name."""
     body: bytes = field(default=b"", repr=False)
 
     @cached_property

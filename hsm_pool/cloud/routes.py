@@ -16,9 +16,9 @@ from hsm_pool.common.atomic_write import write_atomically
 
 DIRECTORY: Final = "gateway"
 FILE: Final = f"{DIRECTORY}/routes.json"
-"""In the data directory. It holds no secret."""
+"""The routing table's path in the data directory. It holds no secret."""
 REJECTIONS_PATH: Final = "/rejections"
-"""At the gateway: a stream with one line for each rejected connection."""
+"""The gateway's URL path that streams one line for each rejected connection."""
 _HTTPS_PORT: Final = 443
 _AZ_UPDATE_HOST: Final = "azcliprod.blob.core.windows.net"
 _LOOPBACK: Final = "127.0.0.1"
@@ -27,7 +27,7 @@ Status = Literal["starting", "inactive", "active", "failed", "stopping", "stoppe
 
 
 class Rejected(Exception):
-    """The gateway does not connect to a host. The message tells the user why."""
+    """The gateway refuses to connect to a host. The message tells the user why."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +36,7 @@ class HsmRoute:
 
     status: Status
     port: int = 0
-    """Of its pool's REST URL; 0 while it is not known."""
+    """The port of its pool's REST URL; 0 while it is not known."""
     instance_id: str = ""
     """Distinguishes it from a purged Managed HSM of the same name."""
     public: bool = True
@@ -66,13 +66,13 @@ class Routes:
     managed_hsms_max: int
     allowed_hosts: tuple[str, ...] = ()
     hsms: Mapping[str, HsmRoute] = field(default_factory=dict)
-    """By lower-case name; includes the first pool."""
+    """The Managed HSMs by lowercase name, including the first pool."""
 
     def target(self, host: str, port: int, also_allowed: tuple[str, ...] = ()) -> tuple[str, int]:
         """Return the address to connect to for a CONNECT request.
 
         Raises:
-            Rejected: There is none.
+            Rejected: The host is neither served nor allowed.
         """
         host = azure_hosts.normalized(host)
         if azure_hosts.is_simulated(host):

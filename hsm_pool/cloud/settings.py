@@ -14,7 +14,7 @@ from hsm_pool.common.atomic_write import write_atomically
 
 FILE: Final = "cloud.json"
 API_CERTIFICATE: Final = "cloud.pem"
-"""In the token issuer's directory: the certificate for sign-in, Resource Manager and Graph, with its key."""
+"""The token issuer's file with the certificate and key for sign-in, Resource Manager and Graph."""
 DEFAULT_NAME: Final = "mhsm"
 HSM_NAME_RULE: Final = "3 to 24 letters, digits and single hyphens, starting with a letter, not ending with -"
 GUID: Final = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
@@ -28,9 +28,9 @@ class CloudSettings:
     """The user's choices. A pool stored by an older version has the defaults."""
 
     name: str = ""
-    """Of the Managed HSM. A pool without a name answers to every name that no other Managed HSM has."""
+    """The Managed HSM's name. A pool without one serves every name that no other Managed HSM has."""
     proxy_port: int = 0
-    """0 until the first start chooses one."""
+    """The gateway's port; 0 until the first start chooses one."""
     allowed_hosts: tuple[str, ...] = ()
     """Patterns of other hosts that the gateway connects to."""
     managed_hsms_max: int = limits.MANAGED_HSMS_DEFAULT

@@ -56,7 +56,7 @@ class Algorithm:
     size_bits: int = 0
     """The required key size, or 0 for any. For AKP, the public key size, which implies the parameter set."""
     preview: bool = False
-    """Whether it may still change, because Azure's own is a preview, or Azure has none."""
+    """Whether the algorithm is a preview, because it is a preview in Azure or does not exist there."""
     digest_bytes: int = field(init=False)
     """The length of the digests that it signs, or 0 if it has no hash."""
 

@@ -12,9 +12,9 @@ HSM_DOMAIN: Final = "managedhsm.azure.net"
 VAULT_DOMAIN: Final = "vault.azure.net"
 
 API_HOSTS: Final = (LOGIN, RESOURCE_MANAGER, GRAPH)
-"""Served outside the HSM boundary, by the token issuer's process."""
+"""The hosts that the token issuer's process serves, outside the HSM boundary."""
 DATA_PLANE_DOMAINS: Final = (HSM_DOMAIN, VAULT_DOMAIN)
-"""Names below these are served by partitions."""
+"""The domains whose subdomains the partitions serve."""
 DOMAINS: Final = (*API_HOSTS, *DATA_PLANE_DOMAINS)
 
 

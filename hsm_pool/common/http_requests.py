@@ -211,4 +211,4 @@ class RequestHandler(BaseHTTPRequestHandler):
         return bytes(body.data)
 
     def log_message(self, format: str, *args: Any) -> None:  # noqa: A002 - the base class names it
-        """Log nothing: a request line is the caller's text."""
+        """Log nothing, because the request line is untrusted input."""

@@ -7,7 +7,7 @@ from enum import IntEnum
 
 
 class KeyType(IntEnum):
-    """Kind of key; numbers as in mhsm.keys.v1.KeyType."""
+    """A key type. The values match mhsm.keys.v1.KeyType."""
 
     RSA = 1
     EC = 2
@@ -73,7 +73,7 @@ _CONTRACT_NAME = re.compile(rf"\b(?:{'|'.join(_AZURE_NAMES)})\b")
 
 
 def with_azure_names(text: str) -> str:
-    """Replace the contract's enum names by Azure's. Names of keys have no underscore, so they never match."""
+    """Replace .proto enum names in a text with Azure's. Key names have no underscore, so never match."""
     return _CONTRACT_NAME.sub(lambda found: _AZURE_NAMES[found[0]], text)
 
 
@@ -85,7 +85,7 @@ class EnumMessage(str):
 
 
 def enum_message(contract: str) -> EnumMessage:
-    """Return the error message for a text that is written with the contract's enum names."""
+    """Build an EnumMessage from a text that uses the .proto enum names."""
     message = EnumMessage(with_azure_names(contract))
     message.contract = contract
     return message

@@ -33,12 +33,12 @@ _PORT_MAX = 65_535
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """A TLS identity: files in PEM, absolute paths."""
+    """The absolute paths of a TLS identity's PEM files."""
 
     certificate_file: str
     key_file: str
     ca_file: str
-    """Roots that the other side's certificate must lead to."""
+    """The CA certificates that the peer's certificate must chain to."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +52,7 @@ class Peer:
 
 @dataclass(frozen=True, slots=True)
 class StoreSettings:
-    """How the store is reached. The first endpoint is the member beside the partition."""
+    """The etcd connection settings. The first endpoint is the member on the partition's own node."""
 
     endpoints: tuple[str, ...]
     identity: Identity
@@ -68,7 +68,7 @@ class StoreSettings:
 
 @dataclass(frozen=True, slots=True)
 class PlatformSettings:
-    """The simulated hardware root of one node: files in PEM, the sealing key raw."""
+    """The files of a node's simulated hardware root of trust: PEM, except for the raw sealing key."""
 
     certificate_file: str
     key_file: str
@@ -78,7 +78,7 @@ class PlatformSettings:
 
 @dataclass(frozen=True, slots=True)
 class OwnerSettings:
-    """The key of one partition that the pool's owner certified, and the owner's root; files in PEM."""
+    """The PEM files of a partition's owner-certified key, and of the owner's root certificate."""
 
     certificate_file: str
     key_file: str
@@ -123,11 +123,11 @@ class AttestationAuthority:
 
 @dataclass(frozen=True, slots=True)
 class RestSettings:
-    """Where Azure's clients are served (host:port), and where the challenge sends them for a token."""
+    """The REST endpoint (host:port), and the authority that its authentication challenge names."""
 
     endpoint: str
     authority: str
-    """URL; Entra ID has the tenant as first segment of its path."""
+    """The authority's URL. As in Entra ID, the first path segment is the tenant."""
 
     def __post_init__(self) -> None:
         if not all(isinstance(value, str) for value in dataclasses.astuple(self)):
@@ -159,7 +159,7 @@ class TraceSettings:
 
 @dataclass(frozen=True, slots=True)
 class InitialAssignment:
-    """A role assignment that a pool begins with: the GUID of a built-in role, at the whole pool."""
+    """An initial assignment of a built-in role, by GUID, at the scope of the whole pool."""
 
     principal_id: str
     role_definition_id: str
@@ -174,7 +174,7 @@ class FirmwareSettings:
     root_file: str
     """The TUF root metadata that the node was created with."""
     directory: str
-    """Verified metadata, images, and which of them is active."""
+    """The directory for verified metadata, firmware images and the record of the active image."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -212,9 +212,9 @@ class PartitionSettings:
     rest: RestSettings | None
     """The REST API for Azure clients; None if there is no token issuer."""
     attestation_authorities: tuple[AttestationAuthority, ...]
-    """Release policies that name another authority are never met."""
+    """The attestation authorities that are trusted for key release."""
     firmware: FirmwareSettings | None
-    """Absent in a pool without a repository: it runs what is installed."""
+    """The firmware settings; None if the pool has no repository and runs the installed code."""
     audit_directory: str
     audit_failure: Literal["stop", "continue"]
     """What happens to operations while the audit log cannot be written."""
@@ -222,7 +222,7 @@ class PartitionSettings:
     metrics_endpoint: str
     """Where metrics are scraped, host:port on loopback."""
     traces: TraceSettings | None
-    """Absent: no traces."""
+    """The trace export settings; None disables tracing."""
     external_key_manager: str | None = None
     """The only external key manager allowed, HOST or HOST:PORT. Older settings files lack this field."""
 
@@ -348,7 +348,7 @@ def _check_loopback(name: str, endpoint: str) -> None:
 
 
 def is_local_key_set(keys: str) -> bool:
-    """Return whether a partition may read a JWKS from there: a file, or an https URL on loopback."""
+    """Return whether a JWKS source is local: a file, or an https URL on loopback."""
     if "://" not in keys:
         return True
     url = urllib.parse.urlsplit(keys)

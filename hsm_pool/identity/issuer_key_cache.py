@@ -88,7 +88,7 @@ def stored_source(data_directory: Path) -> KeySource | None:
 
 
 class KeyCache:
-    """The files of one data directory's copy. None is secret; the fetcher's user owns the directory."""
+    """The files that cache an issuer's keys. They are not secret, and the key fetcher owns them."""
 
     def __init__(self, data_directory: Path) -> None:
         self._data_directory = data_directory
@@ -153,7 +153,7 @@ class KeyCache:
 
 
 def status(data_directory: Path) -> dict[str, Any] | None:
-    """Return the state of a pool's copy, or None if this machine has none."""
+    """Return the status of the cached issuer keys, or None if this machine has no cache."""
     cache = KeyCache(data_directory)
     try:
         source = stored_source(data_directory) if cache.directory.is_dir() else None

@@ -482,7 +482,7 @@ def _lock(directory: Path) -> None:
 
 
 def main() -> int:
-    """Run the supervisor; a second one of the same pool refuses to start."""
+    """Run the supervisor, or exit if the pool already has one."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--data-dir", type=Path, required=True)
     directory = parser.parse_args().data_dir.absolute()

@@ -13,7 +13,7 @@ from hsm_pool.pkcs11.encoding import Template
 from hsm_pool.pkcs11.refusals import Refused
 
 _SUBJECT_TAGS: Final = ("subject", "subject-2", "subject-3")
-"""A subject is stored in Base64 and split over these, which hold 576 bytes together."""
+"""The tags that store a key's CKA_SUBJECT in base64. Together they hold 576 bytes."""
 
 
 @dataclass(frozen=True, slots=True)

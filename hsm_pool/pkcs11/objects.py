@@ -34,9 +34,9 @@ SESSION_TAG: Final = "pkcs11-session"
 FIXED_TAG: Final = "pkcs11-fixed"
 """The tag that marks a key as not modifiable, so that its label and ID cannot change."""
 PUBLIC_TAG: Final = "pkcs11-public"
-"""Tag with the state of a pair's public half. Without it, that half outlives the private one."""
+"""The tag with the state of a key pair's public key. If absent, it outlives the private key."""
 PUBLIC_IMPLICIT: Final = "implicit"
-"""No application asked for the public half as a token object, so it is destroyed with the private one."""
+"""Tag value: the public key was not requested as a token object, so it is destroyed with the private key."""
 PUBLIC_DESTROYED: Final = "destroyed"
 
 CURVES: Final[dict[bytes, Curve]] = {
@@ -163,7 +163,7 @@ def size_of(attributes: Template) -> int:
 
 
 def with_defaults(attributes: Template) -> Template:
-    """Return the attributes, completed by those that the standard gives every object of their class."""
+    """Return the attributes with PKCS #11's defaults for their object class filled in."""
     return _STORAGE_DEFAULTS | _CLASS_DEFAULTS.get(attributes.get(Attribute.CLASS), {}) | attributes
 
 

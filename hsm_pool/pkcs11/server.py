@@ -43,7 +43,7 @@ SILENCE_SECONDS: Final = 60.0
 THREADS_MAX: Final = 16
 """Maximum number of worker threads per application."""
 APPLICATIONS_MAX: Final = 500
-"""Each application uses a file descriptor, and the usual limit per process is 1,024."""
+"""Maximum connected applications. Each uses a file descriptor, and the usual limit is 1,024."""
 _READ_BYTES: Final = 1024 * 1024
 _PAUSE_SECONDS: Final = 0.1
 _FRAME: Final = struct.Struct(">III")

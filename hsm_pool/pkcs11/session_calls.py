@@ -18,7 +18,7 @@ from hsm_pool.pkcs11.refusals import Refused
 
 _LOGGED_IN: Final = 1
 _WRITES: Final = 2
-"""Added to CKS_RO_PUBLIC_SESSION (0), these two give the session state."""
+"""The offsets that are added to CKS_RO_PUBLIC_SESSION (0) to compute a session's state."""
 _LOGIN_ERRORS: Final = {
     0: ReturnValue.PIN_INCORRECT,  # CKU_SO: security officers use ceremonies and have no PIN
     2: ReturnValue.OPERATION_NOT_INITIALIZED,  # CKU_CONTEXT_SPECIFIC: no operation needs its own PIN

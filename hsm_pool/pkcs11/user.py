@@ -320,7 +320,7 @@ class User:
         self.pool.update_key(key.name, tags={**key.tags, PUBLIC_TAG: PUBLIC_DESTROYED})
 
     def _hide_replaced_by(self, stored: TokenObject) -> None:
-        """Keep a derived public half from appearing in place of the stored key that replaced it."""
+        """Hide the derived public key, so that deleting its stored replacement does not reveal it."""
         material, replacements = stored.octets(Attribute.PUBLIC_KEY_INFO), Replacements([stored])
         with contextlib.suppress(PermissionDenied, ManagedByCertificate):
             for key in [

@@ -182,7 +182,7 @@ def delete_assignment(name: str, scope: str, request_id: str, **common: Any) -> 
 
 
 def _definitions(pool: Pool) -> list[roles_pb2.RoleDefinition]:
-    """Return all roles. As in Azure, the HSM does not list those of vaults."""
+    """Return the Managed HSM's roles plus the vault roles, which the API omits, as in Azure."""
     vault_roles = (
         roles_pb2.RoleDefinition(
             role_definition_id=role.role_definition_id,
@@ -213,7 +213,7 @@ def _find(pool: Pool, role: str, scope: str = "/") -> roles_pb2.RoleDefinition:
 
 
 def _names(pool: Pool) -> dict[str, str]:
-    """Return the names of roles by GUID: of all, or of the built-in ones if the caller may not list them."""
+    """Map role GUIDs to names. If the caller may not list roles, only built-in ones are included."""
     try:
         return {found.role_definition_id: found.role_name for found in _definitions(pool)}
     except PermissionDenied:
@@ -235,7 +235,7 @@ def _report_definition(
 
 
 def _name(found: roles_pb2.RoleAssignment, names: dict[str, str]) -> str | None:
-    """Return the name of an assignment's role; None when it was deleted, or is not known."""
+    """Return the name of an assignment's role, or None if the role is deleted or unknown."""
     return names.get(found.role_definition_id)
 
 

@@ -33,7 +33,7 @@ def phase(state: backup_pb2.Restore) -> str:
 
 
 def described(state: backup_pb2.Restore) -> dict[str, Any]:
-    """Return a restore as --json prints it."""
+    """Convert a restore's status to the object that --json prints."""
     return {
         "restore_id": state.restore_id,
         "phase": phase(state),
@@ -44,7 +44,7 @@ def described(state: backup_pb2.Restore) -> dict[str, Any]:
 
 
 def status_line(state: backup_pb2.Restore) -> str:
-    """Return the line of ``mhsm status``."""
+    """Return the line that ``mhsm status`` prints while a restore is in progress."""
     how_far = f"{len(state.staged_parts)} of {state.parts} parts staged"
     if state.phase != backup_pb2.RESTORE_PHASE_STAGING:
         how_far = f"{phase(state)}, {state.records_left} records left"

@@ -59,7 +59,7 @@ def read_for_import(files: Sequence[Path], password_file: Path | None) -> tuple[
 
 
 def _as_pfx(data: bytes, ask: Callable[[], bytes]) -> tuple[bytes, str]:
-    """Return a PFX that is quick to open, and its password. Ask only if the empty password does not work."""
+    """Return the PFX with a cheap key derivation, and its password. Prompt only if one is needed."""
     password = ""
     try:
         contents = pfx.opened(data, password)
@@ -112,7 +112,7 @@ def _password_reader(file: Path, password_file: Path | None) -> Callable[[], byt
 
 
 def key_in_secret(value: bytes) -> bytes:
-    """Return the private key (PKCS #8, DER) in the secret of a certificate, b"" where it has none."""
+    """Return the private key (PKCS #8 DER) in a certificate's secret, or b"" if it has none."""
     if blocks := pem.blocks(value):
         return next(
             (block.decode("the private key") for block in blocks if block.label.endswith(pem.PRIVATE)), b""

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def resource(vault: str, name: str, version: str = "") -> str:
-    """Return the name of a certificate, or of a version of it."""
+    """Return the resource name of a certificate or certificate version."""
     return f"vaults/{vault}/certificates/{name}" + (f"/versions/{version}" if version else "")
 
 
@@ -35,7 +35,7 @@ def as_dict(found: certificates_pb2.Certificate) -> dict[str, Any]:
 def show_certificate(
     found: certificates_pb2.Certificate, common: dict[str, Any], text: str, following: str, **more: Any
 ) -> None:
-    """Report a version of a certificate."""
+    """Print a certificate version."""
     lines = [text or found.name]
     if found.certificate_der:
         lines.append(f"  {found.subject or 'without a subject'}{_names(found.certificate_der)}")
@@ -62,7 +62,7 @@ def _names(certificate_der: bytes) -> str:
 def show_certificates(
     found: list[certificates_pb2.Certificate], common: dict[str, Any], *, versions: bool = False
 ) -> None:
-    """Report a list of certificates, or of the versions of one."""
+    """Print a list of certificates or certificate versions."""
     if common["as_json"]:
         click.echo(json.dumps({"certificates": [as_dict(entry) for entry in found]}))
         return

@@ -115,9 +115,9 @@ def policy_of(options: Mapping[str, Any], *, new: bool) -> dict[str, Any] | None
 
 
 def with_key_type(key_props: Mapping[str, Any], key_type: Mapping[str, Any]) -> dict[str, Any]:
-    """Return key properties with those of --key-type applied.
+    """Return a policy's key properties with --key-type applied.
 
-    An HSM key stays one. A type without a size keeps the size or curve of a key of that type.
+    An HSM key remains an HSM key. If no size is given, a key of the same type keeps its size or curve.
     """
     family, _, suffix = str(key_props.get("kty")).upper().partition("-")
     keeps_size = family == key_type["kty"] and not {"key_size", "crv"} & set(key_type)
@@ -128,7 +128,7 @@ def with_key_type(key_props: Mapping[str, Any], key_type: Mapping[str, Any]) -> 
 
 
 def read_policy(file: Path) -> dict[str, Any]:
-    """Return the policy of a file in the REST API's spelling."""
+    """Read a policy file and convert its field names to those of the REST API."""
     with errors_for_file(file):
         found = _normalize_names(read_value(file, _FILE_BYTES_MAX), POLICY)
     if not isinstance(found, dict) or _POLICY_FIELDS.isdisjoint(found):
@@ -146,7 +146,7 @@ def read_policy(file: Path) -> dict[str, Any]:
 
 
 def _object(document: Mapping[str, Any], name: str) -> Mapping[str, Any]:
-    """Return an object of a policy file that options are merged into."""
+    """Return a nested object of a policy file, so that options can be merged into it."""
     value = document.get(name)
     if value is not None and not isinstance(value, dict):
         fail(f"{name} in the policy file must be an object")

@@ -20,7 +20,7 @@ from hsm_pool.client import command_failures
 FAILED, USAGE, LOCKED, QUORUM, VERIFICATION, UNKNOWN, INTERRUPTED = 1, 2, 3, 4, 6, 7, 130
 UNREACHABLE = command_failures.UNREACHABLE
 NO_VERDICT = 8
-"""``mhsm chaos`` itself failed. Other commands use 1 for that; there 1 means "invalid"."""
+"""Exit code when ``mhsm chaos`` itself fails. It cannot be 1, which is the verdict "invalid"."""
 
 
 class Failure(click.ClickException):
@@ -47,13 +47,13 @@ class Failure(click.ClickException):
         return failure
 
     def show(self, file: Any = None) -> None:  # noqa: ARG002
-        """Print at most a few lines to standard error."""
+        """Print the message and the next steps to standard error."""
         echo(f"mhsm: {self.message}", err=True)
         print_next_steps(self.following)
 
 
 def fail(message: str, following: str = "", exit_code: int = FAILED, *, reason: str = "") -> NoReturn:
-    """End the command. Callers of the command can branch on ``reason``, which ``--json`` prints."""
+    """Fail the command with a message. ``--json`` prints ``reason``, so that scripts can branch on it."""
     failure = Failure(message, following, exit_code)
     failure.reason = reason
     raise failure

@@ -66,11 +66,11 @@ _ALWAYS: dict[type[Exception], tuple[str, int]] = {
     SignatureInvalid: ("", VERIFICATION),
     Unauthenticated: ("mhsm token --as NAME --output FILE", FAILED),
 }
-"""Next step and exit code of the errors for which they never vary."""
+"""Error types that always have the same hint and exit code."""
 
 
 POLL = "poll the download: GET /securitydomain/download/pending at any partition (mhsm help azure)"
-"""The next step after a download over REST. No mhsm command does it."""
+"""The hint after a security domain download over REST, which no mhsm command can confirm."""
 
 
 def failure_of(error: Exception, request_id: str | None = None, key: str = "NAME") -> Failure:

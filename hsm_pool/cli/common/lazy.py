@@ -37,7 +37,7 @@ class LazyGroup(click.Group):
         return command
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the list of commands without importing those of the table."""
+        """Write the help's command list without importing the deferred commands."""
         names = self.list_commands(ctx)
         width = formatter.width - 6 - max(map(len, names))
         rows = []

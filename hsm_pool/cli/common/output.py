@@ -1,4 +1,4 @@
-"""The result of a command: one JSON object, or a line for people with the next command."""
+"""Prints a command's result as one JSON object, or as text with a suggested next command."""
 
 from __future__ import annotations
 

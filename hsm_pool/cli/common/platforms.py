@@ -44,7 +44,7 @@ class PlatformGroup(LazyGroup):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Do the same for a subcommand, before its group is imported."""
+        """Resolve a command, replacing an unsupported subcommand with a stub before it is imported."""
         name = " ".join(args[:2])
         return (
             super().resolve_command(ctx, args) if _runs_here(name) else (name, _unavailable(name), args[2:])

@@ -90,7 +90,7 @@ def _show(error: click.ClickException) -> None:
 
 
 def main(group: click.Group) -> NoReturn:
-    """Run a group; Ctrl-C ends with 130."""
+    """Run a click command group. Ctrl-C exits with code 130."""
     _open_closed_streams()
     try:
         code = group.main(prog_name="mhsm", standalone_mode=False)

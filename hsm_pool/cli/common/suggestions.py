@@ -51,7 +51,7 @@ def with_pool_options(following: str) -> str:
 
 
 def _escape_newlines_of_arguments(following: str) -> str:
-    """Keep an argument that a hint repeats, such as a file name, from starting another hint."""
+    """Escape newlines in arguments that a hint quotes, such as file names, so they cannot add a hint."""
     context = click.get_current_context(silent=True)
     for value in context.params.values() if context else ():
         for argument in map(str, value if isinstance(value, tuple) else (value,)):

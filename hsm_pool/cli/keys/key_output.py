@@ -38,7 +38,7 @@ def argument(key_name: str, vault: str) -> str:
 
 
 def as_dict(message: Message) -> dict[str, Any]:
-    """Return a message as protobuf writes it in JSON."""
+    """Convert a protobuf message to its canonical JSON mapping."""
     from google.protobuf.json_format import MessageToDict
 
     converted: dict[str, Any] = MessageToDict(message)
@@ -72,7 +72,7 @@ def _now() -> datetime:
 
 
 def show_key(found: keys_pb2.Key, options: dict[str, Any], text: str, following: str) -> None:
-    """Report a key version."""
+    """Print a key version."""
     attributes = found.attributes
     content: dict[str, Any] = {"key": as_dict(found)}
     lines = [text] if text else [found.name]
@@ -94,7 +94,7 @@ def show_key(found: keys_pb2.Key, options: dict[str, Any], text: str, following:
 
 
 def show_deleted_key(deleted: keys_pb2.DeletedKey, common: dict[str, Any], following: str) -> None:
-    """Report a soft-deleted key."""
+    """Print a soft-deleted key."""
     report(
         {"deleted_key": as_dict(deleted)},
         as_json=common["as_json"],
@@ -105,7 +105,7 @@ def show_deleted_key(deleted: keys_pb2.DeletedKey, common: dict[str, Any], follo
 
 
 def show_keys(found: list[keys_pb2.Key], common: dict[str, Any]) -> None:
-    """Report a list of key versions."""
+    """Print a list of key versions."""
     if common["as_json"]:
         click.echo(json.dumps({"keys": [as_dict(entry) for entry in found]}))
         return

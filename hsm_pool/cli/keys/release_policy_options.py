@@ -40,7 +40,7 @@ def release_policy_options(function: F) -> F:
 
 
 def release_policy_of(options: dict[str, Any]) -> keys_pb2.KeyReleasePolicy | None:
-    """Return the release policy of these options; None without one."""
+    """Build the release policy from --release-policy and --immutable, or return None if not given."""
     path: Path | None = options["release_policy"]
     if path is None:
         if options["immutable"]:

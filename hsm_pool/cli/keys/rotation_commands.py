@@ -75,7 +75,7 @@ def update_policy(
 
 
 def expires_before_it_is_rotated(time_after_create: str, expiry_time: str) -> bool:
-    """Return whether a policy of these durations leaves a key without a valid version for a time."""
+    """Return whether each version would expire before the rotation that replaces it."""
     if not (time_after_create and expiry_time):
         return False
     return duration_days(time_after_create, "time_after_create") > duration_days(expiry_time, "expiry_time")

@@ -1,4 +1,4 @@
-"""What ``mhsm run``, ``mhsm env --proxy`` and ``mhsm up`` share about the local cloud."""
+"""Gateway options and helpers shared by ``mhsm run``, ``mhsm env --proxy`` and ``mhsm up``."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def _checked_patterns(_context: click.Context, _: click.Parameter, given: tuple[
 
 
 def running_gateway(data_dir: Path) -> tuple[Connection, GatewayConnection]:
-    """Return a running pool and its gateway, or end the command."""
+    """Return a running pool's connection and gateway, or exit with an error."""
     connection = load_running(data_dir)
     if connection.is_machine_directory:
         raise NotAClientDirectory
@@ -96,7 +96,7 @@ def running_gateway(data_dir: Path) -> tuple[Connection, GatewayConnection]:
 def prepared_environment(
     connection: Connection, gateway: GatewayConnection, principal: str, credential: str, vault: str
 ) -> environment.Environment:
-    """Return the changes to this process's environment, or end the command.
+    """Return the environment variables that send a program to the gateway, or exit with an error.
 
     It waits for a token issuer that is starting; ``mhsm up`` waits for the partitions only.
     """

@@ -87,7 +87,7 @@ def env(
 
 
 def _require_vault(connection: Connection, vault: str) -> None:
-    """End the command if the vault does not exist; only warn if the pool cannot tell (it may be locked)."""
+    """Exit if the vault does not exist. Only warn if that cannot be checked, as in a locked pool."""
     from hsm_pool.client.pool import Pool
 
     otherwise = "use --allow-missing if the program does this itself"

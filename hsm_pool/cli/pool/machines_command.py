@@ -29,7 +29,7 @@ _NEW_POOL_OPTIONS: Final = {
     "firmware_repository",
     "first_user_id",
 }
-"""Options of ``mhsm up`` that a pool on three machines has, too."""
+"""The ``mhsm up`` options that also apply to a pool on three machines."""
 
 
 @click.group("machines")
@@ -38,7 +38,7 @@ def machines_group() -> None:
 
 
 def _new_pool_options(function: Any) -> Any:
-    """Add the options that ``mhsm up`` has for a new pool."""
+    """Add the pool creation options of ``mhsm up``."""
     shared = [parameter for parameter in up.params if parameter.name in _NEW_POOL_OPTIONS]
     function.__click_params__ = [*reversed(shared), *function.__click_params__]
     return function

@@ -41,7 +41,7 @@ _SERVING_MIN = 2
 """Number of partitions that a usable pool needs."""
 _MEBIBYTE = 1024 * 1024
 NEW_POOL_BYTES = 400 * _MEBIBYTE
-"""Each store member begins with two files of 64 MB for its log."""
+"""Free disk space that a new pool needs: each etcd member preallocates two 64 MB log files."""
 _STORED_POOL_BYTES = 16 * _MEBIBYTE
 
 
@@ -80,7 +80,7 @@ class PoolStart:
         """The other machines, at least one of which must start before the pool can."""
 
     def begin(self) -> None:
-        """Start the supervisor, unless it runs.
+        """Start the supervisor, unless it is already running.
 
         Raises:
             NotStarted: The disk is full, or a port is taken.
@@ -123,7 +123,7 @@ class PoolStart:
         return True
 
     def await_ready(self) -> list[PartitionState.ValueType]:
-        """Wait, bounded, until every partition of this machine is in a state that an operator can act on.
+        """Wait, with a timeout, until every partition on this machine has reached a stable state.
 
         The first of three machines to start returns without waiting and sets :attr:`awaited`.
 
@@ -203,7 +203,7 @@ class PoolStart:
         raise NotStarted(why, "mhsm status" if useful else "", hopeless=not useful)
 
     def _look(self) -> tuple[list[PartitionState.ValueType] | None, str]:
-        """Return the partitions' states once all are ready, else None and what is waited for."""
+        """Return the partitions' states if all are ready; otherwise None and the reason for waiting."""
         try:
             connection = load_connection(self._directory)
         except NoConnection:

@@ -84,7 +84,7 @@ def _describe(process_id: int, directory: Path) -> dict[str, Any]:
 
 
 def _states(connection: Connection) -> list[str]:
-    """Return the state of each partition, by index, as the controller has seen it in its last round."""
+    """Return each partition's state, by index, as last observed by the fabric controller."""
     directory = connection.fabric_controller.get("data_directory")
     return partition_states.last_observed(Path(directory)) if isinstance(directory, str) else []
 

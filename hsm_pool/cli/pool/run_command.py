@@ -30,7 +30,7 @@ _FORWARDED: Final = frozenset(
     {signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2}
 )
 _NOT_EXECUTABLE, _NOT_FOUND, _SIGNALED = 126, 127, 128
-"""Exit codes, as a shell uses them."""
+"""The exit codes that a shell uses for a command that cannot be run."""
 
 
 @click.command("run", context_settings={"allow_interspersed_args": False})

@@ -47,11 +47,11 @@ _WATCH_SECONDS = 1.0
 """Interval between updates when they are appended instead of redrawn."""
 _WIDTH_OF_NO_TERMINAL = 200
 _WIDTH_MAX = 1000
-"""Columns; more than any line needs."""
+"""A console width that is large enough for any line."""
 _STATUS_BYTES_MAX = 1024 * 1024
 _SERVING = "SERVING"
 _OTHERS_MIN = 2
-"""Partitions that must serve so that another one may be replaced (G5)."""
+"""The number of partitions that must be serving before another may be replaced (G5)."""
 _FAILURES_SHOWN = 2
 """Consecutive exits before a process is reported. A single one may be a deliberate kill."""
 _PROCESSES = {
@@ -86,7 +86,7 @@ _RESTORE_HINT = (
     "restore a copy (firmware/root.json is the same in all nodes): a replacement does not recreate it"
 )
 _SILENT_SECONDS_SHOWN = 20
-"""A round of the controller takes 13 s at most."""
+"""Age at which the controller's status is stale. Its polling round takes at most 13 s."""
 _EXPIRY_WARNING = timedelta(days=180)
 """How long before the certificates expire a warning is shown."""
 _STORE_FULL = "the store is nearly full: writes that add data are rejected; delete and purge keys"
@@ -103,7 +103,7 @@ COLUMNS = (
     ("etcd", "store_version"),
     ("agent, partition, store", "process_ids"),
 )
-"""Title of each column, and the field of the JSON form that it shows."""
+"""Each table column's title, and the JSON field that it shows."""
 
 
 @click.command()
@@ -368,7 +368,7 @@ def repair_commands(rows: list[dict[str, Any]]) -> Iterator[str]:
 def annotate_activation(
     rows: list[dict[str, Any]], found: Iterable[security_domain_pb2.Ceremony | str]
 ) -> None:
-    """Set the reason of each provisioned partition to the progress of an activation on any partition."""
+    """Show the progress of an activation ceremony as the reason of every unactivated partition."""
     for ceremony in found:
         if not isinstance(ceremony, str) and purpose(ceremony) == "activation":
             missing = ceremony.required - ceremony.accepted
@@ -483,7 +483,7 @@ def _controller_silent_seconds(connection: Connection) -> int | None:
 
 
 def _sandbox(connection: Connection) -> dict[str, Any]:
-    """Return whether the controller runs under bubblewrap, as the kernel says, and else why not."""
+    """Report whether the controller runs in a bubblewrap sandbox and, if not, the reason."""
     controller = connection.fabric_controller
     found = process_facts.has_separate_namespaces(controller["process_id"], connection.supervisor_process_id)
     reason = controller.get("sandbox", {}).get("reason") or "not known"

@@ -17,11 +17,11 @@ from hsm_pool.tools.interruption import interruptible
 
 _MHSM: Final = (sys.executable, "-P", "-m", "hsm_pool.cli")
 _ADVICE: Final = ("next:", "hint:")
-"""Starts the lines of ``mhsm up`` that do not apply to a pool that is removed."""
+"""Prefixes of the ``mhsm up`` output lines that are omitted for a temporary pool."""
 _CLEANUP: Final = (
     'read -r _; directory=$1; shift; "$@" down --data-dir "$directory/pool"; rm -rf "$directory"'
 )
-"""Runs when its standard input is closed, which also happens if this process is killed."""
+"""A cleanup script that runs when its standard input closes, even if this process is killed."""
 
 
 @contextmanager

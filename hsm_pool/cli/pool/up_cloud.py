@@ -1,4 +1,4 @@
-"""The part of ``mhsm up`` that concerns the local cloud: its options, and waiting for the other pools."""
+"""The gateway options of ``mhsm up``, and waiting for the additional Managed HSMs to start."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from hsm_pool.node.supervision.process_facts import supervisor_process_id
 
 F = TypeVar("F", bound=Callable[..., Any])
 OPTIONS: Final[tuple[str, ...]] = ("name", "proxy_port", "allowed_hosts", "managed_hsms_max")
-"""Fields of the cloud settings that are options."""
+"""The fields of the cloud settings that ``mhsm up`` options can set."""
 NO_GATEWAY: Final = (
     "--name, --proxy-port, --allow-host and --managed-hsms-max need a pool that runs on one machine and has "
     "the development issuer"
@@ -31,7 +31,7 @@ _POLL_SECONDS: Final = 0.1
 
 
 def options(function: F) -> F:
-    """Add the options."""
+    """Add --name, --proxy-port, --allow-host and --managed-hsms-max."""
     for option in (
         click.option(
             "--managed-hsms-max",
@@ -58,14 +58,14 @@ def options(function: F) -> F:
 
 
 def refuse_hosted(directory: Path) -> None:
-    """End the command if another pool starts and stops this one."""
+    """Exit with an error if this pool was created by Resource Manager and is run by another pool."""
     if cloud_settings.load(directory).hosted:
         first = directory.absolute().parents[1]
         fail(f"this pool starts and stops with the pool in {first}", "run the command with that --data-dir")
 
 
 def store_choices(directory: Path, chosen: dict[str, Any]) -> None:
-    """Store the options that the user gave, or end the command if the pool cannot have them."""
+    """Save the given options, or exit with an error if this pool does not support them."""
     if not chosen:
         return
     if not cloud_settings.is_supported(directory):

@@ -268,7 +268,7 @@ def _store_options(directory: Path, options: dict[str, Any], explicit: set[str])
 
 
 def _changed_rest_port(directory: Path, wanted: int | None) -> int | None:
-    """Return the REST port to store, None if it stays; end the command if the pool cannot use it."""
+    """Return the new REST port, or None if it is unchanged. Exit if the pool cannot use it."""
     try:
         if wanted in (ports.rest_port(directory), None):
             return None
@@ -414,7 +414,7 @@ def _report(
 
 
 def _machine_hints(state: str, awaited: list[str]) -> str:
-    """Return what to do after the node of one of three machines was started."""
+    """Return the next steps after starting one machine of a three-machine pool."""
     if awaited:
         return f"it waits for another machine: mhsm up on {' or '.join(awaited)}"
     with_operators = "with the operator's directory, from any machine"
@@ -425,7 +425,7 @@ def _machine_hints(state: str, awaited: list[str]) -> str:
 
 
 def _check_admission_policy(directory: Path) -> None:
-    """End the command if the partitions could not read their policy; they would not start."""
+    """Exit if the admission policy file is invalid, because the partitions would not start."""
     from hsm_pool.partition.attestation import admission_policy as admission
 
     try:

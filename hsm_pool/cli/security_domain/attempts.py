@@ -104,7 +104,7 @@ def write_attempt(path: Path, ceremony: security_domain_pb2.Ceremony, data_dir: 
 
 
 def read_attempt(path: Path) -> Attempt:
-    """Read an attempt file, or end the command."""
+    """Read an attempt file, or exit with an error."""
     with fail_on_parse_error(path, "is not an attempt file", "begin a ceremony: mhsm security-domain --help"):
         content = read_value(path, container.FILE_BYTES_MAX)
         partition = int(content["partition"])
@@ -178,7 +178,7 @@ def require_own_pool(source: Path, attempt: Attempt, data_dir: Path) -> None:
 def require_share(
     source: Path, document: Document, certificate_file: Path, certificate_der: bytes
 ) -> officers.Officer:
-    """Return the officer of a certificate, or end the command if Azure's document has no share."""
+    """Return the officer for a certificate, or exit if the Azure-format file has no share for it."""
     with errors_for_file(certificate_file):
         officer = officers.parse_officer(certificate_der)
     try:
@@ -209,7 +209,7 @@ def private_key(path: Path, prompt: str = "passphrase") -> rsa.RSAPrivateKey:
 
 
 def certificates(paths: Iterable[Path]) -> list[bytes]:
-    """Return officers' certificates, DER."""
+    """Read the officers' certificate files and return them as DER."""
     found: list[bytes] = []
     for path in paths:
         with errors_for_file(
@@ -238,7 +238,7 @@ def new_officers(paths: Sequence[Path], required: int) -> list[officers.Officer]
 
 
 def described(ceremony: security_domain_pb2.Ceremony) -> dict[str, Any]:
-    """Return a ceremony as --json prints it."""
+    """Convert a ceremony's status to the object that --json prints."""
     certificate = exchange_certificate(ceremony)
     return {
         "purpose": purpose(ceremony),

@@ -31,7 +31,7 @@ _DONE = {
 
 
 def purpose(ceremony: security_domain_pb2.Ceremony) -> str:
-    """Return what a ceremony is for, in one word."""
+    """Return the name of a ceremony's purpose, such as "activation"."""
     name = security_domain_pb2.CeremonyPurpose.Name(ceremony.purpose)
     return name.removeprefix("CEREMONY_PURPOSE_").lower()
 
@@ -150,7 +150,7 @@ def await_unlocked(pool: Pool, ceremony: security_domain_pb2.Ceremony) -> None:
 
 
 def completion_hints(ceremony: security_domain_pb2.Ceremony) -> str:
-    """Return what to do after a complete ceremony."""
+    """Return the suggested next steps after a ceremony has completed."""
     if ceremony.new_pool:
         return "mhsm backup restore --from BACKUP"
     if ceremony.purpose == security_domain_pb2.CEREMONY_PURPOSE_NEW_GENERATION:

@@ -63,7 +63,7 @@ class Anchors:
     swapped: Verifier
     """A verifier with the two roots exchanged, used only to diagnose swapped options."""
     firmware_versions: dict[bytes, int] = field(default_factory=dict)
-    """Version of each measurement that the firmware repository given vouches for."""
+    """The firmware version of each code measurement that is signed in the given repository."""
 
     def verify(self, source: Path, evidence: evidence_pb2.Evidence, expected: Expected) -> Claims:
         """Return the claims of evidence from a file.
@@ -97,7 +97,7 @@ class Anchors:
         policy: Path | None,
         firmware_repository: Path | None = None,
     ) -> Anchors:
-        """Read roots and policy, from the data directory where no file is given, or end the command."""
+        """Load the root certificates and policy, by default from the data directory. Exit on failure."""
         directory, roots = _directory(data_dir), load_roots(data_dir, platform_root, owner_root)
         images: frozenset[bytes] = frozenset()
         floor = 0
@@ -114,7 +114,7 @@ class Anchors:
 
 
 def load_roots(data_dir: Path, platform_root: Path | None, owner_root: Path | None) -> TrustAnchors:
-    """Read the roots, from the data directory where no file is given, or end the command."""
+    """Load the root certificates, by default from the data directory. Exit on failure."""
     directory = _directory(data_dir)
     files = (
         platform_root or directory / data_directory.PLATFORM_ROOT,
@@ -195,7 +195,7 @@ def security_version_floor(directory: Path) -> int:
 
 
 def _images(directory: Path, floor: int) -> frozenset[bytes]:
-    """Return the measurements of what partitions may run: verified firmware, not below the floor."""
+    """Return the code measurements of verified firmware at or above the minimum security version."""
     cached = list(directory.glob("nodes/*/firmware/metadata"))
     if not cached:
         return frozenset()

@@ -229,7 +229,7 @@ def _confirm_purpose(attempt: Attempt, new_officers: tuple[str, ...], required: 
 
 
 def _report_progress(ceremony: security_domain_pb2.Ceremony, as_json: bool, following: str) -> None:
-    """Report how far a ceremony is.
+    """Print a ceremony's progress.
 
     Args:
         ceremony: The ceremony.

@@ -254,7 +254,7 @@ def list_images(repository: Path, as_json: bool) -> None:
 
 
 def _measurement_lines(measurement: bytes) -> list[str]:
-    """Return a measurement as `mhsm attest` shows it, and in words."""
+    """Format a code measurement as `mhsm attest` does, with its fingerprint words."""
     return [f"  measurement: {measurement.hex()}", f"  measurement in words: {words(measurement)}"]
 
 

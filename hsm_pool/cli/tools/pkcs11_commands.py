@@ -200,7 +200,7 @@ def _address(path: Path) -> str:
 
 
 def client_module() -> Path:
-    """Return p11-kit's client module; end the command without one."""
+    """Return the path of p11-kit's client module, or exit if it is not installed."""
     for location in _LIBRARY_DIRECTORIES:
         for found in Path("/").glob(f"{location[1:]}/{_MODULE}"):
             return found

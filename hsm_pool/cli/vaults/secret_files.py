@@ -31,7 +31,7 @@ _NULL: Final = 'the value is null; write "" for an empty secret, or put the text
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One secret of a file."""
+    """One secret parsed from an import file."""
 
     line: int
     name: str
@@ -125,7 +125,7 @@ _QUOTED: Final = re.compile(
 _SHELL_ESCAPE: Final = re.compile(r"""\\(?:\n|([$`"\\]))""")
 _EXPANSION: Final = re.compile(r"`|\$[\w{(\[@*#?$!-]")
 _SHELL_SYNTAX: Final = re.compile(r"""[\\'";&|<>()]|(?:^|:)~|[ \t]\w++\+?=""")
-"""In an unquoted value: quoting, operators, a home directory, or a second assignment."""
+"""Matches shell syntax in an unquoted value: quotes, operators, ~ or a second assignment."""
 
 
 def _dotenv_entries(text: str, shell_check: bool) -> Iterator[Entry]:

@@ -89,7 +89,7 @@ def import_(
 
 
 def _check_names(pool: Pool, vault: str, entries: list[Entry], source: str) -> set[str]:
-    """Return the vault's secret names in lower case; end the command if an entry's name cannot be set."""
+    """Return the vault's secret names in lower case. Exit if an entry's name is unavailable."""
     active = {plain_name(secret.name).lower(): secret for secret in pool.list_secrets(vault)}
     deleted = {plain_name(item.secret.name).lower(): item.secret for item in pool.list_deleted_secrets(vault)}
     for entry in entries:
@@ -134,7 +134,7 @@ def _write(
 def _with_progress(
     failure: Failure, source: str, entries: list[Entry], written: int, request_id: str
 ) -> Failure:
-    """Add to a failure where the import stopped, what was written, and how to resume."""
+    """Extend a failure's message with how many secrets were written and how to resume."""
     entry = entries[min(written, len(entries) - 1)]
     outcome = (
         f"the first {written} of {len(entries)} secrets were written" if written else "nothing was written"

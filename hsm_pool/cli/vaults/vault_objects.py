@@ -20,12 +20,12 @@ version_option = click.option("--version", default="", help="The newest one by d
 
 
 def in_vault(function: F) -> F:
-    """Add --vault and the options of a command that uses what a vault holds."""
+    """Add --vault and the common options of a secret or certificate command."""
     return _vault_option(required=True, help="Name of the vault.")(as_application(function))
 
 
 def using_keys(function: F) -> F:
-    """Add the same options with an optional --vault, because the Managed HSM also holds keys."""
+    """Add the common options of a key command. --vault is optional; the default is the Managed HSM."""
     return _vault_option(default="", help="Name of the vault; by default the Managed HSM.")(
         as_application(function)
     )
@@ -46,7 +46,7 @@ def version_of(resource: str) -> str:
 
 
 def document(found: Message) -> dict[str, Any]:
-    """Return a message as --json shows it."""
+    """Convert a protobuf message to the object that --json prints."""
     from google.protobuf.json_format import MessageToDict
 
     result: dict[str, Any] = MessageToDict(found, preserving_proto_field_name=True)

@@ -1,4 +1,4 @@
-"""What the handlers of Resource Manager share: the call, its route and common fields."""
+"""Types and helpers shared by the Resource Manager handlers: calls, routes and common fields."""
 
 from __future__ import annotations
 

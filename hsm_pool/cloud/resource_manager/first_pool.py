@@ -17,7 +17,7 @@ _REQUEST_HEADERS: Final = ("authorization", "content-type", "x-ms-client-request
 _RESPONSE_HEADERS: Final = ("Allow", "Location", "Retry-After", "WWW-Authenticate", "x-ms-request-id")
 _RESPONSE_BYTES_MAX: Final = 64 * 1024 * 1024
 API_VERSION: Final = "2023-07-01"
-"""Of the requests that Resource Manager makes itself."""
+"""The api-version of the requests that Resource Manager itself sends."""
 
 
 class FirstPool:

@@ -29,7 +29,7 @@ _FILTER_LENGTH_MAX: Final = 1024
 
 
 class Groups:
-    """Handles the requests. Thread-safe."""
+    """Handles resource group requests. Thread-safe."""
 
     def __init__(self, store: Store, hsms: ManagedHsms, first_pool: FirstPool) -> None:
         self._store = store

@@ -145,7 +145,7 @@ def resource_id(hsm: ManagedHsm, subscription: str) -> str:
 
 
 def document(hsm: ManagedHsm, status: Status, subscription: str, tenant_id: str) -> dict[str, Any]:
-    """Return a Managed HSM."""
+    """Build the ManagedHsm resource JSON."""
     state, message = _PROVISIONING.get(status, ("Provisioning", "Resource creation is in progress."))
     written, active = hsm.written, status == "active"
     return {
@@ -179,7 +179,7 @@ def document(hsm: ManagedHsm, status: Status, subscription: str, tenant_id: str)
 
 
 def deleted_document(hsm: ManagedHsm, subscription: str) -> dict[str, Any]:
-    """Return a soft-deleted Managed HSM."""
+    """Build the DeletedManagedHsm resource JSON."""
     location = f"{subscription}/providers/Microsoft.KeyVault/locations/{hsm.location}"
     return {
         "id": f"{location}/deletedManagedHSMs/{hsm.name}",

@@ -33,12 +33,12 @@ _NAME_CHECK: Final = Schema("name", "type")
 
 
 class ManagedHsms:
-    """Handles the requests. Thread-safe.
+    """Handles requests for Managed HSM resources. Thread-safe.
 
     Args:
         store: The stored resources.
         read_routes: Returns what the supervisor observes.
-        tenant_id: Of the local cloud.
+        tenant_id: The local cloud's tenant.
         first_pool: The pool that ``mhsm up`` started, as a resource.
         now: Returns Unix seconds.
     """
@@ -121,7 +121,7 @@ class ManagedHsms:
         return Response(200, {"nameAvailable": False, "reason": reason, "message": message})
 
     def _get_operation(self, call: Call) -> Response:
-        """Report on a delete or a purge. The operation's id is the Managed HSM's instance id."""
+        """Return the status of a delete or purge. The operation's id is the Managed HSM's instance id."""
         hsms = self._store.read().hsms.values()
         hsm = next((one for one in hsms if one.instance_id == call.names["operation"]), None)
         if hsm and hsm.deleted_at and _status(hsm, self._read_routes()) != hsm.wanted(self._now()):

@@ -17,7 +17,7 @@ from hsm_pool.common.regular_files import read_own_file
 from security_domain.versions import other_version
 
 FILE: Final = "resources.json"
-"""In the token issuer's directory."""
+"""The name of the state file, in the token issuer's directory."""
 _FORMAT: Final = 1
 _FILE_BYTES_MAX: Final = 64 * 1024 * 1024
 _DAY_SECONDS: Final = 86_400
@@ -113,7 +113,7 @@ def read(file: Path) -> Resources:
 
 
 class Store:
-    """Reads and changes the file. Thread-safe."""
+    """Reads and updates the file of stored resources. Thread-safe."""
 
     def __init__(self, file: Path) -> None:
         self._file = file

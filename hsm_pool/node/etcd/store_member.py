@@ -18,7 +18,7 @@ _CIPHERS = ",".join(
         "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
     )
 )
-"""Names that every etcd knows. ChaCha20's depends on the Go version: conda-forge's 3.4.16 has the old one."""
+"""TLS cipher suites that every etcd accepts. ChaCha20 is omitted: its name depends on the Go version."""
 _HEARTBEAT_MS = 100
 _ELECTION_MS = 1000
 _SNAPSHOT_COUNT = 1000

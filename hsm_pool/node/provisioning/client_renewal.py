@@ -23,7 +23,7 @@ from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
 
 _FILE_BYTES_MAX: Final = 64 * 1024
 _GAIN_MIN: Final = timedelta(days=1)
-"""A certificate is kept unless the new one lasts at least this much longer."""
+"""A certificate is renewed only if that extends its validity by at least this much."""
 
 
 class NotRenewable(Exception):
@@ -38,7 +38,7 @@ class Renewal:
     file: Path
     expires: datetime
     new_pem: bytes | None
-    """None if the current certificate is kept."""
+    """The new certificate; None if the current one is kept."""
 
 
 def client_names(directory: Path) -> list[str]:

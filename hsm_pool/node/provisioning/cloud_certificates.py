@@ -1,4 +1,4 @@
-"""The second CA of a pool, which is valid for Azure's host names only, and what it issues."""
+"""Creates a pool's CA for Azure's host names, and the server certificates that it issues."""
 
 from __future__ import annotations
 

@@ -14,7 +14,7 @@ _AUTHORITY: Final = "localhost"
 _KEEPALIVE_TIME_MS: Final = 3_000
 _KEEPALIVE_TIMEOUT_MS: Final = 2_000
 _RECONNECT_BACKOFF_MAX_MS: Final = 1_000
-"""Short, so that a client is back at one partition before a rolling patch takes out the next."""
+"""Maximum reconnect backoff. A client must reconnect before a rolling patch drains the next partition."""
 
 _RETRYABLE: Final = ["UNAVAILABLE", "RESOURCE_EXHAUSTED", "CANCELLED"]
 """A gRPC server that stops returns CANCELLED for the calls that it has received but not started."""
@@ -102,7 +102,7 @@ def grpc_settings(partitions: Sequence[Mapping[str, Any]], name: str = "") -> di
 
 
 def _target(endpoints: Sequence[Any], name: str) -> str | None:
-    """Return a target that covers all endpoints; None if there is none: gRPC has no list of host names."""
+    """Return a gRPC target for all endpoints, or None for host names, which a target cannot list."""
     if all(is_address(endpoint.rpartition(":")[0]) for endpoint in endpoints):
         return f"ipv4:{','.join(endpoints)}"
     return f"dns:///{name}:{endpoints[0].rpartition(':')[2]}" if name else None

@@ -76,7 +76,7 @@ class ExternalIssuer:
     issuer: str
     audience: str
     keys: str = ""
-    """May also be a remote https URL, or "" for OpenID discovery."""
+    """The issuer's key set: a file, an https URL, or "" for OpenID discovery."""
     keys_ca_file: str = ""
     keys_refresh_seconds: int | None = None
 

@@ -23,7 +23,7 @@ from hsm_pool.common.regular_files import read_own_file
 
 PARENT = Path("/var/tmp")  # noqa: S108 - _lock checks the owner and mode of the directory in it
 RESERVATIONS_MAX: Final = 500
-"""The pools that were started longest ago lose theirs first. The port range has room for about 780."""
+"""Maximum reservations; the least recently started pools lose theirs. The port range fits about 780."""
 _FILE: Final = "reservations.json"
 _FILE_BYTES_MAX: Final = 8 * 1024 * 1024
 _LOCK_SECONDS: Final = 30.0

@@ -1,4 +1,4 @@
-"""The node agent: starts and restarts one partition and one store member. It never sees a secret.
+"""The node agent: starts and restarts one partition and one store member. It never sees key material.
 
 Both children die with the agent. Process ids are printed as JSON lines on standard
 output whenever they change; the supervisor reads them.
@@ -36,7 +36,7 @@ _PARTITION_BACKOFF_SECONDS = (0.05, 3.0)
 _STORE_BACKOFF_SECONDS = (0.05, 3.0)
 _PARTITION_STOP_SECONDS = 5.0
 _STORE_STOP_SECONDS = 1.0
-"""Short, because etcd cannot transfer leadership when all members stop. Killing it loses no data."""
+"""Short stop timeout: etcd cannot transfer leadership when all members stop, and a kill loses no data."""
 _LOOP_SECONDS = 5.0
 _JOINING_SECONDS = 0.2
 _LOST_DISK_SECONDS = 5.0

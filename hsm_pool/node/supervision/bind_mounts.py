@@ -37,7 +37,7 @@ class _MountState(NamedTuple):
 
 
 _mount_state: _MountState | None = None
-"""Global because a process has only one mount namespace."""
+"""The state of the bind mounts. It is global because a process has only one mount namespace."""
 
 
 def refresh_mounts() -> None:

@@ -98,7 +98,9 @@ class _HostedPool:
 
 
 class LocalCloud:
-    """Create it before the pool's files are given to their users. Main thread only.
+    """Runs the gateway and the additional pools. Main thread only.
+
+    Create it before the ownership of the pool's files is assigned.
 
     Args:
         directory: The first pool's data directory; its ports are reserved already.

@@ -18,7 +18,7 @@ CAPABILITIES = ("chown", "kill", "setgid", "setuid")
 """The capabilities that an agent needs to start and stop its children and to give them new directories."""
 
 _GROUP_SEARCHABLE = 0o2710
-"""Searchable by the group; setgid, so that new files inherit the directory's group."""
+"""A directory mode that the group can search, with setgid so that new files inherit the group."""
 
 
 @dataclass(frozen=True, slots=True)

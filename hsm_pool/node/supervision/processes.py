@@ -52,7 +52,7 @@ def is_running(process_id: int) -> bool:
 
 
 def minimal_environment() -> dict[str, str]:
-    """Return the few variables that a child needs."""
+    """Return the minimal set of environment variables that a child process needs."""
     inherited = ("PATH", "HOME", "LANG", "PYTHONPATH", "GOMAXPROCS", "GOGC")
     # Otherwise glibc retains freed memory separately for each of a partition's many threads.
     return {"MALLOC_ARENA_MAX": "2"} | {name: os.environ[name] for name in inherited if name in os.environ}
@@ -67,7 +67,7 @@ class RunAs:
     """Lowercase names from capabilities(7); the parent process must have them."""
 
     def options(self) -> list[str]:
-        """Return options of setpriv(1)."""
+        """Return the setpriv(1) options that switch to this user and these capabilities."""
         retained = ",".join(["-all", *(f"+{name}" for name in self.capabilities)])
         number = str(self.user_id)
         options = ["--reuid", number, "--regid", number, "--clear-groups", "--no-new-privs"]
@@ -118,7 +118,7 @@ class Child:
 
     @property
     def process_id(self) -> int | None:
-        """Process id while it runs."""
+        """The process id, or None if the process is not running."""
         return self.process.pid if self.process else None
 
     def start(self) -> None:
@@ -238,7 +238,7 @@ def _rotate(logs: Sequence[Path]) -> None:
 
 
 def next_wait_seconds(children: Sequence[Child], longest_seconds: float) -> float:
-    """Return how long a loop may wait before a child is due."""
+    """Return how long the supervising loop may sleep before a child must be restarted."""
     now = time.monotonic()
     due = [child.start_at - now for child in children if child.start_at is not None]
     return max(0.0, min([longest_seconds, *due]))

@@ -69,13 +69,13 @@ class Claims:
     report_data: bytes
     """Digest that binds the evidence to its purpose."""
     issued_at: int
-    """Seconds since 1970."""
+    """When the evidence was issued, in Unix seconds."""
     signer: bytes = b""
     """Digest of the TUF root that signed the running image; b"" for the unsigned installed distribution."""
     exchange_key: bytes = b""
     """Digest of the HPKE public key to encrypt to; b"" when there is none."""
     expires_at: int = 0
-    """Seconds since 1970; 0 if only the nonce establishes freshness."""
+    """When the evidence expires, in Unix seconds; 0 if only the nonce establishes freshness."""
 
     def encode(self) -> bytes:
         """Return the claims as deterministic CBOR (RFC 8949, section 4.2.1)."""

@@ -64,7 +64,7 @@ def exchange_key_report_data(
 
 
 def client_report_data(nonce: bytes) -> bytes:
-    """Return the report data of evidence that a client asked for."""
+    """Return the report data that marks evidence as a response to a client's request."""
     return report_data("client", nonce)
 
 

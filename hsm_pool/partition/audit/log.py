@@ -83,7 +83,7 @@ class AuditLog:
         self._thread.start()
 
     def close(self) -> None:
-        """Sync and stop; nothing is appended afterwards."""
+        """Sync the log and stop its thread. No record can be appended afterwards."""
         self._stopping.set()
         self._dirty.set()
         self._thread.join()

@@ -38,7 +38,7 @@ from hsm_pool.partition.audit.tree import Tree, leaf_hash
 from hsm_pool.partition.audit.witness import read_peers
 
 _OWN = "the log"
-"""Source of a log's own checkpoints."""
+"""The source label for checkpoints that are stored in the log itself."""
 
 Progress = Callable[[int], None]
 """Receives the number of bytes hashed since the last call."""

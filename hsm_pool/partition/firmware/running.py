@@ -12,7 +12,7 @@ from hsm_pool.partition.firmware.slots import INSTALLED
 
 @dataclass(frozen=True, slots=True)
 class Running:
-    """Version (0: the installed distribution), security version and measurement (48 bytes)."""
+    """The running code's version (0 if it is not an image), security version and 48-byte digest."""
 
     version: int
     security_version: int

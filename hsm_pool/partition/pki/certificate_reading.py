@@ -57,7 +57,7 @@ class _Part(core.SetOf):  # type: ignore[misc]
 
 
 class _Name(core.SequenceOf):  # type: ignore[misc]
-    """A name whose values may be of any type, whatever the standard says of each attribute."""
+    """An X.509 name that accepts attribute values of any ASN.1 type, even nonstandard ones."""
 
     _child_spec = _Part
 

@@ -41,7 +41,7 @@ class Contents:
     """The keys and certificates in a PFX, in file order."""
 
     keys: list[SecretBytes] = field(default_factory=list)
-    """PKCS #8, DER."""
+    """The private keys, as PKCS #8 DER."""
     certificates: list[bytes] = field(default_factory=list)
 
 
@@ -87,7 +87,7 @@ def _wrong_password() -> InvalidField:
 
 @dataclass(frozen=True, slots=True)
 class _Encrypted:
-    """A safe or a key whose decryption has been charged to the budget."""
+    """An encrypted SafeContents or key whose key derivation cost has been counted against the limit."""
 
     scheme: Scheme
     data: bytes

@@ -36,7 +36,7 @@ def _public_bytes(key: X25519PublicKey) -> bytes:
 
 
 class HealGiver:
-    """The side that holds the keys. Thread-safe."""
+    """Sends the pool's keys to a peer after verifying its attestation evidence. Thread-safe."""
 
     def __init__(self, attester: Attester, verifier: Verifier, pool_id: str) -> None:
         self._attester = attester
@@ -103,7 +103,7 @@ class HealGiver:
 
 
 class HealAttempt:
-    """The side that needs the keys: one attempt with one peer."""
+    """One attempt to obtain the pool's keys from one peer."""
 
     def __init__(self, attester: Attester, verifier: Verifier, pool_id: str, own_tls_key: bytes) -> None:
         self._attester = attester

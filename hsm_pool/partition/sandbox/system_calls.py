@@ -72,10 +72,10 @@ _KERNEL: Final = (
     "syslog",
 )
 PARTITION: Final = (*_OTHER_PROCESSES, *_FILTER_BYPASSES, *_NAMESPACES_AND_MOUNTS, *_KERNEL)
-"""Denied to a partition."""
+"""System calls that a partition may not make."""
 
 NODE_AGENT: Final = PARTITION
-"""Denied to a node agent and its child processes."""
+"""System calls that a node agent and its child processes may not make."""
 
 FABRIC_CONTROLLER: Final = (*PARTITION, "accept", "accept4", "execve", "execveat", "listen")
 """Denied to the fabric controller, which only opens outgoing connections and starts no programs."""

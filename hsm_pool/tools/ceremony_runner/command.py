@@ -100,7 +100,7 @@ class _Relay:
         os.close(self._process)
 
     def until(self, deadline: float) -> bool:
-        """Relay until the child has ended; False if the deadline (monotonic seconds) comes first."""
+        """Relay output until the child exits. Return False if the monotonic deadline passes first."""
         while not self._ended:
             ready = self._selector.select(max(0.0, deadline - time.monotonic()))
             if not ready:
@@ -112,7 +112,7 @@ class _Relay:
         return True
 
     def _pass_on(self, descriptor: int, *, standard_output: bool) -> None:
-        """Pass on what can be read now, at most one pipe's content: the display may be slow."""
+        """Relay the available output, at most one pipe buffer at a time, because the display may be slow."""
         for _ in range(16):
             try:
                 data = os.read(descriptor, OUTPUT_TEXT_BYTES_MAX)

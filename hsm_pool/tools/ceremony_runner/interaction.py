@@ -24,13 +24,13 @@ class Interaction(Protocol):
     """Standard input for commands: None (the terminal) so that they can prompt, or DEVNULL for a file."""
 
     def change_actor(self, actor: str) -> None:
-        """Return when this actor is at the keyboard."""
+        """Wait until the next participant is at the keyboard."""
 
     def confirm(self, number: int) -> str:
         """Return "continue" or "abort" for a step that has been shown."""
 
     def confirm_retry(self) -> bool:
-        """Return whether a step that failed is to be done again."""
+        """Return whether to retry a failed step."""
 
 
 class TerminalInteraction:
@@ -91,7 +91,7 @@ class AnswersInteraction:
         """Do nothing, since an unattended run has no handover at the keyboard."""
 
     def confirm(self, number: int) -> str:
-        """Return the answer; abort after the last one."""
+        """Return the next confirmation from the file, or "abort" if there are no more."""
         return self._confirm[number - 1] if number <= len(self._confirm) else ABORT
 
     def confirm_retry(self) -> bool:

@@ -96,7 +96,7 @@ class Step:
     outputs: tuple[str, ...]
 
     def texts(self) -> tuple[str, ...]:
-        """Return all texts in which placeholders are filled in."""
+        """Return all strings of the step that may contain placeholders."""
         single = (self.actor, self.action, self.expected, self.expected_output)
         return (*single, *self.command, *self.inputs, *self.outputs)
 
@@ -118,7 +118,7 @@ class Plan:
 
     @property
     def words(self) -> str:
-        """The digest in eight words."""
+        """The plan's digest as eight fingerprint words."""
         return fingerprints.words(self.text.encode())
 
     def fill_steps(self, values: Mapping[str, str]) -> tuple[Step, ...]:

@@ -162,7 +162,7 @@ class Runner:
             return False
 
     def _step(self, journal: Journal, number: int, step: Step, *, changed: bool) -> dict[str, Any]:
-        """Do one step and return the fields of its entry."""
+        """Run one step and return the fields of its transcript entry."""
         output = Output()
         fields: dict[str, Any] = {
             "actor": step.actor,

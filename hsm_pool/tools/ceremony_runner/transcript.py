@@ -29,7 +29,7 @@ from security_domain.errors import UnreadableFile
 
 FORMAT: Final = "mhsm-ceremony-transcript/1"
 TRANSCRIPT_BYTES_MAX: Final = 48 * 1024 * 1024
-"""Sized for the steps, retried steps and output (1 Mi characters each, 12 bytes if escaped) and plan."""
+"""Maximum transcript size: the plan, plus steps, retries and output (1 Mi characters each, escaped)."""
 REPEATS_MAX: Final = 20
 """Maximum number of retries of failed steps in one ceremony."""
 EVIDENCE_BYTES_MAX: Final = 16 * 1024 * 1024
@@ -59,7 +59,7 @@ class Identity:
 
 
 def now() -> str:
-    """Return the time, UTC, ISO 8601 with milliseconds."""
+    """Return the current UTC time in ISO 8601, with milliseconds."""
     return datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
@@ -214,7 +214,7 @@ def sync_directory(directory: Path) -> None:
 
 
 def administrator_uri(pool_id: str) -> str:
-    """Return the name of a pool's administrator."""
+    """Return the URI in the certificate of a pool's administrator."""
     return f"spiffe://{pool_id}/client/administrator"
 
 

@@ -96,7 +96,7 @@ class Verified:
     certificate_checked: bool
 
     def evidence(self) -> list[tuple[str, dict[str, str]]]:
-        """Return (where, {path, sha256, words}) of each file in the record; the plan has no path."""
+        """Return the role and {path, sha256, words} of each file in the transcript. The plan has no path."""
         plan = self.document["plan"]
         found = [("plan", {"path": "", "sha256": plan["digest"], "words": plan["words"]})]
         number = 1
@@ -115,7 +115,7 @@ class Unfinished:
     steps: int
     steps_done: int
     in_progress: int | None
-    """The step that had begun and has no entry."""
+    """The step that was in progress when the journal ended, if any."""
 
 
 def _parse(data: bytes, fields: Mapping[str, type], form: str | None = None) -> dict[str, Any]:
@@ -333,7 +333,7 @@ def _check_files(entry: Mapping[str, Any], seen: dict[str, str]) -> None:
 
 
 def _is_evidence(item: Mapping[str, Any]) -> bool:
-    """Return whether the words, which people compare, are those of the digest."""
+    """Return whether the recorded fingerprint words match the digest."""
     digest = item["sha256"]
     return bool(_DIGEST.fullmatch(digest)) and item["words"] == words_of_digest(bytes.fromhex(digest))
 

@@ -23,7 +23,7 @@ from mhsm.keys.v1 import keys_pb2
 
 
 class KeyState(Enum):
-    """What the ledger knows of a key."""
+    """The last acknowledged state of a key."""
 
     ACTIVE = "active"
     DELETED = "deleted"
@@ -38,12 +38,12 @@ class Ledger:
     lock: threading.Lock = field(default_factory=threading.Lock)
 
     def note(self, key_id: str, state: KeyState, public_key_der: bytes = b"") -> None:
-        """Note the newest state of a key and, when it was created, its public key."""
+        """Record a key's latest acknowledged state and, after a create, its public key."""
         with self.lock:
             self.states[key_id] = (state, public_key_der or self.states.get(key_id, (state, b""))[1])
 
     def lost(self, pool: Pool) -> list[str]:
-        """Return the key ids whose acknowledged state is not what the pool says."""
+        """Return the ids of keys whose state in the pool differs from the acknowledged state."""
         with self.lock:
             known = dict(self.states)
         return [
@@ -140,7 +140,7 @@ class Workload:
             thread.join()
 
     def wait(self, seconds: float) -> None:
-        """Let it run for a while."""
+        """Wait while the workload runs."""
         self._stop.wait(seconds)
 
     @property
@@ -149,7 +149,7 @@ class Workload:
         return self._in_flight
 
     def _attempt(self, tally: Tally, operation: Callable[[], object]) -> bool | None:
-        """Run an operation; True acknowledged, False refused, None unknown."""
+        """Run an operation. Return True if acknowledged, False if rejected, or None if unknown."""
         try:
             operation()
         except CallIndefinite as error:

@@ -37,7 +37,7 @@ class Recorded:
     key_id: str
     deleted: bool
     versions: list[bytes]
-    """Each version as a client sees it, serialised."""
+    """The serialized Key message of each version."""
     public_keys_der: list[bytes]
     signature: bytes = b""
     ciphertext: crypto_pb2.Ciphertext | None = None
