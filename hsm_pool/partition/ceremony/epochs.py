@@ -90,7 +90,7 @@ def rotate(
     serving, old = status.serving_or_unconfirmed(), status.header
     assert old is not None
     old_header_digest = old_header_digest or pool_header.digest(old)
-    pool = serving.replica.state.pool()
+    pool = serving.replica.snapshot.state.pool()
     epoch = max(pool.epoch, pool.next_epoch) + 1
     generation = new.domain.generation if new else 0
     keys = serving.keyring().with_epoch(epoch, generation, new.backup_key if new else None)
@@ -109,9 +109,8 @@ def rotate(
         header.activation_request_digest = new.request_digest or header.activation_request_digest
     domain = new.domain if new else container.parse(header.security_domain_file)
     header.sealed_epoch.CopyFrom(sealed(domain, keys, epoch))
-    replica = serving.replica
-    with replica.condition:
-        holding_leases, drained = replica.lease_holders(), replica.state.pool().drained
+    holding_leases, snapshot = serving.replica.lease_holders_and_snapshot()
+    drained = snapshot.state.pool().drained
     command = ActivateEpoch(epoch, holding_leases, drained, old_header_digest, pool_header.digest(header))
     commit_header(partition, command, header, requester, Deadline.after(limits.MUTATION_SECONDS_MAX))
     return epoch
@@ -173,11 +172,10 @@ def _await_holders(serving: Serving, epoch: int) -> None:
     replica = serving.replica
 
     def held() -> bool:
-        pool = replica.state.pool()
+        pool = replica.snapshot.state.pool()
         if pool.next_epoch != epoch:
             raise CeremonyState("another key-encryption key was proposed concurrently; start again")
         return held_by_enough(replica.lease_holders(), pool.holders)
 
-    with replica.condition:
-        if not replica.condition.wait_for(held, limits.EPOCH_HOLD_SECONDS):
-            raise CeremonyState("not every serving partition received the new key-encryption key in time")
+    if not replica.wait_until(held, limits.EPOCH_HOLD_SECONDS):
+        raise CeremonyState("not every serving partition received the new key-encryption key in time")

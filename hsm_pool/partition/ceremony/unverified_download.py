@@ -191,11 +191,7 @@ class UnprovedDownload:
         if serving is None:
             raise status.refusal()
         replica = serving.replica
-        with replica.condition:
-            held = replica.condition.wait_for(
-                lambda: len(replica.serving()) >= HOLDERS_MIN, deadline.remaining()
-            )
-        if not held:
+        if not replica.wait_until(lambda: len(replica.serving()) >= HOLDERS_MIN, deadline.remaining()):
             raise CommitUnknown("no other partition has received the pool's keys yet; retry the request")
 
 

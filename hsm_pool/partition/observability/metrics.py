@@ -189,9 +189,10 @@ class PartitionCollector:
             "Seconds that the partition may serve without renewing its lease.",
             lease,
         )
-        sequence = replica.head.sequence if replica else 0
+        snapshot = replica.snapshot if replica else None
+        sequence = snapshot.head.sequence if snapshot else 0
         yield _gauge("mhsm_applied_sequence", "Sequence number of the last applied transaction.", sequence)
-        keys = replica.state.key_count() if replica else 0
+        keys = snapshot.state.key_count() if snapshot else 0
         yield _gauge("mhsm_keys", "Keys in the pool, including soft-deleted keys.", keys)
         room = serving.committer.room if serving else None
         in_use, size, quota = (room.in_use_bytes, room.size_bytes, room.quota_bytes) if room else (0, 0, 0)

@@ -52,7 +52,7 @@ def admit(
         incarnation = replica.peer_incarnation(index) + 1
         command = AdmitPartition(serving.now_ms(), index, incarnation, member_id, replica.await_serving())
         _commit(serving, command, operation, deadline)
-        admission = replica.state.pool().admissions[index]
+        admission = replica.snapshot.state.pool().admissions[index]
         if admission.ready:
             return
         if peer_url:

@@ -109,6 +109,8 @@ class Leases:
         """The latest applied snapshot. Reading it takes no lock and does not check the lease."""
         return self._snapshot
 
+    # Shorthands for this package. Two of them may come from different snapshots unless the lock is held.
+
     @property
     def head(self) -> Head:
         """The head of the latest snapshot."""
@@ -329,6 +331,11 @@ class Leases:
         """Return the partitions that may hold a lease, itself included."""
         with self.condition:
             return self.tracker.lease_holders(boot_time()) | self._itself()
+
+    def lease_holders_and_snapshot(self) -> tuple[frozenset[int], Snapshot]:
+        """Return the partitions that may hold a lease and the latest snapshot, as of one store revision."""
+        with self.condition:
+            return self.lease_holders(), self._snapshot
 
     def _itself(self) -> frozenset[int]:
         return frozenset({self.index} if self.lease_remaining() else ())

@@ -107,9 +107,10 @@ class PoolStatus:
 
     def _serving(self, serving: Serving) -> ServingStatus:
         replica, room = serving.replica, serving.committer.room
-        head = replica.head  # read once, because it can advance
+        snapshot = replica.snapshot
+        head = snapshot.head
         noted = (
-            replica.state.get(checkpoint_name(index))
+            snapshot.state.get(checkpoint_name(index))
             for index in range(self._partition.settings.partition_count)
         )
         return ServingStatus(
@@ -117,8 +118,8 @@ class PoolStatus:
             applied_sequence=head.sequence,
             audit_notes=sum(record.notes for record in noted if isinstance(record, CheckpointRecord)),
             head_digest_prefix=head.digest[:8].hex(),
-            secret_memory=serving.keyring().memory_kind,
-            key_count=replica.state.key_count(),
+            secret_memory=snapshot.keys.memory_kind,
+            key_count=snapshot.state.key_count(),
             half_replaced=sorted(replica.half_replaced()),
             store_full=room is not None and room.full,
         )

@@ -219,7 +219,7 @@ class Vaults:
         response = mutations.commit(serving, call, call.access(), command, request)
 
         def is_purging() -> bool:
-            left = serving.replica.state.get(vault_name(name))
+            left = serving.replica.snapshot.state.get(vault_name(name))
             return isinstance(left, VaultRecord) and left.purging  # False for a new vault of the same name
 
         with suppress(MHSMError, Stopped):  # the purge is already committed

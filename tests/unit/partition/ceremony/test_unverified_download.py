@@ -7,7 +7,6 @@ has the whole.
 
 from __future__ import annotations
 
-import threading
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any, cast
@@ -38,7 +37,7 @@ class Partition:
 
     def __init__(self, first: record_pb2.PoolHeader, then: record_pb2.PoolHeader) -> None:
         self._then = then
-        self._replica = SimpleNamespace(condition=threading.Condition(), serving=self._serving)
+        self._replica = SimpleNamespace(wait_until=lambda predicate, _: predicate(), serving=self._serving)
         runtime = cast("Any", SimpleNamespace(replica=self._replica))
         self.status = Status(PartitionState.SERVING, header=first, runtime=runtime)
 
