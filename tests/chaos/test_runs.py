@@ -69,6 +69,14 @@ PLANS = {
         rate=100,
         seed=3,
     ),
+    "vaults": Plan(
+        ("secrets", "certificates", "ceremonies"),
+        ("kill-partition", "kill-store-leader", "kill-node", "pause-partition", "pause-store-leader"),
+        seconds=20,
+        every_seconds=1,
+        rate=100,
+        seed=8,
+    ),
     "disks": Plan(
         ("keys", "writes", "cryptography"),
         ("lost-disk", "flipped-octets", "failing-writes"),

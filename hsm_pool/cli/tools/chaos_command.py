@@ -224,15 +224,15 @@ def _list(*, as_json: bool) -> None:
 
 def _judge(file: Path, *, as_json: bool) -> None:
     from hsm_pool.tools.chaos.checkers import history
-    from hsm_pool.tools.chaos.checkers.key_life_cycle import KEY_LIFE_CYCLE
     from hsm_pool.tools.chaos.checkers.linearizability import check
-    from hsm_pool.tools.chaos.workloads.keys import explained
+    from hsm_pool.tools.chaos.checkers.models import SPECIFICATIONS
+    from hsm_pool.tools.chaos.workloads.recorded import explain
 
     try:
         recorded = history.load(file)
     except history.InvalidHistory as error:
         fail(str(error), "", 2)
-    judged = check(recorded.operations, KEY_LIFE_CYCLE, 120.0)
+    judged = check(recorded.operations, SPECIFICATIONS[recorded.model].model, 120.0)
     found = {
         "verdict": judged.verdict.value,
         "operations": len(recorded.operations),
@@ -243,6 +243,6 @@ def _judge(file: Path, *, as_json: bool) -> None:
     else:
         echo(f"{found['verdict']}: {found['operations']} operations")
         if judged.witness:
-            echo(*explained(judged).split("\n"))
+            echo(*explain(judged).split("\n"))
         echo(f"to reproduce: {found['replay']}")
     click.get_current_context().exit(_EXIT_CODES[judged.verdict.value])

@@ -40,7 +40,7 @@ class Invariants:
         """Check all invariants. The pool must be healthy and idle."""
         self._check_heads()
         self._check_audit(workloads)
-        self._check_secrecy()
+        self._check_secrecy(workloads)
 
     def _check_heads(self) -> None:
         """Wait until all partitions report the same head (G2). The pool may still append its own entries."""
@@ -70,9 +70,12 @@ class Invariants:
                 text = f"partition {entry.index} has no record of {operation} of {name}"
                 self._findings.add("broken invariant", text)
 
-    def _check_secrecy(self) -> None:
-        """No file of the pool holds the known key in any form (G3)."""
-        scanner, found = Scanner({"the known key": self._canary}), Counter[str]()
+    def _check_secrecy(self, workloads: Sequence[Workload]) -> None:
+        """Check that no file of the pool, including its logs, contains a canary in any encoding (G3)."""
+        canaries = {"the known key": self._canary}
+        for workload in workloads:
+            canaries.update(workload.canaries())
+        scanner, found = Scanner(canaries), Counter[str]()
         for path in files_under(self._pool.files):
             if path.suffix in _SECRET_FILES:
                 continue

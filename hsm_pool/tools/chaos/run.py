@@ -30,7 +30,7 @@ from hsm_pool.tools.chaos.result import FaultRecord, Result
 from hsm_pool.tools.chaos.under_test import PoolUnderTest, RecoveryTimeout
 from hsm_pool.tools.chaos.watch import Watch
 from hsm_pool.tools.chaos.workloads import WORKLOADS
-from hsm_pool.tools.chaos.workloads.keys import Keys
+from hsm_pool.tools.chaos.workloads.recorded import RecordedWorkload
 from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext, is_rejection
 from hsm_pool.tools.operator_command import down, mhsm
 
@@ -117,6 +117,7 @@ class _Run:
             pool, self._observations, self._findings, plan.seed, plan.command(), plan.program, self._stop
         )
         self._workloads = [WORKLOADS[name](self._context) for name in plan.workloads]
+        self._recorded = [workload for workload in self._workloads if isinstance(workload, RecordedWorkload)]
         self._injected: list[FaultRecord] = []
         self._skipped: dict[str, str] = {}
         self._worker_errors: list[str] = []
@@ -141,12 +142,7 @@ class _Run:
             for workload in self._workloads:
                 workload.close()
         details = {workload.name: workload.report() for workload in self._workloads}
-        files = [
-            name
-            for workload in self._workloads
-            if isinstance(workload, Keys) and output
-            for name in workload.write_histories(output)
-        ]
+        files = self._write_histories(output) if output else []
         verdict = self._verdict()
         return Result(
             self._plan,
@@ -162,10 +158,16 @@ class _Run:
             files,
         )
 
+    def _write_histories(self, directory: Path) -> list[str]:
+        """Write each invalid history to a file for ``mhsm chaos --judge``, and return the file names."""
+        invalid = [history for workload in self._recorded for history in workload.invalid]
+        names = [f"history-{number}.jsonl" for number in range(1, len(invalid) + 1)]
+        for name, history in zip(names, invalid, strict=True):
+            history.dump(directory / name)
+        return names
+
     def _verdict(self) -> Verdict:
-        undecided = [
-            workload.judged[Verdict.UNKNOWN] for workload in self._workloads if isinstance(workload, Keys)
-        ]
+        undecided = [workload.verdicts[Verdict.UNKNOWN] for workload in self._recorded]
         if any(undecided):
             self._inconclusive.append(f"{sum(undecided)} histories took too long to check")
         if self._findings.counts:

@@ -14,10 +14,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, BinaryIO, Final, TextIO
 
-from hsm_pool.tools.chaos.checkers import key_life_cycle
 from hsm_pool.tools.chaos.checkers.linearizability import Operation
+from hsm_pool.tools.chaos.checkers.models import SPECIFICATIONS
 
 FORMAT_VERSION: Final = 1
+
+_DEFAULT_MODEL: Final = "keys"
+"""The model of a file that names none."""
 
 OPERATIONS_MAX: Final = 200_000
 """Operations of one history; recording and loading more is refused."""
@@ -57,15 +60,17 @@ class History:
     :meth:`discard` and :meth:`unknown`. What was never ended has an unknown outcome.
     """
 
-    def __init__(self, seed: int, replay_command: str) -> None:
+    def __init__(self, seed: int, replay_command: str, model: str = _DEFAULT_MODEL) -> None:
         """Start a history.
 
         Args:
             seed: The random seed for the workload and the faults.
             replay_command: The command line that repeats the run with this seed.
+            model: The name of the reference model, a key of ``SPECIFICATIONS``.
         """
         self.seed = seed
         self.replay_command = replay_command
+        self.model = model
         self._lock = threading.Lock()
         self._invocations: dict[int, _Invocation] = {}
         self._returns: dict[int, tuple[int, Hashable]] = {}
@@ -124,8 +129,13 @@ class History:
         print(f"seed: {self.seed}\nreplay: {self.replay_command}", file=stream or sys.stderr)
 
     def dump(self, path: Path) -> None:
-        """Write the history as JSON lines, the seed and the replay command first."""
-        header = {"format_version": FORMAT_VERSION, "seed": self.seed, "replay_command": self.replay_command}
+        """Write the history as JSON lines, after a header with the seed, replay command and model."""
+        header = {
+            "format_version": FORMAT_VERSION,
+            "seed": self.seed,
+            "replay_command": self.replay_command,
+            "model": self.model,
+        }
         with path.open("w", encoding="utf-8") as file:
             for line in (header, *map(_as_document, self.operations())):
                 file.write(json.dumps(line) + "\n")
@@ -138,6 +148,7 @@ class RecordedHistory:
     seed: int
     replay_command: str
     operations: tuple[Operation, ...]
+    model: str = _DEFAULT_MODEL
 
 
 def _as_document(operation: Operation) -> dict[str, Any]:
@@ -172,6 +183,9 @@ def read(stream: BinaryIO) -> RecordedHistory:
     seed, replay_command = header.get("seed"), header.get("replay_command")
     if not isinstance(seed, int) or not isinstance(replay_command, str):
         raise InvalidHistory("line 1: seed must be an integer and replay_command a string")
+    model = header.get("model", _DEFAULT_MODEL)
+    if not isinstance(model, str) or model not in SPECIFICATIONS:
+        raise InvalidHistory(f"line 1: model must be one of {', '.join(SPECIFICATIONS)}")
     operations: list[Operation] = []
     while line := stream.readline(LINE_BYTES_MAX + 1):
         if len(operations) == OPERATIONS_MAX:
@@ -179,10 +193,10 @@ def read(stream: BinaryIO) -> RecordedHistory:
         number = len(operations) + 2
         fields = _object(line, number, LINE_BYTES_MAX)
         try:
-            operations.append(_operation(fields))
+            operations.append(_operation(fields, model))
         except ValueError as error:
             raise InvalidHistory(f"line {number}: {error}") from None
-    return RecordedHistory(seed, replay_command, tuple(operations))
+    return RecordedHistory(seed, replay_command, tuple(operations), model)
 
 
 def _object(line: bytes, number: int, bytes_max: int) -> dict[str, Any]:
@@ -199,7 +213,7 @@ def _object(line: bytes, number: int, bytes_max: int) -> dict[str, Any]:
     return value
 
 
-def _operation(fields: dict[str, Any]) -> Operation:
+def _operation(fields: dict[str, Any], model: str) -> Operation:
     if fields.keys() != _FIELD_TYPES.keys():
         raise ValueError(f"the fields must be {', '.join(_FIELD_TYPES)}")
     for name, types in _FIELD_TYPES.items():
@@ -208,5 +222,5 @@ def _operation(fields: dict[str, Any]) -> Operation:
     # JSON has no tuples.
     operation, result = tuple(fields["operation"]), fields["result"]
     result = None if result is None else tuple(result)
-    key_life_cycle.validate(operation, result)
+    SPECIFICATIONS[model].validate(operation, result)
     return Operation(**{**fields, "operation": operation, "result": result})

@@ -6,6 +6,7 @@ from typing import Final
 
 from hsm_pool.tools.chaos.workloads.backups import Backups
 from hsm_pool.tools.chaos.workloads.ceremonies import Ceremonies
+from hsm_pool.tools.chaos.workloads.certificates import Certificates
 from hsm_pool.tools.chaos.workloads.changes import Changes
 from hsm_pool.tools.chaos.workloads.cryptography import Cryptography
 from hsm_pool.tools.chaos.workloads.keys import Keys
@@ -13,11 +14,25 @@ from hsm_pool.tools.chaos.workloads.program import Program
 from hsm_pool.tools.chaos.workloads.rest import Rest
 from hsm_pool.tools.chaos.workloads.roles import Roles
 from hsm_pool.tools.chaos.workloads.roll_outs import RollOuts
+from hsm_pool.tools.chaos.workloads.secrets import Secrets
 from hsm_pool.tools.chaos.workloads.workload import Workload
 from hsm_pool.tools.chaos.workloads.writes import Writes
 
 WORKLOADS: Final[dict[str, type[Workload]]] = {
     kind.name: kind
-    for kind in (Keys, Writes, Changes, Roles, Cryptography, Rest, Backups, Ceremonies, RollOuts, Program)
+    for kind in (
+        Keys,
+        Writes,
+        Changes,
+        Roles,
+        Cryptography,
+        Secrets,
+        Certificates,
+        Rest,
+        Backups,
+        Ceremonies,
+        RollOuts,
+        Program,
+    )
 }
 """All workloads, by name."""

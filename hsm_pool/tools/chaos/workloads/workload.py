@@ -6,7 +6,7 @@ import random
 import threading
 import time
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import ClassVar, Final, TypeVar
 
@@ -86,6 +86,10 @@ class Workload:
 
     def finish(self) -> None:
         """Run the final checks, after the workers have stopped and the pool has recovered."""
+
+    def canaries(self) -> Mapping[str, bytes]:
+        """Return secrets that the workload stored in the pool, by description. No file may contain them."""
+        return {}
 
     def close(self) -> None:
         """Release resources. Called even if the run failed."""

@@ -1,0 +1,44 @@
+"""The reference models that a recorded history can name."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+
+from hsm_pool.tools.chaos.checkers import certificate_operations, key_life_cycle, secret_life_cycle
+from hsm_pool.tools.chaos.checkers.linearizability import Model
+
+
+class Specification(NamedTuple):
+    """A reference model, and what a history must look like to be checked against it."""
+
+    model: Model
+    validate: Callable[[tuple[Any, ...], tuple[Any, ...] | None], None]
+    """Raises ValueError for an operation or result that is not part of the model."""
+    reasons: frozenset[str]
+    """The error reasons that are results in the model."""
+    reads: frozenset[str]
+    """The operations that change nothing."""
+
+
+SPECIFICATIONS: Final = {
+    "keys": Specification(
+        key_life_cycle.KEY_LIFE_CYCLE,
+        key_life_cycle.validate,
+        key_life_cycle.REASONS,
+        frozenset({"get", "sign", "list"}),
+    ),
+    "secrets": Specification(
+        secret_life_cycle.SECRET_LIFE_CYCLE,
+        secret_life_cycle.validate,
+        secret_life_cycle.REASONS,
+        secret_life_cycle.READS,
+    ),
+    "certificates": Specification(
+        certificate_operations.CERTIFICATE_OPERATIONS,
+        certificate_operations.validate,
+        certificate_operations.REASONS,
+        certificate_operations.READS,
+    ),
+}
+"""By the name of the workload that records the history."""
