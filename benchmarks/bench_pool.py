@@ -98,7 +98,7 @@ class BenchmarkPool:
 
     @property
     def connection(self) -> Connection:
-        """The connection file, read anew."""
+        """The current contents of the connection file."""
         return load_connection(self.directory)
 
     def client(self, name: str = "application", **options: Any) -> Pool:

@@ -37,7 +37,7 @@ class Waits:
         self._waits_ms: list[float] = []
 
     def mark(self) -> None:
-        """Begin anew."""
+        """Reset the measurement."""
         with self._lock:
             self._longest, self._last = 0.0, time.monotonic()
             self._waits_ms = []

@@ -87,7 +87,7 @@ def resident_bytes(pool: BenchmarkPool) -> list[int]:
 
 
 def _maximum(pool: BenchmarkPool, seconds: float, say: Callable[[str], None]) -> tuple[float, float]:
-    """Return the most calls a second that are done when each caller waits for his answers.
+    """Return the highest rate of completed calls when each caller waits for its responses.
 
     Also the partitions' processor milliseconds a call then.
     """
@@ -123,7 +123,7 @@ def overload(pool: BenchmarkPool, seconds: float, say: Callable[[str], None]) ->
     with pool.client() as client:
         client.create_key(KEY, key_type=keys_pb2.KEY_TYPE_RSA, size_bits=4096)
     with pool.client("administrator") as client:
-        # He is the modest principal: another one than the application, with the same right.
+        # The light principal is not the application, but has the same role.
         client.create_role_assignment("client/administrator", CRYPTO_USER.role_definition_id)
     maximum, cpu_ms_at_maximum = _maximum(pool, max(3.0, seconds / 6), say)
     before = resident_bytes(pool)

@@ -1,4 +1,4 @@
-# Three machines of a pool as three pods on three nodes. How each gets its own directory: README.md.
+# Three machines of a pool as three pods on three nodes. README.md shows how each gets its data directory.
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -19,7 +19,7 @@ spec:
     - {name: grpc, port: 7300}
     - {name: rest, port: 7307}
 ---
-# One name for clients over REST. It leads to serving partitions only.
+# One name for REST clients. It resolves to serving partitions only.
 apiVersion: v1
 kind: Service
 metadata:
@@ -49,7 +49,7 @@ spec:
   serviceName: hsm
   replicas: 3
   podManagementPolicy: Parallel
-  # A partition that starts gets the keys from the others, so they have to be there: one at a time, unhurried.
+  # A starting partition gets the keys from its peers, so pods are restarted one at a time, with a pause.
   minReadySeconds: 60
   selector:
     matchLabels: {app: hsm}

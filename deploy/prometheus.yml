@@ -1,4 +1,4 @@
-# Scrapes the partitions of a pool on this machine. Put in the addresses that `mhsm up` prints
+# Scrapes the partitions of a pool on this machine. Enter the addresses that `mhsm up` prints
 # (also metrics_endpoint in connection.json); they stay the same for the life of the pool.
 global:
   scrape_interval: 10s

@@ -18,9 +18,9 @@ TEXT = " ".join(PAGE.split())
 FAMILIES = (errors.RequestError, errors.StateError, errors.AvailabilityError, errors.AccessError)
 KINDS = {
     "read": "a read",
-    "crypto": "cryptography, a release",
-    "mutation": "what changes keys or roles",
-    "ceremony": "a ceremony, a part of a backup",
+    "crypto": "a cryptographic operation or key release",
+    "mutation": "a change to keys or roles",
+    "ceremony": "a ceremony step or a part of a backup",
 }
 
 
@@ -66,7 +66,7 @@ def test_the_table_of_errors_is_that_of_the_code() -> None:
         rows.append(f"| {' | '.join(columns)} |")
     assert table("errors") == rows, "the page should say:\n" + "\n".join(rows)
     open_ones = [f"`{reason}`" for reason, kind in errors.BY_REASON.items() if not kind.definite]
-    assert f"All are definite but {' and '.join(open_ones)}:" in TEXT
+    assert f"Only {' and '.join(open_ones)} leave the outcome unknown;" in TEXT
 
 
 def test_the_errors_of_the_client_are_all_there() -> None:

@@ -43,7 +43,8 @@ def test_the_page_of_vaults_has_their_roles() -> None:
     rows += [
         f"| {role.role_name} | {role.role_definition_id} | {allows[0].lower()}{allows[1:-1]} |"
         for role in VAULT_ROLES.values()
-        if (allows := role.description)
+        # The stored descriptions cannot change, so the page rewords one of them.
+        if (allows := role.description.replace("what is said of", "the metadata of"))
     ]
     page = (ROOT / "docs/vaults.md").read_text()
     found = re.search("<!-- vault-roles -->\n(.*?)<!-- /vault-roles -->", page, re.DOTALL)

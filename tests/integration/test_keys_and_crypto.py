@@ -695,7 +695,7 @@ def test_the_code_of_the_python_page_runs(pool: RunningPool, tmp_path: Path) -> 
     )
     assert done.returncode == 0, done.stderr
     assert done.stderr == ""
-    assert "another version made it" in done.stdout
+    assert "signed by another version" in done.stdout
     assert "KEY_NOT_FOUND" in done.stdout
     with pool.client() as client:
         assert len(list(client.list_key_versions("keys/signer"))) == 2
