@@ -17,6 +17,7 @@ from hsm_pool.partition.audit import files
 from hsm_pool.partition.audit.log import AuditLog
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.audit.tree import Tree, leaf_hash
+from hsm_pool.partition.core.objects.ids import ObjectId
 
 STEADY_RATE = 5_000
 """Operations a second at which the log must not be the bottleneck."""
@@ -27,8 +28,8 @@ _IDENTITY = "spiffe://0123456789abcdef0123456789abcdef/client/application"
 
 def _record(log: AuditLog, latencies: list[float]) -> None:
     """Make and append one record as the interceptor does."""
-    operation = Operation("KeySign", _IDENTITY, "127.0.0.1", "/mhsm.crypto.v1.CryptoService/Sign", 0)
-    operation.key_name, operation.key_version = "benchmark-p256", "0" * 32
+    operation = Operation("KeySign", _IDENTITY, "127.0.0.1")
+    operation.object_id, operation.key_version = ObjectId.parse("benchmark-p256"), "0" * 32
     operation.algorithm, operation.items = "ES256", 1
     began = time.perf_counter()
     log.append(operation.record())

@@ -50,7 +50,7 @@ _MOVED: Final = {
     ("partition.tokens", "common"): ("development_authority issuer_server"),
     ("partition.observability", "common"): ("logs"),
     ("partition.store", "common"): ("etcd_versions"),
-    ("partition.core", "partition.core.objects"): ("lifecycle places key_names pool_limits vaults rotation"),
+    ("partition.core", "partition.core.objects"): ("lifecycle key_names pool_limits vaults rotation"),
     ("partition.core", "partition.core.keys"): (
         "key_use key_release key_transfer release_policy secure_wrap external_keys external_endpoints "
         "host_names"
@@ -181,6 +181,7 @@ _RENAMED: Final = {
     "partition.command_counter": "partition.runtime.command_counter",
     "partition.core.document_members": "common.json_fields",
     "partition.core.keys.host_names": "common.host_names",
+    "partition.core.places": "partition.core.objects.ids",
     "partition.core.requests": "partition.core.idempotency",
     "partition.core.store_room": "partition.core.cluster.store_space",
     "partition.due_work": "partition.runtime.jobs.scheduled_work",

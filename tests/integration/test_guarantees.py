@@ -15,7 +15,7 @@ from shamir_mnemonic.wordlist import WORDLIST
 from hsm_pool.client import calls
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import AvailabilityError, KeyNotUsable, MHSMError, ShareRefused
-from hsm_pool.partition.core.model import key_name
+from hsm_pool.partition.core.model import object_name
 from hsm_pool.partition.services.pipeline.error_translation import to_typed_error
 from hsm_pool.partition.store.sealing import PoolKeys, Tampered, open_record, seal_record
 from mhsm.keys.v1 import keys_pb2
@@ -23,6 +23,7 @@ from security_domain import container, shares
 from security_domain.secret import Secret
 from security_domain.submission import Context, seal_submission
 from tests.selection import full_only
+from tests.support.core_commands import oid
 from tests.support.running_pool import RunningPool, TestOfficer, until
 from tests.support.store_access import StoreAccess
 
@@ -161,7 +162,7 @@ def test_a_forged_share_is_named(pool: RunningPool, officers: list[TestOfficer])
 def test_a_sealed_record_opens_under_its_own_id_only() -> None:
     """G6: the id is part of the key and of the additional data."""
     keys = PoolKeys.generate("0" * 32, 1, SecretBytes(bytes(32)))
-    first, second = keys.opaque_id(key_name("a")), keys.opaque_id(key_name("b"))
+    first, second = keys.opaque_id(object_name(oid("a"))), keys.opaque_id(object_name(oid("b")))
     sealed = seal_record(keys, 1, 1, first, 7, b"p" * 32, b"body")
     assert open_record(keys, first, sealed) == (1, 7, b"body")
     with pytest.raises(Tampered):

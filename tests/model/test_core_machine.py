@@ -35,21 +35,23 @@ from hsm_pool.partition.core.model import (
     POOL,
     Curve,
     KeyOperation,
-    KeyRecord,
+    KeyPayload,
     KeyType,
-    KeyVersionRecord,
+    ObjectRecord,
+    ObjectVersion,
     PoolRecord,
     RecordName,
     RequestRecord,
     RotationPolicy,
     SealedMaterial,
-    key_name,
+    object_name,
     request_name,
     version_name,
 )
 from hsm_pool.partition.core.objects import lifecycle, rotation
 from hsm_pool.partition.core.state import Overlay
 from tests.model.reference import Policy, ReferencePool, Refused, Version
+from tests.support.core_commands import oid
 from tests.support.states import MutableState
 
 KEYS_MAX = 4
@@ -167,15 +169,16 @@ class CoreMachine(RuleBasedStateMachine):
         self.made += 1
         version_id = f"{self.made:032x}"
         command = CreateKeyVersion(
-            time_ms=self.now_ms,
-            key_id=key,
-            version_id=version_id,
-            key_type=KeyType.OCT,
-            curve=Curve.NONE,
-            size_bits=128,
-            public_key_der=b"",
-            sealed_material=SealedMaterial(1, version_id[:12].encode(), b"sealed"),
-            key_operations=tuple(o for o in KeyOperation if o.name in operations),
+            self.now_ms,
+            oid(key),
+            version_id,
+            KeyPayload(
+                KeyType.OCT,
+                Curve.NONE,
+                128,
+                key_operations=tuple(o for o in KeyOperation if o.name in operations),
+            ),
+            SealedMaterial(1, version_id[:12].encode(), b"sealed"),
             enabled=enabled,
             not_before_ms=not_before_ms,
             expires_ms=expires_ms,
@@ -187,7 +190,7 @@ class CoreMachine(RuleBasedStateMachine):
             # Material that is sealed for another spelling would never open: the front seals it again.
             with pytest.raises(KeyChanged):
                 dispatch.apply(command, Overlay(self.overlay))
-            command = replace(command, key_id=called)
+            command = replace(command, object_id=oid(called))
         version = Version(version_id, operations, enabled, not_before_ms, expires_ms, dict(tags))
         self.both(
             command,
@@ -216,7 +219,7 @@ class CoreMachine(RuleBasedStateMachine):
         version_id = self.version_id(key, position)
         command = UpdateKeyVersion(
             time_ms=self.now_ms,
-            key_id=key,
+            object_id=oid(key),
             version_id=version_id,
             enabled=enabled,
             not_before_ms=not_before_ms,
@@ -236,23 +239,23 @@ class CoreMachine(RuleBasedStateMachine):
 
     @rule(key=keys)
     def delete(self, key: str) -> None:
-        outcome = self.both(DeleteKey(self.now_ms, key), lambda: self.reference.delete(key, self.now_ms))
+        outcome = self.both(DeleteKey(self.now_ms, oid(key)), lambda: self.reference.delete(key, self.now_ms))
         if outcome:
             (record,) = outcome.changes.values()
-            assert isinstance(record, KeyRecord)
+            assert isinstance(record, ObjectRecord)
             assert record.scheduled_purge_time_ms - record.deleted_time_ms == RETENTION_DAYS * DAY_MS
 
     @rule(key=keys)
     def recover(self, key: str) -> None:
-        self.both(RecoverDeletedKey(self.now_ms, key), lambda: self.reference.recover(key))
+        self.both(RecoverDeletedKey(self.now_ms, oid(key)), lambda: self.reference.recover(key))
 
     @rule(key=keys)
     def purge(self, key: str) -> None:
-        self.both(PurgeDeletedKey(self.now_ms, key), lambda: self.reference.purge(key, self.now_ms))
+        self.both(PurgeDeletedKey(self.now_ms, oid(key)), lambda: self.reference.purge(key, self.now_ms))
 
     @rule(key=keys, policy=st.sampled_from(list(POLICIES)))
     def set_policy(self, key: str, policy: RotationPolicy) -> None:
-        command = UpdateRotationPolicy(self.now_ms, key, policy)
+        command = UpdateRotationPolicy(self.now_ms, oid(key), policy)
         self.both(command, lambda: self.reference.set_policy(key, POLICIES[policy]))
 
     @rule(key=keys)
@@ -265,27 +268,29 @@ class CoreMachine(RuleBasedStateMachine):
         version_id = f"{self.made:032x}"
         sealed = SealedMaterial(1, version_id[:12].encode(), b"sealed")
         called = self.reference.called(key)
-        return RotateKey(self.now_ms, called, version_id, KeyType.OCT, Curve.NONE, 128, b"", sealed)
+        return RotateKey(self.now_ms, oid(called), version_id, KeyType.OCT, Curve.NONE, 128, b"", sealed)
 
     @rule(holders=st.integers(1, 3), until=st.sampled_from([0, 1, 2, 100]))
     def keep_house(self, holders: int, until: int) -> None:
         """All that is due and nothing else, once, though several find it; perhaps the first ones only."""
         self.commit()
         actions, position = rotation.due_work(self.state, self.now_ms)
-        assert position == ""
-        assert {action.key_id for action in actions} == self.reference.due(self.now_ms)
+        assert position is None
+        assert {action.object_id.name for action in actions} == self.reference.due(self.now_ms)
         for action in actions[:until]:
             done, read_set = 0, {}
             if isinstance(action, rotation.RotationDue):
-                read = partial(rotation.still_due, key_id=action.key_id, now_ms=self.now_ms)
+                read = partial(rotation.still_due, object_id=action.object_id, now_ms=self.now_ms)
                 _, read_set = read_sets.capture(self.overlay, read)
             for _ in range(holders):
                 if isinstance(action, rotation.PurgeDue):
-                    purge = partial(self.reference.purge, action.key_id, self.now_ms)
-                    done += self.wanted(PurgeDueKey(self.now_ms, action.key_id), purge, read_set)
+                    purge = partial(self.reference.purge, action.object_id.name, self.now_ms)
+                    done += self.wanted(PurgeDueKey(self.now_ms, action.object_id), purge, read_set)
                 else:
-                    command = self.rotation(action.key_id)
-                    rotate = partial(self.reference.rotate, command.key_id, command.version_id, self.now_ms)
+                    command = self.rotation(action.object_id.name)
+                    rotate = partial(
+                        self.reference.rotate, command.object_id.name, command.version_id, self.now_ms
+                    )
                     done += self.wanted(command, rotate, read_set)
             assert done == 1, action
         self.commit()
@@ -342,7 +347,7 @@ class CoreMachine(RuleBasedStateMachine):
         for operation, now_ms in itertools.product(KeyOperation, MOMENTS):
             try:
                 record = lifecycle.version_of(
-                    self.overlay, lifecycle.active_key(self.overlay, key), version_id
+                    self.overlay, lifecycle.active_key(self.overlay, oid(key)), version_id
                 )
                 key_use.check_use(record, operation, now_ms)
                 seen = record.version_id
@@ -376,12 +381,12 @@ class CoreMachine(RuleBasedStateMachine):
         everything = {**reference.active, **reference.deleted}
         assert view.key_count() == len(everything)
         for key, versions in everything.items():
-            record = view.get(key_name(key))
-            assert isinstance(record, KeyRecord)
+            record = view.get(object_name(oid(key)))
+            assert isinstance(record, ObjectRecord)
             assert (record.deleted, list(record.version_ids)) == (key in reference.deleted, list(versions))
             for version in versions.values():
-                found = view.get(version_name(key, version.version_id))
-                assert isinstance(found, KeyVersionRecord)
+                found = view.get(version_name(oid(key), version.version_id))
+                assert isinstance(found, ObjectVersion)
                 assert as_reference(found) == version
                 assert found.sealed_material.nonce == version.version_id[:12].encode()
         assert lifecycle.pool_record(view).drained == reference.drained
@@ -391,23 +396,25 @@ class CoreMachine(RuleBasedStateMachine):
 
     def _check_committed(self, everything: dict[str, dict[str, Version]]) -> None:
         """After a commit: no record is left over, and the order of keys is that of their names."""
-        wanted: set[RecordName] = {key_name(key) for key in everything}
-        wanted |= {version_name(key, version) for key, versions in everything.items() for version in versions}
+        wanted: set[RecordName] = {object_name(oid(key)) for key in everything}
+        wanted |= {
+            version_name(oid(key), version) for key, versions in everything.items() for version in versions
+        }
         kept = {request_name(key) for key in self.answers}
         left = set(self.state.names()) - wanted - {POOL}
         assert left <= kept, "a record is left over"
         assert wanted <= set(self.state.names())
         assert self.state.request_count() == len(left)
-        assert self.state.key_ids_after("", 100) == sorted(everything)
+        assert self.state.object_ids_after(None, 100) == [oid(key) for key in sorted(everything)]
         for position in ("B", "b", "z"):
-            after = [key for key in sorted(everything) if key > position]
-            assert self.state.key_ids_after(position, 2) == after[:2]
+            after = [oid(key) for key in sorted(everything) if key > position]
+            assert self.state.object_ids_after(position, 2) == after[:2]
 
 
-def as_reference(record: KeyVersionRecord) -> Version:
+def as_reference(record: ObjectVersion) -> Version:
     return Version(
         record.version_id,
-        frozenset(operation.name for operation in record.key_operations),
+        frozenset(operation.name for operation in record.key.key_operations),
         record.enabled,
         record.not_before_ms,
         record.expires_ms,

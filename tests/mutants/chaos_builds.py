@@ -64,7 +64,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "G2",
         "hsm_pool/partition/core/keys/key_use.py",
         "    if not version.enabled:\n",
-        "    if not version.key_id:\n",
+        "    if not version.object_id:\n",
         (_PAUSES,),
     ),
 )

@@ -15,7 +15,14 @@ from hsm_pool import limits
 from hsm_pool.errors import AuditUnavailable, MHSMError
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core.commands import CreateKeyVersion, DrainPartition, ResumePartition
-from hsm_pool.partition.core.model import Curve, KeyOperation, KeyType, KeyVersionRecord, SealedMaterial
+from hsm_pool.partition.core.model import (
+    Curve,
+    KeyOperation,
+    KeyPayload,
+    KeyType,
+    ObjectVersion,
+    SealedMaterial,
+)
 from hsm_pool.partition.crypto import loaded_keys
 from hsm_pool.partition.crypto.key_generation import generate
 from hsm_pool.partition.crypto.loaded_keys import LoadedKey
@@ -82,7 +89,7 @@ class _Serving(Serving):
 
     pool: Pool
 
-    def load_key(self, version: KeyVersionRecord) -> LoadedKey:  # noqa: ARG002
+    def load_key(self, version: ObjectVersion) -> LoadedKey:  # noqa: ARG002
         # Whatever was decided has to hold after this moment.
         getcurrent().used_at = self.pool.scheduler.tick(), self.pool.scheduler.now
         stand_ins.point()
@@ -228,14 +235,16 @@ class Partition:
             return answered
         command = CreateKeyVersion(
             serving.now_ms(),
-            key.key_id,
+            key.object_id,
             os.urandom(16).hex(),
-            KeyType.EC,
-            Curve.P256,
-            256,
-            b"public",
+            KeyPayload(
+                KeyType.EC,
+                Curve.P256,
+                256,
+                public_key_der=b"public",
+                key_operations=(KeyOperation.SIGN, KeyOperation.VERIFY),
+            ),
             MATERIAL,
-            (KeyOperation.SIGN, KeyOperation.VERIFY),
             must_not_exist=must_not_exist,
         )
         return mutations.commit(serving, call, access, command, request)

@@ -3,29 +3,49 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
 
 from hsm_pool.partition.core import dispatch, read_sets
 from hsm_pool.partition.core.commands import CreateKeyVersion
-from hsm_pool.partition.core.model import Curve, KeyOperation, KeyType, SealedMaterial
+from hsm_pool.partition.core.model import (
+    CertificatePayload,
+    Curve,
+    KeyOperation,
+    KeyPayload,
+    KeyType,
+    Payload,
+    SealedMaterial,
+    SecretPayload,
+)
 from hsm_pool.partition.core.objects import rotation
+from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from tests.support.states import MutableState
 
 MATERIAL = SealedMaterial(1, b"n" * 12, b"c" * 32)
 
 
-def create(key_id: str, version: int, **changes: object) -> CreateKeyVersion:
-    fields: dict[str, object] = {
-        "time_ms": 1_000,
-        "key_id": key_id,
-        "version_id": f"{version:032x}",
-        "key_type": KeyType.EC,
-        "curve": Curve.P256,
-        "size_bits": 256,
-        "public_key_der": b"p",
-        "sealed_material": MATERIAL,
-        "key_operations": (KeyOperation.SIGN, KeyOperation.VERIFY),
+oid = ObjectId.parse
+"""Builds an id from its stored form, such as "signer" or "kv1/secrets/password"."""
+
+
+def payload_for(stored_id: str) -> Payload:
+    """Return a minimal payload of the kind that an id names."""
+    payloads: dict[ObjectKind, Payload] = {
+        ObjectKind.KEY: KeyPayload(KeyType.OCT, Curve.NONE, 256),
+        ObjectKind.SECRET: SecretPayload(),
+        ObjectKind.CERTIFICATE: CertificatePayload(KeyType.EC, Curve.P256, 256, b"p", issued=True),
     }
-    return CreateKeyVersion(**{**fields, **changes})  # type: ignore[arg-type]
+    return payloads[oid(stored_id).kind]
+
+
+def create(key_id: str, version: int, **changes: Any) -> CreateKeyVersion:
+    """Build the command that creates an EC key. ``changes`` are fields of the command or of its payload."""
+    payload = KeyPayload(KeyType.EC, Curve.P256, 256, b"p", (KeyOperation.SIGN, KeyOperation.VERIFY))
+    payload = replace(
+        payload, **{name: changes.pop(name) for name in KeyPayload.__slots__ if name in changes}
+    )
+    return replace(CreateKeyVersion(1_000, oid(key_id), f"{version:032x}", payload, MATERIAL), **changes)
 
 
 def run(state: MutableState, command: object) -> object:
@@ -34,9 +54,9 @@ def run(state: MutableState, command: object) -> object:
     return outcome.reply
 
 
-def begin_due(state: MutableState, key_id: str, now_ms: int) -> Callable[[object], object]:
+def begin_due(state: MutableState, object_id: ObjectId, now_ms: int) -> Callable[[object], object]:
     """Read a due key as the background job does; return a function that commits a command on that read."""
-    _, read_set = read_sets.capture(state, lambda view: rotation.still_due(view, key_id, now_ms))
+    _, read_set = read_sets.capture(state, lambda view: rotation.still_due(view, object_id, now_ms))
 
     def commit(command: object) -> object:
         read_sets.validate(state, read_set)

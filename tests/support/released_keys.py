@@ -10,9 +10,10 @@ from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from joserfc import jwt
 from joserfc.jwk import ECKey
 
-from hsm_pool.partition.core.model import KeyReleasePolicy, KeyVersionRecord
+from hsm_pool.partition.core.model import KeyReleasePolicy, ObjectVersion
 from hsm_pool.partition.core.objects import lifecycle
 from security_domain.encoding import encode
+from tests.support.core_commands import oid
 from tests.support.states import MutableState
 
 AUTHORITY = "https://attest.example"
@@ -25,8 +26,8 @@ def policy(claim: str = "tee", value: Any = "good", *, immutable: bool = False) 
     return KeyReleasePolicy(json.dumps(document).encode(), immutable)
 
 
-def newest(state: MutableState, key_id: str = "a") -> KeyVersionRecord:
-    return lifecycle.version_of(state, lifecycle.active_key(state, key_id))
+def newest(state: MutableState, key_id: str = "a") -> ObjectVersion:
+    return lifecycle.version_of(state, lifecycle.active_key(state, oid(key_id)))
 
 
 SIGNER = ECKey.generate_key("P-256", {"kid": "signer"})

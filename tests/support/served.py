@@ -9,7 +9,13 @@ from hsm_pool.common.secret import SecretBytes
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core import dispatch, read_sets
 from hsm_pool.partition.core.commands import Command, CreateRoleAssignment
-from hsm_pool.partition.core.model import KeyOperation, KeyReleasePolicy, KeyVersionRecord, RoleAssignment
+from hsm_pool.partition.core.model import (
+    KeyOperation,
+    KeyPayload,
+    KeyReleasePolicy,
+    ObjectVersion,
+    RoleAssignment,
+)
 from hsm_pool.partition.core.state import Overlay
 from hsm_pool.partition.crypto.key_generation import KeyMaterial
 from hsm_pool.partition.crypto.loaded_keys import LoadedKeyCache
@@ -21,7 +27,7 @@ from hsm_pool.partition.services.pipeline.operations import Kind
 from hsm_pool.partition.store.committer import Mutation
 from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import PoolKeys, seal_material
-from tests.support.core_commands import create
+from tests.support.core_commands import create, oid
 from tests.support.role_tables import GUIDS
 from tests.support.states import ReplicaState
 
@@ -59,7 +65,7 @@ class Served:
         made: KeyMaterial,
         operations: tuple[KeyOperation, ...],
         release_policy: KeyReleasePolicy | None = None,
-    ) -> KeyVersionRecord:
+    ) -> ObjectVersion:
         """Keep a key with this material; return its version."""
         kind = {"key_type": made.key_type, "curve": made.curve, "size_bits": made.size_bits}
         command = create(
@@ -69,17 +75,15 @@ class Served:
             public_key_der=made.public_key_der,
             sealed_material=seal_material(
                 self.serving.keyring(),
-                key_id,
+                oid(key_id),
                 f"{1:032x}",
-                made.key_type,
-                made.curve,
-                made.size_bits,
+                KeyPayload(made.key_type, made.curve, made.size_bits),
                 made.material,
             ),
             key_operations=operations,
             release_policy=release_policy,
         )
-        version: KeyVersionRecord = self.do(command).version
+        version: ObjectVersion = self.do(command).version
         return version
 
     def give(self, principal: str, role: str, scope: str) -> None:

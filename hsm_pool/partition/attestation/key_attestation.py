@@ -21,7 +21,7 @@ from hsm_pool.errors import EvidenceRefused
 from hsm_pool.partition.attestation.evidence import Attester
 from hsm_pool.partition.attestation.key_claims import KeyClaims, Part
 from hsm_pool.partition.attestation.verifier import TrustAnchors, open_token
-from hsm_pool.partition.core.model import KeyVersionRecord
+from hsm_pool.partition.core.model import ObjectVersion
 from security_domain.encoding import decode, encode
 from security_domain.errors import InvalidFile
 
@@ -79,7 +79,7 @@ class KeyAttestation:
             raise ValueError("the certificates and blobs of an attestation must be base64url") from None
 
 
-def attest(version: KeyVersionRecord, attester: Attester) -> KeyAttestation:
+def attest(version: ObjectVersion, attester: Attester) -> KeyAttestation:
     """Attest a key version. The result is deterministic for a given partition."""
     claims = KeyClaims.of(version, Part.PRIVATE, attester.pool_id, attester.partition_index)
     public = dataclasses.replace(claims, part=Part.PUBLIC)

@@ -14,7 +14,7 @@ from enum import StrEnum
 from typing import Any, Final, TypeVar
 
 from hsm_pool import limits
-from hsm_pool.partition.core.model import Curve, KeyOrigin, KeyType, KeyVersionRecord
+from hsm_pool.partition.core.model import Curve, KeyOrigin, KeyType, ObjectVersion
 
 K = TypeVar("K")
 
@@ -66,20 +66,21 @@ class KeyClaims:
     origin: KeyOrigin
 
     @staticmethod
-    def of(version: KeyVersionRecord, part: Part, pool_id: str, partition_index: int) -> KeyClaims:
+    def of(version: ObjectVersion, part: Part, pool_id: str, partition_index: int) -> KeyClaims:
         """Build the claims that a partition issues for a key version."""
+        key = version.key
         return KeyClaims(
             pool_id=pool_id,
             partition_index=partition_index,
-            key_id=version.key_id,
+            key_id=str(version.object_id),
             version_id=version.version_id,
             part=part,
-            key_type=version.key_type,
-            curve=version.curve,
-            size_bits=version.size_bits,
-            public_key=hashlib.sha256(version.public_key_der).digest() if version.public_key_der else b"",
-            exportable=version.exportable,
-            origin=version.origin,
+            key_type=key.key_type,
+            curve=key.curve,
+            size_bits=key.size_bits,
+            public_key=hashlib.sha256(key.public_key_der).digest() if key.public_key_der else b"",
+            exportable=key.exportable,
+            origin=key.origin,
         )
 
     def encode(self) -> bytes:

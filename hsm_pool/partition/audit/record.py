@@ -17,7 +17,7 @@ from typing import Any, Final
 import orjson
 
 from hsm_pool.partition.audit.retention import KeptFrom
-from hsm_pool.partition.core.objects import places
+from hsm_pool.partition.core.objects.ids import ObjectId
 
 HTTP_STATUS: Final = {
     "OK": 200,
@@ -87,7 +87,7 @@ class Operation:
     identity: str
     address: str = ""
     partition: int = 0
-    key_name: str = ""
+    object_id: ObjectId | None = None
     key_version: str = ""
     vault: str = ""
     """The vault that is created, updated or deleted."""
@@ -132,8 +132,8 @@ class Operation:
         # A committed operation succeeded, even if its caller timed out just before.
         code, reason = ("OK", "") if sequence else (self.code, self.reason)
         properties: dict[str, Any] = {"partition": self.partition}
-        if self.key_name:
-            properties["keyName"] = self.key_name
+        if self.object_id:
+            properties["keyName"] = str(self.object_id)
         if self.key_version:
             properties["keyVersion"] = self.key_version
         if self.vault:
@@ -159,7 +159,9 @@ class Operation:
             "category": "AuditEvent",
             "correlationId": self.correlation_id,
             "durationMs": (time.monotonic_ns() - self.started_ns) // 1_000_000,
-            "httpStatusCode": http_status(code, reason, in_vault=bool(places.vault_of(self.key_name))),
+            "httpStatusCode": http_status(
+                code, reason, in_vault=bool(self.object_id and self.object_id.vault)
+            ),
             "identity": self.identity,
             "operationName": self.name,
             "properties": properties,

@@ -11,15 +11,14 @@ from hsm_pool.errors import BackupRefused
 from hsm_pool.partition.core.cluster.restore import BATCH_BYTES, BATCH_RECORDS
 from hsm_pool.partition.core.model import (
     AccessRecord,
-    KeyRecord,
-    KeyVersionRecord,
+    ObjectRecord,
+    ObjectVersion,
     PrincipalRecord,
     Restorable,
     RoleDefinitionRecord,
     VaultRecord,
     bytes_about,
 )
-from hsm_pool.partition.core.objects import places
 from hsm_pool.partition.store import codec, vault_authority
 from hsm_pool.partition.store.sealing import PoolKeys, open_version, seal_material
 from mhsm.record.v1 import record_pb2
@@ -32,13 +31,13 @@ PART_BYTES = 512 * 1024
 class StoredKey:
     """A key and its versions, oldest first, with key material sealed by the pool that stores it."""
 
-    key: KeyRecord
-    versions: tuple[KeyVersionRecord, ...]
+    key: ObjectRecord
+    versions: tuple[ObjectVersion, ...]
     split: bool = False
     """Whether ``versions`` contains only some of the key's versions."""
 
     @property
-    def records(self) -> tuple[KeyRecord | KeyVersionRecord, ...]:
+    def records(self) -> tuple[ObjectRecord | ObjectVersion, ...]:
         """All records."""
         return (self.key, *self.versions)
 
@@ -87,7 +86,7 @@ def _pieces(stored: Stored) -> Iterable[Stored]:
     if isinstance(stored, StoredAccess) or stored.size_about <= limits.KEY_STORED_BYTES_MAX:
         yield stored
         return
-    piece: list[KeyVersionRecord] = []
+    piece: list[ObjectVersion] = []
     size = 0
     for version in stored.versions:
         if piece and size + bytes_about(version) > PART_BYTES:
@@ -166,21 +165,19 @@ def put_back(keys: PoolKeys, plaintext: SecretBytes) -> list[Stored]:
 
 def move_to_vault(keys: PoolKeys, stored: StoredKey, vault: str) -> StoredKey:
     """Move an object to another vault under the same name, resealing its material for that vault."""
-    source = stored.key.key_id
-    key_id = places.in_vault(vault, places.kind_of(source), places.name_of(source))
-    if key_id == source:
+    source = stored.key.object_id
+    object_id = source._replace(vault=vault)
+    if object_id == source:
         return stored
     versions = tuple(
-        _seal(keys, replace(version, key_id=key_id), open_version(keys, version))
+        _seal(keys, replace(version, object_id=object_id), open_version(keys, version))
         for version in stored.versions
     )
-    return replace(stored, key=replace(stored.key, key_id=key_id), versions=versions)
+    return replace(stored, key=replace(stored.key, object_id=object_id), versions=versions)
 
 
-def _seal(keys: PoolKeys, version: KeyVersionRecord, material: SecretBytes) -> KeyVersionRecord:
-    sealed = seal_material(
-        keys, version.key_id, version.version_id, version.key_type, version.curve, version.size_bits, material
-    )
+def _seal(keys: PoolKeys, version: ObjectVersion, material: SecretBytes) -> ObjectVersion:
+    sealed = seal_material(keys, version.object_id, version.version_id, version.payload, material)
     return replace(version, sealed_material=sealed)
 
 
@@ -203,6 +200,6 @@ def _restore_key(keys: PoolKeys, entry: record_pb2.BackupKey) -> StoredKey:
     expected = key.stored_version_ids
     if entry.split:
         expected = tuple(version_id for version_id in expected if version_id in stated)
-    if not versions or stated != expected or {one.key_id for one in versions} != {key.key_id}:
+    if not versions or stated != expected or {one.object_id for one in versions} != {key.object_id}:
         raise BackupRefused("a part of the backup is not readable")
     return StoredKey(key, tuple(versions), entry.split)

@@ -13,11 +13,11 @@ from hsm_pool.partition.core.model import (
     ExternalEndpointChange,
     ExternalKeyManagerRecord,
     KeyOperation,
-    KeyOrigin,
-    KeyRecord,
+    KeyPayload,
     KeyReleasePolicy,
     KeyType,
-    KeyVersionRecord,
+    ObjectRecord,
+    ObjectVersion,
     PendingCertificate,
     Restorable,
     Retention,
@@ -25,34 +25,26 @@ from hsm_pool.partition.core.model import (
     RoleDefinitionRecord,
     RotationPolicy,
     SealedMaterial,
+    SecretPayload,
     VaultRecord,
 )
+from hsm_pool.partition.core.objects.ids import ObjectId
 
 
 @dataclass(frozen=True, slots=True)
 class CreateKeyVersion:
-    """Adds a version with new key material, creating the key if it does not exist."""
+    """Adds a version to a key or secret, creating the object if it does not exist."""
 
     time_ms: int
-    key_id: str
+    object_id: ObjectId
     version_id: str
-    key_type: KeyType
-    curve: Curve
-    size_bits: int
-    public_key_der: bytes
+    payload: KeyPayload | SecretPayload
     sealed_material: SealedMaterial
-    key_operations: tuple[KeyOperation, ...]
     enabled: bool = True
     not_before_ms: int = 0
     expires_ms: int = 0
-    exportable: bool = False
     tags: Mapping[str, str] | None = None
     must_not_exist: bool = False
-    release_policy: KeyReleasePolicy | None = None
-    origin: KeyOrigin = KeyOrigin.UNKNOWN
-    external_key_id: str = ""
-    content_type: str = ""
-    software: bool = False
     empty_tags: bool = False
 
 
@@ -61,7 +53,7 @@ class UpdateKeyVersion:
     """Updates the fields that are not None. An empty version_id selects the latest version."""
 
     time_ms: int
-    key_id: str
+    object_id: ObjectId
     version_id: str = ""
     enabled: bool | None = None
     not_before_ms: int | None = None
@@ -79,7 +71,7 @@ class DeleteKey:
     """Soft-deletes a key."""
 
     time_ms: int
-    key_id: str
+    object_id: ObjectId
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +79,7 @@ class RecoverDeletedKey:
     """Makes a soft-deleted key usable again."""
 
     time_ms: int
-    key_id: str
+    object_id: ObjectId
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +87,7 @@ class PurgeDeletedKey:
     """Purges a soft-deleted key. The time is one that a majority of the partitions agrees on."""
 
     time_ms: int
-    key_id: str
+    object_id: ObjectId
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,7 +95,7 @@ class PurgeDueKey:
     """Purges a soft-deleted key whose retention period has ended; rejected otherwise."""
 
     time_ms: int
-    key_id: str
+    object_id: ObjectId
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +103,7 @@ class UpdateRotationPolicy:
     """Replaces a key's rotation policy. An empty policy removes it."""
 
     time_ms: int
-    key_id: str
+    object_id: ObjectId
     policy: RotationPolicy
 
 
@@ -120,7 +112,7 @@ class RotateKey:
     """Adds a version with new key material of the same type and size as the latest version."""
 
     time_ms: int
-    key_id: str
+    object_id: ObjectId
     version_id: str
     key_type: KeyType
     curve: Curve
@@ -280,11 +272,11 @@ class AdvanceRestore:
 class RestoreKey:
     """Restores one key with all its versions. The key must not already exist."""
 
-    key: KeyRecord
-    versions: tuple[KeyVersionRecord, ...]
+    key: ObjectRecord
+    versions: tuple[ObjectVersion, ...]
     accept_existing: bool = False
     """Whether to succeed without changes if the key already exists with all these versions."""
-    linked: tuple[tuple[KeyRecord, tuple[KeyVersionRecord, ...]], ...] = ()
+    linked: tuple[tuple[ObjectRecord, tuple[ObjectVersion, ...]], ...] = ()
     """For a certificate: its key and its secret, each with all its versions."""
 
 
@@ -404,7 +396,7 @@ class StoreCertificate:
     """Adds a certificate version with its key and secret, or a pending version without them."""
 
     time_ms: int
-    versions: tuple[KeyVersionRecord, ...]
+    versions: tuple[ObjectVersion, ...]
     """The certificate version, followed by its key and secret versions if it has been issued."""
     certificate: CertificateRecord
     """The new policy and operation. A pending operation is completed if this has the same request id."""
@@ -415,7 +407,7 @@ class ChangeCertificate:
     """Updates a certificate's policy or pending operation. None leaves a field unchanged."""
 
     time_ms: int
-    key_id: str
+    object_id: ObjectId
     policy: str | None = None
     operation: PendingCertificate | None = None
     forget: bool = False
@@ -507,7 +499,7 @@ Command = (
 class VersionReply:
     """A key version after the command."""
 
-    version: KeyVersionRecord
+    version: ObjectVersion
     retention: Retention
     managed: bool = False
     """Whether it belongs to a certificate."""
@@ -519,8 +511,8 @@ class VersionReply:
 class DeletedKeyReply:
     """A key after its deletion, with its newest version."""
 
-    key: KeyRecord
-    version: KeyVersionRecord
+    key: ObjectRecord
+    version: ObjectVersion
     retention: Retention
     managed: bool = False
     """Whether it belongs to a certificate."""
@@ -530,7 +522,7 @@ class DeletedKeyReply:
 class RotationPolicyReply:
     """A key after its rotation policy was changed."""
 
-    key: KeyRecord
+    key: ObjectRecord
 
 
 @dataclass(frozen=True, slots=True)
@@ -542,7 +534,7 @@ class EmptyReply:
 class PurgedKeyReply:
     """The id of the key that was purged."""
 
-    key_id: str
+    object_id: ObjectId
 
 
 @dataclass(frozen=True, slots=True)
@@ -570,8 +562,8 @@ class ExternalKeyManagerReply:
 class CertificateReply:
     """A certificate after the command."""
 
-    key: KeyRecord
-    version: KeyVersionRecord
+    key: ObjectRecord
+    version: ObjectVersion
     retention: Retention
 
 

@@ -1,4 +1,4 @@
-"""The records that a pool stores: keys, key versions, idempotent responses and pool-wide state.
+"""The records that a pool stores: objects, their versions, idempotent responses and pool-wide state.
 
 All records are immutable values. Private material is an opaque sealed blob here:
 the core never sees a key (G3). Times are Unix milliseconds of the pool's time.
@@ -13,6 +13,7 @@ from enum import IntEnum
 from hsm_pool.common.key_kinds import Curve as Curve  # noqa: PLC0414 - exported
 from hsm_pool.common.key_kinds import KeyOperation as KeyOperation  # noqa: PLC0414 - exported
 from hsm_pool.common.key_kinds import KeyType as KeyType  # noqa: PLC0414 - exported
+from hsm_pool.partition.core.objects.ids import ObjectId
 
 
 class KeyOrigin(IntEnum):
@@ -74,24 +75,26 @@ class CertificateRecord:
     """The policy and latest operation of a certificate, shared by all its versions."""
 
     policy: str
-    """Azure's JSON with defaults applied (certificate_policy.py). It governs the next version."""
+    """Azure's JSON with defaults applied (certificate_policy.py). It governs the next version.
+
+    It is parsed on use: parsing costs several times as much as decoding the record, and a stricter parser in
+    a later release must not make a stored record unreadable.
+    """
     policy_created_ms: int = 0
     policy_updated_ms: int = 0
     pending: PendingCertificate | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class KeyRecord:
-    """A key: the ordered list of its versions and whether it is soft-deleted.
+class ObjectRecord:
+    """A key, secret or certificate: the ordered list of its versions and whether it is soft-deleted."""
 
-    Vault secrets and certificates are stored in the same record type (core/objects/places.py).
-    """
-
-    key_id: str
+    object_id: ObjectId
     version_ids: tuple[str, ...]
     deleted_time_ms: int = 0
     scheduled_purge_time_ms: int = 0
     rotation_policy: RotationPolicy | None = None
+    """Set only for keys."""
     certificate: CertificateRecord | None = None
     """Set for certificates, and None for keys and secrets."""
 
@@ -105,7 +108,7 @@ class KeyRecord:
 
     @property
     def deleted(self) -> bool:
-        """Whether the key is soft-deleted."""
+        """Whether the object is soft-deleted."""
         return self.deleted_time_ms != 0
 
 
@@ -118,37 +121,92 @@ class KeyReleasePolicy:
 
 
 @dataclass(frozen=True, slots=True)
-class KeyVersionRecord:
-    """A key version; times are Unix milliseconds, 0 for none."""
+class KeyPayload:
+    """The properties of a key version. Its sealed material is the private or symmetric key."""
 
-    key_id: str
-    version_id: str
     key_type: KeyType
     curve: Curve
     size_bits: int
-    public_key_der: bytes
-    key_operations: tuple[KeyOperation, ...]
-    enabled: bool
-    not_before_ms: int
-    expires_ms: int
-    created_ms: int
-    updated_ms: int
-    exportable: bool
-    tags: Mapping[str, str]
-    sealed_material: SealedMaterial
+    public_key_der: bytes = b""
+    key_operations: tuple[KeyOperation, ...] = ()
+    exportable: bool = False
     release_policy: KeyReleasePolicy | None = None
     """Set for exportable and secure wrap versions, and None for all others."""
     origin: KeyOrigin = KeyOrigin.UNKNOWN
     external_key_id: str = ""
     """The key's id in the external key manager; "" if the pool stores the material."""
-    content_type: str = ""
-    """A secret's content type, as set by the caller."""
     software: bool = False
     """Whether a vault key was requested without -HSM. This affects its reported type, not its storage."""
     keep_order: bool = False
-    """Whether a certificate's chain keeps the order it was given in, instead of leaf first."""
+    """For a certificate's key: a stored copy of the certificate's value."""
+
+
+@dataclass(frozen=True, slots=True)
+class SecretPayload:
+    """The properties of a secret version. Its sealed material is the value."""
+
+    content_type: str = ""
+    origin: KeyOrigin = KeyOrigin.IMPORTED
+    keep_order: bool = False
+    """For a certificate's secret, ``origin`` and ``keep_order`` are stored copies of the certificate's."""
+
+
+@dataclass(frozen=True, slots=True)
+class CertificatePayload:
+    """The properties of a certificate version and of its public key.
+
+    Its sealed material holds the DER chain and the CSR, and the private key while the version is pending.
+    """
+
+    key_type: KeyType
+    curve: Curve
+    size_bits: int
+    public_key_der: bytes
+    issued: bool
+    """False while the version waits for a certificate from an external CA."""
+    origin: KeyOrigin = KeyOrigin.UNKNOWN
+    keep_order: bool = False
+    """Whether the chain keeps the order it was given in, instead of leaf first."""
+
+
+Payload = KeyPayload | SecretPayload | CertificatePayload
+
+
+@dataclass(frozen=True, slots=True)
+class ObjectVersion:
+    """A version of a key, secret or certificate. Times are Unix milliseconds, 0 for none."""
+
+    object_id: ObjectId
+    version_id: str
+    payload: Payload
+    """The properties that are specific to the kind in ``object_id``."""
+    sealed_material: SealedMaterial
+    enabled: bool = True
+    not_before_ms: int = 0
+    expires_ms: int = 0
+    created_ms: int = 0
+    updated_ms: int = 0
+    tags: Mapping[str, str] = field(default_factory=dict)
     empty_tags: bool = False
     """Whether the caller set the tags to {}: a vault then returns {} instead of omitting the field."""
+
+    @property
+    def key(self) -> KeyPayload:
+        """The payload of a version that is known to be a key's."""
+        assert isinstance(self.payload, KeyPayload)
+        return self.payload
+
+    @property
+    def secret(self) -> SecretPayload:
+        """The payload of a version that is known to be a secret's."""
+        assert isinstance(self.payload, SecretPayload)
+        return self.payload
+
+    @property
+    def certificate(self) -> CertificatePayload:
+        """The payload of a version that is known to be a certificate's."""
+        assert isinstance(self.payload, CertificatePayload)
+        return self.payload
 
 
 @dataclass(frozen=True, slots=True)
@@ -410,7 +468,7 @@ class CheckpointRecord:
 AccessRecord = PrincipalRecord | RoleDefinitionRecord | VaultRecord
 """The records besides keys that a backup contains: role assignments, custom roles and vaults."""
 
-Restorable = KeyRecord | KeyVersionRecord | AccessRecord
+Restorable = ObjectRecord | ObjectVersion | AccessRecord
 """Any record that a backup contains and a restore writes."""
 
 Record = (
@@ -437,19 +495,19 @@ EXTERNAL_KEY_MANAGER: RecordName = ("external-key-manager",)
 EXTERNAL_ENDPOINTS: RecordName = ("external-endpoints",)
 
 
-def key_name(key_id: str) -> RecordName:
-    """Return the record name of a key."""
-    return ("key", key_id)
+def object_name(object_id: ObjectId) -> RecordName:
+    """Return the record name of an object of any kind."""
+    return ("key", str(object_id))
 
 
-def folded(key_id: str) -> str:
-    """Return the lowercase form of a key id, for case-insensitive comparison. Ids are ASCII."""
-    return key_id.lower()
+def folded(text: str) -> str:
+    """Return the lowercase form of a scope or record name part, for case-insensitive comparison."""
+    return text.lower()
 
 
-def version_name(key_id: str, version_id: str) -> RecordName:
-    """Return the record name of a key version."""
-    return ("version", key_id, version_id)
+def version_name(object_id: ObjectId, version_id: str) -> RecordName:
+    """Return the record name of an object version."""
+    return ("version", str(object_id), version_id)
 
 
 def request_name(request_key: bytes) -> RecordName:
@@ -479,10 +537,10 @@ def vault_name(vault: str) -> RecordName:
 
 def name_of(record: Record) -> RecordName:
     """Return the name under which a record is stored."""
-    if isinstance(record, KeyRecord):
-        return key_name(record.key_id)
-    if isinstance(record, KeyVersionRecord):
-        return version_name(record.key_id, record.version_id)
+    if isinstance(record, ObjectRecord):
+        return object_name(record.object_id)
+    if isinstance(record, ObjectVersion):
+        return version_name(record.object_id, record.version_id)
     if isinstance(record, RequestRecord):
         return request_name(record.request_key)
     if isinstance(record, RestoreRecord):
@@ -509,11 +567,10 @@ def name_of(record: Record) -> RecordName:
 def bytes_about(record: Record) -> int:
     """Estimate a record's serialized size. The estimate is never much too low."""
     match record:
-        case KeyVersionRecord():
+        case ObjectVersion():
             tags = sum(len(name.encode()) + len(value.encode()) + 8 for name, value in record.tags.items())
-            policy = len(record.release_policy.data) + 16 if record.release_policy else 0
-            return 600 + len(record.public_key_der) + len(record.sealed_material.ciphertext) + tags + policy
-        case KeyRecord():
+            return 600 + _payload_bytes(record.payload) + len(record.sealed_material.ciphertext) + tags
+        case ObjectRecord():
             policy = len(record.certificate.policy.encode()) + 200 if record.certificate else 0
             return 400 + 36 * len(record.version_ids) + policy
         case RequestRecord():
@@ -547,6 +604,16 @@ def bytes_about(record: Record) -> int:
             return 300 + 400 * (len(record.endpoints) + len(record.changes))
         case PoolRecord():
             return 500
+
+
+def _payload_bytes(payload: Payload) -> int:
+    match payload:
+        case KeyPayload(release_policy=policy):
+            return len(payload.public_key_der) + (len(policy.data) + 16 if policy else 0)
+        case CertificatePayload():
+            return len(payload.public_key_der)
+        case SecretPayload():
+            return 0
 
 
 def _text_bytes(texts: tuple[str, ...]) -> int:

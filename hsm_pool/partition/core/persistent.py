@@ -14,7 +14,7 @@ from typing import Generic, TypeVar
 
 K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
-Pair = tuple[str, str]
+T = TypeVar("T", bound=tuple[str, ...])
 
 _SHARDS = 1024
 _CHUNK_ITEMS = 256
@@ -104,36 +104,36 @@ class OrderedMap(Generic[K, V]):
         return result
 
 
-class SortedPairs:
-    """An immutable, sorted set of string pairs."""
+class SortedSet(Generic[T]):
+    """An immutable, sorted set of string tuples."""
 
     __slots__ = ("_chunks", "_firsts")
 
     def __init__(self) -> None:
-        self._chunks: list[list[Pair]] = []
-        self._firsts: list[Pair] = []
-        """The first pair of each chunk. No chunk is empty."""
+        self._chunks: list[list[T]] = []
+        self._firsts: list[T] = []
+        """The first item of each chunk. No chunk is empty."""
 
-    def after(self, pair: Pair) -> Iterator[Pair]:
-        """Iterate in order over the pairs that are greater than this one."""
-        for chunk in itertools.islice(self._chunks, self._chunk_index(pair), None):
-            yield from chunk[bisect.bisect_right(chunk, pair) :]
+    def after(self, item: tuple[str, ...]) -> Iterator[T]:
+        """Iterate in order over the items that are greater than this one."""
+        for chunk in itertools.islice(self._chunks, self._chunk_index(item), None):
+            yield from chunk[bisect.bisect_right(chunk, item) :]
 
-    def updated(self, added: Iterable[Pair], removed: Iterable[Pair]) -> SortedPairs:
-        """Return a set with absent pairs added and present pairs removed."""
-        edited: dict[int, list[Pair]] = {}
+    def updated(self, added: Iterable[T], removed: Iterable[T]) -> SortedSet[T]:
+        """Return a set with absent items added and present items removed."""
+        edited: dict[int, list[T]] = {}
 
-        def chunk_of(pair: Pair) -> list[Pair]:
-            index = self._chunk_index(pair)
+        def chunk_of(item: T) -> list[T]:
+            index = self._chunk_index(item)
             if index not in edited:
                 edited[index] = self._chunks[index].copy() if self._chunks else []
             return edited[index]
 
-        for pair in removed:
-            chunk_of(pair).remove(pair)
-        for pair in added:
-            chunk_of(pair).append(pair)
-        result = SortedPairs()
+        for item in removed:
+            chunk_of(item).remove(item)
+        for item in added:
+            chunk_of(item).append(item)
+        result: SortedSet[T] = SortedSet()
         result._chunks, result._firsts = self._chunks.copy(), self._firsts.copy()
         for index in sorted(edited, reverse=True):
             chunk = sorted(edited[index])
@@ -143,5 +143,5 @@ class SortedPairs:
             result._firsts[index : index + 1] = [piece[0] for piece in pieces]
         return result
 
-    def _chunk_index(self, pair: Pair) -> int:
-        return max(0, bisect.bisect_right(self._firsts, pair) - 1)
+    def _chunk_index(self, item: tuple[str, ...]) -> int:
+        return max(0, bisect.bisect_right(self._firsts, item) - 1)

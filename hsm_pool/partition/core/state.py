@@ -16,7 +16,7 @@ from typing import Protocol
 from hsm_pool.partition.core.model import (
     POOL,
     AccessRecord,
-    KeyRecord,
+    ObjectRecord,
     PoolRecord,
     PrincipalRecord,
     Record,
@@ -25,12 +25,11 @@ from hsm_pool.partition.core.model import (
     RoleDefinitionRecord,
     StagedRecord,
     VaultRecord,
-    folded,
     name_of,
     stored_bytes,
 )
-from hsm_pool.partition.core.objects import places
-from hsm_pool.partition.core.persistent import OrderedMap, ShardedMap, SortedPairs
+from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
+from hsm_pool.partition.core.persistent import OrderedMap, ShardedMap, SortedSet
 
 Changes = Mapping[RecordName, Record | None]
 """New records by name; None stands for a deletion."""
@@ -54,14 +53,14 @@ class View(Protocol):
     def bytes_held(self, *kinds: str) -> int:
         """Return the stored size of all records of these kinds. A kind is a record name's first part."""
 
-    def key_ids(self, count: int) -> list[str]:
-        """Return up to count key ids in order: Managed HSM keys first, then vault objects."""
+    def object_ids(self, count: int) -> list[ObjectId]:
+        """Return up to count object ids in order: Managed HSM keys first, then vault objects."""
 
-    def key_ids_of_vault(self, vault: str, count: int) -> list[str]:
+    def object_ids_of_vault(self, vault: str, count: int) -> list[ObjectId]:
         """Return up to count ids of a vault's objects."""
 
-    def spellings(self, key_id: str) -> Collection[str]:
-        """Return the key ids that match this one when case is ignored, in order.
+    def spellings(self, object_id: ObjectId) -> Collection[ObjectId]:
+        """Return the object ids that match this one when case is ignored, in order.
 
         Some may have been deleted. The caller must read their records, which also adds them to its read set.
         """
@@ -111,11 +110,10 @@ class State:
         self._lazy = lazy
         self._records: ShardedMap[RecordName, Record] = ShardedMap()
         self._bytes: Counter[str] = Counter()
-        self._key_ids = SortedPairs()
-        """(namespace, key id) pairs, so objects that are listed together are adjacent."""
+        self._object_ids: SortedSet[ObjectId] = SortedSet()
         self._counts: Counter[str | None] = Counter()
         """The number of objects in each vault, and under None in the whole pool."""
-        self._spellings: ShardedMap[str, tuple[str, ...]] = ShardedMap()
+        self._spellings: ShardedMap[ObjectId, tuple[ObjectId, ...]] = ShardedMap()
         self._requests: OrderedMap[RecordName, RequestRecord] = OrderedMap()
         self._staged: OrderedMap[RecordName, StagedRecord] = OrderedMap()
         self._access_records: OrderedMap[RecordName, AccessRecord] = OrderedMap()
@@ -140,13 +138,14 @@ class State:
         """Count objects, including soft-deleted ones, in a vault, the Managed HSM ("") or all (None)."""
         return self._counts[vault]
 
-    def key_ids_after(self, key_id: str, count: int) -> list[str]:
-        """Return up to count key ids after key_id, in order; "" starts at the first."""
-        return [found for _, found in self._pairs_after(_placed(key_id) if key_id else ("", ""), count)]
+    def object_ids_after(self, after: ObjectId | None, count: int) -> list[ObjectId]:
+        """Return up to count object ids that follow ``after``, in order; None starts at the first."""
+        return list(itertools.islice(self._object_ids.after(after or ()), count))
 
-    def key_ids_in(self, place: str, after: str, count: int) -> list[str]:
-        """Return up to count key ids of one namespace, in order, following ``after`` ("" for the start)."""
-        return [found for where, found in self._pairs_after((place, after), count) if where == place]
+    def object_ids_in(self, vault: str, kind: ObjectKind, after: str, count: int) -> list[ObjectId]:
+        """Return up to count ids of one vault and kind whose names follow ``after`` ("" for the start)."""
+        following = self.object_ids_after(ObjectId(vault, kind, after), count)
+        return [found for found in following if found.vault == vault and found.kind is kind]
 
     def oldest_requests(self, count: int) -> list[RequestRecord]:
         """Return up to count stored responses, oldest first."""
@@ -162,18 +161,18 @@ class State:
         lazy = sum(self._lazy.bytes_held(kind) for kind in kinds) if self._lazy else 0
         return lazy + sum(self._bytes[kind] for kind in kinds)
 
-    def key_ids(self, count: int) -> list[str]:
-        """Return up to count key ids in order: Managed HSM keys first, then vault objects."""
-        return self.key_ids_after("", count)
+    def object_ids(self, count: int) -> list[ObjectId]:
+        """Return up to count object ids in order: Managed HSM keys first, then vault objects."""
+        return self.object_ids_after(None, count)
 
-    def key_ids_of_vault(self, vault: str, count: int) -> list[str]:
+    def object_ids_of_vault(self, vault: str, count: int) -> list[ObjectId]:
         """Return up to count ids of a vault's objects."""
-        found = self._pairs_after((f"{vault}/", ""), count)
-        return [key_id for _, key_id in found if places.vault_of(key_id) == vault]
+        following = itertools.islice(self._object_ids.after((vault,)), count)
+        return [found for found in following if found.vault == vault]
 
-    def spellings(self, key_id: str) -> Collection[str]:
-        """Return the key ids that match this one when case is ignored, in order."""
-        return self._spellings.get(folded(key_id)) or ()
+    def spellings(self, object_id: ObjectId) -> Collection[ObjectId]:
+        """Return the object ids that match this one when case is ignored, in order."""
+        return self._spellings.get(object_id.folded()) or ()
 
     def staged(self, count: int) -> list[StagedRecord]:
         """Return up to count staged records, the oldest first."""
@@ -198,24 +197,21 @@ class State:
         state._initialize(changes)
         return state
 
-    def _pairs_after(self, pair: tuple[str, str], count: int) -> Iterable[tuple[str, str]]:
-        return itertools.islice(self._key_ids.after(pair), count)
-
     def _initialize(self, changes: Changes) -> None:
         """Add changes to a state that is not shared yet. Fields are replaced, never modified in place."""
         self._bytes = self._bytes.copy()
         requests: dict[RecordName, RequestRecord | None] = {}
         staged: dict[RecordName, StagedRecord | None] = {}
         access: dict[RecordName, AccessRecord | None] = {}
-        added: list[str] = []
-        removed: list[str] = []
+        added: list[ObjectId] = []
+        removed: list[ObjectId] = []
         for name, record in changes.items():
             before = self._records.get(name)
             self._bytes[name[0]] += _bytes_of(record) - _bytes_of(before)
             either = record or before
-            if isinstance(either, KeyRecord):
+            if isinstance(either, ObjectRecord):
                 if before is None or record is None:
-                    (added if record else removed).append(either.key_id)
+                    (added if record else removed).append(either.object_id)
             elif isinstance(either, RequestRecord):
                 requests[name] = either if record else None
             elif isinstance(either, StagedRecord):
@@ -227,18 +223,18 @@ class State:
         self._staged = self._staged.updated(staged)
         self._access_records = self._access_records.updated(access)
         if added or removed:
-            self._index_keys(added, removed)
+            self._index_objects(added, removed)
 
-    def _index_keys(self, added: list[str], removed: list[str]) -> None:
-        self._key_ids = self._key_ids.updated(map(_placed, added), map(_placed, removed))
+    def _index_objects(self, added: list[ObjectId], removed: list[ObjectId]) -> None:
+        self._object_ids = self._object_ids.updated(added, removed)
         self._counts = self._counts.copy()
-        spellings: dict[str, tuple[str, ...] | None] = {}
-        for key_ids, step in ((added, 1), (removed, -1)):
-            for key_id in key_ids:
-                self._counts[places.vault_of(key_id)] += step
-                folded_id = folded(key_id)
+        spellings: dict[ObjectId, tuple[ObjectId, ...] | None] = {}
+        for object_ids, step in ((added, 1), (removed, -1)):
+            for object_id in object_ids:
+                self._counts[object_id.vault] += step
+                folded_id = object_id.folded()
                 known = spellings.get(folded_id, self._spellings.get(folded_id)) or ()
-                spellings[folded_id] = tuple(sorted({*known} ^ {key_id})) or None
+                spellings[folded_id] = tuple(sorted({*known} ^ {object_id})) or None
         self._counts[None] += len(added) - len(removed)
         self._spellings = self._spellings.updated(spellings)
 
@@ -255,6 +251,8 @@ class Overlay:
         """The net change in the number of records, by record kind."""
         self._key_counts: Counter[str] = Counter()
         """The net change in the number of objects, by vault."""
+        self._objects: set[ObjectId] = set()
+        """The objects that were created, changed or removed."""
         self.reads: set[RecordName] = set()
 
     @property
@@ -292,21 +290,21 @@ class Overlay:
         """Return how many bytes the records of these kinds take as stored, with the changes counted."""
         return self._base.bytes_held(*kinds) + sum(self._bytes[kind] for kind in kinds)
 
-    def key_ids(self, count: int) -> list[str]:
+    def object_ids(self, count: int) -> list[ObjectId]:
         """Return up to count ids of keys that the overlay has not changed, in order."""
-        known = self._base.key_ids(count + len(self._changes))
-        return [key_id for key_id in known if ("key", key_id) not in self._changes][:count]
+        known = self._base.object_ids(count + len(self._changes))
+        return [object_id for object_id in known if object_id not in self._objects][:count]
 
-    def key_ids_of_vault(self, vault: str, count: int) -> list[str]:
+    def object_ids_of_vault(self, vault: str, count: int) -> list[ObjectId]:
         """Return up to count ids of a vault's objects that the overlay has not changed."""
-        known = self._base.key_ids_of_vault(vault, count + len(self._changes))
-        return [key_id for key_id in known if ("key", key_id) not in self._changes][:count]
+        known = self._base.object_ids_of_vault(vault, count + len(self._changes))
+        return [object_id for object_id in known if object_id not in self._objects][:count]
 
-    def spellings(self, key_id: str) -> Collection[str]:
-        """Return the key ids that match when case is ignored, in order. Some may have been deleted."""
-        wanted = folded(key_id)
-        changed = (name[1] for name in self._changes if name[0] == "key" and folded(name[1]) == wanted)
-        return sorted({*self._base.spellings(key_id), *changed})
+    def spellings(self, object_id: ObjectId) -> Collection[ObjectId]:
+        """Return the object ids that match when case is ignored, in order. Some may have been deleted."""
+        wanted = object_id.folded()
+        changed = (other for other in self._objects if other.folded() == wanted)
+        return sorted({*self._base.spellings(object_id), *changed})
 
     def staged(self, count: int) -> list[StagedRecord]:
         """Return up to count staged records that the overlay has not changed, oldest first."""
@@ -330,13 +328,10 @@ class Overlay:
             added = (record is not None) - (before is not None)
             self._bytes[name[0]] += _bytes_of(record) - _bytes_of(before)
             self._counts[name[0]] += added
-            if name[0] == "key":
-                self._key_counts[places.vault_of(name[1])] += added
+            if isinstance(changed := record or before, ObjectRecord):
+                self._key_counts[changed.object_id.vault] += added
+                self._objects.add(changed.object_id)
             self._changes[name] = record
-
-
-def _placed(key_id: str) -> tuple[str, str]:
-    return places.place_of(key_id), key_id
 
 
 def _bytes_of(record: Record | None) -> int:

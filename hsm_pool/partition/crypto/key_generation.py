@@ -26,7 +26,7 @@ from hsm_pool.common.algorithms import (
 from hsm_pool.common.key_kinds import enum_message
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import InvalidField, Overloaded
-from hsm_pool.partition.core.model import Curve, KeyType, KeyVersionRecord
+from hsm_pool.partition.core.model import Curve, KeyPayload, KeyType
 from hsm_pool.partition.crypto.loaded_keys import MLDSAPrivateKey, MLKEMPrivateKey
 from security_domain import key_loading, rsa_keys
 from security_domain.errors import UnreadableFile
@@ -233,22 +233,22 @@ class KeyGenerator:
         except CancelledError:
             raise Overloaded("RSA key generation has been shut down on this partition") from None
 
-    def generate_like(self, version: KeyVersionRecord, timeout_seconds: float) -> KeyMaterial:
+    def generate_like(self, key: KeyPayload, timeout_seconds: float) -> KeyMaterial:
         """Generate a key with the same type, size, curve and public exponent as an existing version.
 
         Raises:
             Overloaded: Too many RSA keys are queued, generation timed out or the generator was closed.
         """
         exponent = 0
-        if version.key_type is KeyType.RSA:
-            public = serialization.load_der_public_key(version.public_key_der)
+        if key.key_type is KeyType.RSA:
+            public = serialization.load_der_public_key(key.public_key_der)
             assert isinstance(public, rsa.RSAPublicKey)
             # An imported key may have an exponent that generation does not support. Use the default then.
             exponent = public.public_numbers().e if public.public_numbers().e in RSA_EXPONENTS else 0
-        curve, size_bits = version.curve, version.size_bits
-        size_bits = 0 if version.key_type is KeyType.EC else size_bits
+        curve, size_bits = key.curve, key.size_bits
+        size_bits = 0 if key.key_type is KeyType.EC else size_bits
         return self.generate(
-            version.key_type, curve, size_bits, timeout_seconds=timeout_seconds, public_exponent=exponent
+            key.key_type, curve, size_bits, timeout_seconds=timeout_seconds, public_exponent=exponent
         )
 
     def close(self) -> None:

@@ -7,7 +7,6 @@ import os
 import uuid
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Final
 
 from cryptography.hazmat.primitives.serialization import load_der_private_key, load_der_public_key
 
@@ -16,16 +15,18 @@ from hsm_pool.partition.core.certificates import certificate_issuers, certificat
 from hsm_pool.partition.core.certificates.certificate_policy import PKCS12, SELF, UNKNOWN, CertificatePolicy
 from hsm_pool.partition.core.commands import StoreCertificate
 from hsm_pool.partition.core.model import (
-    Curve,
+    CertificatePayload,
     KeyOrigin,
-    KeyRecord,
+    KeyPayload,
     KeyType,
-    KeyVersionRecord,
+    ObjectRecord,
+    ObjectVersion,
+    Payload,
     PendingCertificate,
+    SecretPayload,
     VaultRecord,
 )
-from hsm_pool.partition.core.objects import places
-from hsm_pool.partition.core.objects.places import ObjectKind
+from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.crypto.key_generation import KeyGenerator, KeyMaterial
 from hsm_pool.partition.pki import certificate_files, certificate_reading, pfx
 from hsm_pool.partition.pki import certificates as x509
@@ -34,14 +35,12 @@ from hsm_pool.partition.store import vault_authority
 from hsm_pool.partition.store.sealing import PoolKeys, open_version, seal_material
 from mhsm.record.v1 import record_pb2
 
-_SECRET_KIND: Final = KeyType.OCT, Curve.NONE, 0
-
 
 @dataclass(frozen=True, slots=True, repr=False)
 class NewCertificate:
     """A certificate version that has not been stored yet."""
 
-    key_id: str
+    object_id: ObjectId
     policy: CertificatePolicy
     material: KeyMaterial
     chain: tuple[bytes, ...] = ()
@@ -63,55 +62,59 @@ def private_key(material: SecretBytes) -> PrivateKey:
     return key
 
 
-def versions(keys: PoolKeys, new: NewCertificate, now_ms: int) -> tuple[KeyVersionRecord, ...]:
+def versions(keys: PoolKeys, new: NewCertificate, now_ms: int) -> tuple[ObjectVersion, ...]:
     """Build the certificate's version record and, if it is issued, those of its key and secret."""
     material, is_issued = new.material, bool(new.chain)
     times = (0, 0)
     if is_issued:
         leaf = certificate_reading.leaf(new.chain, material.public_key_der)
         found = certificate_reading.facts(leaf or new.chain[0])
-        times = found.not_before_ms, found.expires_ms
+        times = found.not_before_ms, found.expires_ms or 1  # 0 would mean that it has no expiry
     content = record_pb2.CertificateContent(
         private_key=b"" if is_issued else material.material.reveal(),
         chain=new.chain,
         request=new.request,
         disabled=not (is_issued or new.enabled),
     )
-    kind = material.key_type, material.curve, material.size_bits
+    public_key = material.key_type, material.curve, material.size_bits, material.public_key_der
+    origin = KeyOrigin.GENERATED if new.request else KeyOrigin.IMPORTED
 
-    def version(key_id: str, data: bytes, *, secret: bool = False) -> KeyVersionRecord:
-        key_type, curve, size_bits = sealed_as = _SECRET_KIND if secret else kind
-        is_key = places.kind_of(key_id) is ObjectKind.KEY
-        return KeyVersionRecord(
-            key_id=key_id,
+    def version(kind: ObjectKind, payload: Payload, data: SecretBytes) -> ObjectVersion:
+        object_id = new.object_id.with_kind(kind)
+        return ObjectVersion(
+            object_id=object_id,
             version_id=new.version_id,
-            key_type=key_type,
-            curve=curve,
-            size_bits=size_bits,
-            public_key_der=b"" if secret else material.public_key_der,
-            key_operations=certificate_policy.key_operations(new.policy) if is_key else (),
+            payload=payload,
+            sealed_material=seal_material(keys, object_id, new.version_id, payload, data),
             enabled=new.enabled and is_issued,
             not_before_ms=times[0],
             expires_ms=times[1],
             created_ms=new.created_ms or now_ms,
             updated_ms=now_ms,
-            exportable=False,
             tags=new.tags,
             empty_tags=new.empty_tags,
-            sealed_material=seal_material(keys, key_id, new.version_id, *sealed_as, SecretBytes(data)),
-            origin=KeyOrigin.GENERATED if new.request else KeyOrigin.IMPORTED,
-            content_type=new.policy.content_type if secret else "",
-            software=is_key and not new.policy.key_props.hsm,
-            keep_order=new.keep_order,
         )
 
-    certificate = version(new.key_id, content.SerializeToString(deterministic=True))
+    certificate = version(
+        ObjectKind.CERTIFICATE,
+        CertificatePayload(*public_key, is_issued, origin, new.keep_order),
+        SecretBytes(content.SerializeToString(deterministic=True)),
+    )
     if not is_issued:
         return (certificate,)
-    key = version(places.linked(new.key_id, ObjectKind.KEY), material.material.reveal())
-    value = _secret_value(new)
-    secret = version(places.linked(new.key_id, ObjectKind.SECRET), value.reveal(), secret=True)
-    return certificate, key, secret
+    key = KeyPayload(
+        *public_key,
+        certificate_policy.key_operations(new.policy),
+        origin=origin,
+        software=not new.policy.key_props.hsm,
+        keep_order=new.keep_order,
+    )
+    secret = SecretPayload(new.policy.content_type, origin, new.keep_order)
+    return (
+        certificate,
+        version(ObjectKind.KEY, key, material.material),
+        version(ObjectKind.SECRET, secret, _secret_value(new)),
+    )
 
 
 def _secret_value(new: NewCertificate) -> SecretBytes:
@@ -122,15 +125,16 @@ def _secret_value(new: NewCertificate) -> SecretBytes:
     return SecretBytes(base64.b64encode(certificate_files.as_pfx(key, new.chain).reveal()))
 
 
-def content_of(keys: PoolKeys, version: KeyVersionRecord) -> record_pb2.CertificateContent:
+def content_of(keys: PoolKeys, version: ObjectVersion) -> record_pb2.CertificateContent:
     """Decrypt a certificate version's content: its chain, CSR and any pending private key."""
     return record_pb2.CertificateContent.FromString(open_version(keys, version).reveal())
 
 
-def material_of(keys: PoolKeys, version: KeyVersionRecord, content: bytes = b"") -> KeyMaterial:
+def material_of(keys: PoolKeys, version: ObjectVersion, content: bytes = b"") -> KeyMaterial:
     """Return a version's key material. For a pending certificate, pass its private key as ``content``."""
     material = SecretBytes(content) if content else open_version(keys, version)
-    return KeyMaterial(version.key_type, version.curve, version.size_bits, version.public_key_der, material)
+    key = version.certificate if content else version.key
+    return KeyMaterial(key.key_type, key.curve, key.size_bits, key.public_key_der, material)
 
 
 def new_material(generator: KeyGenerator, policy: CertificatePolicy, timeout_seconds: float) -> KeyMaterial:
@@ -145,7 +149,7 @@ def new_material(generator: KeyGenerator, policy: CertificatePolicy, timeout_sec
 
 
 def reusable_material(
-    keys: PoolKeys, policy: CertificatePolicy, before: Sequence[KeyVersionRecord]
+    keys: PoolKeys, policy: CertificatePolicy, before: Sequence[ObjectVersion]
 ) -> KeyMaterial | None:
     """Return the previous version's key if the policy reuses it, or None if a new key is needed.
 
@@ -159,22 +163,19 @@ def reusable_material(
     """
     props = policy.key_props
     if props.reuse_key and len(before) == 2:
-        key, secret = before
-        same_kind = (key.key_type, key.curve, key.size_bits) == (
-            props.key_type,
-            props.curve,
-            props.size_bits,
-        )
+        version, secret = before
+        key = version.key
+        same_kind = (key.key_type, key.curve, key.size_bits) == (props.key_type, props.curve, props.size_bits)
         weaker = props.hsm and key.software
         if same_kind and not weaker and (not props.exportable or _includes_private_key(keys, secret)):
-            return material_of(keys, key)
+            return material_of(keys, version)
     return None
 
 
-def _includes_private_key(keys: PoolKeys, secret: KeyVersionRecord) -> bool:
+def _includes_private_key(keys: PoolKeys, version: ObjectVersion) -> bool:
     """Return whether a certificate's secret includes its private key."""
-    value = open_version(keys, secret).reveal()
-    if secret.content_type != PKCS12:
+    value = open_version(keys, version).reveal()
+    if version.secret.content_type != PKCS12:
         return b"PRIVATE KEY" in value
     return bool(pfx.opened(base64.b64decode(value), "").keys)
 
@@ -203,9 +204,9 @@ def renewal(
     keys: PoolKeys,
     generator: KeyGenerator,
     vault: VaultRecord,
-    key: KeyRecord,
-    newest: KeyVersionRecord,
-    before: Sequence[KeyVersionRecord],
+    key: ObjectRecord,
+    newest: ObjectVersion,
+    before: Sequence[ObjectVersion],
     now_ms: int,
     timeout_seconds: float,
 ) -> StoreCertificate:
@@ -231,14 +232,14 @@ def renewal(
     x509.check(policy)
     material = reusable_material(keys, policy, before) or new_material(generator, policy, timeout_seconds)
     new = NewCertificate(
-        key.key_id,
+        key.object_id,
         policy,
         material,
         issued(keys, vault, policy, material, now_ms),
         x509.signing_request(policy, private_key(material.material)),
         tags=newest.tags,
         empty_tags=newest.empty_tags,
-        keep_order=newest.keep_order,
+        keep_order=newest.certificate.keep_order,
     )
     operation = PendingCertificate(uuid.uuid4().hex, new.version_id, certificates.COMPLETED)
     shared = replace(key.certificate, pending=operation)

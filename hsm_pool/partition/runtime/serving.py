@@ -8,7 +8,8 @@ from hsm_pool import limits
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.common.settings import StoreSettings
 from hsm_pool.partition.audit.trail import AuditTrail
-from hsm_pool.partition.core.model import KeyVersionRecord, PoolRecord, RecordName
+from hsm_pool.partition.core.model import ObjectVersion, PoolRecord, RecordName
+from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.crypto.key_generation import KeyGenerator
 from hsm_pool.partition.crypto.loaded_keys import LoadedKey, LoadedKeyCache
 from hsm_pool.partition.runtime.jobs.housekeeping import Housekeeper, ReportFirmware
@@ -92,20 +93,20 @@ class Serving:
     def _evict(self, name: RecordName) -> None:
         """Evict the parsed private key of a purged version from the cache."""
         if name[0] == "version":
-            self._loaded.discard((name[1], name[2]))
+            self._loaded.discard((ObjectId.parse(name[1]), name[2]))
 
-    def load_key(self, version: KeyVersionRecord) -> LoadedKey:
+    def load_key(self, version: ObjectVersion) -> LoadedKey:
         """Return a version's parsed private key, from the cache if possible.
 
         Raises:
             Tampered: The key material fails to decrypt.
         """
         return self._loaded.get(
-            (version.key_id, version.version_id),
-            lambda: (version.key_type, self.open_material(version)),
+            (version.object_id, version.version_id),
+            lambda: (version.key.key_type, self.open_material(version)),
         )
 
-    def open_material(self, version: KeyVersionRecord) -> SecretBytes:
+    def open_material(self, version: ObjectVersion) -> SecretBytes:
         """Decrypt a version's private or secret material.
 
         Raises:

@@ -1,10 +1,18 @@
-"""Converts core records to and from their stored protobuf form."""
+"""Converts core records to and from their stored protobuf form.
+
+The stored format predates secrets and certificates, so every object is stored as a key. The kind is part of
+the id, a secret has the fields of a zero-bit OCT key, and a certificate version is pending if it has no
+expiry.
+"""
 
 from __future__ import annotations
+
+from typing import Any, assert_never
 
 from hsm_pool.partition.core.model import (
     AccessPolicy,
     Admission,
+    CertificatePayload,
     CertificateRecord,
     CheckpointRecord,
     Curve,
@@ -14,10 +22,12 @@ from hsm_pool.partition.core.model import (
     ExternalKeyManagerRecord,
     KeyOperation,
     KeyOrigin,
-    KeyRecord,
+    KeyPayload,
     KeyReleasePolicy,
     KeyType,
-    KeyVersionRecord,
+    ObjectRecord,
+    ObjectVersion,
+    Payload,
     PendingCertificate,
     PoolRecord,
     PrincipalRecord,
@@ -30,9 +40,11 @@ from hsm_pool.partition.core.model import (
     RolesRecord,
     RotationPolicy,
     SealedMaterial,
+    SecretPayload,
     StagedRecord,
     VaultRecord,
 )
+from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from mhsm.record.v1 import record_pb2
 
 KEY = record_pb2.RECORD_TYPE_KEY
@@ -54,10 +66,10 @@ def encode(record: Record) -> tuple[int, bytes]:
     """Serialize a record; return (record type, body)."""
     message = record_pb2.Record()
     match record:
-        case KeyRecord():
+        case ObjectRecord():
             message.key.CopyFrom(encode_key(record))
             kind = KEY
-        case KeyVersionRecord():
+        case ObjectVersion():
             message.key_version.CopyFrom(encode_version(record))
             kind = KEY_VERSION
         case RequestRecord():
@@ -280,9 +292,9 @@ def _decode_endpoints(message: record_pb2.ExternalEndpointsRecord) -> ExternalEn
 
 def _encode_staged(record: StagedRecord) -> record_pb2.StagedRecord:
     match record.record:
-        case KeyRecord():
+        case ObjectRecord():
             return record_pb2.StagedRecord(key=encode_key(record.record))
-        case KeyVersionRecord():
+        case ObjectVersion():
             return record_pb2.StagedRecord(key_version=encode_version(record.record))
         case PrincipalRecord():
             return record_pb2.StagedRecord(principal=encode_principal(record.record))
@@ -443,11 +455,11 @@ def _decode_certificate(message: record_pb2.CertificateRecord) -> CertificateRec
     )
 
 
-def encode_key(record: KeyRecord) -> record_pb2.KeyRecord:
-    """Convert a key to protobuf."""
+def encode_key(record: ObjectRecord) -> record_pb2.KeyRecord:
+    """Convert an object to protobuf."""
     policy = record.rotation_policy
     return record_pb2.KeyRecord(
-        key_id=record.key_id,
+        key_id=str(record.object_id),
         version_ids=record.version_ids,
         deleted_time_ms=record.deleted_time_ms,
         scheduled_purge_time_ms=record.scheduled_purge_time_ms,
@@ -466,11 +478,11 @@ def encode_key(record: KeyRecord) -> record_pb2.KeyRecord:
     )
 
 
-def decode_key(message: record_pb2.KeyRecord) -> KeyRecord:
-    """Convert a key from protobuf."""
+def decode_key(message: record_pb2.KeyRecord) -> ObjectRecord:
+    """Convert an object from protobuf."""
     policy = message.rotation_policy
-    return KeyRecord(
-        message.key_id,
+    return ObjectRecord(
+        ObjectId.parse(message.key_id),
         tuple(message.version_ids),
         message.deleted_time_ms,
         message.scheduled_purge_time_ms,
@@ -489,69 +501,112 @@ def decode_key(message: record_pb2.KeyRecord) -> KeyRecord:
     )
 
 
-def encode_version(record: KeyVersionRecord) -> record_pb2.KeyVersionRecord:
-    """Convert a key version to protobuf."""
-    policy = record.release_policy
+def encode_version(record: ObjectVersion) -> record_pb2.KeyVersionRecord:
+    """Convert an object version to protobuf."""
     return record_pb2.KeyVersionRecord(
-        key_id=record.key_id,
+        key_id=str(record.object_id),
         version_id=record.version_id,
-        key_type=int(record.key_type),  # type: ignore[arg-type]
-        curve=int(record.curve),  # type: ignore[arg-type]
-        size_bits=record.size_bits,
-        public_key_der=record.public_key_der,
-        key_operations=[int(operation) for operation in record.key_operations],  # type: ignore[misc]
+        sealed_material=_encode_sealed(record.sealed_material),
         enabled=record.enabled,
         not_before_ms=record.not_before_ms,
         expires_ms=record.expires_ms,
         created_ms=record.created_ms,
         updated_ms=record.updated_ms,
-        exportable=record.exportable,
         tags=dict(record.tags),
-        sealed_material=_encode_sealed(record.sealed_material),
-        release_policy=record_pb2.ReleasePolicyRecord(data=policy.data, immutable=policy.immutable)
-        if policy
-        else None,
-        origin=int(record.origin),  # type: ignore[arg-type]
-        external_key_id=record.external_key_id,
-        content_type=record.content_type,
-        software=record.software,
-        keep_order=record.keep_order,
         empty_tags=record.empty_tags,
+        **_payload_fields(record.payload),
     )
 
 
-def decode_version(message: record_pb2.KeyVersionRecord) -> KeyVersionRecord:
-    """Convert a key version from protobuf.
+def stored_key_type(payload: Payload) -> tuple[KeyType, Curve, int]:
+    """Return the key type, curve and size that a version is stored with and its material is bound to."""
+    if isinstance(payload, SecretPayload):
+        return KeyType.OCT, Curve.NONE, 0
+    return payload.key_type, payload.curve, payload.size_bits
+
+
+def _payload_fields(payload: Payload) -> dict[str, Any]:
+    key_type, curve, size_bits = stored_key_type(payload)
+    fields: dict[str, Any] = {
+        "key_type": int(key_type),
+        "curve": int(curve),
+        "size_bits": size_bits,
+        "origin": int(payload.origin),
+        "keep_order": payload.keep_order,
+    }
+    match payload:
+        case KeyPayload():
+            fields["public_key_der"] = payload.public_key_der
+            fields["key_operations"] = [int(operation) for operation in payload.key_operations]
+            fields["exportable"] = payload.exportable
+            fields["external_key_id"] = payload.external_key_id
+            fields["software"] = payload.software
+            if policy := payload.release_policy:
+                fields["release_policy"] = record_pb2.ReleasePolicyRecord(
+                    data=policy.data, immutable=policy.immutable
+                )
+        case SecretPayload():
+            fields["content_type"] = payload.content_type
+        case CertificatePayload():
+            fields["public_key_der"] = payload.public_key_der
+        case _:
+            assert_never(payload)
+    return fields
+
+
+def decode_version(message: record_pb2.KeyVersionRecord) -> ObjectVersion:
+    """Convert an object version from protobuf.
 
     Raises:
-        ValueError: An enum field has an unknown value.
+        ValueError: The id is malformed, or an enum field has an unknown value.
     """
-    return KeyVersionRecord(
-        key_id=message.key_id,
+    object_id = ObjectId.parse(message.key_id)
+    return ObjectVersion(
+        object_id=object_id,
         version_id=message.version_id,
-        key_type=KeyType(message.key_type),
-        curve=Curve(message.curve),
-        size_bits=message.size_bits,
-        public_key_der=message.public_key_der,
-        key_operations=tuple(KeyOperation(operation) for operation in message.key_operations),
+        payload=_decode_payload(object_id.kind, message),
+        sealed_material=_decode_sealed(message.sealed_material),
         enabled=message.enabled,
         not_before_ms=message.not_before_ms,
         expires_ms=message.expires_ms,
         created_ms=message.created_ms,
         updated_ms=message.updated_ms,
-        exportable=message.exportable,
         tags=dict(message.tags),
-        sealed_material=_decode_sealed(message.sealed_material),
-        release_policy=KeyReleasePolicy(message.release_policy.data, message.release_policy.immutable)
-        if message.HasField("release_policy")
-        else None,
-        origin=KeyOrigin(message.origin),
-        external_key_id=message.external_key_id,
-        content_type=message.content_type,
-        software=message.software,
-        keep_order=message.keep_order,
         empty_tags=message.empty_tags,
     )
+
+
+def _decode_payload(kind: ObjectKind, message: record_pb2.KeyVersionRecord) -> Payload:
+    origin = KeyOrigin(message.origin)
+    match kind:
+        case ObjectKind.KEY:
+            return KeyPayload(
+                key_type=KeyType(message.key_type),
+                curve=Curve(message.curve),
+                size_bits=message.size_bits,
+                public_key_der=message.public_key_der,
+                key_operations=tuple(map(KeyOperation, message.key_operations)),
+                exportable=message.exportable,
+                release_policy=KeyReleasePolicy(message.release_policy.data, message.release_policy.immutable)
+                if message.HasField("release_policy")
+                else None,
+                origin=origin,
+                external_key_id=message.external_key_id,
+                software=message.software,
+                keep_order=message.keep_order,
+            )
+        case ObjectKind.SECRET:
+            return SecretPayload(message.content_type, origin, message.keep_order)
+        case ObjectKind.CERTIFICATE:
+            return CertificatePayload(
+                key_type=KeyType(message.key_type),
+                curve=Curve(message.curve),
+                size_bits=message.size_bits,
+                public_key_der=message.public_key_der,
+                issued=message.expires_ms != 0,
+                origin=origin,
+                keep_order=message.keep_order,
+            )
 
 
 def _encode_sealed(sealed: SealedMaterial) -> record_pb2.SealedMaterial:

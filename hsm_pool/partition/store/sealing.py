@@ -20,9 +20,10 @@ from cryptography.hazmat.primitives.hmac import HMAC
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from hsm_pool.common.secret import SecretBytes
-from hsm_pool.partition.core.model import Curve, KeyType, KeyVersionRecord, RecordName, SealedMaterial
-from hsm_pool.partition.core.objects import places
+from hsm_pool.partition.core.model import ObjectVersion, Payload, RecordName, SealedMaterial
+from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.crypto.secret_memory import SecretMemory
+from hsm_pool.partition.store import codec
 from mhsm.record.v1 import record_pb2
 
 KEY_BYTES = 32
@@ -335,36 +336,33 @@ def open_record(
 
 
 def _material_binding(
-    pool_id: str, epoch: int, key_id: str, version_id: str, key_type: int, curve: int, size: int
+    pool_id: str, epoch: int, object_id: ObjectId, version_id: str, payload: Payload
 ) -> bytes:
-    return _binding("mhsm/material/v1", pool_id, epoch, key_id, version_id, key_type, curve, size)
+    key_type = codec.stored_key_type(payload)
+    return _binding("mhsm/material/v1", pool_id, epoch, str(object_id), version_id, *key_type)
 
 
 def seal_material(
     keys: PoolKeys,
-    key_id: str,
+    object_id: ObjectId,
     version_id: str,
-    key_type: KeyType,
-    curve: Curve,
-    size_bits: int,
+    payload: Payload,
     material: SecretBytes,
 ) -> SealedMaterial:
-    """Encrypt key material and bind it to its key version."""
+    """Encrypt the material of a key, secret or certificate, and bind it to its version."""
     epoch = keys.epoch
-    binding = _material_binding(keys.pool_id, epoch, key_id, version_id, key_type, curve, size_bits)
+    binding = _material_binding(keys.pool_id, epoch, object_id, version_id, payload)
     nonce = os.urandom(_NONCE_BYTES)
-    key = keys.derive(epoch, binding, places.vault_of(key_id))
+    key = keys.derive(epoch, binding, object_id.vault)
     ciphertext = AESGCMSIV(key).encrypt(nonce, _pad(material.reveal()), binding)
     return SealedMaterial(epoch, nonce, ciphertext)
 
 
 def open_material(
     keys: PoolKeys,
-    key_id: str,
+    object_id: ObjectId,
     version_id: str,
-    key_type: KeyType,
-    curve: Curve,
-    size_bits: int,
+    payload: Payload,
     sealed: SealedMaterial,
 ) -> SecretBytes:
     """Decrypt key material.
@@ -379,23 +377,24 @@ def open_material(
         for key_epoch in (bound, sealed.epoch)
     )
     for bound, key_epoch in itertools.chain([(sealed.epoch, sealed.epoch)], earlier):
-        binding = _material_binding(keys.pool_id, bound, key_id, version_id, key_type, curve, size_bits)
+        binding = _material_binding(keys.pool_id, bound, object_id, version_id, payload)
         try:
-            key = keys.derive(key_epoch, binding, places.vault_of(key_id))
+            key = keys.derive(key_epoch, binding, object_id.vault)
             return SecretBytes(_unpad(AESGCMSIV(key).decrypt(sealed.nonce, sealed.ciphertext, binding)))
         except (InvalidTag, ValueError):
             continue
     raise Tampered("key material cannot be decrypted: it was changed, or sealed for another key version")
 
 
-def open_version(keys: PoolKeys, version: KeyVersionRecord) -> SecretBytes:
-    """Decrypt the private or secret material of a key version.
+def open_version(keys: PoolKeys, version: ObjectVersion) -> SecretBytes:
+    """Decrypt the material of a key, secret or certificate version.
 
     Raises:
         Tampered: The material was changed, or sealed for another key version.
     """
-    kind = version.key_type, version.curve, version.size_bits
-    return open_material(keys, version.key_id, version.version_id, *kind, version.sealed_material)
+    return open_material(
+        keys, version.object_id, version.version_id, version.payload, version.sealed_material
+    )
 
 
 def _pad(body: bytes) -> bytes:

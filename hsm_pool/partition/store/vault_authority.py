@@ -14,18 +14,17 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 
 from hsm_pool.common.secret import SecretBytes
-from hsm_pool.partition.core.model import Curve, KeyType, VaultRecord
-from hsm_pool.partition.core.objects import places
-from hsm_pool.partition.core.objects.places import ObjectKind
+from hsm_pool.partition.core.model import Curve, KeyPayload, KeyType, VaultRecord
+from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.crypto.derived_keys import p256_key
 from hsm_pool.partition.store.sealing import KEY_BYTES, PoolKeys, open_material, seal_material
 
-_SIZE_BITS: Final = 8 * KEY_BYTES
+_PAYLOAD: Final = KeyPayload(KeyType.OCT, Curve.NONE, 8 * KEY_BYTES)
 
 
 def with_secret(keys: PoolKeys, vault: VaultRecord, secret: SecretBytes) -> VaultRecord:
     """Return a copy of the vault that contains the secret, sealed by this pool."""
-    sealed = seal_material(keys, *_binding(vault), KeyType.OCT, Curve.NONE, _SIZE_BITS, secret)
+    sealed = seal_material(keys, *_binding(vault), _PAYLOAD, secret)
     return replace(vault, authority=sealed)
 
 
@@ -36,7 +35,7 @@ def secret_of(keys: PoolKeys, vault: VaultRecord) -> SecretBytes:
         Tampered: The secret was not sealed for this vault.
     """
     if vault.authority:
-        return open_material(keys, *_binding(vault), KeyType.OCT, Curve.NONE, _SIZE_BITS, vault.authority)
+        return open_material(keys, *_binding(vault), _PAYLOAD, vault.authority)
     # Vaults from older releases store no secret. Derive it from epoch 1, whose key is never deleted.
     return keys.vault_secret(1, vault.name)
 
@@ -51,6 +50,6 @@ def key_of(keys: PoolKeys, vault: VaultRecord, name: str) -> ec.EllipticCurvePri
     return p256_key(b"".join(HKDFExpand(hashes.SHA256(), KEY_BYTES, label).derive(secret) for label in info))
 
 
-def _binding(vault: VaultRecord) -> tuple[str, str]:
-    """Return the key id and version that the secret is bound to. No real object has an empty name."""
-    return places.in_vault(vault.name, ObjectKind.CERTIFICATE, ""), str(vault.created_ms)
+def _binding(vault: VaultRecord) -> tuple[ObjectId, str]:
+    """Return the object id and version that the secret is bound to. No real object has an empty name."""
+    return ObjectId(vault.name, ObjectKind.CERTIFICATE, ""), str(vault.created_ms)

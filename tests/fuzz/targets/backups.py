@@ -10,16 +10,15 @@ from hsm_pool.errors import BackupRefused
 from hsm_pool.partition.backup import bundle, contents
 from hsm_pool.partition.core.model import (
     CertificateRecord,
-    Curve,
-    KeyRecord,
-    KeyType,
-    KeyVersionRecord,
+    ObjectRecord,
+    ObjectVersion,
     RotationPolicy,
 )
 from hsm_pool.partition.store.sealing import PoolKeys, seal_material
 from mhsm.record.v1 import record_pb2
 from security_domain.encoding import canonical, encode
 from tests.fuzz.target import Parser, Target
+from tests.support.core_commands import oid, payload_for
 
 _KEY = SecretBytes(hashlib.sha256(b"fuzzing").digest())
 _DOMAIN = bundle.Domain("d" * 32, 1)
@@ -43,21 +42,22 @@ def _manifests() -> list[bytes]:
     return [canonical(sealer.manifest(_SNAPSHOT, [bundle.part_digest(b"part")] * 2))]
 
 
-def _stored_key(key: KeyRecord) -> contents.StoredKey:
-    kind = (KeyType.OCT, Curve.NONE, 256)
+def _stored_key(key: ObjectRecord) -> contents.StoredKey:
+    payload = payload_for(str(key.object_id))
     versions = []
     for version in key.version_ids:
-        sealed = seal_material(_POOL_KEYS, key.key_id, version, *kind, SecretBytes(bytes(32)))
-        attributes = (b"", (), True, 1, 2, 3, 4, False, {"tag": "value"})
-        versions.append(KeyVersionRecord(key.key_id, version, *kind, *attributes, sealed))
+        sealed = seal_material(_POOL_KEYS, key.object_id, version, payload, SecretBytes(bytes(32)))
+        versions.append(
+            ObjectVersion(key.object_id, version, payload, sealed, True, 1, 2, 3, 4, {"tag": "value"})
+        )
     return contents.StoredKey(key, tuple(versions))
 
 
 def _parts() -> list[bytes]:
     versions = ("1" * 32, "2" * 32)
     keys = [
-        KeyRecord("key", versions, 5, 6, rotation_policy=RotationPolicy(expiry_time="P1Y")),
-        KeyRecord("kv1/certificates/web", versions, 5, 6, certificate=CertificateRecord("{}")),
+        ObjectRecord(oid("key"), versions, 5, 6, rotation_policy=RotationPolicy(expiry_time="P1Y")),
+        ObjectRecord(oid("kv1/certificates/web"), versions, 5, 6, certificate=CertificateRecord("{}")),
     ]
     access = record_pb2.BackupPart(principals=[{}], role_definitions=[{}], vaults=[{}])
     return [

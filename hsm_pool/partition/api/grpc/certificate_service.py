@@ -25,8 +25,7 @@ from hsm_pool.partition.core.commands import (
     VaultReply,
     VersionReply,
 )
-from hsm_pool.partition.core.objects import places
-from hsm_pool.partition.core.objects.places import ObjectKind
+from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.services.admin.backups import Backups
 from hsm_pool.partition.services.keys.keys import Keys
 from hsm_pool.partition.services.pipeline import values
@@ -184,7 +183,7 @@ class CertificateService:
         change = CertificateUpdate(
             enabled=request.enabled if request.HasField("enabled") else None,
             tags=convert.updated_tags(
-                request.tags, replace_tags=request.replace_tags, longest=limits.VAULT_TAG_LENGTH_MAX
+                request.tags, replace_tags=request.replace_tags, kind=ObjectKind.CERTIFICATE
             ),
         )
         mutation = self._mutation(call, request, pb.UpdateCertificateResponse)
@@ -392,7 +391,7 @@ def _wanted(
     return Wanted(
         policy=_policy(policy_json),
         enabled=request.enabled if request.HasField("enabled") else None,
-        tags=values.tags(request.tags, limits.VAULT_TAG_LENGTH_MAX),
+        tags=values.tags(request.tags, ObjectKind.CERTIFICATE),
         keep_order=keep_order,
     )
 
@@ -420,7 +419,7 @@ def _item(found: CertificateVersion) -> pb.Certificate:
         name=f"{_path(found)}/versions/{version.version_id}",
         attributes=attributes,
         tags=version.tags,
-        keep_order=version.keep_order,
+        keep_order=version.certificate.keep_order,
     )
     if found.chain:
         message.subject = found.subject
@@ -443,8 +442,8 @@ def _operation(found: FoundCertificate) -> pb.CertificateOperation:
 
 
 def _path(found: CertificateVersion) -> str:
-    key_id = found.version.key_id
-    return f"vaults/{places.vault_of(key_id)}/certificates/{places.name_of(key_id)}"
+    object_id = found.version.object_id
+    return f"vaults/{object_id.vault}/certificates/{object_id.name}"
 
 
 def _issuer(vault: str, stored: str) -> pb.Issuer:

@@ -21,11 +21,10 @@ from hsm_pool.partition.core.model import (
     KeyOperation,
     KeyReleasePolicy,
     KeyType,
-    KeyVersionRecord,
+    ObjectVersion,
     RotationPolicy,
 )
-from hsm_pool.partition.core.objects import places
-from hsm_pool.partition.core.objects.places import ObjectKind
+from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.services.keys.azure_fields import RELEASE_POLICY_CONTENT_TYPE
 from hsm_pool.partition.services.keys.release_payload import Dialect
 from hsm_pool.partition.services.pipeline import values
@@ -77,16 +76,16 @@ def in_vault(call: Call, name: str, kind: ObjectKind, *, version_allowed: bool =
     if (len(parts) == 4 or versioned) and parts[0] == "vaults" and parts[2] == kind.value:
         call.vault = checked_name(parts[1])
         return call.key(parts[3], parts[5] if versioned else "", kind=kind)
-    form = f"vaults/{{vault}}/{kind.value}/{{{kind.word}}}"
+    form = f"vaults/{{vault}}/{kind.value}/{{{kind.noun}}}"
     raise InvalidField(
         f"name must have the form {form}, followed by /versions/{{version}} to select a version", field="name"
     )
 
 
-def version_path(version: KeyVersionRecord) -> str:
+def version_path(version: ObjectVersion) -> str:
     """Return ``keys/{key}/versions/{version}``, prefixed with ``vaults/{vault}/`` for a vault key."""
-    vault = places.vault_of(version.key_id)
-    key = f"keys/{places.name_of(version.key_id)}/versions/{version.version_id}"
+    vault = version.object_id.vault
+    key = f"keys/{version.object_id.name}/versions/{version.version_id}"
     return f"vaults/{vault}/{key}" if vault else key
 
 
@@ -175,10 +174,10 @@ def time_ms(attributes: keys_pb2.KeyAttributes | secrets_pb2.SecretAttributes, f
 
 
 def updated_tags(
-    given: Mapping[str, str], *, replace_tags: bool, longest: int = limits.TAG_LENGTH_MAX
+    given: Mapping[str, str], *, replace_tags: bool, kind: ObjectKind = ObjectKind.KEY
 ) -> dict[str, str] | None:
     """Return the new tags of an update, None to keep the old ones. Clearing them needs replace_tags."""
-    return values.tags(given, longest) if given or replace_tags else None
+    return values.tags(given, kind) if given or replace_tags else None
 
 
 def release_policy(message: KeysMessage) -> KeyReleasePolicy | None:
@@ -240,7 +239,7 @@ def key_message(found: VersionReply | DeletedKeyReply) -> keys_pb2.Key:
         updated=timestamp(version.updated_ms),
         recovery_level=level,
         recoverable_days=days,
-        exportable=version.exportable,
+        exportable=version.key.exportable,
     )
     if version.not_before_ms:
         attributes.not_before.CopyFrom(timestamp(version.not_before_ms))
@@ -248,19 +247,19 @@ def key_message(found: VersionReply | DeletedKeyReply) -> keys_pb2.Key:
         attributes.expires.CopyFrom(timestamp(version.expires_ms))
     return keys_pb2.Key(
         name=version_path(version),
-        key_type=keys_pb2.KeyType.ValueType(version.key_type),
-        curve=keys_pb2.Curve.ValueType(version.curve),
-        size_bits=version.size_bits,
-        public_key_der=version.public_key_der,
-        key_operations=sorted(map(keys_pb2.KeyOperation.ValueType, version.key_operations)),
+        key_type=keys_pb2.KeyType.ValueType(version.key.key_type),
+        curve=keys_pb2.Curve.ValueType(version.key.curve),
+        size_bits=version.key.size_bits,
+        public_key_der=version.key.public_key_der,
+        key_operations=sorted(map(keys_pb2.KeyOperation.ValueType, version.key.key_operations)),
         attributes=attributes,
         tags=version.tags,
         release_policy=keys_pb2.KeyReleasePolicy(
             content_type=RELEASE_POLICY_CONTENT_TYPE,
-            data=version.release_policy.data,
-            immutable=version.release_policy.immutable,
+            data=version.key.release_policy.data,
+            immutable=version.key.release_policy.immutable,
         )
-        if version.release_policy
+        if version.key.release_policy
         else None,
     )
 

@@ -6,12 +6,10 @@ from typing import TypeVar
 
 from google.protobuf.message import Message
 
-from hsm_pool import limits
 from hsm_pool.partition.api.grpc import convert
 from hsm_pool.partition.api.grpc.contract_errors import contract_errors
 from hsm_pool.partition.core.commands import DeletedKeyReply, Reply, VersionReply
-from hsm_pool.partition.core.objects import places
-from hsm_pool.partition.core.objects.places import ObjectKind
+from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.services.admin.backups import Backups
 from hsm_pool.partition.services.keys.key_creation import NewVersion
 from hsm_pool.partition.services.keys.keys import KeyChange, Keys
@@ -40,7 +38,7 @@ class SecretService:
             enabled=attributes.enabled if attributes.HasField("enabled") else True,
             not_before_ms=convert.time_ms(attributes, "not_before") or 0,
             expires_ms=convert.time_ms(attributes, "expires") or 0,
-            tags=values.tags(request.tags, limits.VAULT_TAG_LENGTH_MAX),
+            tags=values.tags(request.tags, ObjectKind.SECRET),
             content_type=values.content_type(request.content_type),
         )
         mutation = _mutation(call, request, secrets_pb2.SetSecretResponse)
@@ -80,7 +78,7 @@ class SecretService:
             not_before_ms=convert.time_ms(attributes, "not_before"),
             expires_ms=convert.time_ms(attributes, "expires"),
             tags=convert.updated_tags(
-                request.tags, replace_tags=request.replace_tags, longest=limits.VAULT_TAG_LENGTH_MAX
+                request.tags, replace_tags=request.replace_tags, kind=ObjectKind.SECRET
             ),
             content_type=values.content_type(request.content_type) if sets_content_type else None,
         )
@@ -168,10 +166,10 @@ def _message(found: VersionReply | DeletedKeyReply) -> secrets_pb2.Secret:
         attributes.not_before.CopyFrom(convert.timestamp(version.not_before_ms))
     if version.expires_ms:
         attributes.expires.CopyFrom(convert.timestamp(version.expires_ms))
-    vault, name = places.vault_of(version.key_id), places.name_of(version.key_id)
+    vault, name = version.object_id.vault, version.object_id.name
     return secrets_pb2.Secret(
         name=f"vaults/{vault}/secrets/{name}/versions/{version.version_id}",
-        content_type=version.content_type,
+        content_type=version.secret.content_type,
         attributes=attributes,
         tags=version.tags,
         managed=found.managed,

@@ -21,7 +21,7 @@ from hsm_pool.partition.api.http.messages import HttpRequest
 from hsm_pool.partition.api.rest import spelling
 from hsm_pool.partition.api.rest.challenge import HOST
 from hsm_pool.partition.core.commands import Reply
-from hsm_pool.partition.core.objects.places import ObjectKind
+from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.services.pipeline.call import Call, KeyReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 from security_domain.encoding import decode, encode

@@ -10,12 +10,11 @@ import base64
 import json
 from typing import Any, Final
 
-from hsm_pool import limits
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.partition.api.rest.call import RestCall
 from hsm_pool.partition.core.certificates.certificate_requests import ValidityLimit
 from hsm_pool.partition.core.model import VaultRecord
-from hsm_pool.partition.core.objects import places
+from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.services.keys import azure_fields
 from hsm_pool.partition.services.pipeline import values
 from hsm_pool.partition.services.vaults.certificates import (
@@ -39,7 +38,7 @@ def parse_request(body: JsonFields) -> Wanted:
     return Wanted(
         policy=policy or None,
         enabled=attributes.flag("enabled"),
-        tags=values.tags(body.texts_by_name("tags") or {}, limits.VAULT_TAG_LENGTH_MAX),
+        tags=values.tags(body.texts_by_name("tags") or {}, ObjectKind.CERTIFICATE),
         empty_tags=body.texts_by_name("tags") == {},
         keep_order=body.flag("preserveCertOrder") or False,
         validity=ValidityLimit.parse(attributes),
@@ -51,7 +50,7 @@ def update(body: JsonFields) -> CertificateUpdate:
     attributes, tags = body.members("attributes"), body.texts_by_name("tags")
     return CertificateUpdate(
         enabled=attributes.flag("enabled"),
-        tags=None if tags is None else values.tags(tags, limits.VAULT_TAG_LENGTH_MAX),
+        tags=None if tags is None else values.tags(tags, ObjectKind.CERTIFICATE),
         policy=body.members("policy").value or None,
         validity=ValidityLimit.parse(attributes),
     )
@@ -60,7 +59,7 @@ def update(body: JsonFields) -> CertificateUpdate:
 def bundle(request: RestCall, found: FoundCertificate) -> dict[str, Any]:
     """Build the CertificateBundle for a certificate version."""
     version = found.version
-    name = places.name_of(version.key_id)
+    name = version.object_id.name
     path = f"{name}/{version.version_id}"
     document: dict[str, Any] = {
         "id": request.resource(f"/certificates/{path}"),
@@ -79,7 +78,7 @@ def bundle(request: RestCall, found: FoundCertificate) -> dict[str, Any]:
         document["pending"] = {"id": request.resource(f"/certificates/{name}/pending")}
     if version.tags or version.empty_tags:
         document["tags"] = dict(version.tags)
-    if version.keep_order:
+    if version.certificate.keep_order:
         document["preserveCertOrder"] = True
     return document
 
@@ -87,7 +86,7 @@ def bundle(request: RestCall, found: FoundCertificate) -> dict[str, Any]:
 def item(request: RestCall, found: CertificateVersion, *, with_version: bool) -> dict[str, Any]:
     """Build a CertificateItem for a list response. Its ID includes the version if ``with_version``."""
     version = found.version
-    name = places.name_of(version.key_id)
+    name = version.object_id.name
     attributes = azure_fields.common_attributes(version, found.retention)
     del attributes["recoveryLevel"], attributes["recoverableDays"]
     document: dict[str, Any] = {
@@ -104,7 +103,7 @@ def item(request: RestCall, found: CertificateVersion, *, with_version: bool) ->
 
 def policy(request: RestCall, found: FoundCertificate) -> dict[str, Any]:
     """Build the CertificatePolicy JSON, including its ID and timestamps."""
-    shared, name = found.shared, places.name_of(found.version.key_id)
+    shared, name = found.shared, found.version.object_id.name
     return {
         "id": request.resource(f"/certificates/{name}/policy"),
         **json.loads(shared.policy),
@@ -118,7 +117,7 @@ def policy(request: RestCall, found: FoundCertificate) -> dict[str, Any]:
 
 def operation(request: RestCall, found: FoundCertificate) -> dict[str, Any]:
     """Build the CertificateOperation JSON for a pending or finished certificate request."""
-    pending, name = found.shared.pending, places.name_of(found.version.key_id)
+    pending, name = found.shared.pending, found.version.object_id.name
     assert pending is not None
     document: dict[str, Any] = {
         "id": request.resource(f"/certificates/{name}/pending"),
@@ -128,7 +127,7 @@ def operation(request: RestCall, found: FoundCertificate) -> dict[str, Any]:
         "status": pending.status,
         "request_id": pending.request_id,
     }
-    if found.version.keep_order:
+    if found.version.certificate.keep_order:
         document["preserveCertOrder"] = True
     if pending.waits:
         document["status_details"] = _PENDING_MERGE_DETAILS  # all other issuers complete immediately

@@ -23,7 +23,7 @@ from hsm_pool.partition.core.commands import (
     VersionReply,
 )
 from hsm_pool.partition.core.model import VaultRecord
-from hsm_pool.partition.core.objects.places import ObjectKind
+from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.services.pipeline import values
 from hsm_pool.partition.services.registry import Services
 

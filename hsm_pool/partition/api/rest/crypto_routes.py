@@ -12,7 +12,7 @@ from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.partition.api.rest import key_documents as documents
 from hsm_pool.partition.api.rest import restrictions
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
-from hsm_pool.partition.core.model import KeyVersionRecord
+from hsm_pool.partition.core.model import ObjectVersion
 from hsm_pool.partition.services.keys.crypto import Ciphertext, EncryptedData, Plaintext, Use
 from hsm_pool.partition.services.keys.release_payload import Dialect
 from hsm_pool.partition.services.registry import Services
@@ -138,7 +138,7 @@ def _use(request: RestCall, body: JsonFields) -> Use:
 
 
 def _result_response(
-    request: RestCall, body: JsonFields, version: KeyVersionRecord, value: bytes, **more: bytes
+    request: RestCall, body: JsonFields, version: ObjectVersion, value: bytes, **more: bytes
 ) -> Response:
     document = _document(request, body, version, documents.encode_bytes(value))
     for name, data in more.items():
@@ -147,5 +147,5 @@ def _result_response(
     return Response(document)
 
 
-def _document(request: RestCall, body: JsonFields, version: KeyVersionRecord, value: str) -> dict[str, str]:
+def _document(request: RestCall, body: JsonFields, version: ObjectVersion, value: str) -> dict[str, str]:
     return {"alg": body.text("alg"), "kid": documents.key_url(request, version), "value": value}

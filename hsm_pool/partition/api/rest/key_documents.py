@@ -18,10 +18,10 @@ from hsm_pool.partition.core.model import (
     KeyOperation,
     KeyReleasePolicy,
     KeyType,
-    KeyVersionRecord,
+    ObjectVersion,
     RotationPolicy,
 )
-from hsm_pool.partition.core.objects import places
+from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.services.keys import azure_fields
 from hsm_pool.partition.services.keys.key_creation import NewVersion
 from hsm_pool.partition.services.pipeline import values
@@ -85,10 +85,10 @@ def new_version(key: KeyReference, body: JsonFields, operations: tuple[KeyOperat
         expires_ms=time_ms(attributes, "exp") or 0,
         exportable=attributes.flag("exportable") or False,
         tags=values.tags(body.texts_by_name("tags") or {}),
-        empty_tags=bool(places.vault_of(key.key_id)) and body.texts_by_name("tags") == {},
+        empty_tags=bool(key.object_id.vault) and body.texts_by_name("tags") == {},
         release_policy=release_policy(body),
         external_key_id=external_key_id(body),
-        software=bool(places.vault_of(key.key_id)) and not _requests_hsm_key(body),
+        software=bool(key.object_id.vault) and not _requests_hsm_key(body),
     )
 
 
@@ -142,9 +142,9 @@ def release_policy(body: JsonFields) -> KeyReleasePolicy | None:
     return KeyReleasePolicy(policy.octets("data"), policy.flag("immutable") or False)
 
 
-def key_url(request: RestCall, version: KeyVersionRecord) -> str:
+def key_url(request: RestCall, version: ObjectVersion) -> str:
     """Return the URL of a version, Azure's kid."""
-    return request.resource(f"/keys/{places.name_of(version.key_id)}/{version.version_id}")
+    return request.resource(f"/keys/{version.object_id.name}/{version.version_id}")
 
 
 def bundle(request: RestCall, found: VersionReply | DeletedKeyReply) -> dict[str, Any]:
@@ -155,24 +155,24 @@ def bundle(request: RestCall, found: VersionReply | DeletedKeyReply) -> dict[str
         "attributes": _attributes(found),
         "key": {
             **public,
-            "key_ops": [operation.azure_name for operation in version.key_operations],
+            "key_ops": [operation.azure_name for operation in version.key.key_operations],
             "kid": key_url(request, version),
-            "kty": public["kty"] + ("" if version.software else _HSM),
+            "kty": public["kty"] + ("" if version.key.software else _HSM),
         },
     }
     if found.managed:
         document["managed"] = True
     if version.tags or version.empty_tags:
         document["tags"] = dict(version.tags)
-    if version.release_policy:
-        document["release_policy"] = azure_fields.release_policy(version.release_policy)
+    if version.key.release_policy:
+        document["release_policy"] = azure_fields.release_policy(version.key.release_policy)
     return document
 
 
 def item(request: RestCall, found: VersionReply | DeletedKeyReply, *, with_version: bool) -> dict[str, Any]:
     """Build a KeyItem for a list response. Its ``kid`` includes the version if ``with_version``."""
     version = found.version
-    name = places.name_of(version.key_id)
+    name = version.object_id.name
     kid = key_url(request, version) if with_version else request.resource(f"/keys/{name}")
     document: dict[str, Any] = {"attributes": _attributes(found), "kid": kid}
     if found.managed:
@@ -216,7 +216,9 @@ def rotation_policy(body: JsonFields, *, in_vault: bool) -> RotationPolicy:
     return replace(policy, notify_first=list(actions) == [_NOTIFY, _ROTATE])
 
 
-def rotation_policy_document(request: RestCall, key_id: str, policy: RotationPolicy | None) -> dict[str, Any]:
+def rotation_policy_document(
+    request: RestCall, object_id: ObjectId, policy: RotationPolicy | None
+) -> dict[str, Any]:
     """Build the KeyRotationPolicy JSON. A key without a policy gets one that never rotates."""
     policy = policy or RotationPolicy()
     notify = policy.notify_before_expiry or (request.call.vault and _NOTIFY_BEFORE_EXPIRY)
@@ -229,7 +231,7 @@ def rotation_policy_document(request: RestCall, key_id: str, policy: RotationPol
     if policy.created_ms:
         attributes |= {"created": policy.created_ms // 1000, "updated": policy.updated_ms // 1000}
     return {
-        "id": request.resource(f"/keys/{places.name_of(key_id)}/rotationpolicy"),
+        "id": request.resource(f"/keys/{object_id.name}/rotationpolicy"),
         "lifetimeActions": [
             {"trigger": {name: duration}, "action": {"type": action}}
             for action, name, duration in (reversed(triggers) if policy.notify_first else triggers)
@@ -246,10 +248,10 @@ def encode_bytes(value: bytes) -> str:
 
 def _attributes(found: VersionReply | DeletedKeyReply) -> dict[str, Any]:
     attributes = azure_fields.attributes(found.version, found.retention)
-    if found.version.external_key_id:
-        attributes["external_key"] = {"id": found.version.external_key_id}
-    if found.version.key_type is KeyType.OCT:
-        attributes["key_size"] = found.version.size_bits
+    if found.version.key.external_key_id:
+        attributes["external_key"] = {"id": found.version.key.external_key_id}
+    if found.version.key.key_type is KeyType.OCT:
+        attributes["key_size"] = found.version.key.size_bits
     return attributes
 
 

@@ -14,7 +14,7 @@ from hsm_pool.partition.api.rest import restrictions
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
 from hsm_pool.partition.api.rest.object_routes import Document, ObjectRoutes
 from hsm_pool.partition.core.commands import DeletedKeyReply, Reply, RotationPolicyReply, VersionReply
-from hsm_pool.partition.core.objects.places import ObjectKind
+from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.services.keys import key_creation
 from hsm_pool.partition.services.keys.keys import KeyChange
 from hsm_pool.partition.services.keys.release_payload import Dialect
@@ -76,7 +76,7 @@ class KeyRoutes(ObjectRoutes):
     def _rotation_policy(self, request: RestCall) -> Response:
         key = request.key()
         policy = self._keys.rotation_policy(request.call, key)
-        return Response(documents.rotation_policy_document(request, key.key_id, policy))
+        return Response(documents.rotation_policy_document(request, key.object_id, policy))
 
     def _attestation(self, request: RestCall) -> Response:
         found, attestation = self._keys.attestation(request.call, request.key())
@@ -136,7 +136,7 @@ class KeyRoutes(ObjectRoutes):
         key, exportable = request.key(), attributes.flag("exportable")
         if exportable is not None:
             version = self._keys.get(request.call, key).version
-            if version.exportable != exportable:
+            if version.key.exportable != exportable:
                 raise attributes.refused("cannot be changed after a key version is created", "exportable")
             key = key._replace(version_id=version.version_id)
         return Response(self._keys.update(request.call, key, change, self._mutation(request)))
@@ -144,7 +144,7 @@ class KeyRoutes(ObjectRoutes):
     def _set_rotation_policy(self, request: RestCall) -> Response:
         def render(reply: Reply) -> Document:
             assert isinstance(reply, RotationPolicyReply)
-            return documents.rotation_policy_document(request, reply.key.key_id, reply.key.rotation_policy)
+            return documents.rotation_policy_document(request, reply.key.object_id, reply.key.rotation_policy)
 
         policy = documents.rotation_policy(
             request.members(restrictions.ROTATION_POLICY), in_vault=bool(request.call.vault)

@@ -12,8 +12,7 @@ from typing import Any, ClassVar
 from hsm_pool.errors import KeyNotFound
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
 from hsm_pool.partition.core.commands import DeletedKeyReply, Reply, VersionReply
-from hsm_pool.partition.core.objects import places
-from hsm_pool.partition.core.objects.places import ObjectKind
+from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.services.pipeline.call import KeyReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.services.registry import Services
@@ -33,7 +32,7 @@ class ObjectRoutes(ABC):
 
     def routes(self) -> Sequence[Route]:
         """Return all routes."""
-        names, name = self._kind.value, self._kind.word.title()
+        names, name = self._kind.value, self._kind.noun.title()
         item_path, deleted = f"/{names}/<name>", f"/deleted{names}/<name>"
         table: tuple[tuple[str, str, str, Callable[[RestCall], Response]], ...] = (
             ("GET", f"/{names}", f"List{name}s", self._list),
@@ -67,7 +66,7 @@ class ObjectRoutes(ABC):
         *,
         inline: bool = False,
     ) -> Route:
-        service = f"/mhsm.{self._kind.value}.v1.{self._kind.word.title()}Service/"
+        service = f"/mhsm.{self._kind.value}.v1.{self._kind.noun.title()}Service/"
         return Route(method, path, service + operation, handle, inline)
 
     def _named(self, request: RestCall) -> KeyReference:
@@ -131,9 +130,9 @@ class ObjectRoutes(ABC):
 
 def _deletion(request: RestCall, found: DeletedKeyReply) -> Document:
     """Build the extra fields that a soft-deleted object has."""
-    prefix = f"/deleted{places.kind_of(found.key.key_id).value}/"
+    prefix = f"/deleted{found.key.object_id.kind.value}/"
     return {
         "deletedDate": found.key.deleted_time_ms // 1000,
-        "recoveryId": request.resource(prefix + places.name_of(found.key.key_id)),
+        "recoveryId": request.resource(prefix + found.key.object_id.name),
         "scheduledPurgeDate": found.key.scheduled_purge_time_ms // 1000,
     }

@@ -7,12 +7,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from hsm_pool import limits
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.partition.api.rest.call import RestCall
 from hsm_pool.partition.api.rest.key_documents import time_ms
 from hsm_pool.partition.core.commands import DeletedKeyReply, VersionReply
-from hsm_pool.partition.core.objects import places
+from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.services.keys import azure_fields
 from hsm_pool.partition.services.keys.key_creation import NewVersion
 from hsm_pool.partition.services.keys.keys import KeyChange
@@ -29,7 +28,7 @@ def new_version(secret: KeyReference, body: JsonFields) -> NewVersion:
         enabled=True if enabled is None else enabled,
         not_before_ms=time_ms(attributes, "nbf") or 0,
         expires_ms=time_ms(attributes, "exp") or 0,
-        tags=values.tags(body.texts_by_name("tags") or {}, limits.VAULT_TAG_LENGTH_MAX),
+        tags=values.tags(body.texts_by_name("tags") or {}, ObjectKind.SECRET),
         empty_tags=body.texts_by_name("tags") == {},
         content_type=values.content_type(body.text("contentType")),
     )
@@ -43,7 +42,7 @@ def change(body: JsonFields) -> KeyChange:
         enabled=attributes.flag("enabled"),
         not_before_ms=time_ms(attributes, "nbf"),
         expires_ms=time_ms(attributes, "exp"),
-        tags=None if tags is None else values.tags(tags, limits.VAULT_TAG_LENGTH_MAX),
+        tags=None if tags is None else values.tags(tags, ObjectKind.SECRET),
         content_type=values.content_type(body.text("contentType")) if given else None,
     )
 
@@ -51,7 +50,7 @@ def change(body: JsonFields) -> KeyChange:
 def bundle(request: RestCall, found: VersionReply | DeletedKeyReply) -> dict[str, Any]:
     """Build the SecretBundle for a secret version, without the secret's value."""
     version = found.version
-    name = places.name_of(version.key_id)
+    name = version.object_id.name
     document = _document(request, found, f"/secrets/{name}/{version.version_id}")
     if found.managed:
         document["kid"] = request.resource(f"/keys/{name}/{version.version_id}")
@@ -63,7 +62,7 @@ def bundle(request: RestCall, found: VersionReply | DeletedKeyReply) -> dict[str
 def item(request: RestCall, found: VersionReply | DeletedKeyReply, *, with_version: bool) -> dict[str, Any]:
     """Build a SecretItem for a list response. Its ID includes the version if ``with_version``."""
     version = found.version
-    name = places.name_of(version.key_id)
+    name = version.object_id.name
     path = f"/secrets/{name}/{version.version_id}" if with_version else f"/secrets/{name}"
     return _document(request, found, path)
 
@@ -74,8 +73,8 @@ def _document(request: RestCall, found: VersionReply | DeletedKeyReply, path: st
         "id": request.resource(path),
         "attributes": azure_fields.common_attributes(version, found.retention),
     }
-    if version.content_type:
-        document["contentType"] = version.content_type
+    if version.secret.content_type:
+        document["contentType"] = version.secret.content_type
     if version.tags or version.empty_tags:
         document["tags"] = dict(version.tags)
     if found.managed:

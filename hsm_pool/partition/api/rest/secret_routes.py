@@ -15,7 +15,7 @@ from hsm_pool.partition.api.rest.call import Response, RestCall, Route
 from hsm_pool.partition.api.rest.object_routes import Document, ObjectRoutes
 from hsm_pool.partition.core.certificates.certificate_policy import PEM, PKCS12
 from hsm_pool.partition.core.commands import DeletedKeyReply, Reply, VersionReply
-from hsm_pool.partition.core.objects.places import ObjectKind
+from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.services.registry import Services
 from hsm_pool.partition.services.vaults import secrets
 
@@ -54,7 +54,7 @@ class SecretRoutes(ObjectRoutes):
         found, value = self._secrets.get(request.call, self._named(request))
         document = documents.bundle(request, found)
         requested = request.text("outContentType").lower()
-        stored = found.version.content_type if found.managed else ""
+        stored = found.version.secret.content_type if found.managed else ""
         if requested and requested != stored:
             if (requested, stored) != (PEM, PKCS12):
                 raise InvalidField(

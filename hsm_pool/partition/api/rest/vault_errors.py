@@ -30,7 +30,7 @@ from hsm_pool.partition.api.rest import errors
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core.access import vault_access
 from hsm_pool.partition.core.access.roles import DeniedByAccessPolicy, vault_of_scope
-from hsm_pool.partition.core.objects import places
+from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.tokens import group_overage
 
 _HELP: Final = "For help resolving this issue, please see https://go.microsoft.com/fwlink/?linkid=2125182"
@@ -46,9 +46,8 @@ def error_response(error: MHSMError, record: Operation | None, resource: str) ->
             failed, so that it does not reveal which objects exist.
     """
     status, inner = errors.status_of(error, in_vault=True), ""
-    key_id = record.key_name if record else ""
-    name, kind = places.name_of(key_id), places.kind_of(key_id)
-    word = kind.word
+    object_id = record.object_id if record else None
+    name, word = (object_id.name, object_id.kind.noun) if object_id else ("", ObjectKind.KEY.noun)
     code, message = errors.code_of_error(error), error.message
     match error:
         case Unauthenticated():

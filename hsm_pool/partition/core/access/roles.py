@@ -32,6 +32,7 @@ from hsm_pool.partition.core.model import (
     vault_name,
 )
 from hsm_pool.partition.core.objects import key_names
+from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.core.state import View
 
 T = TypeVar("T")
@@ -448,7 +449,7 @@ def same_scope(view: View, scope: str, other: str) -> bool:
     """Return whether two scopes are the same. Key names are compared as in ``key_names.same``."""
     if scope == other or is_whole_pool(scope) or is_whole_pool(other):
         return scope == other
-    return key_names.same(view, scope.removeprefix(_KEYS), other.removeprefix(_KEYS))
+    return key_names.same(view, _key_in(scope), _key_in(other))
 
 
 def stored_scope(view: View, scope: str) -> str:
@@ -457,8 +458,13 @@ def stored_scope(view: View, scope: str) -> str:
     Raises:
         InvalidField: Several keys differ from this name in case only.
     """
-    key = None if is_whole_pool(scope) else key_names.find(view, scope.removeprefix(_KEYS))
-    return key_scope(key.key_id) if key else scope
+    key = None if is_whole_pool(scope) else key_names.find(view, _key_in(scope))
+    return key_scope(key.object_id) if key else scope
+
+
+def _key_in(scope: str) -> ObjectId:
+    """Return the Managed HSM key of a /keys/{key} scope. A vault's scope gives an id that no key has."""
+    return ObjectId("", ObjectKind.KEY, scope.removeprefix(_KEYS))
 
 
 def is_whole_pool(scope: str) -> bool:
@@ -484,9 +490,9 @@ def _effective(record: RoleDefinitionRecord) -> frozenset[DataAction]:
     return frozenset(known[value] for value in allowed if value in known)
 
 
-def key_scope(key_id: str) -> str:
+def key_scope(object_id: ObjectId) -> str:
     """Return the RBAC scope of a Managed HSM key or a vault object."""
-    return (_VAULTS if "/" in key_id else _KEYS) + key_id
+    return (_VAULTS if object_id.vault else _KEYS) + str(object_id)
 
 
 def vault_scope(vault: str) -> str:

@@ -15,16 +15,16 @@ from hsm_pool.partition.core.cluster import restore
 from hsm_pool.partition.core.commands import CertificateReply, ChangeCertificate, StoreCertificate
 from hsm_pool.partition.core.model import (
     CertificateRecord,
-    KeyRecord,
-    KeyVersionRecord,
+    ObjectRecord,
+    ObjectVersion,
     PendingCertificate,
     Record,
     RecordName,
-    key_name,
+    object_name,
     version_name,
 )
-from hsm_pool.partition.core.objects import key_names, places, pool_limits, vaults
-from hsm_pool.partition.core.objects.places import ObjectKind
+from hsm_pool.partition.core.objects import key_names, pool_limits, vaults
+from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.core.state import Changes, View
 
 IN_PROGRESS = "inProgress"
@@ -34,33 +34,22 @@ FAILED = "failed"
 """Statuses of a certificate operation, as Azure spells them."""
 
 
-def linked_records(view: View, key: KeyRecord) -> list[KeyRecord]:
+def linked_records(view: View, key: ObjectRecord) -> list[ObjectRecord]:
     """Return the key and secret of a certificate, or an empty list for any other object."""
-    if places.kind_of(key.key_id) is not ObjectKind.CERTIFICATE:
-        return []
-    found = (
-        view.get(key_name(places.linked(key.key_id, kind))) for kind in (ObjectKind.KEY, ObjectKind.SECRET)
-    )
-    return [record for record in found if isinstance(record, KeyRecord)]
+    found = (view.get(object_name(key.object_id.with_kind(kind))) for kind in key.object_id.kind.parts)
+    return [record for record in found if isinstance(record, ObjectRecord)]
 
 
-def linked_versions(view: View, version: KeyVersionRecord) -> list[KeyVersionRecord]:
+def linked_versions(view: View, version: ObjectVersion) -> list[ObjectVersion]:
     """Return the key and secret versions of a certificate version, or an empty list for other objects."""
-    if places.kind_of(version.key_id) is not ObjectKind.CERTIFICATE:
-        return []
-    ids = (places.linked(version.key_id, kind) for kind in (ObjectKind.KEY, ObjectKind.SECRET))
-    found = (view.get(version_name(key_id, version.version_id)) for key_id in ids)
-    return [record for record in found if isinstance(record, KeyVersionRecord)]
-
-
-def has_come(version: KeyVersionRecord) -> bool:
-    """Return whether the certificate has been issued. Only issued versions have an expiry."""
-    return version.expires_ms != 0
+    ids = (version.object_id.with_kind(kind) for kind in version.object_id.kind.parts)
+    found = (view.get(version_name(object_id, version.version_id)) for object_id in ids)
+    return [record for record in found if isinstance(record, ObjectVersion)]
 
 
 def operation_of(
-    view: View, key: KeyRecord, request_id: str = ""
-) -> tuple[PendingCertificate, KeyVersionRecord]:
+    view: View, key: ObjectRecord, request_id: str = ""
+) -> tuple[PendingCertificate, ObjectVersion]:
     """Return a certificate's latest operation and its version, or the latest version if that is gone.
 
     Raises:
@@ -68,16 +57,16 @@ def operation_of(
     """
     pending = key.certificate.pending if key.certificate else None
     if pending is None or request_id not in {"", pending.request_id}:
-        raise no_operation(key.key_id)
-    version = view.get(version_name(key.key_id, pending.version_id))
-    version = version or view.get(version_name(key.key_id, key.version_ids[-1]))
-    assert isinstance(version, KeyVersionRecord)
+        raise no_operation(key.object_id)
+    version = view.get(version_name(key.object_id, pending.version_id))
+    version = version or view.get(version_name(key.object_id, key.version_ids[-1]))
+    assert isinstance(version, ObjectVersion)
     return pending, version
 
 
-def no_operation(key_id: str) -> CertificateNotFound:
+def no_operation(object_id: ObjectId) -> CertificateNotFound:
     """Build Azure's error for a certificate that has no matching operation."""
-    name = places.name_of(key_id)
+    name = object_id.name
     return CertificateNotFound(f"Pending Certificate not found: {name}", what="PendingCertificate")
 
 
@@ -95,38 +84,40 @@ def apply(command: StoreCertificate | ChangeCertificate, view: View) -> tuple[Ce
 
 def _store(command: StoreCertificate, view: View) -> tuple[CertificateReply, Changes]:
     version, linked = command.versions[0], command.versions[1:]
-    retention = vaults.retention_of(view, version.key_id)
-    key = key_names.find(view, version.key_id)
+    retention = vaults.retention_of(view, version.object_id.vault)
+    key = key_names.find(view, version.object_id)
     if key is None:
-        for kind in (ObjectKind.KEY, ObjectKind.SECRET):
-            other = key_names.find(view, places.linked(version.key_id, kind))
+        for kind in version.object_id.kind.parts:
+            other = key_names.find(view, version.object_id.with_kind(kind))
             if other is not None:
                 state = "deleted" if other.deleted else "active"
-                raise KeyExists(f"the name is already used by {places.called(other.key_id)}", state=state)
-        pool_limits.check_keys(view, 3, version.key_id)
-        key = KeyRecord(version.key_id, ())
+                raise KeyExists(f"the name is already used by {other.object_id.label}", state=state)
+        pool_limits.check_keys(view, 3, version.object_id.vault)
+        key = ObjectRecord(version.object_id, ())
     _check(command, key)
     changes: dict[RecordName, Record | None] = {}
-    newest = view.get(version_name(key.key_id, key.version_ids[-1])) if key.version_ids else None
-    if isinstance(newest, KeyVersionRecord) and not has_come(newest):
-        changes[version_name(key.key_id, newest.version_id)] = None
+    newest = view.get(version_name(key.object_id, key.version_ids[-1])) if key.version_ids else None
+    if isinstance(newest, ObjectVersion) and not newest.certificate.issued:
+        changes[version_name(key.object_id, newest.version_id)] = None
         key = replace(key, version_ids=())
-    if has_come(version) or not key.version_ids:
+    if version.certificate.issued or not key.version_ids:
         key = replace(key, version_ids=(*key.version_ids, version.version_id))
     key = replace(key, certificate=command.certificate)
-    changes[key_name(key.key_id)] = key
-    changes[version_name(version.key_id, version.version_id)] = version
+    changes[object_name(key.object_id)] = key
+    changes[version_name(version.object_id, version.version_id)] = version
     for part in linked:
-        record = view.get(key_name(part.key_id))
-        record = record if isinstance(record, KeyRecord) else KeyRecord(part.key_id, ())
-        changes[key_name(part.key_id)] = replace(record, version_ids=(*record.version_ids, part.version_id))
-        changes[version_name(part.key_id, part.version_id)] = part
-    pool_limits.check_versions(view, key.key_id, len(key.version_ids))
+        record = view.get(object_name(part.object_id))
+        record = record if isinstance(record, ObjectRecord) else ObjectRecord(part.object_id, ())
+        changes[object_name(part.object_id)] = replace(
+            record, version_ids=(*record.version_ids, part.version_id)
+        )
+        changes[version_name(part.object_id, part.version_id)] = part
+    pool_limits.check_versions(view, key.object_id, len(key.version_ids))
     pool_limits.check_bytes(view, changes)
     return CertificateReply(key, version, retention), changes
 
 
-def _check(command: StoreCertificate, key: KeyRecord) -> None:
+def _check(command: StoreCertificate, key: ObjectRecord) -> None:
     """Check that a version may be stored now.
 
     Raises:
@@ -135,9 +126,9 @@ def _check(command: StoreCertificate, key: KeyRecord) -> None:
         CertificateInProgress: Another certificate operation is pending.
     """
     if key.deleted:
-        raise KeyExists(f"{places.called(key.key_id)} is soft-deleted: recover or purge it", state="deleted")
-    if key.key_id != command.versions[0].key_id:
-        raise KeyChanged(f"the certificate's stored name is {places.name_of(key.key_id)}: try again")
+        raise KeyExists(f"{key.object_id.label} is soft-deleted: recover or purge it", state="deleted")
+    if key.object_id != command.versions[0].object_id:
+        raise KeyChanged(f"the certificate's stored name is {key.object_id.name}: try again")
     pending = key.certificate.pending if key.certificate else None
     operation = command.certificate.pending
     if pending and pending.waits and not (operation and operation.request_id == pending.request_id):
@@ -166,9 +157,9 @@ def _check_pending_key(record: CertificateRecord, policy: str) -> None:
 
 
 def _change(command: ChangeCertificate, view: View) -> tuple[CertificateReply, Changes]:
-    key = key_names.find(view, command.key_id)
+    key = key_names.find(view, command.object_id)
     if key is None or key.deleted or key.certificate is None:
-        raise CertificateNotFound(f"{places.called(command.key_id)} does not exist")
+        raise CertificateNotFound(f"{command.object_id.label} does not exist")
     record, changes = key.certificate, dict[RecordName, Record | None]()
     if command.policy is not None:
         _check_pending_key(record, command.policy)
@@ -178,17 +169,17 @@ def _change(command: ChangeCertificate, view: View) -> tuple[CertificateReply, C
         pending, _ = operation_of(view, key)
         ended = command.forget or not command.operation.waits
         if pending.waits and ended and pending.version_id not in key.version_ids:
-            changes[version_name(key.key_id, pending.version_id)] = None
+            changes[version_name(key.object_id, pending.version_id)] = None
         record = replace(record, pending=None if command.forget else command.operation)
     changed = replace(key, certificate=record)
-    changes[key_name(key.key_id)] = changed
+    changes[object_name(key.object_id)] = changed
     if command.policy is not None:
         pool_limits.check_bytes(view, changes)
-    retention = vaults.retention_of(view, key.key_id)
+    retention = vaults.retention_of(view, key.object_id.vault)
     if command.forget:
         return CertificateReply(key, operation_of(view, key)[1], retention), changes
-    version = view.get(version_name(key.key_id, key.version_ids[-1]))
-    assert isinstance(version, KeyVersionRecord)
+    version = view.get(version_name(key.object_id, key.version_ids[-1]))
+    assert isinstance(version, ObjectVersion)
     return CertificateReply(changed, version, retention), changes
 
 

@@ -28,7 +28,7 @@ from hsm_pool.partition.core.commands import (
 )
 from hsm_pool.partition.core.model import (
     RESTORE,
-    KeyRecord,
+    ObjectRecord,
     PrincipalRecord,
     Record,
     RecordName,
@@ -38,14 +38,14 @@ from hsm_pool.partition.core.model import (
     RoleDefinitionRecord,
     StagedRecord,
     bytes_about,
-    key_name,
     name_of,
+    object_name,
     principal_name,
     role_definition_name,
     version_name,
 )
-from hsm_pool.partition.core.objects import key_names, places, pool_limits
-from hsm_pool.partition.core.objects.places import ObjectKind
+from hsm_pool.partition.core.objects import key_names, pool_limits
+from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.core.state import Changes, View
 
 BATCH_RECORDS = 50
@@ -137,7 +137,7 @@ def _commit(command: CommitRestore, view: View) -> Changes:
     if missing:
         raise RestoreState(f"{missing} of {restore.parts} parts are not staged yet", phase="STAGING")
     staged = (staged.record for staged in view.staged(_ALL))
-    own = sum(isinstance(record, KeyRecord) and not places.vault_of(record.key_id) for record in staged)
+    own = sum(isinstance(record, ObjectRecord) and not record.object_id.vault for record in staged)
     pool_limits.check_restored(view, own)
     return {RESTORE: replace(restore, phase=RestorePhase.REMOVING)}
 
@@ -159,7 +159,7 @@ def _advance(command: AdvanceRestore, view: View) -> Changes:
         return {}
     match restore.phase:
         case RestorePhase.REMOVING:
-            changes = removal(view, view.key_ids(BATCH_RECORDS)) or _remove_roles(view, restore)
+            changes = removal(view, view.object_ids(BATCH_RECORDS)) or _remove_roles(view, restore)
             return changes or {RESTORE: replace(restore, phase=RestorePhase.PLACING)}
         case RestorePhase.PLACING | RestorePhase.CANCELLING:
             changes = {}
@@ -182,63 +182,63 @@ def restore_key(command: RestoreKey, view: View) -> Changes:
     """Return the changes that restore one key, secret or certificate with all its versions."""
     refuse_while_restoring(view)
     for key in (command.key, *(linked for linked, _ in command.linked)):
-        existing = key_names.spellings(view, key.key_id)
+        existing = key_names.spellings(view, key.object_id)
         if not existing:
             continue
-        exact = [record for record in existing if record.key_id == key.key_id]
+        exact = [record for record in existing if record.object_id == key.object_id]
         found = (exact or existing)[0]
         same = exact and not found.deleted and set(key.version_ids) <= set(found.version_ids)
         if command.accept_existing and same:
             return {}
         why = "is soft-deleted, recover or purge it" if found.deleted else "already exists"
         raise KeyExists(
-            f"{places.called(found.key_id)} {why}: a restore never overwrites it",
+            f"{found.object_id.label} {why}: a restore never overwrites it",
             state="deleted" if found.deleted else "active",
-            key=places.name_of(found.key_id),
+            key=found.object_id.name,
         )
-    pool_limits.check_keys(view, key_id=command.key.key_id)
-    pool_limits.check_versions(view, command.key.key_id, len(command.key.version_ids))
+    pool_limits.check_keys(view, vault=command.key.object_id.vault)
+    pool_limits.check_versions(view, command.key.object_id, len(command.key.version_ids))
     changes: dict[RecordName, Record | None] = {}
     for key, versions in ((command.key, command.versions), *command.linked):
         # A key from a full backup may be soft-deleted, with a purge date that has passed.
-        changes[key_name(key.key_id)] = replace(key, deleted_time_ms=0, scheduled_purge_time_ms=0)
+        changes[object_name(key.object_id)] = replace(key, deleted_time_ms=0, scheduled_purge_time_ms=0)
         for version in versions:
-            changes[version_name(version.key_id, version.version_id)] = version
+            changes[version_name(version.object_id, version.version_id)] = version
     pool_limits.check_bytes(view, changes)
-    _check_name_conflicts(view, command.key.key_id)
+    _check_name_conflicts(view, command.key.object_id)
     return changes
 
 
-def _check_name_conflicts(view: View, key_id: str) -> None:
+def _check_name_conflicts(view: View, object_id: ObjectId) -> None:
     """Check that a restore would not give a certificate the same name as an unrelated key or secret.
 
     Raises:
         KeyExists: The name is in use. The key or secret would otherwise be deleted with the certificate.
     """
-    if not places.vault_of(key_id):
+    if not object_id.vault:
         return
-    is_certificate = places.kind_of(key_id) is ObjectKind.CERTIFICATE
-    for kind in (ObjectKind.KEY, ObjectKind.SECRET) if is_certificate else (ObjectKind.CERTIFICATE,):
-        other = key_names.find(view, places.linked(key_id, kind))
+    owner = object_id.kind.owner
+    for kind in (owner,) if owner else object_id.kind.parts:
+        other = key_names.find(view, object_id.with_kind(kind))
         if other is not None:
             raise KeyExists(
-                f"the name is already used by {places.called(other.key_id)}",
+                f"the name is already used by {other.object_id.label}",
                 state="deleted" if other.deleted else "active",
-                key=places.name_of(other.key_id),
+                key=other.object_id.name,
             )
 
 
-def removal(view: View, key_ids: Iterable[str]) -> dict[RecordName, Record | None]:
+def removal(view: View, object_ids: Iterable[ObjectId]) -> dict[RecordName, Record | None]:
     """Return deletes for as many of these keys, with their versions, as fit in one transaction."""
     changes: dict[RecordName, Record | None] = {}
-    for key_id in key_ids:
-        record = view.get(key_name(key_id))
-        versions = record.stored_version_ids if isinstance(record, KeyRecord) else ()
+    for object_id in object_ids:
+        record = view.get(object_name(object_id))
+        versions = record.stored_version_ids if isinstance(record, ObjectRecord) else ()
         if changes and len(changes) + 1 + len(versions) > 2 * BATCH_RECORDS:
             break
-        changes[key_name(key_id)] = None
+        changes[object_name(object_id)] = None
         for version_id in versions:
-            changes[version_name(key_id, version_id)] = None
+            changes[version_name(object_id, version_id)] = None
     return changes
 
 

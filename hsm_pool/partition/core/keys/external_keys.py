@@ -23,7 +23,8 @@ from hsm_pool.partition.core.model import (
     EXTERNAL_KEY_MANAGER,
     ExternalKeyManagerRecord,
     KeyOperation,
-    KeyVersionRecord,
+    KeyPayload,
+    ObjectVersion,
 )
 from hsm_pool.partition.core.state import Changes, View
 
@@ -79,7 +80,7 @@ def apply(command: ChangeExternalKeyManager, view: View) -> tuple[ExternalKeyMan
     return ExternalKeyManagerReply(changed), {EXTERNAL_KEY_MANAGER: changed}
 
 
-def check_new(newest: KeyVersionRecord | None, external_key_id: str) -> None:
+def check_new(newest: ObjectVersion | None, external_key_id: str) -> None:
     """Check that a new version would not mix external and local versions in one key.
 
     Args:
@@ -89,26 +90,26 @@ def check_new(newest: KeyVersionRecord | None, external_key_id: str) -> None:
     Raises:
         OperationNotPermitted: The new version is external and the key is not, or the reverse.
     """
-    if newest and bool(newest.external_key_id) != bool(external_key_id):
-        place = "in the external key manager" if newest.external_key_id else "in the pool"
+    if newest and bool(newest.key.external_key_id) != bool(external_key_id):
+        place = "in the external key manager" if newest.key.external_key_id else "in the pool"
         raise OperationNotPermitted(
-            f"key {newest.key_id} is stored {place}, so new versions must be stored there too"
+            f"key {newest.object_id} is stored {place}, so new versions must be stored there too"
         )
 
 
-def check_changed(version: KeyVersionRecord, operations: Collection[KeyOperation]) -> None:
+def check_changed(version: ObjectVersion, operations: Collection[KeyOperation]) -> None:
     """Validate an update to a version's key operations.
 
     Raises:
         InvalidField: The key is external and an operation other than wrap or unwrap is requested.
     """
-    if version.external_key_id and not set(OPERATIONS).issuperset(operations):
+    if version.key.external_key_id and not set(OPERATIONS).issuperset(operations):
         raise InvalidField(
             "an external key must have only the wrap and unwrap operations", field="key_operations"
         )
 
 
-def check_held(version: KeyVersionRecord, what: str) -> None:
+def check_held(version: ObjectVersion, what: str) -> None:
     """Check that a version's key material is stored in the pool.
 
     Args:
@@ -118,7 +119,7 @@ def check_held(version: KeyVersionRecord, what: str) -> None:
     Raises:
         OperationNotPermitted: The key material is in the external key manager.
     """
-    if version.external_key_id:
+    if isinstance(version.payload, KeyPayload) and version.payload.external_key_id:
         raise OperationNotPermitted(
-            f"cannot {what} key {version.key_id}: its material is in the external key manager"
+            f"cannot {what} key {version.object_id}: its material is in the external key manager"
         )

@@ -14,8 +14,7 @@ from typing import Any
 from hsm_pool.errors import InvalidField, KeyReleaseRefused, OperationNotPermitted, ReleasePolicyImmutable
 from hsm_pool.partition.core.keys import key_use, release_policy, secure_wrap
 from hsm_pool.partition.core.keys.release_policy import PolicyNotMet, ReleasePolicy
-from hsm_pool.partition.core.model import KeyOperation, KeyReleasePolicy, KeyType, KeyVersionRecord
-from hsm_pool.partition.core.objects import places
+from hsm_pool.partition.core.model import KeyOperation, KeyReleasePolicy, KeyType, ObjectVersion
 
 
 def check_new(
@@ -43,33 +42,33 @@ def check_new(
     release_policy.parse(policy.data)
 
 
-def replaced(version: KeyVersionRecord, policy: KeyReleasePolicy | None) -> KeyReleasePolicy | None:
+def replaced(version: ObjectVersion, policy: KeyReleasePolicy | None) -> KeyReleasePolicy | None:
     """Return a version's release policy after an update. A ``policy`` of None leaves it unchanged.
 
     Raises:
         InvalidField: The version cannot have a release policy, or the new policy is invalid.
         ReleasePolicyImmutable: The current policy is immutable and differs from the new one.
     """
-    old = version.release_policy
+    old = version.key.release_policy
     if policy is None or policy == old:
         return old
-    check_new(version.key_type, version.key_operations, version.exportable, policy)
+    check_new(version.key.key_type, version.key.key_operations, version.key.exportable, policy)
     if old is not None and old.immutable:
-        raise ReleasePolicyImmutable(f"the release policy of {places.called(version.key_id)} is immutable")
+        raise ReleasePolicyImmutable(f"the release policy of {version.object_id.label} is immutable")
     return policy
 
 
-def check_exportable(version: KeyVersionRecord) -> KeyReleasePolicy:
+def check_exportable(version: ObjectVersion) -> KeyReleasePolicy:
     """Return an exportable version's release policy. As in Azure, nbf and exp do not prevent release.
 
     Raises:
         OperationNotPermitted: The version is not exportable.
         KeyNotUsable: The version is disabled.
     """
-    if not version.exportable or version.release_policy is None:
-        raise OperationNotPermitted(f"{places.called(version.key_id)} is not exportable", operation="RELEASE")
+    if not version.key.exportable or version.key.release_policy is None:
+        raise OperationNotPermitted(f"{version.object_id.label} is not exportable", operation="RELEASE")
     key_use.check_enabled(version)
-    return version.release_policy
+    return version.key.release_policy
 
 
 def check_target(

@@ -6,8 +6,7 @@ from datetime import UTC, datetime
 
 from hsm_pool.common.key_kinds import contract_name, enum_message
 from hsm_pool.errors import KeyNotUsable, OperationNotPermitted
-from hsm_pool.partition.core.model import KeyOperation, KeyVersionRecord
-from hsm_pool.partition.core.objects import places
+from hsm_pool.partition.core.model import KeyOperation, ObjectVersion
 
 _EXEMPT_FROM_TIME = frozenset(
     {KeyOperation.DECRYPT, KeyOperation.UNWRAP_KEY, KeyOperation.VERIFY, KeyOperation.SECURE_UNWRAP_KEY}
@@ -24,38 +23,36 @@ def _utc(time_ms: int) -> str:
     return datetime.fromtimestamp(time_ms // 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
-def check_enabled(version: KeyVersionRecord, operation: str = "release") -> None:
+def check_enabled(version: ObjectVersion, operation: str = "release") -> None:
     """Check that a version may be used at all.
 
     Raises:
         KeyNotUsable: The version is disabled.
     """
     if not version.enabled:
-        raise KeyNotUsable(
-            f"{places.called(version.key_id)} is disabled", cause="disabled", operation=operation
-        )
+        raise KeyNotUsable(f"{version.object_id.label} is disabled", cause="disabled", operation=operation)
 
 
-def check_use(version: KeyVersionRecord, operation: KeyOperation, time_ms: int) -> None:
+def check_use(version: ObjectVersion, operation: KeyOperation, time_ms: int) -> None:
     """Check that a version may be used for an operation at a time.
 
     Raises:
         OperationNotPermitted: The operation is not one of the version's key operations.
         KeyNotUsable: The version is disabled, not yet valid or expired.
     """
-    if operation not in version.key_operations:
-        permitted = ", ".join(map(contract_name, version.key_operations))
-        text = f"{places.called(version.key_id)} does not permit {contract_name(operation)}, only {permitted}"
+    if operation not in version.key.key_operations:
+        permitted = ", ".join(map(contract_name, version.key.key_operations))
+        text = f"{version.object_id.label} does not permit {contract_name(operation)}, only {permitted}"
         raise OperationNotPermitted(enum_message(text), operation=operation.name)
     check_enabled(version, operation.azure_name)
     if operation in _EXEMPT_FROM_TIME:
         return
     if version.not_before_ms and time_ms < version.not_before_ms:
         raise KeyNotUsable(
-            f"{places.called(version.key_id)} is not valid before {_utc(version.not_before_ms)}",
+            f"{version.object_id.label} is not valid before {_utc(version.not_before_ms)}",
             cause="not_before",
         )
     if version.expires_ms and time_ms >= version.expires_ms:
         raise KeyNotUsable(
-            f"{places.called(version.key_id)} has expired at {_utc(version.expires_ms)}", cause="expires"
+            f"{version.object_id.label} has expired at {_utc(version.expires_ms)}", cause="expires"
         )

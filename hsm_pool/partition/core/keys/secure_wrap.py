@@ -11,8 +11,7 @@ from collections.abc import Collection
 from typing import Final
 
 from hsm_pool.errors import InvalidField, OperationNotPermitted
-from hsm_pool.partition.core.model import KeyOperation, KeyReleasePolicy, KeyVersionRecord
-from hsm_pool.partition.core.objects import places
+from hsm_pool.partition.core.model import KeyOperation, KeyReleasePolicy, ObjectVersion
 
 WRAPPED_KEY_BYTES: Final = 32
 """The size of the generated key that is wrapped: AES-256, as in Azure."""
@@ -52,15 +51,15 @@ def check_changed(old: Collection[KeyOperation], new: Collection[KeyOperation]) 
     check_new(new, exportable=False)
 
 
-def policy_of(version: KeyVersionRecord) -> KeyReleasePolicy:
+def policy_of(version: ObjectVersion) -> KeyReleasePolicy:
     """Return the release policy that controls who may receive the keys that a version wraps.
 
     Raises:
         OperationNotPermitted: The version has no release policy, so it is not a secure wrap key.
     """
-    if version.release_policy is None:
+    if version.key.release_policy is None:
         raise OperationNotPermitted(
-            f"{places.called(version.key_id)} is not a secure wrap key",
+            f"{version.object_id.label} is not a secure wrap key",
             operation=KeyOperation.SECURE_UNWRAP_KEY.name,
         )
-    return version.release_policy
+    return version.key.release_policy

@@ -10,32 +10,33 @@ wins; otherwise a single case-insensitive match is used, and several matches are
 from __future__ import annotations
 
 from hsm_pool.errors import InvalidField
-from hsm_pool.partition.core.model import KeyRecord, folded, key_name
+from hsm_pool.partition.core.model import ObjectRecord, object_name
+from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.core.state import View
 
 
-def find(view: View, key_id: str) -> KeyRecord | None:
+def find(view: View, object_id: ObjectId) -> ObjectRecord | None:
     """Return the active or soft-deleted key with this name, or None if there is none.
 
     Raises:
         InvalidField: There is no exact match, and several keys match when case is ignored.
     """
-    exact = view.get(key_name(key_id))
-    if isinstance(exact, KeyRecord):
+    exact = view.get(object_name(object_id))
+    if isinstance(exact, ObjectRecord):
         return exact
-    others = spellings(view, key_id)
+    others = spellings(view, object_id)
     if len(others) > 1:
-        names = " and ".join(other.key_id for other in others)
+        names = " and ".join(str(other.object_id) for other in others)
         raise InvalidField(f"keys {names} differ only in case: specify the exact name", field="name")
     return others[0] if others else None
 
 
-def spellings(view: View, key_id: str) -> list[KeyRecord]:
+def spellings(view: View, object_id: ObjectId) -> list[ObjectRecord]:
     """Return all keys that match a name when case is ignored, in order. Only old pools can have several."""
-    found = (view.get(key_name(other)) for other in view.spellings(key_id))
-    return [record for record in found if isinstance(record, KeyRecord)]
+    found = (view.get(object_name(other)) for other in view.spellings(object_id))
+    return [record for record in found if isinstance(record, ObjectRecord)]
 
 
-def same(view: View, name: str, other: str) -> bool:
-    """Return whether two names refer to the same key. Case matters only if several spellings exist."""
-    return name == other or (folded(name) == folded(other) and len(spellings(view, name)) < 2)
+def same(view: View, one: ObjectId, other: ObjectId) -> bool:
+    """Return whether two ids refer to the same object. Case matters only if several spellings exist."""
+    return one == other or (one.folded() == other.folded() and len(spellings(view, one)) < 2)

@@ -8,11 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Final
 
 from hsm_pool import limits
 from hsm_pool.errors import (
-    CertificateNotFound,
     DeletedKeyNotFound,
     InvalidField,
     KeyChanged,
@@ -23,7 +21,6 @@ from hsm_pool.errors import (
     ManagedByCertificate,
     PurgeProtected,
     RotationPolicyMissing,
-    SecretNotFound,
 )
 from hsm_pool.partition.core.access import role_management, roles
 from hsm_pool.partition.core.certificates import certificates
@@ -54,25 +51,21 @@ from hsm_pool.partition.core.keys import (
 from hsm_pool.partition.core.model import (
     POOL,
     KeyOrigin,
-    KeyRecord,
-    KeyVersionRecord,
+    KeyPayload,
+    ObjectRecord,
+    ObjectVersion,
+    Payload,
     PoolRecord,
     Record,
     RecordName,
-    key_name,
+    SecretPayload,
+    object_name,
     stored_bytes,
     version_name,
 )
-from hsm_pool.partition.core.objects import key_names, places, pool_limits, rotation, vaults
-from hsm_pool.partition.core.objects.places import ObjectKind
+from hsm_pool.partition.core.objects import key_names, pool_limits, rotation, vaults
+from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.core.state import Changes, View
-
-_NOT_FOUND: Final = {
-    ObjectKind.KEY: KeyNotFound,
-    ObjectKind.SECRET: SecretNotFound,
-    ObjectKind.CERTIFICATE: CertificateNotFound,
-}
-
 
 ObjectCommand = (
     CreateKeyVersion
@@ -114,9 +107,9 @@ def apply(command: ObjectCommand, view: View) -> tuple[Reply, Changes]:
             return _reply(view, command.key, newest), changes
 
 
-def _reply(view: View, key: KeyRecord, version: KeyVersionRecord) -> VersionReply | CertificateReply:
+def _reply(view: View, key: ObjectRecord, version: ObjectVersion) -> VersionReply | CertificateReply:
     """Build the reply for a version. A certificate's reply includes its updated key record."""
-    retention = vaults.retention_of(view, key.key_id)
+    retention = vaults.retention_of(view, key.object_id.vault)
     if key.certificate:
         return CertificateReply(key, version, retention)
     return VersionReply(version, retention)
@@ -128,32 +121,31 @@ def pool_record(view: View) -> PoolRecord:
     return record if isinstance(record, PoolRecord) else PoolRecord()
 
 
-def not_found(key_id: str, version_id: str = "") -> KeyNotFound:
+def not_found(object_id: ObjectId, version_id: str = "") -> KeyNotFound:
     """Build the not-found error for a key, secret or certificate, or for one of its versions."""
-    kind = _NOT_FOUND[places.kind_of(key_id)]
+    kind = object_id.kind.not_found
     if version_id:
-        return kind(f"{places.called(key_id)} has no version {version_id}")
-    return kind(f"{places.called(key_id)} does not exist")
+        return kind(f"{object_id.label} has no version {version_id}")
+    return kind(f"{object_id.label} does not exist")
 
 
-def managed(view: View, key_id: str) -> bool:
+def managed(view: View, object_id: ObjectId) -> bool:
     """Return whether a key or secret belongs to a certificate of the same name."""
-    if not places.vault_of(key_id) or places.kind_of(key_id) is ObjectKind.CERTIFICATE:
-        return False
-    return key_names.find(view, places.linked(key_id, ObjectKind.CERTIFICATE)) is not None
+    owner = object_id.kind.owner if object_id.vault else None
+    return owner is not None and key_names.find(view, object_id.with_kind(owner)) is not None
 
 
-def refuse_managed(view: View, key_id: str) -> None:
+def refuse_managed(view: View, object_id: ObjectId) -> None:
     """Reject a direct change to a key or secret that is managed by a certificate.
 
     Raises:
         ManagedByCertificate: The object belongs to a certificate.
     """
-    if managed(view, key_id):
-        raise ManagedByCertificate(f"{places.called(key_id)} belongs to the certificate of that name")
+    if managed(view, object_id):
+        raise ManagedByCertificate(f"{object_id.label} belongs to the certificate of that name")
 
 
-def active_key(view: View, key_id: str) -> KeyRecord:
+def active_key(view: View, object_id: ObjectId) -> ObjectRecord:
     """Look up a key that is not deleted. The name is case-insensitive.
 
     Raises:
@@ -163,15 +155,15 @@ def active_key(view: View, key_id: str) -> KeyRecord:
         RestoreState: A restore is in progress.
     """
     restore.refuse_while_restoring(view)
-    record = key_names.find(view, key_id)
+    record = key_names.find(view, object_id)
     if record is None:
-        raise not_found(key_id)
+        raise not_found(object_id)
     if record.deleted:
-        raise KeySoftDeleted(f"{places.called(record.key_id)} is soft-deleted: recover or purge it")
+        raise KeySoftDeleted(f"{record.object_id.label} is soft-deleted: recover or purge it")
     return record
 
 
-def deleted_key(view: View, key_id: str) -> KeyRecord:
+def deleted_key(view: View, object_id: ObjectId) -> ObjectRecord:
     """Look up a soft-deleted key. The name is case-insensitive.
 
     Raises:
@@ -180,120 +172,105 @@ def deleted_key(view: View, key_id: str) -> KeyRecord:
         RestoreState: A restore is in progress.
     """
     restore.refuse_while_restoring(view)
-    record = key_names.find(view, key_id)
+    record = key_names.find(view, object_id)
     if record is None or not record.deleted:
-        raise DeletedKeyNotFound(f"no soft-deleted {places.called(key_id)}")
+        raise DeletedKeyNotFound(f"no soft-deleted {object_id.label}")
     return record
 
 
-def version_of(view: View, key: KeyRecord, version_id: str = "") -> KeyVersionRecord:
+def version_of(view: View, key: ObjectRecord, version_id: str = "") -> ObjectVersion:
     """Return a version of a key. An empty ``version_id`` selects the latest.
 
     Raises:
         KeyNotFound: No such version.
     """
     wanted = version_id or key.version_ids[-1]
-    record = view.get(version_name(key.key_id, wanted))
-    if not isinstance(record, KeyVersionRecord):
-        raise not_found(key.key_id, wanted)
+    record = view.get(version_name(key.object_id, wanted))
+    if not isinstance(record, ObjectVersion):
+        raise not_found(key.object_id, wanted)
     return record
 
 
 def _create(command: CreateKeyVersion, view: View) -> tuple[Reply, Changes]:
     restore.refuse_while_restoring(view)
-    existing = key_names.find(view, command.key_id)
+    existing = key_names.find(view, command.object_id)
     if existing is not None and existing.deleted:
-        raise KeyExists(
-            f"{places.called(existing.key_id)} is soft-deleted: recover or purge it", state="deleted"
-        )
-    refuse_managed(view, command.key_id)
-    key = KeyRecord(command.key_id, ())
+        raise KeyExists(f"{existing.object_id.label} is soft-deleted: recover or purge it", state="deleted")
+    refuse_managed(view, command.object_id)
+    key, payload = ObjectRecord(command.object_id, ()), command.payload
     if existing is not None:
         if command.must_not_exist:
-            raise KeyExists(f"{places.called(existing.key_id)} already exists", state="active")
+            raise KeyExists(f"{existing.object_id.label} already exists", state="active")
         _check_sealed_for(existing, command)
-        external_keys.check_new(version_of(view, existing), command.external_key_id)
+        if isinstance(payload, KeyPayload):
+            external_keys.check_new(version_of(view, existing), payload.external_key_id)
         key = existing
     else:
-        pool_limits.check_keys(view, key_id=command.key_id)
-    key_transfer.check_new(command.key_operations, exportable=command.exportable)
-    secure_wrap.check_new(command.key_operations, exportable=command.exportable)
-    key_release.check_new(
-        command.key_type, command.key_operations, command.exportable, command.release_policy
-    )
-    version = KeyVersionRecord(
-        key_id=command.key_id,
+        pool_limits.check_keys(view, vault=command.object_id.vault)
+    if isinstance(payload, KeyPayload):
+        key_transfer.check_new(payload.key_operations, exportable=payload.exportable)
+        secure_wrap.check_new(payload.key_operations, exportable=payload.exportable)
+        key_release.check_new(
+            payload.key_type, payload.key_operations, payload.exportable, payload.release_policy
+        )
+    version = ObjectVersion(
+        object_id=command.object_id,
         version_id=command.version_id,
-        key_type=command.key_type,
-        curve=command.curve,
-        size_bits=command.size_bits,
-        public_key_der=command.public_key_der,
-        key_operations=command.key_operations,
+        payload=payload,
+        sealed_material=command.sealed_material,
         enabled=command.enabled,
         not_before_ms=command.not_before_ms,
         expires_ms=command.expires_ms or rotation.expires_ms(key.rotation_policy, command.time_ms),
         created_ms=command.time_ms,
         updated_ms=command.time_ms,
-        exportable=command.exportable,
         tags=dict(command.tags or {}),
-        sealed_material=command.sealed_material,
-        release_policy=command.release_policy,
-        origin=command.origin,
-        external_key_id=command.external_key_id,
-        content_type=command.content_type,
-        software=command.software,
         empty_tags=command.empty_tags,
     )
     return _add_version(view, key, version)
 
 
-def _check_sealed_for(key: KeyRecord, command: CreateKeyVersion | RotateKey) -> None:
+def _check_sealed_for(key: ObjectRecord, command: CreateKeyVersion | RotateKey) -> None:
     """Check that new material is sealed under the key's exact name; otherwise it could not be unsealed."""
-    if command.key_id != key.key_id:
-        raise KeyChanged(
-            f"the stored name is {places.name_of(key.key_id)}, not {places.name_of(command.key_id)}: try "
-            "again"
-        )
+    if command.object_id != key.object_id:
+        raise KeyChanged(f"the stored name is {key.object_id.name}, not {command.object_id.name}: try again")
 
 
-def _add_version(view: View, key: KeyRecord, version: KeyVersionRecord) -> tuple[Reply, Changes]:
-    pool_limits.check_versions(view, key.key_id, len(key.version_ids) + 1)
+def _add_version(view: View, key: ObjectRecord, version: ObjectVersion) -> tuple[Reply, Changes]:
+    pool_limits.check_versions(view, key.object_id, len(key.version_ids) + 1)
     _check_times(version.not_before_ms, version.expires_ms)
-    _check_room(view, key.key_id, key.version_ids, version)
+    _check_room(view, key.object_id, key.version_ids, version)
     grown = replace(key, version_ids=(*key.version_ids, version.version_id))
-    changes: Changes = {key_name(key.key_id): grown, version_name(key.key_id, version.version_id): version}
+    changes: Changes = {
+        object_name(key.object_id): grown,
+        version_name(key.object_id, version.version_id): version,
+    }
     pool_limits.check_bytes(view, changes)
-    return VersionReply(version, vaults.retention_of(view, key.key_id)), changes
+    return VersionReply(version, vaults.retention_of(view, key.object_id.vault)), changes
 
 
 def _update(command: UpdateKeyVersion, view: View) -> tuple[Reply, Changes]:
-    key = active_key(view, command.key_id)
-    refuse_managed(view, key.key_id)
+    key = active_key(view, command.object_id)
+    refuse_managed(view, key.object_id)
     old = version_of(view, key, command.version_id)
     new = replace(
         old,
         enabled=old.enabled if command.enabled is None else command.enabled,
         not_before_ms=old.not_before_ms if command.not_before_ms is None else command.not_before_ms,
         expires_ms=old.expires_ms if command.expires_ms is None else command.expires_ms,
-        key_operations=old.key_operations if command.key_operations is None else command.key_operations,
+        payload=_updated_payload(command, old),
         tags=old.tags if command.tags is None else dict(command.tags),
         updated_ms=max(command.time_ms, old.updated_ms),
-        release_policy=key_release.replaced(old, command.release_policy),
-        content_type=old.content_type if command.content_type is None else command.content_type,
     )
-    if command.tags is not None and places.vault_of(key.key_id):
+    if command.tags is not None and key.object_id.vault:
         new = replace(new, empty_tags=not command.tags)
-    key_transfer.check_changed(old.key_operations, new.key_operations)
-    secure_wrap.check_changed(old.key_operations, new.key_operations)
-    external_keys.check_changed(old, new.key_operations)
     _check_times(new.not_before_ms, new.expires_ms)
-    _check_room(view, key.key_id, [other for other in key.version_ids if other != new.version_id], new)
-    changes: dict[RecordName, Record | None] = {version_name(new.key_id, new.version_id): new}
+    _check_room(view, key.object_id, [other for other in key.version_ids if other != new.version_id], new)
+    changes: dict[RecordName, Record | None] = {version_name(new.object_id, new.version_id): new}
     for other in certificates.linked_versions(view, new):
         changed = replace(
             other, enabled=new.enabled, tags=new.tags, empty_tags=new.empty_tags, updated_ms=new.updated_ms
         )
-        changes[version_name(other.key_id, other.version_id)] = changed
+        changes[version_name(other.object_id, other.version_id)] = changed
     if command.certificate:
         reply, policy_changes = certificates.apply(command.certificate, view)
         key = reply.key
@@ -302,15 +279,30 @@ def _update(command: UpdateKeyVersion, view: View) -> tuple[Reply, Changes]:
     return _reply(view, key, new), changes
 
 
-def _check_room(view: View, key_id: str, others: Sequence[str], changed: KeyVersionRecord) -> None:
+def _updated_payload(command: UpdateKeyVersion, old: ObjectVersion) -> Payload:
+    """Validate and apply the fields of an update that are specific to the object's kind."""
+    match old.payload:
+        case KeyPayload(key_operations=before):
+            operations = before if command.key_operations is None else command.key_operations
+            policy = key_release.replaced(old, command.release_policy)
+            key_transfer.check_changed(before, operations)
+            secure_wrap.check_changed(before, operations)
+            external_keys.check_changed(old, operations)
+            return replace(old.payload, key_operations=operations, release_policy=policy)
+        case SecretPayload() if command.content_type is not None:
+            return replace(old.payload, content_type=command.content_type)
+    return old.payload
+
+
+def _check_room(view: View, object_id: ObjectId, others: Sequence[str], changed: ObjectVersion) -> None:
     """Check that a key and all its versions fit in one transaction, which restoring the key requires."""
     used = stored_bytes(changed)
     for version_id in others:
-        record = view.get(version_name(key_id, version_id))
+        record = view.get(version_name(object_id, version_id))
         used += stored_bytes(record) if record else 0
     if used > limits.KEY_STORED_BYTES_MAX:
         raise LimitExceeded(
-            f"{places.called(key_id)} with its versions and tags would exceed the limit of "
+            f"{object_id.label} with its versions and tags would exceed the limit of "
             f"{limits.KEY_STORED_BYTES_MAX} bytes"
         )
 
@@ -321,53 +313,53 @@ def _check_times(not_before_ms: int, expires_ms: int) -> None:
 
 
 def _delete(command: DeleteKey, view: View) -> tuple[Reply, Changes]:
-    key = active_key(view, command.key_id)
-    refuse_managed(view, key.key_id)
-    retention = vaults.retention_of(view, key.key_id)
+    key = active_key(view, command.object_id)
+    refuse_managed(view, key.object_id)
+    retention = vaults.retention_of(view, key.object_id.vault)
     purge_ms = command.time_ms + retention.recoverable_days * rotation.DAY_MS
     deleted = replace(key, deleted_time_ms=command.time_ms, scheduled_purge_time_ms=purge_ms)
-    changes: dict[RecordName, Record | None] = {key_name(key.key_id): deleted}
+    changes: dict[RecordName, Record | None] = {object_name(key.object_id): deleted}
     for other in certificates.linked_records(view, key):
         record = replace(other, deleted_time_ms=command.time_ms, scheduled_purge_time_ms=purge_ms)
-        changes[key_name(other.key_id)] = record
+        changes[object_name(other.object_id)] = record
     return DeletedKeyReply(deleted, version_of(view, key), retention), changes
 
 
 def _recover(command: RecoverDeletedKey, view: View) -> tuple[Reply, Changes]:
-    key = deleted_key(view, command.key_id)
-    refuse_managed(view, key.key_id)
+    key = deleted_key(view, command.object_id)
+    refuse_managed(view, key.object_id)
     recovered = replace(key, deleted_time_ms=0, scheduled_purge_time_ms=0)
     reply = _reply(view, recovered, version_of(view, key))
-    changes: dict[RecordName, Record | None] = {key_name(key.key_id): recovered}
+    changes: dict[RecordName, Record | None] = {object_name(key.object_id): recovered}
     for other in certificates.linked_records(view, key):
-        changes[key_name(other.key_id)] = replace(other, deleted_time_ms=0, scheduled_purge_time_ms=0)
+        changes[object_name(other.object_id)] = replace(other, deleted_time_ms=0, scheduled_purge_time_ms=0)
     return reply, changes
 
 
 def _purge(command: PurgeDeletedKey | PurgeDueKey, view: View) -> tuple[Reply, Changes]:
-    key = deleted_key(view, command.key_id)
-    refuse_managed(view, key.key_id)
+    key = deleted_key(view, command.object_id)
+    refuse_managed(view, key.object_id)
     if not rotation.purge_due(key, command.time_ms):
         if isinstance(command, PurgeDueKey):
-            raise KeyChanged(f"the retention period of {places.called(key.key_id)} has not ended")
-        if vaults.retention_of(view, key.key_id).purge_protection:
+            raise KeyChanged(f"the retention period of {key.object_id.label} has not ended")
+        if vaults.retention_of(view, key.object_id.vault).purge_protection:
             raise PurgeProtected(
-                f"purge protection is on: {places.called(key.key_id)} cannot be purged before its scheduled "
+                f"purge protection is on: {key.object_id.label} cannot be purged before its scheduled "
                 "purge date"
             )
     changes: dict[RecordName, Record | None] = {}
     for record in (key, *certificates.linked_records(view, key)):
-        changes[key_name(record.key_id)] = None
+        changes[object_name(record.object_id)] = None
         for version_id in record.stored_version_ids:
-            changes[version_name(record.key_id, version_id)] = None
-    if len(key_names.spellings(view, key.key_id)) > 1:
+            changes[version_name(record.object_id, version_id)] = None
+    if len(key_names.spellings(view, key.object_id)) > 1:
         # This name will now resolve to the key with the other spelling, so its role assignments must not
         # carry over.
-        changes.update(role_management.without_scope(view, roles.key_scope(key.key_id)))
-    return PurgedKeyReply(key.key_id), changes
+        changes.update(role_management.without_scope(view, roles.key_scope(key.object_id)))
+    return PurgedKeyReply(key.object_id), changes
 
 
-def rotatable_version(view: View, key_id: str) -> KeyVersionRecord:
+def rotatable_version(view: View, object_id: ObjectId) -> ObjectVersion:
     """Return the newest version of a key that may be rotated on demand.
 
     Raises:
@@ -377,51 +369,50 @@ def rotatable_version(view: View, key_id: str) -> KeyVersionRecord:
         RotationPolicyMissing: The key has no rotation policy, which Managed HSM requires and a vault does
             not.
     """
-    key = active_key(view, key_id)
-    refuse_managed(view, key.key_id)
+    key = active_key(view, object_id)
+    refuse_managed(view, key.object_id)
     newest = version_of(view, key)
     external_keys.check_held(newest, "rotate")
-    if key.rotation_policy is None and not places.vault_of(key.key_id):
+    if key.rotation_policy is None and not key.object_id.vault:
         raise RotationPolicyMissing(
-            f"{places.called(key_id)} has no rotation policy: set one before rotating the key"
+            f"{object_id.label} has no rotation policy: set one before rotating the key"
         )
     return newest
 
 
 def _update_rotation_policy(command: UpdateRotationPolicy, view: View) -> tuple[Reply, Changes]:
-    key = active_key(view, command.key_id)
-    refuse_managed(view, key.key_id)
+    key = active_key(view, command.object_id)
+    refuse_managed(view, key.object_id)
     external_keys.check_held(version_of(view, key), "rotate")
-    policy = rotation.checked(command.policy, in_vault=bool(places.vault_of(key.key_id)))
+    policy = rotation.checked(command.policy, in_vault=bool(key.object_id.vault))
     if policy is not None:
         created_ms = key.rotation_policy.created_ms if key.rotation_policy else command.time_ms
         policy = replace(policy, created_ms=created_ms, updated_ms=max(command.time_ms, created_ms))
     changed = replace(key, rotation_policy=policy)
-    return RotationPolicyReply(changed), {key_name(key.key_id): changed}
+    return RotationPolicyReply(changed), {object_name(key.object_id): changed}
 
 
 def _rotate(command: RotateKey, view: View) -> tuple[Reply, Changes]:
     """Add a version like the latest, whose type and size the new material must have."""
-    newest = rotatable_version(view, command.key_id)
-    key = active_key(view, command.key_id)
+    newest = rotatable_version(view, command.object_id)
+    key = active_key(view, command.object_id)
     _check_sealed_for(key, command)
-    if (newest.key_type, newest.curve, newest.size_bits) != (
+    if (newest.key.key_type, newest.key.curve, newest.key.size_bits) != (
         command.key_type,
         command.curve,
         command.size_bits,
     ):
         raise KeyChanged(
-            f"another request changed the type or size of {places.called(key.key_id)}: rotate it again"
+            f"another request changed the type or size of {key.object_id.label}: rotate it again"
         )
     version = replace(
         newest,
         version_id=command.version_id,
-        public_key_der=command.public_key_der,
+        payload=replace(newest.key, public_key_der=command.public_key_der, origin=KeyOrigin.GENERATED),
         sealed_material=command.sealed_material,
         not_before_ms=0,
         expires_ms=rotation.expires_ms(key.rotation_policy, command.time_ms),
         created_ms=command.time_ms,
         updated_ms=command.time_ms,
-        origin=KeyOrigin.GENERATED,
     )
     return _add_version(view, key, version)

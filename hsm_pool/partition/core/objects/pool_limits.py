@@ -7,17 +7,17 @@ from collections.abc import Iterable
 from hsm_pool import limits
 from hsm_pool.errors import LimitExceeded
 from hsm_pool.partition.core.model import POOL, PoolRecord, Record, stored_bytes
-from hsm_pool.partition.core.objects import places
+from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.core.state import Changes, Overlay, View
 
 
-def check_keys(view: View, added: int = 1, key_id: str = "") -> None:
-    """Check that there is room for ``added`` more objects in the vault or Managed HSM of ``key_id``.
+def check_keys(view: View, added: int = 1, vault: str = "") -> None:
+    """Check that there is room for ``added`` more objects in a vault, or in the Managed HSM ("").
 
     Raises:
         LimitExceeded: The object limit would be exceeded.
     """
-    if vault := places.vault_of(key_id):
+    if vault:
         if view.key_count(vault) + added > limits.VAULT_OBJECTS_MAX:
             raise LimitExceeded(
                 f"vault {vault} holds at most {limits.VAULT_OBJECTS_MAX} objects", limit="keys"
@@ -35,22 +35,22 @@ def versions_per_key_max(view: View) -> int:
     return _pool(view).versions_per_key_max or limits.VERSIONS_PER_KEY_MAX
 
 
-def versions_max(view: View, key_id: str) -> int:
+def versions_max(view: View, object_id: ObjectId) -> int:
     """Return the maximum number of versions of a Managed HSM key or a vault object."""
-    return limits.VAULT_VERSIONS_MAX if places.vault_of(key_id) else versions_per_key_max(view)
+    return limits.VAULT_VERSIONS_MAX if object_id.vault else versions_per_key_max(view)
 
 
-def check_versions(view: View, key_id: str, versions: int) -> None:
+def check_versions(view: View, object_id: ObjectId, versions: int) -> None:
     """Check that an object may have this many versions.
 
     Raises:
         LimitExceeded: The version limit would be exceeded.
     """
-    maximum = versions_max(view, key_id)
+    maximum = versions_max(view, object_id)
     if versions > maximum:
-        another = f"create another {places.kind_of(key_id).word}"
+        another = f"create another {object_id.kind.noun}"
         raise LimitExceeded(
-            f"{places.called(key_id)} can have at most {maximum} versions, and versions cannot be deleted: "
+            f"{object_id.label} can have at most {maximum} versions, and versions cannot be deleted: "
             f"{another}",
             limit="versions",
         )
@@ -87,7 +87,7 @@ def check_restored(view: View, keys: int) -> None:
     check_keys(view, keys - view.key_count(""))
 
 
-def check_backup(key_id: str, records: Iterable[Record]) -> None:
+def check_backup(object_id: ObjectId, records: Iterable[Record]) -> None:
     """Check that a single-object backup fits in one transaction, which restoring it requires.
 
     Raises:
@@ -95,7 +95,7 @@ def check_backup(key_id: str, records: Iterable[Record]) -> None:
     """
     if sum(map(stored_bytes, records)) > limits.TRANSACTION_BYTES_MAX - limits.CERTIFICATE_BYTES_MAX:
         raise LimitExceeded(
-            f"{places.called(key_id)} has too many versions to back up individually: take a full backup"
+            f"{object_id.label} has too many versions to back up individually: take a full backup"
         )
 
 

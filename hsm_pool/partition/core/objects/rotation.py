@@ -22,16 +22,17 @@ from hsm_pool.partition.core.certificates import certificate_policy
 from hsm_pool.partition.core.certificates.certificate_policy import CertificatePolicy
 from hsm_pool.partition.core.model import (
     RESTORE,
-    KeyRecord,
-    KeyVersionRecord,
+    ObjectRecord,
+    ObjectVersion,
     RestoreRecord,
     RotationPolicy,
     VaultRecord,
-    key_name,
+    object_name,
     vault_name,
     version_name,
 )
-from hsm_pool.partition.core.objects import places, pool_limits
+from hsm_pool.partition.core.objects import pool_limits
+from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.core.state import State, View
 
 DAY_MS: Final = 24 * 3600 * 1000
@@ -43,15 +44,15 @@ _UNIT_DAYS = (365, 30, 7, 1)
 class PurgeDue:
     """A soft-deleted object whose retention period has ended."""
 
-    key_id: str
+    object_id: ObjectId
 
 
 @dataclass(frozen=True, slots=True)
 class RotationDue:
     """A key that is due for rotation, or a certificate that is due for renewal."""
 
-    key_id: str
-    newest: KeyVersionRecord
+    object_id: ObjectId
+    newest: ObjectVersion
 
 
 DueAction = PurgeDue | RotationDue
@@ -121,7 +122,7 @@ def expires_ms(policy: RotationPolicy | None, created_ms: int) -> int:
     return created_ms + duration_days(policy.expiry_time, "policy.expiry_time") * DAY_MS
 
 
-def rotation_due(key: KeyRecord, newest: KeyVersionRecord, now_ms: int, versions_max: int) -> bool:
+def rotation_due(key: ObjectRecord, newest: ObjectVersion, now_ms: int, versions_max: int) -> bool:
     """Return whether a key's rotation policy requires a rotation now.
 
     A disabled version is never rotated, because its successor would be a usable key that nobody enabled.
@@ -141,7 +142,7 @@ def rotation_due(key: KeyRecord, newest: KeyVersionRecord, now_ms: int, versions
     return False
 
 
-def renewal_due(key: KeyRecord, newest: KeyVersionRecord, now_ms: int) -> bool:
+def renewal_due(key: ObjectRecord, newest: ObjectVersion, now_ms: int) -> bool:
     """Return whether a certificate's policy requires a renewal now."""
     record = key.certificate
     if (
@@ -164,61 +165,63 @@ def _policy(text: str) -> CertificatePolicy:
     return certificate_policy.of_document(json.loads(text))
 
 
-def purge_due(key: KeyRecord, now_ms: int) -> bool:
+def purge_due(key: ObjectRecord, now_ms: int) -> bool:
     """Return whether a soft-deleted key's retention period has ended."""
     return key.deleted and now_ms >= key.scheduled_purge_time_ms
 
 
-def _due_version(view: View, key: KeyRecord, now_ms: int) -> KeyVersionRecord | None:
+def _due_version(view: View, key: ObjectRecord, now_ms: int) -> ObjectVersion | None:
     """Return the latest version if it is due for rotation or renewal. Nothing in a deleted vault is due."""
-    newest = view.get(version_name(key.key_id, key.version_ids[-1]))
-    if not isinstance(newest, KeyVersionRecord) or not (
-        rotation_due(key, newest, now_ms, pool_limits.versions_max(view, key.key_id))
+    newest = view.get(version_name(key.object_id, key.version_ids[-1]))
+    if not isinstance(newest, ObjectVersion) or not (
+        rotation_due(key, newest, now_ms, pool_limits.versions_max(view, key.object_id))
         or renewal_due(key, newest, now_ms)
     ):
         return None
-    vault = view.get(vault_name(places.vault_of(key.key_id)))
+    vault = view.get(vault_name(key.object_id.vault))
     return None if isinstance(vault, VaultRecord) and vault.deleted else newest
 
 
-def still_due(view: View, key_id: str, now_ms: int) -> tuple[KeyRecord, KeyVersionRecord]:
+def still_due(view: View, object_id: ObjectId, now_ms: int) -> tuple[ObjectRecord, ObjectVersion]:
     """Return a key or certificate that :func:`due_work` found, with its latest version.
 
     Raises:
         KeyChanged: It is no longer due for rotation or renewal.
     """
-    key = view.get(key_name(key_id))
-    if isinstance(key, KeyRecord) and (newest := _due_version(view, key, now_ms)):
+    key = view.get(object_name(object_id))
+    if isinstance(key, ObjectRecord) and (newest := _due_version(view, key, now_ms)):
         return key, newest
-    raise KeyChanged(f"{places.called(key_id)} is no longer due for a new version")
+    raise KeyChanged(f"{object_id.label} is no longer due for a new version")
 
 
-def due_work(state: State, now_ms: int, after: str = "") -> tuple[list[DueAction], str]:
+def due_work(
+    state: State, now_ms: int, after: ObjectId | None = None
+) -> tuple[list[DueAction], ObjectId | None]:
     """Scan the next batch of keys for purges, rotations and renewals that are due.
 
     Args:
         state: The applied state.
         now_ms: A time that a majority of the partitions agrees on, Unix milliseconds.
-        after: The key id at which the previous pass stopped; "" starts from the beginning.
+        after: The id at which the previous pass stopped; None starts from the beginning.
 
     Returns:
-        At most DUE_ACTIONS_PER_PASS actions from at most DUE_KEYS_PER_PASS keys, and the key id to continue
-        after, which is "" when there are no more keys.
+        At most DUE_ACTIONS_PER_PASS actions from at most DUE_KEYS_PER_PASS keys, and the id to continue
+        after, which is None when there are no more keys.
     """
     actions: list[DueAction] = []
     restore = state.get(RESTORE)
     if isinstance(restore, RestoreRecord) and not restore.phase.over:
         return actions, after
-    key_ids = state.key_ids_after(after, limits.DUE_KEYS_PER_PASS)
-    for key_id in key_ids:
-        key = state.get(key_name(key_id))
-        if not isinstance(key, KeyRecord):
+    object_ids = state.object_ids_after(after, limits.DUE_KEYS_PER_PASS)
+    for object_id in object_ids:
+        key = state.get(object_name(object_id))
+        if not isinstance(key, ObjectRecord):
             continue
         if purge_due(key, now_ms):
-            actions.append(PurgeDue(key_id))
+            actions.append(PurgeDue(object_id))
         elif newest := _due_version(state, key, now_ms):
-            actions.append(RotationDue(key_id, newest))
+            actions.append(RotationDue(object_id, newest))
         if len(actions) == limits.DUE_ACTIONS_PER_PASS:
-            return actions, key_id
-    more = len(key_ids) == limits.DUE_KEYS_PER_PASS
-    return actions, key_ids[-1] if more else ""
+            return actions, object_id
+    more = len(object_ids) == limits.DUE_KEYS_PER_PASS
+    return actions, object_ids[-1] if more else None

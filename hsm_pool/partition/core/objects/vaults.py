@@ -40,7 +40,7 @@ from hsm_pool.partition.core.model import (
     VaultRecord,
     vault_name,
 )
-from hsm_pool.partition.core.objects import places, rotation
+from hsm_pool.partition.core.objects import rotation
 from hsm_pool.partition.core.state import Changes, Overlay, View
 
 VaultCommand = (
@@ -117,9 +117,9 @@ def all_vaults(view: View) -> list[VaultRecord]:
     return sorted(found, key=lambda record: record.name)
 
 
-def retention_of(view: View, key_id: str = "") -> Retention:
-    """Return the soft-delete settings for an object: its vault's, or the pool's for a Managed HSM key."""
-    if name := places.vault_of(key_id):
+def retention_of(view: View, name: str) -> Retention:
+    """Return the soft-delete settings of a vault, or of the Managed HSM if ``name`` is empty."""
+    if name:
         return vault(view, name).retention
     record = view.get(POOL)
     return (record if isinstance(record, PoolRecord) else PoolRecord()).retention
@@ -220,7 +220,7 @@ def _advance(command: AdvanceVaultPurge, view: View) -> tuple[VaultReply, Change
     found = view.get(vault_name(command.name))
     if not isinstance(found, VaultRecord) or not found.purging:
         return VaultReply(None), {}
-    held = view.key_ids_of_vault(found.name, restore.BATCH_RECORDS)
+    held = view.object_ids_of_vault(found.name, restore.BATCH_RECORDS)
     changes: dict[RecordName, Record | None] = restore.removal(view, held)
     if not changes:
         changes = {vault_name(found.name): None}

@@ -19,13 +19,13 @@ from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core.certificates import certificates
 from hsm_pool.partition.core.commands import Command, PurgeDueKey, RotateKey
 from hsm_pool.partition.core.model import (
-    KeyRecord,
-    KeyVersionRecord,
+    ObjectRecord,
+    ObjectVersion,
     VaultRecord,
 )
-from hsm_pool.partition.core.objects import places, vaults
 from hsm_pool.partition.core.objects import rotation as core_rotation
-from hsm_pool.partition.core.objects.places import ObjectKind
+from hsm_pool.partition.core.objects import vaults
+from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.core.objects.rotation import DueAction, PurgeDue
 from hsm_pool.partition.core.state import View
 from hsm_pool.partition.crypto.key_generation import KeyGenerator
@@ -44,37 +44,29 @@ _ROTATION_SECONDS = 15.0
 """The timeout for generating a key. A later pass retries after a timeout."""
 _SKIP_SECONDS = 3600.0
 """How long to skip keys whose rotation failed or hit a limit, because each attempt wastes a generated key."""
-_Renewable = tuple[VaultRecord, KeyRecord, KeyVersionRecord, list[KeyVersionRecord]]
+_Renewable = tuple[VaultRecord, ObjectRecord, ObjectVersion, list[ObjectVersion]]
 """A certificate's vault, its record, its latest version, and that version's key and secret."""
 
 
 def rotation(
-    keys: PoolKeys, generator: KeyGenerator, newest: KeyVersionRecord, time_ms: int, timeout_seconds: float
+    keys: PoolKeys, generator: KeyGenerator, newest: ObjectVersion, time_ms: int, timeout_seconds: float
 ) -> RotateKey:
     """Build the command that rotates a key to a new version of the same kind as ``newest``.
 
     Raises:
         Overloaded: Key generation timed out.
     """
-    material = generator.generate_like(newest, timeout_seconds)
+    material = generator.generate_like(newest.key, timeout_seconds)
     version_id = os.urandom(16).hex()
     return RotateKey(
         time_ms=time_ms,
-        key_id=newest.key_id,
+        object_id=newest.object_id,
         version_id=version_id,
         key_type=material.key_type,
         curve=material.curve,
         size_bits=material.size_bits,
         public_key_der=material.public_key_der,
-        sealed_material=seal_material(
-            keys,
-            newest.key_id,
-            version_id,
-            material.key_type,
-            material.curve,
-            material.size_bits,
-            material.material,
-        ),
+        sealed_material=seal_material(keys, newest.object_id, version_id, newest.key, material.material),
     )
 
 
@@ -86,8 +78,8 @@ class DueWork(PeriodicJob):
         self._replica = replica
         self._committer = committer
         self._generator = generator
-        self._position = ""
-        self._skipped: set[tuple[str, str]] = set()
+        self._position: ObjectId | None = None
+        self._skipped: set[tuple[ObjectId, str]] = set()
         """The (key, latest version) pairs to skip, usually because the key or the pool is at its limit."""
         self._skipped_until = 0.0
 
@@ -108,7 +100,10 @@ class DueWork(PeriodicJob):
         for action in actions:
             if self._stopping.is_set() or not replica.is_housekeeper():
                 break
-            if isinstance(action, PurgeDue) or (action.key_id, action.newest.version_id) not in self._skipped:
+            if (
+                isinstance(action, PurgeDue)
+                or (action.object_id, action.newest.version_id) not in self._skipped
+            ):
                 counts[self._run_action(action, now_ms)] += 1
         if any(counts.values()):
             _log.info("due work", **counts)
@@ -128,13 +123,13 @@ class DueWork(PeriodicJob):
         """Run one action and return its outcome: purged, rotated, changed or put_off."""
         try:
             if isinstance(action, PurgeDue):
-                mutation = self._mutation(PurgeDueKey(now_ms, action.key_id), "KeyPurge", action.key_id)
+                mutation = self._mutation(PurgeDueKey(now_ms, action.object_id), "KeyPurge", action.object_id)
                 self._committer.submit(mutation, Deadline.after(limits.MUTATION_SECONDS_MAX))
                 return "purged"
-            if places.kind_of(action.key_id) is ObjectKind.CERTIFICATE:
-                self._renew(action.key_id, now_ms)
+            if action.object_id.kind is ObjectKind.CERTIFICATE:
+                self._renew(action.object_id, now_ms)
             else:
-                self._rotate(action.key_id, now_ms)
+                self._rotate(action.object_id, now_ms)
         except KeyChanged:
             return "changed"
         except LimitExceeded:
@@ -155,36 +150,36 @@ class DueWork(PeriodicJob):
         if not isinstance(action, PurgeDue):
             if len(self._skipped) >= limits.KEYS_MAX:
                 self._skipped.clear()
-            self._skipped.add((action.key_id, action.newest.version_id))
+            self._skipped.add((action.object_id, action.newest.version_id))
         return "put_off"
 
-    def _rotate(self, key_id: str, now_ms: int) -> None:
+    def _rotate(self, object_id: ObjectId, now_ms: int) -> None:
         """Add a version to a key if its rotation is still due."""
         commands: dict[str, RotateKey] = {}  # by the version to replace, so that a retry generates no key
 
-        def prepare(newest: KeyVersionRecord) -> Mutation:
+        def prepare(newest: ObjectVersion) -> Mutation:
             if newest.version_id not in commands:
                 keys = self._replica.snapshot.keys
                 commands[newest.version_id] = rotation(
                     keys, self._generator, newest, now_ms, _ROTATION_SECONDS
                 )
             command = commands[newest.version_id]
-            return self._mutation(command, "KeyRotateIfDue", key_id, command.version_id)
+            return self._mutation(command, "KeyRotateIfDue", object_id, command.version_id)
 
-        self._transact(lambda view: core_rotation.still_due(view, key_id, now_ms)[1], prepare)
+        self._transact(lambda view: core_rotation.still_due(view, object_id, now_ms)[1], prepare)
 
-    def _renew(self, key_id: str, now_ms: int) -> None:
+    def _renew(self, object_id: ObjectId, now_ms: int) -> None:
         """Add a version to a certificate if its renewal is still due."""
 
         def read(view: View) -> _Renewable:
-            key, newest = core_rotation.still_due(view, key_id, now_ms)
-            vault = vaults.vault(view, places.vault_of(key_id))
+            key, newest = core_rotation.still_due(view, object_id, now_ms)
+            vault = vaults.vault(view, object_id.vault)
             return vault, key, newest, certificates.linked_versions(view, newest)
 
         def prepare(found: _Renewable) -> Mutation:
             keys = self._replica.snapshot.keys
             command = certificate_creation.renewal(keys, self._generator, *found, now_ms, _ROTATION_SECONDS)
-            return self._mutation(command, "CertificateRenew", key_id, command.versions[0].version_id)
+            return self._mutation(command, "CertificateRenew", object_id, command.versions[0].version_id)
 
         self._transact(read, prepare)
 
@@ -192,9 +187,9 @@ class DueWork(PeriodicJob):
         deadline = Deadline.after(_ROTATION_SECONDS + limits.MUTATION_SECONDS_MAX)
         transactions.transact(self._replica, self._committer, read, prepare, deadline)
 
-    def _mutation(self, command: Command, name: str, key_id: str, version_id: str = "") -> Mutation:
+    def _mutation(self, command: Command, name: str, object_id: ObjectId, version_id: str = "") -> Mutation:
         """Return a mutation that is audited under ``name`` as an operation of this partition."""
         index = self._replica.index
         identity = f"spiffe://{self._replica.snapshot.keys.pool_id}/partition/{index}"
-        operation = Operation(name, identity, partition=index, key_name=key_id, key_version=version_id)
+        operation = Operation(name, identity, partition=index, object_id=object_id, key_version=version_id)
         return Mutation(command, operation=operation)

@@ -26,8 +26,9 @@ from hsm_pool.partition.core.commands import (
     StartRestore,
 )
 from hsm_pool.partition.core.keys import external_keys
-from hsm_pool.partition.core.model import KeyRecord, RestorePhase, RestoreRecord, folded, key_name
-from hsm_pool.partition.core.objects import lifecycle, places, pool_limits
+from hsm_pool.partition.core.model import ObjectRecord, RestorePhase, RestoreRecord, object_name
+from hsm_pool.partition.core.objects import lifecycle, pool_limits
+from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.core.state import State, View
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.runtime.partition import Partition
@@ -291,11 +292,13 @@ class Backups:
 
         def decide(view: View) -> list[StoredKey]:
             found = named_keys.active_key(call, view, key)
-            lifecycle.refuse_managed(view, found.key_id)
+            lifecycle.refuse_managed(view, found.object_id)
             external_keys.check_held(lifecycle.version_of(view, found), "back up")
             linked = certificates.linked_records(view, found)
-            stored = [_stored(view, entry.key_id) for entry in (found, *linked)]
-            pool_limits.check_backup(found.key_id, (record for entry in stored for record in entry.records))
+            stored = [_stored(view, entry.object_id) for entry in (found, *linked)]
+            pool_limits.check_backup(
+                found.object_id, (record for entry in stored for record in entry.records)
+            )
             return stored
 
         def sealed(stored: list[StoredKey]) -> bytes:
@@ -306,9 +309,7 @@ class Backups:
             return bundle.seal_key_backup(domain, _backup_key(keys, domain), snapshot, plaintext.reveal())
 
         decision = roles.permitted(call.access_to_key(key), decide)
-        conflict_message = (
-            f"{places.called(key.key_id)} or the caller's roles kept changing during the backup"
-        )
+        conflict_message = f"{key.object_id.label} or the caller's roles kept changing during the backup"
         return serving.replica.answer(decision, sealed, call.deadline, conflict_message)
 
     def open_key_backup(self, backup: bytes, vault: str) -> RestoreKey:
@@ -325,7 +326,7 @@ class Backups:
         found = [entry for entry in contents.put_back(keys, plaintext) if isinstance(entry, StoredKey)]
         if not found:
             raise BackupRefused("the backup is empty")
-        if vault and places.vault_of(found[0].key.key_id):
+        if vault and found[0].key.object_id.vault:
             found = [contents.move_to_vault(keys, entry, vault) for entry in found]
         linked = tuple((entry.key, entry.versions) for entry in found[1:])
         return RestoreKey(found[0].key, found[0].versions, linked=linked)
@@ -360,13 +361,13 @@ class Backups:
         named = [
             stored
             for stored in part
-            if isinstance(stored, StoredKey) and folded(stored.key.key_id) == folded(key.key_id)
+            if isinstance(stored, StoredKey) and stored.key.object_id.folded() == key.object_id.folded()
         ]
         for stored in named:
-            if stored.key.key_id == key.key_id:
+            if stored.key.object_id == key.object_id:
                 command = RestoreKey(stored.key, stored.versions, accept_existing)
                 return mutations.commit(serving, call, access, command, request)
-        return [stored.key.key_id for stored in named]
+        return [str(stored.key.object_id) for stored in named]
 
     # -- shared --------------------------------------------------------------------------
 
@@ -415,12 +416,12 @@ def _part(data: bytes) -> bytes:
 
 def all_keys(state: State) -> list[StoredKey]:
     """Return every Managed HSM key and vault object, each with all its stored versions."""
-    return [_stored(state, key_id) for key_id in state.key_ids(state.key_count())]
+    return [_stored(state, object_id) for object_id in state.object_ids(state.key_count())]
 
 
-def _stored(view: View, key_id: str) -> StoredKey:
-    record = view.get(key_name(key_id))
-    if not isinstance(record, KeyRecord):
+def _stored(view: View, object_id: ObjectId) -> StoredKey:
+    record = view.get(object_name(object_id))
+    if not isinstance(record, ObjectRecord):
         raise BackupRefused("a key disappeared while the backup was taken")
     versions = (lifecycle.version_of(view, record, version) for version in record.stored_version_ids)
     return StoredKey(record, tuple(versions))

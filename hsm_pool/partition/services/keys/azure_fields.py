@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from hsm_pool import limits
 from hsm_pool.common.algorithms import ALGORITHMS
 from hsm_pool.errors import InvalidField
-from hsm_pool.partition.core.model import KeyReleasePolicy, KeyType, KeyVersionRecord, Retention
+from hsm_pool.partition.core.model import KeyReleasePolicy, KeyType, ObjectVersion, Retention
 from hsm_pool.partition.crypto.key_transport import ENCRYPTION_ALGORITHMS
 from security_domain.encoding import encode
 
@@ -27,12 +27,12 @@ def recovery_level(retention: Retention) -> str:
     return f"{customized}Recoverable" + ("" if retention.purge_protection else "+Purgeable")
 
 
-def attributes(version: KeyVersionRecord, retention: Retention) -> dict[str, Any]:
+def attributes(version: ObjectVersion, retention: Retention) -> dict[str, Any]:
     """Return the attributes of a version; times are Unix seconds."""
-    return {**common_attributes(version, retention), "exportable": version.exportable}
+    return {**common_attributes(version, retention), "exportable": version.key.exportable}
 
 
-def common_attributes(version: KeyVersionRecord, retention: Retention) -> dict[str, Any]:
+def common_attributes(version: ObjectVersion, retention: Retention) -> dict[str, Any]:
     """Return the attributes that keys, secrets and certificates share; times are Unix seconds."""
     fields: dict[str, Any] = {
         "created": version.created_ms // 1000,
@@ -57,11 +57,12 @@ def release_policy(policy: KeyReleasePolicy) -> dict[str, Any]:
     }
 
 
-def public_key(version: KeyVersionRecord) -> dict[str, str]:
+def public_key(version: ObjectVersion) -> dict[str, str]:
     """Return the key's public fields as a JWK (RFC 7518; AKP as in Azure's preview)."""
-    if not version.public_key_der:
-        return {"kty": version.key_type.azure_name}
-    key = serialization.load_der_public_key(version.public_key_der)
+    payload = version.key
+    if not payload.public_key_der:
+        return {"kty": payload.key_type.azure_name}
+    key = serialization.load_der_public_key(payload.public_key_der)
     if isinstance(key, rsa.RSAPublicKey):
         numbers = key.public_numbers()
         return {"kty": "RSA", "n": _number(numbers.n), "e": _number(numbers.e)}
@@ -69,11 +70,11 @@ def public_key(version: KeyVersionRecord) -> dict[str, str]:
         width, point = (key.key_size + 7) // 8, key.public_numbers()
         return {
             "kty": "EC",
-            "crv": version.curve.azure_name,
+            "crv": payload.curve.azure_name,
             "x": encode(point.x.to_bytes(width, "big")),
             "y": encode(point.y.to_bytes(width, "big")),
         }
-    (algorithm,) = (a for a in ALGORITHMS if a.key_type is KeyType.AKP and a.size_bits == version.size_bits)
+    (algorithm,) = (a for a in ALGORITHMS if a.key_type is KeyType.AKP and a.size_bits == payload.size_bits)
     raw = key.public_bytes(serialization.Encoding.Raw, serialization.PublicFormat.Raw)
     return {"kty": "AKP", "alg": algorithm.name, "pub": encode(raw)}
 

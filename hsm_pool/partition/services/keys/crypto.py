@@ -13,7 +13,7 @@ from hsm_pool.common.algorithms import Algorithm
 from hsm_pool.errors import InvalidField, NotFresh, PayloadTooLarge
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.keys import key_use
-from hsm_pool.partition.core.model import KeyOperation, KeyType, KeyVersionRecord
+from hsm_pool.partition.core.model import KeyOperation, KeyPayload, KeyType, ObjectVersion
 from hsm_pool.partition.core.state import View
 from hsm_pool.partition.crypto import operations
 from hsm_pool.partition.crypto.loaded_keys import LoadedKey
@@ -55,7 +55,7 @@ class Use(NamedTuple):
 class Done(NamedTuple, Generic[O]):
     """The results of a batch, in the order of its items."""
 
-    version: KeyVersionRecord
+    version: ObjectVersion
     """The version that was used."""
     results: list[O]
 
@@ -64,7 +64,7 @@ class Done(NamedTuple, Generic[O]):
 class _Usable:
     """A cached authorization result: a key version that the caller may use for an operation."""
 
-    version: KeyVersionRecord
+    version: ObjectVersion
     algorithms: dict[str, Algorithm] = field(default_factory=dict)
     """The algorithms already validated for this version and operation, by name."""
 
@@ -193,23 +193,23 @@ class Crypto:
             return _Usable(named_keys.active_version(call, view, use.key))
 
         def compute(usable: _Usable) -> Done[O]:
-            record, version = call.record, usable.version
-            record.key_name = version.key_id
-            if version.external_key_id:
+            record, version, payload = call.record, usable.version, usable.version.key
+            record.object_id = version.object_id
+            if payload.external_key_id:
                 key_use.check_use(version, operation, replica.pool_time_ms)
                 return Done(version, self._external_keys.use(call, version, use.algorithm, operation, items))
             algorithm = usable.algorithms.get(use.algorithm)
             if algorithm is None or version.not_before_ms or version.expires_ms:
                 key_use.check_use(version, operation, replica.pool_time_ms)
                 algorithm = algorithms.find(
-                    use.algorithm, version.key_type, version.curve, version.size_bits, operation
+                    use.algorithm, payload.key_type, payload.curve, payload.size_bits, operation
                 )
                 if algorithm.name == use.algorithm:
                     usable.algorithms[use.algorithm] = algorithm
-            _check_batch(version, len(items))
+            _check_batch(payload, len(items))
             record.key_version, record.algorithm = version.version_id, algorithm.name
             record.items = len(items)
-            if operation in _PRIVATE and version.key_type in _SLOW and not _is_short(call, version):
+            if operation in _PRIVATE and payload.key_type in _SLOW and not _is_short(call, payload):
                 call.deadline.may_block()
             key = serving.load_key(version)
             results: list[O] = []
@@ -224,12 +224,12 @@ class Crypto:
         return replica.answer(decide, compute, call.deadline, conflict_message, cache_key)
 
 
-def _is_short(call: Call, version: KeyVersionRecord) -> bool:
-    return call.deadline.alone and version.key_type is KeyType.RSA and version.size_bits <= _SHORT_BITS
+def _is_short(call: Call, payload: KeyPayload) -> bool:
+    return call.deadline.alone and payload.key_type is KeyType.RSA and payload.size_bits <= _SHORT_BITS
 
 
-def _check_batch(version: KeyVersionRecord, count: int) -> None:
-    allowed = limits.BATCH_ITEMS_RSA_MAX if version.key_type is KeyType.RSA else limits.BATCH_ITEMS_MAX
+def _check_batch(payload: KeyPayload, count: int) -> None:
+    allowed = limits.BATCH_ITEMS_RSA_MAX if payload.key_type is KeyType.RSA else limits.BATCH_ITEMS_MAX
     if count > allowed:
         raise PayloadTooLarge(
             f"a batch with this key must have at most {allowed} items, got {count}", field="items"

@@ -21,12 +21,14 @@ from hsm_pool.partition.core.model import (
     Curve,
     KeyOperation,
     KeyOrigin,
+    KeyPayload,
     KeyReleasePolicy,
     KeyType,
-    KeyVersionRecord,
+    ObjectVersion,
+    SecretPayload,
 )
 from hsm_pool.partition.core.objects import lifecycle
-from hsm_pool.partition.core.objects.places import ObjectKind, in_vault
+from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.core.state import View
 from hsm_pool.partition.crypto import key_transport
 from hsm_pool.partition.crypto.key_generation import KeyMaterial, import_octets, import_pkcs8
@@ -69,6 +71,23 @@ class NewVersion:
     """Whether a vault key was requested without -HSM."""
     empty_tags: bool = False
     """Whether a request to a vault set the tags to {}."""
+
+    def key_payload(
+        self, material: KeyMaterial, operations: tuple[KeyOperation, ...], origin: KeyOrigin
+    ) -> KeyPayload:
+        """Combine these options with the public properties of the key material."""
+        return KeyPayload(
+            key_type=material.key_type,
+            curve=material.curve,
+            size_bits=material.size_bits,
+            public_key_der=material.public_key_der,
+            key_operations=operations,
+            exportable=self.exportable,
+            release_policy=self.release_policy,
+            origin=origin,
+            external_key_id=self.external_key_id,
+            software=self.software,
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,7 +152,8 @@ class KeyMaking:
                 public_exponent=kind.public_exponent,
             )
         operations = new.key_operations or defaults
-        return commit(serving, call, new, material, operations, KeyOrigin.GENERATED, request)
+        payload = new.key_payload(material, operations, KeyOrigin.GENERATED)
+        return commit(serving, call, new, payload, material.material, request)
 
     def import_key(self, call: Call, new: NewVersion, form: Form, data: bytes, request: Request[A]) -> A:
         """Import key material as a new key, or as a new version of an existing key.
@@ -156,7 +176,8 @@ class KeyMaking:
                 "a key for import or secure wrap must be generated in the pool, not imported",
                 field="key_operations",
             )
-        return commit(serving, call, new, material, operations, KeyOrigin.IMPORTED, request)
+        payload = new.key_payload(material, operations, KeyOrigin.IMPORTED)
+        return commit(serving, call, new, payload, material.material, request)
 
     def rotate(self, call: Call, key: KeyReference, request: Request[A]) -> A:
         """Add a key version with new material and the same type and size as the latest version.
@@ -169,12 +190,12 @@ class KeyMaking:
         if previous is not None:
             return previous
 
-        def find(view: View) -> KeyVersionRecord:
-            return lifecycle.rotatable_version(view, key.key_id)
+        def find(view: View) -> ObjectVersion:
+            return lifecycle.rotatable_version(view, key.object_id)
 
         # No read set: the core derives the version from the latest one, and checks its type and size.
         newest = serving.replica.consult(roles.permitted(access, find), call.deadline).value
-        with self._generation_slot(call, newest.key_type):
+        with self._generation_slot(call, newest.key.key_type):
             seconds, generator = max(0.1, call.deadline.remaining()), self._partition.key_generator
             command = scheduled_work.rotation(serving.keyring(), generator, newest, serving.now_ms(), seconds)
         call.record.key_version = command.version_id
@@ -194,9 +215,8 @@ def commit(
     serving: Serving,
     call: Call,
     new: NewVersion,
-    material: KeyMaterial,
-    operations: tuple[KeyOperation, ...],
-    origin: KeyOrigin,
+    payload: KeyPayload | SecretPayload,
+    material: SecretBytes,
     request: Request[A],
 ) -> A:
     """Seal the material, commit the new version and return the response.
@@ -208,13 +228,13 @@ def commit(
     version_id = os.urandom(16).hex()
     call.record.key_version = version_id
 
-    def read_name(view: View) -> str:
+    def read_name(view: View) -> ObjectId:
         # This looks up no record, so concurrent writers of one key do not conflict and can share a batch.
-        names = view.spellings(new.key.key_id)
-        return next(iter(names)) if len(names) == 1 else new.key.key_id
+        names = view.spellings(new.key.object_id)
+        return next(iter(names)) if len(names) == 1 else new.key.object_id
 
-    def prepare(key_id: str) -> CreateKeyVersion:
-        return _command(serving, new, key_id, material, operations, version_id, origin)
+    def prepare(object_id: ObjectId) -> CreateKeyVersion:
+        return _command(serving, new, object_id, payload, material, version_id)
 
     return mutations.transact(serving, call, call.access_to_key(new.key), read_name, prepare, request)
 
@@ -222,34 +242,22 @@ def commit(
 def _command(
     serving: Serving,
     new: NewVersion,
-    key_id: str,
-    material: KeyMaterial,
-    operations: tuple[KeyOperation, ...],
+    object_id: ObjectId,
+    payload: KeyPayload | SecretPayload,
+    material: SecretBytes,
     version_id: str,
-    origin: KeyOrigin,
 ) -> CreateKeyVersion:
-    kind = material.key_type, material.curve, material.size_bits
     return CreateKeyVersion(
         time_ms=serving.now_ms(),
-        key_id=key_id,
+        object_id=object_id,
         version_id=version_id,
-        key_type=material.key_type,
-        curve=material.curve,
-        size_bits=material.size_bits,
-        public_key_der=material.public_key_der,
-        sealed_material=seal_material(serving.keyring(), key_id, version_id, *kind, material.material),
-        key_operations=operations,
+        payload=payload,
+        sealed_material=seal_material(serving.keyring(), object_id, version_id, payload, material),
         enabled=new.enabled,
         not_before_ms=new.not_before_ms,
         expires_ms=new.expires_ms,
-        exportable=new.exportable,
         tags=new.tags,
         must_not_exist=new.must_not_exist,
-        release_policy=new.release_policy,
-        origin=origin,
-        external_key_id=new.external_key_id,
-        content_type=new.content_type,
-        software=new.software,
         empty_tags=new.empty_tags,
     )
 
@@ -279,14 +287,14 @@ def _transferred(serving: Serving, call: Call, document: bytes) -> KeyMaterial:
     user's blob under any name.
     """
     blob = key_transfer.parse(document)
-    key_id = in_vault(call.vault, ObjectKind.KEY, blob.key_id)
+    object_id = ObjectId(call.vault, ObjectKind.KEY, blob.key_id)
 
-    def decide(view: View) -> KeyVersionRecord:
-        version = lifecycle.version_of(view, lifecycle.active_key(view, key_id), blob.version_id)
+    def decide(view: View) -> ObjectVersion:
+        version = lifecycle.version_of(view, lifecycle.active_key(view, object_id), blob.version_id)
         key_use.check_use(version, KeyOperation.IMPORT, serving.replica.pool_time_ms)
         return version
 
-    decision = roles.permitted(call.access(key_scope(key_id)), decide)
+    decision = roles.permitted(call.access(key_scope(object_id)), decide)
     consulted = serving.replica.consult(decision, call.deadline)
     key = serving.load_key(consulted.value)
     assert isinstance(key, RSAKey)

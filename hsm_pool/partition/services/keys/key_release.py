@@ -6,7 +6,7 @@ from hsm_pool import limits
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.keys import key_release
-from hsm_pool.partition.core.model import KeyReleasePolicy, KeyVersionRecord, Retention
+from hsm_pool.partition.core.model import KeyReleasePolicy, ObjectVersion, Retention
 from hsm_pool.partition.core.objects import lifecycle
 from hsm_pool.partition.core.state import View
 from hsm_pool.partition.crypto import key_transport
@@ -53,12 +53,12 @@ class KeyReleases:
                 field="nonce",
             )
 
-        def decide(view: View) -> tuple[KeyVersionRecord, KeyReleasePolicy, Retention]:
+        def decide(view: View) -> tuple[ObjectVersion, KeyReleasePolicy, Retention]:
             version = named_keys.active_version(call, view, key)
             policy = key_release.check_exportable(version)
             return version, policy, lifecycle.pool_record(view).retention
 
-        def released(decided: tuple[KeyVersionRecord, KeyReleasePolicy, Retention]) -> str:
+        def released(decided: tuple[ObjectVersion, KeyReleasePolicy, Retention]) -> str:
             version, policy, retention = decided
             call.record.key_version, call.record.algorithm = version.version_id, algorithm
             target = self._verifier.verify(target_attestation_token)

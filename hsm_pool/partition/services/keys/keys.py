@@ -25,14 +25,14 @@ from hsm_pool.partition.core.commands import (
 from hsm_pool.partition.core.keys import external_keys
 from hsm_pool.partition.core.model import (
     KeyOperation,
-    KeyRecord,
     KeyReleasePolicy,
-    KeyVersionRecord,
+    ObjectRecord,
+    ObjectVersion,
     RotationPolicy,
-    key_name,
+    object_name,
 )
-from hsm_pool.partition.core.objects import lifecycle, places, vaults
-from hsm_pool.partition.core.objects.places import ObjectKind
+from hsm_pool.partition.core.objects import lifecycle, vaults
+from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.core.state import State, View
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.services.admin.backups import Backups
@@ -123,8 +123,8 @@ class Keys:
 
         def decide(view: View) -> DeletedKeyReply:
             found = named_keys.deleted_key(call, view, key)
-            retention = vaults.retention_of(view, found.key_id)
-            managed = lifecycle.managed(view, found.key_id)
+            retention = vaults.retention_of(view, found.object_id.vault)
+            managed = lifecycle.managed(view, found.object_id)
             return DeletedKeyReply(found, lifecycle.version_of(view, found), retention, managed)
 
         decision = roles.permitted(call.access_to_key(key), decide)
@@ -186,19 +186,21 @@ class Keys:
         serving, access = self._partition.serving(), call.access_to_key(key)
         fields = {name: getattr(change, name) for name in KeyChange.__slots__}
 
-        def read(view: View) -> KeyVersionRecord | None:
+        def read(view: View) -> ObjectVersion | None:
             # Other updates are merged by the core, and must not conflict with each other.
             return named_keys.active_version(call, view, key) if exportable or change.key_operations else None
 
-        def prepare(version: KeyVersionRecord | None) -> UpdateKeyVersion:
-            if version and exportable and not version.exportable:
+        def prepare(version: ObjectVersion | None) -> UpdateKeyVersion:
+            if version and exportable and not version.key.exportable:
                 raise InvalidField(
                     "exportable cannot be changed after a key is created", field="attributes.exportable"
                 )
             if version and change.key_operations:
-                algorithms.check_key_operations(version.key_type, version.size_bits, change.key_operations)
+                algorithms.check_key_operations(
+                    version.key.key_type, version.key.size_bits, change.key_operations
+                )
             call.record.changed = tuple(name for name, value in fields.items() if value is not None)
-            return UpdateKeyVersion(serving.now_ms(), key.key_id, key.version_id, **fields)
+            return UpdateKeyVersion(serving.now_ms(), key.object_id, key.version_id, **fields)
 
         return mutations.transact(serving, call, access, read, prepare, request)
 
@@ -209,7 +211,7 @@ class Keys:
             MHSMError: The command is rejected.
         """
         serving = self._partition.serving()
-        command = DeleteKey(serving.now_ms(), key.key_id)
+        command = DeleteKey(serving.now_ms(), key.object_id)
         return mutations.commit(serving, call, call.access_to_key(key), command, request)
 
     def recover(self, call: Call, key: KeyReference, request: Request[A]) -> A:
@@ -219,7 +221,7 @@ class Keys:
             MHSMError: The command is rejected.
         """
         serving = self._partition.serving()
-        command = RecoverDeletedKey(serving.now_ms(), key.key_id)
+        command = RecoverDeletedKey(serving.now_ms(), key.object_id)
         return mutations.commit(serving, call, call.access_to_key(key), command, request)
 
     def purge(self, call: Call, key: KeyReference, request: Request[A]) -> A:
@@ -230,7 +232,7 @@ class Keys:
         """
         serving = self._partition.serving()
         # Without a time that a majority agrees on, pass 0, so the purge date counts as not reached.
-        command = PurgeDeletedKey(serving.replica.agreed_time_ms() or 0, key.key_id)
+        command = PurgeDeletedKey(serving.replica.agreed_time_ms() or 0, key.object_id)
         return mutations.commit(serving, call, call.access_to_key(key), command, request)
 
     def update_rotation_policy(
@@ -244,7 +246,7 @@ class Keys:
         serving = self._partition.serving()
         if not mutations.stores_client_details(serving):
             policy = replace(policy, notify_first=False)
-        command = UpdateRotationPolicy(serving.now_ms(), key.key_id, policy)
+        command = UpdateRotationPolicy(serving.now_ms(), key.object_id, policy)
         return mutations.commit(serving, call, call.access_to_key(key), command, request)
 
     def restore(self, call: Call, backup: bytes, request: Request[A], kind: ObjectKind = ObjectKind.KEY) -> A:
@@ -261,10 +263,10 @@ class Keys:
         if previous is not None:
             return previous
         command = self._backups.open_key_backup(backup, call.vault)
-        call.record.key_name = command.key.key_id
-        if places.place_of(command.key.key_id) != places.place_of(places.in_vault(call.vault, kind, "a")):
+        call.record.object_id = command.key.object_id
+        if (command.key.object_id.vault, command.key.object_id.kind) != (call.vault, kind):
             source = "a vault" if call.vault else "the Managed HSM"
-            raise BackupRefused(f"the backup must be of a {kind.word} from {source}")
+            raise BackupRefused(f"the backup must be of a {kind.noun} from {source}")
         return mutations.commit(serving, call, access, command, request)
 
     # -- shared --------------------------------------------------------------------------
@@ -273,23 +275,23 @@ class Keys:
         self, call: Call, size: int, after: str, kind: ObjectKind, *, deleted: bool
     ) -> Page[DeletedKeyReply]:
         size, after = values.page_size(size), _position(after)
-        place = places.place_of(places.in_vault(call.vault, kind, "a"))
 
         def decide(state: State) -> Page[DeletedKeyReply]:
             restore.refuse_while_restoring(state)
             page: list[DeletedKeyReply] = []
-            retention = vaults.retention_of(state, places.in_vault(call.vault, kind, "a"))
-            position = places.in_vault(call.vault, kind, after) if after else ""
-            while ids := state.key_ids_in(place, position, _READ_AT_ONCE):
-                for position in ids:
-                    key = state.get(key_name(position))
-                    if not isinstance(key, KeyRecord) or key.deleted != deleted:
+            retention = vaults.retention_of(state, call.vault)
+            position = after
+            while ids := state.object_ids_in(call.vault, kind, position, _READ_AT_ONCE):
+                position = ids[-1].name
+                for object_id in ids:
+                    key = state.get(object_name(object_id))
+                    if not isinstance(key, ObjectRecord) or key.deleted != deleted:
                         continue
-                    managed = bool(call.vault) and lifecycle.managed(state, position)
+                    managed = lifecycle.managed(state, object_id)
                     if deleted and managed:
                         continue
                     if len(page) == size:
-                        return Page(page, places.name_of(page[-1].key.key_id))
+                        return Page(page, page[-1].key.object_id.name)
                     version = lifecycle.version_of(state, key)
                     page.append(DeletedKeyReply(key, version, retention, managed))
             return Page(page)

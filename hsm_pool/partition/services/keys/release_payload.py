@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from hsm_pool.common.secret import SecretBytes
-from hsm_pool.partition.core.model import KeyReleasePolicy, KeyVersionRecord, Retention
+from hsm_pool.partition.core.model import KeyReleasePolicy, ObjectVersion, Retention
 from hsm_pool.partition.crypto import key_transport
 from hsm_pool.partition.services.keys import azure_fields
 from hsm_pool.partition.tokens.attestation import Target
@@ -21,7 +21,7 @@ class Dialect:
     """The API-specific values in a signed release: the API version and the format of key ids."""
 
     api_version: str
-    key_name: Callable[[KeyVersionRecord], str]
+    key_name: Callable[[ObjectVersion], str]
 
 
 def encrypted_key(algorithm: str, target: Target, material: SecretBytes) -> str:
@@ -34,13 +34,13 @@ def encrypted_key(algorithm: str, target: Target, material: SecretBytes) -> str:
 
 
 def released_key(
-    version: KeyVersionRecord, policy: KeyReleasePolicy, retention: Retention, name: str, key_hsm: str
+    version: ObjectVersion, policy: KeyReleasePolicy, retention: Retention, name: str, key_hsm: str
 ) -> dict[str, Any]:
     """Return the JSON of a released key, with its attributes and release policy."""
     key = {
         **azure_fields.public_key(version),
         "key_hsm": key_hsm,
-        "key_ops": [operation.azure_name for operation in version.key_operations],
+        "key_ops": [operation.azure_name for operation in version.key.key_operations],
         "kid": name,
     }
     return {

@@ -12,7 +12,7 @@ from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import DecryptionFailed
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.keys import key_release, key_use, secure_wrap
-from hsm_pool.partition.core.model import KeyOperation, KeyVersionRecord
+from hsm_pool.partition.core.model import KeyOperation, ObjectVersion
 from hsm_pool.partition.core.state import View
 from hsm_pool.partition.crypto import operations
 from hsm_pool.partition.crypto.loaded_keys import LoadedKey
@@ -37,7 +37,7 @@ class SecureWraps:
         self._partition = partition
         self._verifier = verifier
 
-    def wrap(self, call: Call, use: Use) -> tuple[KeyVersionRecord, bytes]:
+    def wrap(self, call: Call, use: Use) -> tuple[ObjectVersion, bytes]:
         """Generate a key and return it wrapped. The plaintext key is neither stored nor returned.
 
         Raises:
@@ -48,8 +48,8 @@ class SecureWraps:
         """
 
         def wrapped(
-            key: LoadedKey, version: KeyVersionRecord, algorithm: Algorithm
-        ) -> tuple[KeyVersionRecord, bytes]:
+            key: LoadedKey, version: ObjectVersion, algorithm: Algorithm
+        ) -> tuple[ObjectVersion, bytes]:
             new = SecretBytes(os.urandom(secure_wrap.WRAPPED_KEY_BYTES))
             return version, operations.wrap_key(key, algorithm, new.reveal())
 
@@ -57,7 +57,7 @@ class SecureWraps:
 
     def unwrap(
         self, call: Call, use: Use, wrapped_key: bytes, target_attestation_token: str, dialect: Dialect
-    ) -> tuple[KeyVersionRecord, str]:
+    ) -> tuple[ObjectVersion, str]:
         """Unwrap a key and return it as a JWS, encrypted to the attested environment.
 
         The attestation is checked before unwrapping, so a caller who does not meet the policy learns nothing
@@ -72,8 +72,8 @@ class SecureWraps:
         """
 
         def unwrapped(
-            key: LoadedKey, version: KeyVersionRecord, algorithm: Algorithm
-        ) -> tuple[KeyVersionRecord, str]:
+            key: LoadedKey, version: ObjectVersion, algorithm: Algorithm
+        ) -> tuple[ObjectVersion, str]:
             policy = secure_wrap.policy_of(version)
             target = self._verifier.verify(target_attestation_token)
             key_release.check_target(
@@ -100,20 +100,20 @@ class SecureWraps:
         call: Call,
         use: Use,
         operation: KeyOperation,
-        compute: Callable[[LoadedKey, KeyVersionRecord, Algorithm], T],
+        compute: Callable[[LoadedKey, ObjectVersion, Algorithm], T],
     ) -> T:
         """Authorize and run an operation. Return its result only if key and roles have not changed (G2)."""
         serving = self._partition.serving()
         replica = serving.replica
 
-        def decide(view: View) -> KeyVersionRecord:
+        def decide(view: View) -> ObjectVersion:
             version = named_keys.active_version(call, view, use.key)
             key_use.check_use(version, operation, replica.pool_time_ms)
             return version
 
-        def run(version: KeyVersionRecord) -> T:
+        def run(version: ObjectVersion) -> T:
             algorithm = algorithms.find(
-                use.algorithm, version.key_type, version.curve, version.size_bits, operation
+                use.algorithm, version.key.key_type, version.key.curve, version.key.size_bits, operation
             )
             call.record.key_version, call.record.algorithm = version.version_id, algorithm.name
             return compute(serving.load_key(version), version, algorithm)

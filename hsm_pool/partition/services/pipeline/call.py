@@ -18,7 +18,7 @@ from hsm_pool.partition.core.access.roles import (
     vault_scope,
 )
 from hsm_pool.partition.core.model import KeyOperation
-from hsm_pool.partition.core.objects.places import ObjectKind, in_vault
+from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.services.pipeline import operations, values
 from hsm_pool.partition.services.pipeline.authorization import Caller
@@ -27,12 +27,9 @@ from hsm_pool.partition.store.committer import Requester
 
 
 class KeyReference(NamedTuple):
-    """A reference to a key or key version, as the caller named it. Names are case-insensitive.
+    """A reference to a key, secret or certificate version, as the caller named it. Case is ignored."""
 
-    A secret and a certificate of a vault are referred to in the same way (core/objects/places.py).
-    """
-
-    key_id: str
+    object_id: ObjectId
     version_id: str = ""
     """Empty for the latest version."""
 
@@ -80,18 +77,18 @@ class Call:
 
     def access_to_key(self, key: KeyReference, operation: KeyOperation | None = None) -> Access:
         """Return the access that this call needs on a key. Stream messages pass their own ``operation``."""
-        scope = key_scope(key.key_id)
+        scope = key_scope(key.object_id)
         if operation is None:
             return self.access(scope)
         return self._access(ACTION_OF_OPERATION[operation], scope)
 
     def key(
-        self, key_id: str, version_id: str = "", field: str = "name", kind: ObjectKind = ObjectKind.KEY
+        self, name: str, version_id: str = "", field: str = "name", kind: ObjectKind = ObjectKind.KEY
     ) -> KeyReference:
         """Validate the object name and version in a request, and add them to the audit record.
 
         Args:
-            key_id: The name from the request.
+            name: The name from the request.
             version_id: The version from the request; "" for the latest.
             field: The request field to name in an error.
             kind: The kind of object.
@@ -99,13 +96,13 @@ class Call:
         Raises:
             InvalidField: The name or version id is malformed.
         """
-        found = _reference(key_id, version_id, field, self.vault, kind)
-        self.record.key_name, self.record.key_version = found
+        found = _reference(name, version_id, field, self.vault, kind)
+        self.record.object_id, self.record.key_version = found
         return found
 
 
 @lru_cache(maxsize=4_096)
-def _reference(key_id: str, version_id: str, field: str, vault: str, kind: ObjectKind) -> KeyReference:
+def _reference(name: str, version_id: str, field: str, vault: str, kind: ObjectKind) -> KeyReference:
     # An error reports only one problem, and the version takes precedence.
     checked = values.version_id(version_id, field) if version_id else ""
-    return KeyReference(in_vault(vault, kind, values.key_id(key_id, field)), checked)
+    return KeyReference(ObjectId(vault, kind, values.key_id(name, field)), checked)

@@ -167,10 +167,10 @@ def _note(record: Operation, reply: Reply) -> None:
     """Add the key's stored name to the audit record; the requested name may differ in case."""
     match reply:
         case VersionReply() | CertificateReply():
-            record.key_name = reply.version.key_id
+            record.object_id = reply.version.object_id
         case DeletedKeyReply() | RotationPolicyReply():
-            record.key_name = reply.key.key_id
+            record.object_id = reply.key.object_id
         case PurgedKeyReply():
-            record.key_name = reply.key_id
+            record.object_id = reply.object_id
         case RoleAssignmentReply() if record.role:
             record.role = replace(record.role, scope=reply.assignment.scope)

@@ -3,33 +3,35 @@
 from __future__ import annotations
 
 from hsm_pool.partition.core.commands import VersionReply
-from hsm_pool.partition.core.model import KeyRecord, KeyVersionRecord
+from hsm_pool.partition.core.model import ObjectRecord, ObjectVersion
 from hsm_pool.partition.core.objects import lifecycle, vaults
 from hsm_pool.partition.core.state import View
 from hsm_pool.partition.services.pipeline.call import Call, KeyReference
 
 
-def active_key(call: Call, view: View, key: KeyReference) -> KeyRecord:
+def active_key(call: Call, view: View, key: KeyReference) -> ObjectRecord:
     """Return a key that is not deleted. Raises the errors of ``lifecycle.active_key``."""
-    return _noted(call, lifecycle.active_key(view, key.key_id))
+    return _noted(call, lifecycle.active_key(view, key.object_id))
 
 
-def deleted_key(call: Call, view: View, key: KeyReference) -> KeyRecord:
+def deleted_key(call: Call, view: View, key: KeyReference) -> ObjectRecord:
     """Return a soft-deleted key. Raises the errors of ``lifecycle.deleted_key``."""
-    return _noted(call, lifecycle.deleted_key(view, key.key_id))
+    return _noted(call, lifecycle.deleted_key(view, key.object_id))
 
 
-def active_version(call: Call, view: View, key: KeyReference) -> KeyVersionRecord:
+def active_version(call: Call, view: View, key: KeyReference) -> ObjectVersion:
     """Return the referenced version of a key that is not deleted."""
     return lifecycle.version_of(view, active_key(call, view, key), key.version_id)
 
 
-def version_reply(view: View, version: KeyVersionRecord) -> VersionReply:
+def version_reply(view: View, version: ObjectVersion) -> VersionReply:
     """Return a version with its soft-delete settings and whether a certificate manages it."""
-    key_id = version.key_id
-    return VersionReply(version, vaults.retention_of(view, key_id), lifecycle.managed(view, key_id))
+    object_id = version.object_id
+    return VersionReply(
+        version, vaults.retention_of(view, object_id.vault), lifecycle.managed(view, object_id)
+    )
 
 
-def _noted(call: Call, found: KeyRecord) -> KeyRecord:
-    call.record.key_name = found.key_id
+def _noted(call: Call, found: ObjectRecord) -> ObjectRecord:
+    call.record.object_id = found.object_id
     return found

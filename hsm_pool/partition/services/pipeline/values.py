@@ -10,6 +10,7 @@ from typing import Final
 
 from hsm_pool import limits
 from hsm_pool.errors import InvalidField
+from hsm_pool.partition.core.objects.ids import ObjectKind
 
 _KEY_ID: Final = re.compile(rf"[0-9a-zA-Z-]{{1,{limits.KEY_ID_LENGTH_MAX}}}")
 _VERSION_ID: Final = re.compile(r"[0-9a-fA-F]{32}")
@@ -90,8 +91,9 @@ def content_type(value: str) -> str:
     return value
 
 
-def tags(given: Mapping[str, str], longest: int = limits.TAG_LENGTH_MAX) -> dict[str, str]:
+def tags(given: Mapping[str, str], kind: ObjectKind = ObjectKind.KEY) -> dict[str, str]:
     """Validate the number and length of tags, and return a copy."""
+    longest = kind.tag_length_max
     if len(given) > limits.TAGS_MAX:
         raise InvalidField(f"at most {limits.TAGS_MAX} tags are allowed", field="tags")
     for name, value in given.items():

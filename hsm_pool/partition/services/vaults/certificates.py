@@ -31,13 +31,13 @@ from hsm_pool.partition.core.commands import (
 )
 from hsm_pool.partition.core.model import (
     CertificateRecord,
-    KeyRecord,
-    KeyVersionRecord,
+    ObjectRecord,
+    ObjectVersion,
     PendingCertificate,
     Retention,
     VaultRecord,
 )
-from hsm_pool.partition.core.objects import key_names, lifecycle, places, vaults
+from hsm_pool.partition.core.objects import key_names, lifecycle, vaults
 from hsm_pool.partition.core.state import View
 from hsm_pool.partition.crypto.key_generation import KeyMaterial
 from hsm_pool.partition.pki import certificate_creation, certificate_files, certificate_reading
@@ -50,9 +50,9 @@ from hsm_pool.partition.services.pipeline.call import Call, KeyReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 
 A = TypeVar("A")
-_Predecessor = tuple[VaultRecord, KeyRecord | None, list[KeyVersionRecord]]
+_Predecessor = tuple[VaultRecord, ObjectRecord | None, list[ObjectVersion]]
 """What a new version builds on: the vault, the certificate if it exists, and its latest key and secret."""
-_Operation = tuple[KeyRecord, PendingCertificate, KeyVersionRecord]
+_Operation = tuple[ObjectRecord, PendingCertificate, ObjectVersion]
 """A certificate with its latest operation and that operation's version."""
 
 
@@ -60,7 +60,7 @@ _Operation = tuple[KeyRecord, PendingCertificate, KeyVersionRecord]
 class CertificateVersion:
     """A version of a certificate with its chain, as lists show it."""
 
-    version: KeyVersionRecord
+    version: ObjectVersion
     retention: Retention
     chain: tuple[bytes, ...]
     """DER certificates; empty while the certificate is pending."""
@@ -69,7 +69,7 @@ class CertificateVersion:
     @property
     def leaf(self) -> bytes:
         """The DER certificate that matches this version's public key."""
-        return certificate_reading.leaf(self.chain, self.version.public_key_der) or self.chain[0]
+        return certificate_reading.leaf(self.chain, self.version.certificate.public_key_der) or self.chain[0]
 
     @property
     def subject(self) -> str:
@@ -86,7 +86,7 @@ class CertificateVersion:
 class FoundCertificate(CertificateVersion):
     """A version together with the policy and operation that all versions share."""
 
-    key: KeyRecord
+    key: ObjectRecord
 
     @property
     def shared(self) -> CertificateRecord:
@@ -135,9 +135,9 @@ class Certificates:
         """
 
         def decide(view: View) -> CertificateReply:
-            key = lifecycle.active_key(view, certificate.key_id)
+            key = lifecycle.active_key(view, certificate.object_id)
             version = lifecycle.version_of(view, key, certificate.version_id)
-            return CertificateReply(key, version, vaults.retention_of(view, key.key_id))
+            return CertificateReply(key, version, vaults.retention_of(view, key.object_id.vault))
 
         serving = self._partition.serving()
         decision = roles.permitted(call.access_to_key(certificate), decide)
@@ -162,9 +162,9 @@ class Certificates:
         """
 
         def decide(view: View) -> CertificateReply:
-            key = lifecycle.active_key(view, certificate.key_id)
+            key = lifecycle.active_key(view, certificate.object_id)
             _, version = certificates.operation_of(view, key, request_id)
-            return CertificateReply(key, version, vaults.retention_of(view, key.key_id))
+            return CertificateReply(key, version, vaults.retention_of(view, key.object_id.vault))
 
         serving = self._partition.serving()
         decision = roles.permitted(call.access_to_key(certificate), decide)
@@ -190,8 +190,8 @@ class Certificates:
             return generated[policy.key_props]
 
         def read(view: View) -> _Predecessor:
-            vault = vaults.vault(view, places.vault_of(certificate.key_id))
-            key = key_names.find(view, certificate.key_id)
+            vault = vaults.vault(view, certificate.object_id.vault)
+            key = key_names.find(view, certificate.object_id)
             if key is None or key.deleted:
                 return vault, key, []
             return vault, key, certificates.linked_versions(view, lifecycle.version_of(view, key))
@@ -234,10 +234,10 @@ class Certificates:
         )
         derived = certificate_files.derived_policy(found)
 
-        def read(view: View) -> KeyRecord | None:
-            return key_names.find(view, certificate.key_id)
+        def read(view: View) -> ObjectRecord | None:
+            return key_names.find(view, certificate.object_id)
 
-        def prepare(key: KeyRecord | None) -> StoreCertificate:
+        def prepare(key: ObjectRecord | None) -> StoreCertificate:
             policy = certificate_requests.imported_policy(derived, wanted.policy or {}, _stored_policy(key))
             new = _new(certificate, wanted, policy, found.key, found.chain)
             return _store_command(serving, call, key, wanted, new, None)
@@ -260,20 +260,22 @@ class Certificates:
             (key, pending, version), keys = found, serving.keyring()
             policy = _stored_policy(key)
             if policy is None or not pending.waits:
-                raise certificates.no_operation(certificate.key_id)
+                raise certificates.no_operation(certificate.object_id)
             content = certificate_creation.content_of(keys, version)
             material = certificate_creation.material_of(keys, version, content.private_key)
             new = NewCertificate(
-                certificate.key_id,
+                certificate.object_id,
                 policy,
                 material,
-                certificate_files.merged(x5c, material.public_key_der, keep_order=version.keep_order),
+                certificate_files.merged(
+                    x5c, material.public_key_der, keep_order=version.certificate.keep_order
+                ),
                 content.request,
                 pending.version_id,
                 enabled=not content.disabled if wanted.enabled is None else wanted.enabled,
                 tags=wanted.tags or version.tags,
                 empty_tags=wanted.empty_tags or version.empty_tags,
-                keep_order=version.keep_order,
+                keep_order=version.certificate.keep_order,
             )
             completed = replace(pending, status=certificates.COMPLETED)
             return _store_command(serving, call, key, wanted, new, completed)
@@ -299,11 +301,11 @@ class Certificates:
         if not change.policy and not change.validity:
             return mutations.commit(serving, call, access, command, request)
 
-        def read(view: View) -> tuple[KeyRecord, KeyVersionRecord]:
-            key = lifecycle.active_key(view, certificate.key_id)
+        def read(view: View) -> tuple[ObjectRecord, ObjectVersion]:
+            key = lifecycle.active_key(view, certificate.object_id)
             return key, lifecycle.version_of(view, key, certificate.version_id)
 
-        def prepare(found: tuple[KeyRecord, KeyVersionRecord]) -> UpdateKeyVersion:
+        def prepare(found: tuple[ObjectRecord, ObjectVersion]) -> UpdateKeyVersion:
             (key, version), now_ms = found, serving.now_ms()
             if change.validity:
                 change.validity.check(now_ms, version.not_before_ms, version.expires_ms)
@@ -326,7 +328,7 @@ class Certificates:
             serving,
             call,
             call.access_to_key(certificate),
-            lambda view: lifecycle.active_key(view, certificate.key_id),
+            lambda view: lifecycle.active_key(view, certificate.object_id),
             lambda key: _policy_command(key, given, serving.now_ms()),
             request,
         )
@@ -350,7 +352,7 @@ class Certificates:
                         "the certificate operation has already finished", field="cancellation_requested"
                     )
                 pending = replace(pending, status=certificates.CANCELLED, cancellation_requested=True)
-            return ChangeCertificate(serving.now_ms(), key.key_id, operation=pending, forget=forget)
+            return ChangeCertificate(serving.now_ms(), key.object_id, operation=pending, forget=forget)
 
         read = partial(_read_operation, certificate)
         return mutations.transact(serving, call, call.access_to_key(certificate), read, prepare, request)
@@ -393,11 +395,11 @@ class Certificates:
 
 
 def _read_operation(certificate: KeyReference, view: View) -> _Operation:
-    key = lifecycle.active_key(view, certificate.key_id)
+    key = lifecycle.active_key(view, certificate.object_id)
     return key, *certificates.operation_of(view, key)
 
 
-def _stored_policy(key: KeyRecord | None) -> CertificatePolicy | None:
+def _stored_policy(key: ObjectRecord | None) -> CertificatePolicy | None:
     return certificate_policy.of_json(key.certificate.policy) if key and key.certificate else None
 
 
@@ -409,17 +411,17 @@ def _policy(wanted: Wanted, stored: CertificatePolicy | None) -> CertificatePoli
     return stored
 
 
-def _policy_command(key: KeyRecord, given: Mapping[str, Any], now_ms: int) -> ChangeCertificate:
+def _policy_command(key: ObjectRecord, given: Mapping[str, Any], now_ms: int) -> ChangeCertificate:
     stored = _stored_policy(key)
     assert stored is not None
     policy = certificate_requests.updated_policy(stored, given, now_ms)
-    return ChangeCertificate(now_ms, key.key_id, certificate_policy.as_json(policy))
+    return ChangeCertificate(now_ms, key.object_id, certificate_policy.as_json(policy))
 
 
 def _store_command(
     serving: Serving,
     call: Call,
-    key: KeyRecord | None,
+    key: ObjectRecord | None,
     wanted: Wanted,
     new: NewCertificate,
     operation: PendingCertificate | None,
@@ -427,7 +429,7 @@ def _store_command(
     """Seal a version under the stored spelling of its name, and check the requested validity."""
     now_ms = serving.now_ms()
     versions = certificate_creation.versions(
-        serving.keyring(), replace(new, key_id=key.key_id) if key else new, now_ms
+        serving.keyring(), replace(new, object_id=key.object_id) if key else new, now_ms
     )
     for limit in (
         wanted.validity,
@@ -453,7 +455,7 @@ def _new(
 ) -> NewCertificate:
     policy_enabled = certificate_requests.policy_attributes(wanted.policy).flag("enabled")
     return NewCertificate(
-        certificate.key_id,
+        certificate.object_id,
         policy,
         material,
         chain,

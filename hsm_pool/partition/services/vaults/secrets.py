@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import base64
 from dataclasses import replace
-from typing import Final, TypeVar
+from typing import TypeVar
 
 from hsm_pool import limits
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import InvalidField, SecretDisabled
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.commands import VersionReply
-from hsm_pool.partition.core.model import Curve, KeyOrigin, KeyType
+from hsm_pool.partition.core.model import SecretPayload
 from hsm_pool.partition.core.objects import lifecycle
 from hsm_pool.partition.core.state import View
-from hsm_pool.partition.crypto.key_generation import KeyMaterial
 from hsm_pool.partition.pki import certificate_files
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.services.keys import key_creation
@@ -24,8 +23,6 @@ from hsm_pool.partition.services.pipeline.call import Call, KeyReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 
 A = TypeVar("A")
-_KIND: Final = KeyType.OCT, Curve.NONE, 0
-"""The key type, curve and size under which a secret is sealed. The size is 0 whatever its length."""
 
 
 class Secrets:
@@ -55,8 +52,8 @@ class Secrets:
         previous = mutations.answered(serving, call, call.access_to_key(new.key), request)
         if previous is not None:
             return previous
-        material = KeyMaterial(*_KIND, b"", SecretBytes(value))
-        return key_creation.commit(serving, call, new, material, (), KeyOrigin.IMPORTED, request)
+        payload = SecretPayload(new.content_type)
+        return key_creation.commit(serving, call, new, payload, SecretBytes(value), request)
 
     def get(self, call: Call, secret: KeyReference) -> tuple[VersionReply, SecretBytes]:
         """Return a version and its value.
@@ -79,7 +76,7 @@ class Secrets:
             return found
 
         def read_value(found: VersionReply) -> tuple[VersionReply, SecretBytes]:
-            call.record.key_name, call.record.key_version = found.version.key_id, found.version.version_id
+            call.record.object_id, call.record.key_version = found.version.object_id, found.version.version_id
             return found, serving.open_material(found.version)
 
         conflict_message = "the secret or the caller's roles kept changing while it was read"

@@ -25,14 +25,14 @@ from hsm_pool.partition.core.model import (
     KeyOperation,
     KeyOrigin,
     KeyType,
-    KeyVersionRecord,
+    ObjectVersion,
     RotationPolicy,
     SealedMaterial,
 )
 from hsm_pool.partition.store import codec
 from mhsm.evidence.v1 import evidence_pb2
 from tests.support.attested import POOL, Node, TestPool, signer
-from tests.support.core_commands import create, run
+from tests.support.core_commands import create, oid, run
 from tests.support.released_keys import newest
 from tests.support.states import MutableState
 
@@ -56,7 +56,7 @@ def node(pool: TestPool) -> Node:
     return pool.nodes[1]
 
 
-def made(**fields: Any) -> KeyVersionRecord:
+def made(**fields: Any) -> ObjectVersion:
     state = MutableState()
     run(state, create("a", 1, **{"public_key_der": PUBLIC_KEY, "origin": KeyOrigin.GENERATED, **fields}))
     return newest(state)
@@ -95,7 +95,12 @@ def test_it_is_the_same_after_an_update_and_holds_nothing_else(node: Node) -> No
     run(state, create("a", 1, public_key_der=PUBLIC_KEY, tags={"customers-tag": "customers-tag"}))
     first = key_attestation.attest(newest(state), node.attester)
     changed = UpdateKeyVersion(
-        2_000, "a", enabled=False, expires_ms=9_000, key_operations=(KeyOperation.VERIFY,), tags={"x": "y"}
+        2_000,
+        oid("a"),
+        enabled=False,
+        expires_ms=9_000,
+        key_operations=(KeyOperation.VERIFY,),
+        tags={"x": "y"},
     )
     run(state, changed)
     assert key_attestation.attest(newest(state), node.attester) == first
@@ -106,13 +111,15 @@ def test_another_version_is_attested_otherwise_and_a_rotated_one_was_made_here()
     """The origin is that of each version, and the store keeps it."""
     state = MutableState()
     run(state, create("a", 1, origin=KeyOrigin.IMPORTED))
-    assert newest(state).origin is KeyOrigin.IMPORTED
-    run(state, UpdateRotationPolicy(2, "a", RotationPolicy(time_after_create="P90D")))
+    assert newest(state).key.origin is KeyOrigin.IMPORTED
+    run(state, UpdateRotationPolicy(2, oid("a"), RotationPolicy(time_after_create="P90D")))
     material = SealedMaterial(1, b"m" * 12, b"d" * 32)
-    run(state, RotateKey(3, "a", f"{2:032x}", KeyType.EC, Curve.P256, 256, b"other", material))
-    assert newest(state).origin is KeyOrigin.GENERATED
+    run(state, RotateKey(3, oid("a"), f"{2:032x}", KeyType.EC, Curve.P256, 256, b"other", material))
+    assert newest(state).key.origin is KeyOrigin.GENERATED
     assert codec.decode(*codec.encode(newest(state))) == newest(state)
-    old = dataclasses.replace(newest(state), origin=KeyOrigin.UNKNOWN)
+    old = dataclasses.replace(
+        newest(state), payload=dataclasses.replace(newest(state).key, origin=KeyOrigin.UNKNOWN)
+    )
     assert codec.decode(*codec.encode(old)) == old
 
 

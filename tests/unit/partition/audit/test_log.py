@@ -20,6 +20,7 @@ from hsm_pool.partition.audit.log import AuditLog
 from hsm_pool.partition.audit.query import Filter
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.audit.tree import Tree, leaf_hash, verify_consistency, verify_inclusion
+from tests.support.core_commands import oid
 from tests.support.running_pool import until
 
 IDENTITY = "spiffe://pool/partition/0"
@@ -339,7 +340,7 @@ def test_a_key_filters_by_its_whole_name() -> None:
     admitted = []
     for name in ("signer", "Signer", "signer2", None):
         operation = Operation("KeySign", "spiffe://pool/client/one")
-        operation.key_name = name or ""
+        operation.object_id = oid(name) if name else None
         admitted.append(Filter(key_name="signer").admits(operation.record()))
     assert admitted == [True, True, False, False]
 
@@ -376,7 +377,7 @@ def test_what_is_on_the_chain_has_been_done() -> None:
 
 def test_a_record_holds_the_allowed_fields_and_nothing_else() -> None:
     operation = Operation("KeySign", "spiffe://pool/client/one", "127.0.0.1", 2)
-    operation.key_name, operation.key_version = "k", "0" * 32
+    operation.object_id, operation.key_version = oid("k"), "0" * 32
     operation.algorithm, operation.items = "ES256", 256
     operation.refused("UNAVAILABLE", "NOT_FRESH")
     fields = json.loads(operation.record())

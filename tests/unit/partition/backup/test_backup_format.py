@@ -21,10 +21,8 @@ from hsm_pool.partition.backup.bundle import Domain, Sealer, Snapshot
 from hsm_pool.partition.core.cluster.restore import BATCH_RECORDS
 from hsm_pool.partition.core.model import (
     CertificateRecord,
-    Curve,
-    KeyRecord,
-    KeyType,
-    KeyVersionRecord,
+    ObjectRecord,
+    ObjectVersion,
     PendingCertificate,
     name_of,
 )
@@ -34,6 +32,7 @@ from hsm_pool.partition.services.admin.backups import all_keys
 from hsm_pool.partition.store.sealing import PoolKeys, open_material, seal_material
 from mhsm.record.v1 import record_pb2
 from security_domain.encoding import canonical, encode
+from tests.support.core_commands import oid, payload_for
 from tests.support.running_pool import ROOT
 
 KEY = SecretBytes(os.urandom(32))
@@ -150,27 +149,23 @@ def test_a_key_backup_is_no_full_backup() -> None:
 def stored(keys: PoolKeys, key_id: str, versions: int, material: bytes) -> contents.StoredKey:
     """Return a key whose versions all hold the same material."""
     ids = tuple(f"{number:032x}" for number in range(versions))
+    payload = payload_for(key_id)
     records = tuple(
-        KeyVersionRecord(
-            key_id,
+        ObjectVersion(
+            oid(key_id),
             version_id,
-            KeyType.OCT,
-            Curve.NONE,
-            256,
-            b"",
-            (),
+            payload,
+            seal_material(keys, oid(key_id), version_id, payload, SecretBytes(material)),
             True,
             1,
             2,
             3,
             4,
-            False,
             {"a": "b"},
-            seal_material(keys, key_id, version_id, KeyType.OCT, Curve.NONE, 256, SecretBytes(material)),
         )
         for version_id in ids
     )
-    return contents.StoredKey(KeyRecord(key_id, ids, 5, 6), records)
+    return contents.StoredKey(ObjectRecord(oid(key_id), ids, 5, 6), records)
 
 
 def test_material_moves_from_pool_to_pool() -> None:
@@ -183,11 +178,9 @@ def test_material_moves_from_pool_to_pool() -> None:
         for version in entry.versions:
             opened_material = open_material(
                 there,
-                version.key_id,
+                version.object_id,
                 version.version_id,
-                KeyType.OCT,
-                Curve.NONE,
-                256,
+                version.payload,
                 version.sealed_material,
             )
             assert opened_material.reveal() == bytes([number]) * 32
@@ -220,7 +213,7 @@ def test_a_key_and_its_versions_belong_together(change: str) -> None:
             del entry.materials[-1]
     changed = SecretBytes(message.SerializeToString())
     if change == "nothing":
-        assert contents.put_back(keys, changed)[0].records[0] == KeyRecord("k", tuple(names), 5, 6)
+        assert contents.put_back(keys, changed)[0].records[0] == ObjectRecord(oid("k"), tuple(names), 5, 6)
     else:
         with pytest.raises(BackupRefused):
             contents.put_back(keys, changed)
@@ -258,7 +251,7 @@ def test_the_largest_backup_of_its_own_can_be_sent_back() -> None:
     large, versions = stored(keys, "kv1/certificates/web", 1, b"m" * limits.CERTIFICATE_BYTES_MAX), 0
     with pytest.raises(LimitExceeded):
         while versions := versions + 1:
-            pool_limits.check_backup(large.key.key_id, large.versions * versions)
+            pool_limits.check_backup(large.key.object_id, large.versions * versions)
     plaintext = contents.take(keys, [replace(large, versions=large.versions * (versions - 1))])
     backup = bundle.seal_key_backup(DOMAIN, KEY, SNAPSHOT, plaintext.reveal())
     assert len(backup) < limits.KEY_BACKUP_BYTES_MAX
@@ -276,7 +269,7 @@ def test_a_renewal_that_waits_for_its_issuer_is_kept_with_its_key() -> None:
     whole = stored(keys, "kv1/certificates/web", 2, b"m" * 32)
     had, comes = whole.key.version_ids
     waits = CertificateRecord("{}", 1, 2, PendingCertificate("r", comes, "inProgress"))
-    key = KeyRecord(whole.key.key_id, (had,), certificate=waits)
+    key = ObjectRecord(whole.key.object_id, (had,), certificate=waits)
     (moved,) = contents.put_back(keys, contents.take(keys, [contents.StoredKey(key, whole.versions)]))
     assert moved.records[0] == key
     assert [version.version_id for version in moved.versions] == [had, comes]
@@ -290,6 +283,6 @@ def test_a_backup_has_all_that_a_pool_holds(monkeypatch: pytest.MonkeyPatch) -> 
     keys = PoolKeys.generate("a" * 32, 1, KEY)
     held = [stored(keys, name, 2, b"m") for name in ("a", "b", *(f"kv1/secrets/{n}" for n in range(9)))]
     state = State((name_of(record), record) for one in held for record in one.records)
-    assert {one.key.key_id: len(one.versions) for one in all_keys(state)} == {
-        one.key.key_id: 2 for one in held
+    assert {one.key.object_id: len(one.versions) for one in all_keys(state)} == {
+        one.key.object_id: 2 for one in held
     }

@@ -42,7 +42,7 @@ from hsm_pool.partition.core.model import (
 from hsm_pool.partition.core.objects import lifecycle, pool_limits
 from hsm_pool.partition.core.state import Overlay
 from hsm_pool.partition.store import codec
-from tests.support.core_commands import create, run
+from tests.support.core_commands import create, oid, run
 from tests.support.states import MutableState
 
 _BY_THEMSELVES = {KeyOperation.IMPORT, KeyOperation.SECURE_WRAP_KEY, KeyOperation.SECURE_UNWRAP_KEY}
@@ -55,20 +55,20 @@ def test_a_key_lives_through_its_whole_cycle() -> None:
     state = MutableState()
     run(state, create("a", 1))
     run(state, create("a", 2))
-    key = lifecycle.active_key(state, "a")
+    key = lifecycle.active_key(state, oid("a"))
     assert lifecycle.version_of(state, key).version_id == f"{2:032x}"
-    run(state, DeleteKey(2_000, "a"))
+    run(state, DeleteKey(2_000, oid("a")))
     with pytest.raises(errors.KeySoftDeleted):
-        lifecycle.active_key(state, "a")
+        lifecycle.active_key(state, oid("a"))
     with pytest.raises(errors.KeyExists):
         run(state, create("a", 3))
-    run(state, RecoverDeletedKey(3_000, "a"))
-    assert lifecycle.active_key(state, "a").version_ids == (f"{1:032x}", f"{2:032x}")
-    run(state, DeleteKey(4_000, "a"))
-    run(state, PurgeDeletedKey(5_000, "a"))
+    run(state, RecoverDeletedKey(3_000, oid("a")))
+    assert lifecycle.active_key(state, oid("a")).version_ids == (f"{1:032x}", f"{2:032x}")
+    run(state, DeleteKey(4_000, oid("a")))
+    run(state, PurgeDeletedKey(5_000, oid("a")))
     assert state.names() == []
     with pytest.raises(errors.DeletedKeyNotFound):
-        run(state, PurgeDeletedKey(6_000, "a"))
+        run(state, PurgeDeletedKey(6_000, oid("a")))
 
 
 def test_a_refused_command_changes_nothing() -> None:
@@ -79,11 +79,11 @@ def test_a_refused_command_changes_nothing() -> None:
     refused = [
         (create("a", 2, must_not_exist=True), errors.KeyExists),
         (create("b", 2, not_before_ms=10, expires_ms=5), errors.InvalidField),
-        (UpdateKeyVersion(1, "a", not_before_ms=10, expires_ms=10), errors.InvalidField),
-        (UpdateKeyVersion(1, "a", "0" * 32), errors.KeyNotFound),
-        (DeleteKey(1, "b"), errors.KeyNotFound),
-        (RecoverDeletedKey(1, "a"), errors.DeletedKeyNotFound),
-        (PurgeDeletedKey(1, "a"), errors.DeletedKeyNotFound),
+        (UpdateKeyVersion(1, oid("a"), not_before_ms=10, expires_ms=10), errors.InvalidField),
+        (UpdateKeyVersion(1, oid("a"), "0" * 32), errors.KeyNotFound),
+        (DeleteKey(1, oid("b")), errors.KeyNotFound),
+        (RecoverDeletedKey(1, oid("a")), errors.DeletedKeyNotFound),
+        (PurgeDeletedKey(1, oid("a")), errors.DeletedKeyNotFound),
         (DrainPartition(0, frozenset({0, 1})), errors.FloorOfTwo),
     ]
     for command, error in refused:
@@ -103,14 +103,14 @@ def test_a_pool_that_was_made_smaller_holds_less() -> None:
         with pytest.raises(errors.LimitExceeded):
             run(state, command)
     run(state, create("b", 1))
-    run(state, DeleteKey(1, "b"))
+    run(state, DeleteKey(1, oid("b")))
     for command in (create("c", 1), restored("c", 1)):
         with pytest.raises(errors.LimitExceeded):
             run(state, command)
     pool_limits.check_restored(state, 2)
     with pytest.raises(errors.LimitExceeded):
         pool_limits.check_restored(state, 3)
-    run(state, PurgeDeletedKey(2, "b"))
+    run(state, PurgeDeletedKey(2, oid("b")))
     run(state, restored("c", 2))
     assert state.key_count() == 2
 
@@ -120,7 +120,7 @@ def restored(key_id: str, versions: int) -> RestoreKey:
     elsewhere = MutableState()
     for number in range(versions):
         run(elsewhere, create(key_id, number))
-    key = lifecycle.active_key(elsewhere, key_id)
+    key = lifecycle.active_key(elsewhere, oid(key_id))
     return RestoreKey(key, tuple(lifecycle.version_of(elsewhere, key, v) for v in key.version_ids))
 
 
@@ -142,7 +142,7 @@ def test_use_of_disabled_and_expired_versions(operation: KeyOperation) -> None:
     """G2: a disabled key does nothing. Azure: decrypt, unwrap and verify go on outside of its times."""
     state = MutableState()
     run(state, create("a", 1, key_operations=USES, not_before_ms=100, expires_ms=200))
-    version = lifecycle.version_of(state, lifecycle.active_key(state, "a"))
+    version = lifecycle.version_of(state, lifecycle.active_key(state, oid("a")))
     exempt = operation in {KeyOperation.DECRYPT, KeyOperation.UNWRAP_KEY, KeyOperation.VERIFY}
     key_use.check_use(version, operation, 150)
     for time_ms in (99, 200):
@@ -151,14 +151,14 @@ def test_use_of_disabled_and_expired_versions(operation: KeyOperation) -> None:
         else:
             with pytest.raises(errors.KeyNotUsable, match="1970-01-01T00:00:00Z"):
                 key_use.check_use(version, operation, time_ms)
-    run(state, UpdateKeyVersion(3, "a", enabled=False))
-    disabled = lifecycle.version_of(state, lifecycle.active_key(state, "a"))
+    run(state, UpdateKeyVersion(3, oid("a"), enabled=False))
+    disabled = lifecycle.version_of(state, lifecycle.active_key(state, oid("a")))
     with pytest.raises(errors.KeyNotUsable):
         key_use.check_use(disabled, operation, 150)
     with pytest.raises(errors.OperationNotPermitted):
         other = next(o for o in USES if o is not operation)
-        run(state, UpdateKeyVersion(4, "a", key_operations=(other,), enabled=True))
-        key_use.check_use(lifecycle.version_of(state, lifecycle.active_key(state, "a")), operation, 150)
+        run(state, UpdateKeyVersion(4, oid("a"), key_operations=(other,), enabled=True))
+        key_use.check_use(lifecycle.version_of(state, lifecycle.active_key(state, oid("a"))), operation, 150)
 
 
 def test_a_restart_needs_a_drained_partition_and_two_others() -> None:
@@ -325,12 +325,12 @@ def test_an_overlay_reads_its_own_changes_and_notes_what_was_read() -> None:
     state = MutableState()
     run(state, create("a", 1))
     overlay = Overlay(state)
-    overlay.put(dispatch.apply(DeleteKey(2, "a"), overlay).changes)
+    overlay.put(dispatch.apply(DeleteKey(2, oid("a")), overlay).changes)
     assert ("key", "a") in overlay.reads
     with pytest.raises(errors.KeySoftDeleted):
-        lifecycle.active_key(overlay, "a")
-    assert not lifecycle.active_key(state, "a").deleted
-    overlay.put(dispatch.apply(PurgeDeletedKey(3, "a"), overlay).changes)
+        lifecycle.active_key(overlay, oid("a"))
+    assert not lifecycle.active_key(state, oid("a")).deleted
+    overlay.put(dispatch.apply(PurgeDeletedKey(3, oid("a")), overlay).changes)
     assert (overlay.key_count(), state.key_count()) == (0, 1)
 
 

@@ -28,15 +28,17 @@ from hsm_pool.partition.core.commands import (
 )
 from hsm_pool.partition.core.model import (
     Curve,
+    KeyPayload,
     KeyReleasePolicy,
     KeyType,
     RoleAssignment,
     RotationPolicy,
     SealedMaterial,
-    key_name,
+    object_name,
 )
 from hsm_pool.partition.core.objects import key_names, lifecycle
 from hsm_pool.partition.core.state import Overlay
+from tests.support.core_commands import oid
 from tests.support.states import MutableState
 
 SEALED = SealedMaterial(1, b"n" * 12, b"c")
@@ -47,13 +49,20 @@ POLICY = KeyReleasePolicy(
 _versions = itertools.count(1)
 
 
-def create(key_id: str, **fields: Any) -> CreateKeyVersion:
+def create(key_id: str, *, must_not_exist: bool = False, **fields: Any) -> CreateKeyVersion:
     version_id = f"{next(_versions):032x}"
-    return CreateKeyVersion(1, key_id, version_id, KeyType.OCT, Curve.NONE, 256, b"", SEALED, (), **fields)
+    return CreateKeyVersion(
+        1,
+        oid(key_id),
+        version_id,
+        KeyPayload(KeyType.OCT, Curve.NONE, 256, **fields),
+        SEALED,
+        must_not_exist=must_not_exist,
+    )
 
 
 def rotate(key_id: str) -> RotateKey:
-    return RotateKey(1, key_id, f"{next(_versions):032x}", KeyType.OCT, Curve.NONE, 256, b"", SEALED)
+    return RotateKey(1, oid(key_id), f"{next(_versions):032x}", KeyType.OCT, Curve.NONE, 256, b"", SEALED)
 
 
 def do(state: MutableState, command: Command) -> Any:
@@ -76,20 +85,24 @@ def test_a_key_is_found_in_every_case_and_keeps_its_name() -> None:
     state = MutableState()
     do(state, create("Signer"))
     for asked in ("signer", "SIGNER", "Signer"):
-        assert lifecycle.active_key(state, asked).key_id == "Signer"
+        assert lifecycle.active_key(state, oid(asked)).object_id == oid("Signer")
         with pytest.raises(errors.KeyExists, match="key Signer already exists"):
             do(state, create(asked, must_not_exist=True))
-        assert do(state, UpdateKeyVersion(1, asked, tags={"asked": asked})).version.key_id == "Signer"
-        do(state, DeleteKey(1, asked))
+        assert do(state, UpdateKeyVersion(1, oid(asked), tags={"asked": asked})).version.object_id == oid(
+            "Signer"
+        )
+        do(state, DeleteKey(1, oid(asked)))
         with pytest.raises(errors.KeyExists, match="key Signer is soft-deleted"):
             do(state, create("sIGNER"))
-        assert lifecycle.deleted_key(state, asked).key_id == "Signer"
-        assert do(state, RecoverDeletedKey(1, asked)).version.key_id == "Signer"
-    do(state, DeleteKey(1, "signer"))
-    assert do(state, PurgeDeletedKey(1, "SIGNER")).key_id == "Signer"
+        assert lifecycle.deleted_key(state, oid(asked)).object_id == oid("Signer")
+        assert do(state, RecoverDeletedKey(1, oid(asked))).version.object_id == oid("Signer")
+    do(state, DeleteKey(1, oid("signer")))
+    assert do(state, PurgeDeletedKey(1, oid("SIGNER"))).object_id == oid("Signer")
     assert state.names() == []
     do(state, create("signer"))
-    assert lifecycle.active_key(state, "Signer").key_id == "signer", "a purged name leaves nothing behind"
+    assert lifecycle.active_key(state, oid("Signer")).object_id == oid("signer"), (
+        "a purged name leaves nothing behind"
+    )
 
 
 @pytest.mark.parametrize("make", [create, rotate])
@@ -99,44 +112,44 @@ def test_material_that_is_sealed_for_another_spelling_changes_nothing(
     """G1, G2: of two creates at once, one makes the key, and the other learns its name and adds a version."""
     state = MutableState()
     do(state, create("a"))
-    do(state, UpdateRotationPolicy(1, "A", RotationPolicy(expiry_time="P90D")))
+    do(state, UpdateRotationPolicy(1, oid("A"), RotationPolicy(expiry_time="P90D")))
     with pytest.raises(errors.KeyChanged, match="stored name is a, not A"):
         do(state, make("A"))
     do(state, make("a"))
-    assert state.key_ids(9) == ["a"]
-    assert len(lifecycle.active_key(state, "A").version_ids) == 2
+    assert state.object_ids(9) == [oid("a")]
+    assert len(lifecycle.active_key(state, oid("A")).version_ids) == 2
 
 
 def test_old_keys_that_differ_in_case_only_stay_two() -> None:
     """G1: each is meant by its exact name; another spelling is refused with both names."""
     state = as_first_released("signer", "Signer")
     for exact in ("Signer", "signer"):
-        assert lifecycle.active_key(state, exact).key_id == exact
+        assert lifecycle.active_key(state, oid(exact)).object_id == oid(exact)
         do(state, create(exact))
-        assert len(lifecycle.active_key(state, exact).version_ids) == 2
-    refused = (create("SIGNER"), DeleteKey(1, "SIGNER"), RecoverDeletedKey(1, "SIGNER"))
+        assert len(lifecycle.active_key(state, oid(exact)).version_ids) == 2
+    refused = (create("SIGNER"), DeleteKey(1, oid("SIGNER")), RecoverDeletedKey(1, oid("SIGNER")))
     for command in refused:
         with pytest.raises(errors.InvalidField, match="Signer and signer differ only in case"):
             do(state, command)
-    do(state, DeleteKey(1, "Signer"))
-    assert lifecycle.active_key(state, "signer").key_id == "signer"
-    do(state, PurgeDeletedKey(1, "Signer"))
-    assert lifecycle.active_key(state, "Signer").key_id == "signer"
+    do(state, DeleteKey(1, oid("Signer")))
+    assert lifecycle.active_key(state, oid("signer")).object_id == oid("signer")
+    do(state, PurgeDeletedKey(1, oid("Signer")))
+    assert lifecycle.active_key(state, oid("Signer")).object_id == oid("signer")
 
 
 def test_a_restore_overwrites_no_key_of_another_spelling() -> None:
     elsewhere = as_first_released("SIGNER")
-    key = lifecycle.active_key(elsewhere, "SIGNER")
+    key = lifecycle.active_key(elsewhere, oid("SIGNER"))
     command = RestoreKey(key, (lifecycle.version_of(elsewhere, key),))
     state = as_first_released("Signer")
     with pytest.raises(errors.KeyExists, match="key Signer already exists"):
         do(state, command)
-    do(state, DeleteKey(1, "signer"))
+    do(state, DeleteKey(1, oid("signer")))
     with pytest.raises(errors.KeyExists, match="key Signer is soft-deleted"):
         do(state, command)
-    do(state, PurgeDeletedKey(1, "signer"))
+    do(state, PurgeDeletedKey(1, oid("signer")))
     do(state, command)
-    assert lifecycle.active_key(state, "signer").key_id == "SIGNER"
+    assert lifecycle.active_key(state, oid("signer")).object_id == oid("SIGNER")
 
 
 # -- what is pending (G2) ------------------------------------------------------------------
@@ -146,30 +159,32 @@ def test_that_no_spelling_is_there_waits_for_each_of_them() -> None:
     """G2: a purge that a partition may not have applied yet is awaited, however the key is asked for."""
     tracker = FreshnessTracker(0)
     tracker.observe_renewal(1, PeerRenewal(1, 1, 0, surrendered=False, observed_at=0.0))
-    tracker.applied(1, (key_name("Signer"),), now=0.0)
-    assert [tracker.pending_sequence(key_name(key_id)) for key_id in ("signer", "Signer", "other")] == [
+    tracker.applied(1, (object_name(oid("Signer")),), now=0.0)
+    assert [
+        tracker.pending_sequence(object_name(oid(key_id))) for key_id in ("signer", "Signer", "other")
+    ] == [
         1,
         1,
         0,
     ]
     tracker.observe_renewal(1, PeerRenewal(1, 2, 1, surrendered=False, observed_at=0.1))
     tracker.advance(0.1)
-    assert tracker.pending_sequence(key_name("signer")) == 0
+    assert tracker.pending_sequence(object_name(oid("signer"))) == 0
 
 
 def test_what_one_transaction_changes_is_read_in_every_case() -> None:
     """G2: a refusal that rests on a purge of the same transaction is not given before that is committed."""
     state = MutableState()
     do(state, create("Signer"))
-    do(state, DeleteKey(1, "Signer"))
+    do(state, DeleteKey(1, oid("Signer")))
     batch = Overlay(state)
-    batch.put(dispatch.apply(PurgeDeletedKey(1, "SIGNER"), batch).changes)
+    batch.put(dispatch.apply(PurgeDeletedKey(1, oid("SIGNER")), batch).changes)
     scratch = Overlay(batch)
     with pytest.raises(errors.KeyNotFound):
-        lifecycle.active_key(scratch, "signer")
-    assert key_name("Signer") in scratch.reads & batch.changes.keys()
+        lifecycle.active_key(scratch, oid("signer"))
+    assert object_name(oid("Signer")) in scratch.reads & batch.changes.keys()
     batch.put(dispatch.apply(create("signer"), batch).changes)
-    assert key_names.spellings(Overlay(batch), "SIGNER")[0].key_id == "signer"
+    assert key_names.spellings(Overlay(batch), oid("SIGNER"))[0].object_id == oid("signer")
 
 
 # -- roles -----------------------------------------------------------------------------------
@@ -212,8 +227,8 @@ def test_a_role_at_one_of_two_old_keys_is_none_at_the_other() -> None:
     assert [may_sign(state, scope) for scope in scopes] == [True, False, False]
     with pytest.raises(errors.InvalidField, match="differ only in case"):
         give(state, "/keys/SIGNER")
-    do(state, DeleteKey(1, "Signer"))
-    do(state, PurgeDeletedKey(1, "Signer"))
+    do(state, DeleteKey(1, oid("Signer")))
+    do(state, PurgeDeletedKey(1, oid("Signer")))
     assert not any(may_sign(state, scope) for scope in scopes)
     assert all(may_sign(state, scope, "client/b") for scope in scopes)
 
@@ -225,8 +240,8 @@ def test_every_version_can_be_exportable_and_a_rotation_keeps_it() -> None:
     """Azure: exportable is said of each version, with its release policy; a rotation takes both over."""
     state = MutableState()
     do(state, create("a"))
-    assert do(state, create("a", exportable=True, release_policy=POLICY)).version.exportable
-    do(state, UpdateRotationPolicy(1, "a", RotationPolicy(expiry_time="P90D")))
+    assert do(state, create("a", exportable=True, release_policy=POLICY)).version.key.exportable
+    do(state, UpdateRotationPolicy(1, oid("a"), RotationPolicy(expiry_time="P90D")))
     rotated = do(state, rotate("a")).version
-    assert (rotated.exportable, rotated.release_policy) == (True, POLICY)
-    assert not do(state, create("a")).version.exportable
+    assert (rotated.key.exportable, rotated.key.release_policy) == (True, POLICY)
+    assert not do(state, create("a")).version.key.exportable

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from hsm_pool.partition.core import persistent
-from hsm_pool.partition.core.persistent import OrderedMap, Pair, ShardedMap, SortedPairs
+from hsm_pool.partition.core.persistent import OrderedMap, ShardedMap, SortedSet
 
 
 @pytest.fixture(autouse=True)
@@ -34,7 +34,7 @@ def test_every_version_of_a_map_matches_a_dict() -> None:
 def test_every_version_of_sorted_pairs_matches_a_sorted_set() -> None:
     draw = random.Random(2)
     pairs = [(first, second) for first in "abcde" for second in "vwxyz"]
-    versions = [(SortedPairs(), set[Pair]())]
+    versions = [(SortedSet(), set[tuple[str, str]]())]
     for _ in range(300):
         actual, model = draw.choice(versions[-3:])
         toggled = set(draw.sample(pairs, draw.choice([1, 3, 20])) if draw.random() < 0.9 else model)

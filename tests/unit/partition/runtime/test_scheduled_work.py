@@ -11,6 +11,7 @@ from hsm_pool.errors import LimitExceeded
 from hsm_pool.partition.core.objects.rotation import RotationDue
 from hsm_pool.partition.runtime.jobs import scheduled_work
 from hsm_pool.partition.runtime.jobs.scheduled_work import DueWork
+from tests.support.core_commands import oid
 from tests.support.states import MutableState
 
 
@@ -21,7 +22,7 @@ def test_a_key_is_rotated_once_that_is_possible_again(
     monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
     """Not tried in each pass meanwhile, which makes a key each time; but tried again. No partition ends."""
-    newest = SimpleNamespace(key_id="signer", version_id="0" * 32)
+    newest = SimpleNamespace(object_id=oid("signer"), version_id="0" * 32)
     submitted: list[float] = []
     clock = [1_000.0]
 
@@ -42,7 +43,7 @@ def test_a_key_is_rotated_once_that_is_possible_again(
     )
     monkeypatch.setattr(scheduled_work, "boot_time", lambda: clock[0], raising=False)
     monkeypatch.setattr(
-        scheduled_work.core_rotation, "due_work", lambda *_: ([RotationDue("signer", newest)], "")
+        scheduled_work.core_rotation, "due_work", lambda *_: ([RotationDue(oid("signer"), newest)], None)
     )
     monkeypatch.setattr(scheduled_work.core_rotation, "still_due", lambda *_: (None, newest))
     monkeypatch.setattr(scheduled_work.vaults, "due", lambda *_: [])

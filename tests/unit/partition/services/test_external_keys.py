@@ -47,7 +47,7 @@ from hsm_pool.partition.core.commands import (
 from hsm_pool.partition.core.model import (
     EXTERNAL_ENDPOINTS,
     KeyOperation,
-    KeyVersionRecord,
+    ObjectVersion,
     RotationPolicy,
     principal_name,
 )
@@ -62,7 +62,7 @@ from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.store import codec
 from hsm_pool.tools.external_key_manager.server import ExternalKeyManager, Key
 from tests.expensive_inputs.certificates import diffie_hellman_certificate
-from tests.support.core_commands import create
+from tests.support.core_commands import create, oid
 from tests.support.served import Served, call_of
 from tests.support.states import ReplicaState
 
@@ -103,22 +103,22 @@ class Pool:
         else:
             self.keys.update_connection(call, lambda _: connection)
 
-    def create(self, name: str, external_key_id: str, vault: str = "") -> KeyVersionRecord:
+    def create(self, name: str, external_key_id: str, vault: str = "") -> ObjectVersion:
         call = call_of(USER, "/mhsm.keys.v1.KeyService/CreateKey")
         call.vault = vault
         made: list[Any] = []
         request: Request[Any] = Request(lambda: None, b"", made.append, lambda _: b"", lambda _: made[-1])
-        self.keys.create(call, NewVersion(KeyReference(name), external_key_id=external_key_id), request)
-        version: KeyVersionRecord = made[-1].version
+        self.keys.create(call, NewVersion(KeyReference(oid(name)), external_key_id=external_key_id), request)
+        version: ObjectVersion = made[-1].version
         return version
 
     def wrap(self, name: str, algorithm: str, *keys: bytes) -> list[bytes]:
         call = call_of(USER, "/mhsm.crypto.v1.CryptoService/WrapKey")
-        return self.crypto.wrap_key(call, Use(KeyReference(name), algorithm), keys or (SECRET,)).results
+        return self.crypto.wrap_key(call, Use(KeyReference(oid(name)), algorithm), keys or (SECRET,)).results
 
     def unwrap(self, name: str, algorithm: str, *keys: bytes) -> list[bytes]:
         call = call_of(USER, "/mhsm.crypto.v1.CryptoService/UnwrapKey")
-        return self.crypto.unwrap_key(call, Use(KeyReference(name), algorithm), keys).results
+        return self.crypto.unwrap_key(call, Use(KeyReference(oid(name)), algorithm), keys).results
 
 
 @pytest.fixture
@@ -163,7 +163,7 @@ def test_a_key_is_used_where_it_lies(
 ) -> None:
     """G3: nothing of its material is in the pool."""
     made = pool.create("a", key)
-    assert (made.external_key_id, made.key_operations) == (
+    assert (made.key.external_key_id, made.key.key_operations) == (
         key,
         (KeyOperation.WRAP_KEY, KeyOperation.UNWRAP_KEY),
     )
@@ -175,7 +175,7 @@ def test_a_key_is_used_where_it_lies(
     record = pool.served.replica.state.get(("key", "a"))
     backup = contents.take(pool.served.serving.keyring(), [StoredKey(cast("Any", record), (made,))])
     (restored,) = contents.put_back(pool.served.serving.keyring(), backup)
-    assert cast("StoredKey", restored).versions[0].external_key_id == key
+    assert cast("StoredKey", restored).versions[0].key.external_key_id == key
     manager.keys.clear()
     with pytest.raises(ExternalKeyManagerRefused, match="404, KeyNotFound"):
         pool.unwrap("a", algorithm, wrapped)
@@ -189,7 +189,7 @@ def test_nothing_leaves_that_a_change_meanwhile_forbids(
     state = ReplicaState(pool.served.replica)
 
     def disable() -> None:
-        pool.served.do(UpdateKeyVersion(2_000, "a", enabled=False))
+        pool.served.do(UpdateKeyVersion(2_000, oid("a"), enabled=False))
 
     def disconnect() -> None:
         pool.served.do(ChangeExternalKeyManager(None, must_exist=True))
@@ -215,21 +215,21 @@ def test_all_else_is_refused_in_words(pool: Pool, manager: ExternalKeyManager) -
     """G8: what only a key of the pool does, and an external key that becomes one or was none."""
     pool.create("a", "aes")
     pool.served.do(create("own", 1))
-    use = Use(KeyReference("a"), "A256GCM")
+    use = Use(KeyReference(oid("a")), "A256GCM")
     with pytest.raises(OperationNotPermitted, match="only wrapKey, unwrapKey"):
         pool.crypto.sign(call_of(USER, "/mhsm.crypto.v1.CryptoService/Sign"), use, [bytes(32)])
     with pytest.raises(AlgorithmNotSupported, match="A256KW and A256KWP"):
         pool.wrap("a", "CKM_AES_KEY_WRAP")
     with pytest.raises(OperationNotPermitted, match="cannot rotate key"):
-        lifecycle.rotatable_version(pool.served.replica.state, "a")
+        lifecycle.rotatable_version(pool.served.replica.state, oid("a"))
     with pytest.raises(OperationNotPermitted, match="cannot rotate key"):
-        pool.served.do(UpdateRotationPolicy(2_000, "a", RotationPolicy(time_after_create="P30D")))
+        pool.served.do(UpdateRotationPolicy(2_000, oid("a"), RotationPolicy(time_after_create="P30D")))
     with pytest.raises(OperationNotPermitted, match="is stored in the external key manager"):
         pool.served.do(create("a", 2))
     with pytest.raises(OperationNotPermitted, match="is stored in the pool"):
         pool.create("own", "aes")
     with pytest.raises(InvalidField, match="only the wrap and unwrap operations"):
-        pool.served.do(UpdateKeyVersion(2_000, "a", key_operations=(KeyOperation.ENCRYPT,)))
+        pool.served.do(UpdateKeyVersion(2_000, oid("a"), key_operations=(KeyOperation.ENCRYPT,)))
     with pytest.raises(DecryptionFailed):
         pool.unwrap("a", "A256KW", b"not what was wrapped")
     with pytest.raises(PayloadTooLarge):
@@ -564,7 +564,7 @@ def test_calls_that_wait_for_it_take_nobody_elses_place(
     def wrap() -> None:
         call: Call = call_of(USER, "/mhsm.crypto.v1.CryptoService/WrapKey")
         call.deadline = call.deadline._replace(slot=cast("Any", place))
-        pool.crypto.wrap_key(call, Use(KeyReference("a"), "A256KW"), (SECRET,))
+        pool.crypto.wrap_key(call, Use(KeyReference(oid("a")), "A256KW"), (SECRET,))
 
     threads = [threading.Thread(target=wrap) for _ in range(limits.EXTERNAL_KEY_CALLS_MAX)]
     for thread in threads:

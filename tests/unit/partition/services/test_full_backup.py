@@ -21,11 +21,10 @@ from hsm_pool.partition.core.model import (
     RESTORE,
     AccessPolicy,
     CertificateRecord,
-    Curve,
-    KeyRecord,
+    KeyPayload,
     KeyReleasePolicy,
-    KeyType,
-    KeyVersionRecord,
+    ObjectRecord,
+    ObjectVersion,
     PendingCertificate,
     PrincipalRecord,
     Record,
@@ -42,9 +41,9 @@ from hsm_pool.partition.core.state import Overlay
 from hsm_pool.partition.services.admin.backups import all_keys
 from hsm_pool.partition.store import vault_authority
 from hsm_pool.partition.store.sealing import PoolKeys, open_version, seal_material
+from tests.support.core_commands import oid, payload_for
 from tests.support.states import MutableState
 
-KIND = KeyType.OCT, Curve.NONE, 0
 SEALED = SealedMaterial(1, b"", b"")
 HERE, THERE = (PoolKeys.generate(pool * 32, 1, SecretBytes(os.urandom(32))) for pool in "ab")
 
@@ -52,14 +51,14 @@ HERE, THERE = (PoolKeys.generate(pool * 32, 1, SecretBytes(os.urandom(32))) for 
 def key(key_id: str, versions: int = 1, octets: int = 32, **facts: object) -> list[Record]:
     """Return a key, or what else a vault holds, with material of its own in each version."""
     ids = tuple(f"{number:032x}" for number in range(versions))
-    policy = KeyReleasePolicy(b"{}", immutable=True)
-    made = [
-        KeyVersionRecord(key_id, one, *KIND, b"p", (), True, 1, 2, 3, 4, True, {"a": "b"}, SEALED, policy)
-        for one in ids
-    ]
-    sealed = (seal_material(HERE, key_id, one, *KIND, SecretBytes(os.urandom(octets))) for one in ids)
+    payload = payload_for(key_id)
+    if isinstance(payload, KeyPayload):
+        policy = KeyReleasePolicy(b"{}", immutable=True)
+        payload = replace(payload, public_key_der=b"p", exportable=True, release_policy=policy)
+    made = [ObjectVersion(oid(key_id), one, payload, SEALED, True, 1, 2, 3, 4, {"a": "b"}) for one in ids]
+    sealed = (seal_material(HERE, oid(key_id), one, payload, SecretBytes(os.urandom(octets))) for one in ids)
     return [
-        KeyRecord(key_id, ids, **facts),  # type: ignore[arg-type]
+        ObjectRecord(oid(key_id), ids, **facts),  # type: ignore[arg-type]
         *(replace(one, sealed_material=material) for one, material in zip(made, sealed, strict=True)),
     ]
 
@@ -68,7 +67,7 @@ def everything() -> list[Record]:
     """Return records of all kinds, and some of the largest."""
     waits = PendingCertificate("r", f"{1:032x}", "inProgress")
     pending, *versions = key("kv1/certificates/web", 2, certificate=CertificateRecord("{}", 1, 2, waits))
-    assert isinstance(pending, KeyRecord)
+    assert isinstance(pending, ObjectRecord)
     vault = VaultRecord(
         "kv1",
         1,
@@ -98,7 +97,7 @@ def everything() -> list[Record]:
 
 def opened(keys: PoolKeys, record: Record | None) -> object:
     """Return a record with what is sealed in it in the open."""
-    if isinstance(record, KeyVersionRecord):
+    if isinstance(record, ObjectVersion):
         return replace(record, sealed_material=SEALED), open_version(keys, record).reveal()
     if isinstance(record, VaultRecord):
         return replace(record, authority=None), vault_authority.secret_of(keys, record).reveal()

@@ -29,9 +29,9 @@ from hsm_pool.partition.core.model import (
     CertificateRecord,
     Curve,
     KeyOperation,
-    KeyRecord,
     KeyType,
-    KeyVersionRecord,
+    ObjectRecord,
+    ObjectVersion,
     RestorePhase,
     RestoreRecord,
     SealedMaterial,
@@ -48,6 +48,7 @@ from hsm_pool.partition.services.pipeline.role_check import RoleCheck
 from hsm_pool.partition.store.chain import Head
 from hsm_pool.partition.store.committer import Mutation
 from mhsm.crypto.v1 import crypto_pb2
+from tests.support.core_commands import oid, payload_for
 from tests.support.served import Served, call_of
 from tests.support.states import ReplicaState, publish
 
@@ -102,18 +103,18 @@ def test_no_backup_is_made_of_a_certificate_that_no_restore_takes() -> None:
     policy = AccessPolicy(WHO, ("certificates/all",))
     served.do(CreateVault(VaultRecord("kv1", 1, role_based=False, policies=(policy,))))
     sealed = SealedMaterial(1, b"n", bytes(20_000))
-    kind = KeyType.OCT, Curve.NONE, 0
     versions = [
-        KeyVersionRecord(key_id, f"{n:032x}", *kind, b"", (), True, 0, 1, 1, 1, False, {}, sealed)
-        for n in range(50)
+        ObjectVersion(oid(key_id), f"{n:032x}", payload_for(key_id), sealed, expires_ms=1) for n in range(50)
     ]
-    key = KeyRecord(key_id, tuple(one.version_id for one in versions), certificate=CertificateRecord("{}"))
+    key = ObjectRecord(
+        oid(key_id), tuple(one.version_id for one in versions), certificate=CertificateRecord("{}")
+    )
     ReplicaState(served.replica).apply({name_of(record): record for record in (key, *versions)})
     call = call_of(WHO, "/mhsm.certificates.v1.CertificateService/BackupCertificate")
     call.vault = "kv1"
     backups = Backups(cast("Any", SimpleNamespace(serving=lambda: served.serving)))
     with pytest.raises(LimitExceeded, match="take a full backup"):
-        backups.backup_key(call, KeyReference(key_id))
+        backups.backup_key(call, KeyReference(oid(key_id)))
 
 
 def test_a_key_that_is_deleted_meanwhile_is_not_backed_up(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -128,12 +129,12 @@ def test_a_key_that_is_deleted_meanwhile_is_not_backed_up(monkeypatch: pytest.Mo
 
     def paused(*arguments: Any) -> SecretBytes:
         monkeypatch.setattr(contents, "take", take)
-        served.do(DeleteKey(2, "a"))
+        served.do(DeleteKey(2, oid("a")))
         return take(*arguments)
 
     monkeypatch.setattr(contents, "take", paused)
     with pytest.raises(KeySoftDeleted):
-        backups.backup_key(call_of(WHO, "/mhsm.keys.v1.KeyService/BackupKey"), KeyReference("a"))
+        backups.backup_key(call_of(WHO, "/mhsm.keys.v1.KeyService/BackupKey"), KeyReference(oid("a")))
 
 
 def test_a_backup_names_the_state_that_it_holds(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,16 +5,19 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from hsm_pool.partition.core.model import KeyRecord, PoolRecord, Record, RecordName, key_name
+from hsm_pool.partition.core.model import ObjectRecord, PoolRecord, Record, RecordName, object_name
 from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.chain import Head, TableDigest, Transaction
 from hsm_pool.partition.store.etcd_client import KeyValue, Revision
 from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import PoolKeys
 from mhsm.record.v1 import record_pb2
+from tests.support.core_commands import oid
 
 POOL_ID = "0" * 32
-MALLORY: dict[RecordName, Record | None] = {key_name("mallory"): KeyRecord("mallory", ("a" * 32,))}
+MALLORY: dict[RecordName, Record | None] = {
+    object_name(oid("mallory")): ObjectRecord(oid("mallory"), ("a" * 32,))
+}
 Puts = dict[str, bytes]
 
 

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import LimitExceeded, NotFresh
 from hsm_pool.partition.core.cluster.freshness import PeerRenewal
-from hsm_pool.partition.core.model import KeyRecord, PoolRecord, Record, RecordName, key_name, name_of
+from hsm_pool.partition.core.model import ObjectRecord, PoolRecord, Record, RecordName, name_of, object_name
 from hsm_pool.partition.deadline import Deadline, boot_time
 from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.chain import Head, TableDigest
@@ -24,6 +24,7 @@ from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import PoolKeys, Tampered
 from hsm_pool.partition.store.state_file import StateDirectory
 from mhsm.record.v1 import record_pb2
+from tests.support.core_commands import oid
 
 POOL = "0" * 32
 _ids = st.binary(min_size=32, max_size=32) | st.integers(0, 3).map(lambda n: bytes([n]) * 32)
@@ -104,7 +105,7 @@ def history(keys: PoolKeys, length: int = 4) -> tuple[list[chain.Transaction], R
     made = []
     for number in range(length):
         changes: dict[RecordName, Record | None]
-        record: Record = PoolRecord() if number == 0 else KeyRecord(f"key-{number}", ("a" * 32,))
+        record: Record = PoolRecord() if number == 0 else ObjectRecord(oid(f"key-{number}"), ("a" * 32,))
         changes = {name_of(record): record}
         transaction = chain.build_transaction(
             keys, 0, replica.head, replica.snapshot.table, changes, [b"audit"]
@@ -224,12 +225,12 @@ def test_a_replica_takes_each_transaction_once_and_in_order(keys: PoolKeys) -> N
 def test_an_answer_leaves_only_if_what_it_rests_on_still_holds(keys: PoolKeys) -> None:
     """G2: made anew when the record changed while it was computed; nothing leaves without the lease."""
     _, replica = history(keys)
-    name = name_of(KeyRecord("key-3", ()))
+    name = name_of(ObjectRecord(oid("key-3"), ()))
     revision = 10
 
     def change() -> None:
         nonlocal revision
-        changes: dict[RecordName, Record | None] = {name: KeyRecord("key-3", (f"{revision:032x}",))}
+        changes: dict[RecordName, Record | None] = {name: ObjectRecord(oid("key-3"), (f"{revision:032x}",))}
         transaction = chain.build_transaction(
             keys, 0, replica.head, replica.snapshot.table, changes, [b"audit"]
         )
@@ -268,7 +269,9 @@ def test_a_limit_is_refused_when_all_that_was_counted_is_stable(keys: PoolKeys) 
     for renewed, expected in ((False, LimitExceeded), (True, NotFresh)):
         if renewed:  # partition 2 holds a lease, and has not applied what comes next
             replica.tracker.observe_renewal(2, PeerRenewal(1, 1, 0, False, boot_time() + 60))
-        change: dict[RecordName, Record | None] = {key_name("new"): KeyRecord("new", (f"{renewed:032x}",))}
+        change: dict[RecordName, Record | None] = {
+            object_name(oid("new")): ObjectRecord(oid("new"), (f"{renewed:032x}",))
+        }
         transaction = chain.build_transaction(
             keys, 0, replica.head, replica.snapshot.table, change, [b"audit"]
         )
@@ -276,7 +279,7 @@ def test_a_limit_is_refused_when_all_that_was_counted_is_stable(keys: PoolKeys) 
         replica._fresh_until = boot_time() + 60
         with pytest.raises(expected):
             replica.consult(full, Deadline.after(0.2 if renewed else 60))
-        reads, refusal = {key_name("other")}, LimitExceeded("")
+        reads, refusal = {object_name(oid("other"))}, LimitExceeded("")
         assert replica.awaited(replica.snapshot, reads, refusal) == replica.head.sequence
         assert (
             replica.awaited(replica.snapshot, reads, refusal) <= replica.tracker.stable_sequence
@@ -286,9 +289,9 @@ def test_a_limit_is_refused_when_all_that_was_counted_is_stable(keys: PoolKeys) 
 def test_a_cached_read_is_repeated_after_its_record_changes(keys: PoolKeys) -> None:
     """G2: a cached result does not outlive the records that it was computed from."""
     _, replica = history(keys)
-    name = key_name("cached")
+    name = object_name(oid("cached"))
     for number in range(2):
-        record = KeyRecord("cached", (f"{number:032x}",))
+        record = ObjectRecord(oid("cached"), (f"{number:032x}",))
         transaction = chain.build_transaction(
             keys, 0, replica.head, replica.snapshot.table, {name: record}, [b"audit"]
         )
@@ -300,7 +303,7 @@ def test_a_cached_read_is_repeated_after_its_record_changes(keys: PoolKeys) -> N
 def test_a_replica_keeps_nothing_of_a_removed_record(keys: PoolKeys) -> None:
     """Memory does not grow with keys that were made and purged; one of the same name may come again."""
     made, replica = history(keys)
-    record = KeyRecord("key-3", ("a" * 32,))
+    record = ObjectRecord(oid("key-3"), ("a" * 32,))
     for number in range(4):
         change: dict[RecordName, Record | None] = {name_of(record): record if number % 2 else None}
         transaction = chain.build_transaction(

@@ -15,7 +15,7 @@ import pytest
 
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import CommitUnknown, PayloadTooLarge
-from hsm_pool.partition.core.model import POOL, PoolRecord, Record, key_name
+from hsm_pool.partition.core.model import POOL, PoolRecord, Record, object_name
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.store import chain, loading
 from hsm_pool.partition.store.committer import Committer, Mutation
@@ -31,7 +31,7 @@ from hsm_pool.partition.store.follower import Follower
 from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import PoolKeys
 from hsm_pool.partition.store.state_file import StateDirectory
-from tests.support.core_commands import create
+from tests.support.core_commands import create, oid
 from tests.support.running_pool import until
 
 pytestmark = pytest.mark.slow
@@ -181,7 +181,7 @@ def test_writers_at_all_partitions_lose_nothing_when_answers_are_lost(partitions
     assert len(made) == 8 * WRITERS
     for replica in partitions.replicas:
         until(lambda state=replica.state: state.key_count() == len(made), 60, "a partition with all keys")
-        assert all(replica.state.get(key_name(name)) for name in made)
+        assert all(replica.state.get(object_name(oid(name))) for name in made)
     assert not partitions.tampered
 
 
@@ -202,7 +202,7 @@ def test_what_the_store_never_takes_is_refused_and_blocks_nobody(partitions: Par
         partitions.committers[0].submit(Mutation(create("large", 1)), Deadline.after(20))
     partitions.store.operations_max = 4
     partitions.committers[0].submit(Mutation(create("small", 1)), Deadline.after(20))
-    assert partitions.replicas[0].state.get(key_name("large")) is None
+    assert partitions.replicas[0].state.get(object_name(oid("large"))) is None
 
 
 @pytest.mark.parametrize("partitions", [0.0], indirect=True)
@@ -231,7 +231,7 @@ def test_an_answer_that_cannot_be_made_is_the_matter_of_its_caller_alone(partiti
             Mutation(create("deep", 1), encode_reply=too_deep), Deadline.after(20)
         )
     partitions.write([0], 1)
-    assert partitions.replicas[0].state.get(key_name("deep")) is None
+    assert partitions.replicas[0].state.get(object_name(oid("deep"))) is None
 
 
 @pytest.mark.parametrize("partitions", [0.0], indirect=True)

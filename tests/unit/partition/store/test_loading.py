@@ -14,19 +14,20 @@ from hsm_pool import limits
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.partition.core.model import (
     POOL,
-    KeyRecord,
+    ObjectRecord,
     PoolRecord,
     Record,
     RecordName,
     RequestRecord,
-    key_name,
     name_of,
+    object_name,
 )
 from hsm_pool.partition.store import chain, codec, loading
 from hsm_pool.partition.store.lazy_records import open_as_record
 from hsm_pool.partition.store.loading import LoadedTable, audit_records, log_slots, read_table
 from hsm_pool.partition.store.sealing import PoolKeys, RolledBack, Tampered, seal_record
 from mhsm.record.v1 import record_pb2
+from tests.support.core_commands import oid
 from tests.unit.partition.store.epoch_story import (
     POOL_ID,
     Story,
@@ -42,7 +43,7 @@ Changes = dict[RecordName, Record | None]
 
 
 def key(number: int, version: str = "a") -> Changes:
-    record = KeyRecord(f"key-{number}", (version * 32,))
+    record = ObjectRecord(oid(f"key-{number}"), (version * 32,))
     return {name_of(record): record}
 
 
@@ -67,7 +68,7 @@ def entry_of(story: Story, sequence: int) -> bytes:
 
 
 def place(story: Story, number: int) -> str:
-    return chain.record_key(story.new.opaque_id(key_name(f"key-{number}")))
+    return chain.record_key(story.new.opaque_id(object_name(oid(f"key-{number}"))))
 
 
 def tampered(story: Story, **changes: bytes | None) -> dict[str, bytes]:
@@ -92,9 +93,9 @@ def test_an_honest_table_is_read_whole(told: Story) -> None:
         assert loaded.head == told.head
         assert loaded.header == header_of(1)
         assert loaded.table.root() == told.table.root()
-        assert loaded.state.get(key_name("key-1")) == KeyRecord("key-1", ("b" * 32,))
-        assert loaded.state.key_ids(9) == ["key-1", "key-2", "key-3"]
-        names = [POOL, *(key_name(f"key-{number}") for number in (1, 2, 3))]
+        assert loaded.state.get(object_name(oid("key-1"))) == ObjectRecord(oid("key-1"), ("b" * 32,))
+        assert loaded.state.object_ids(9) == [oid("key-1"), oid("key-2"), oid("key-3")]
+        names = [POOL, *(object_name(oid(f"key-{number}")) for number in (1, 2, 3))]
         assert loaded.names == {told.new.opaque_id(name): name for name in names}
         first = known[0] + 1 if known else 1
         ids = {sequence: told.made[sequence - 1].transaction_id for sequence in range(first, 6)}
@@ -243,7 +244,7 @@ def test_records_are_those_of_the_newest_sequence(told: Story) -> None:
     without = {name: value for name, value in told.store.items() if name != third}
     refused(told, {**told.store, first: old}, None, "the records in the store do not match sequence 5")
     refused(told, without, None, "the records in the store do not match sequence 5")
-    told.commit({key_name("key-3"): None})
+    told.commit({object_name(oid("key-3")): None})
     gone = {name: value for name, value in told.store.items() if name != third}
     read_table(told.new, gone, None)
     refused(told, told.store, None, "the records in the store do not match sequence 6")
@@ -255,11 +256,11 @@ def test_records_are_those_of_the_newest_sequence(told: Story) -> None:
 
 def test_a_record_that_was_sealed_under_another_records_id_is_refused(told: Story) -> None:
     """G6: by a partition that is at fault: its seal fits, and what is in it belongs elsewhere."""
-    record_type, body = codec.encode(KeyRecord("key-1", ("a" * 32,)))
-    own, other = (told.new.opaque_id(key_name(name)) for name in ("key-1", "key-2"))
+    record_type, body = codec.encode(ObjectRecord(oid("key-1"), ("a" * 32,)))
+    own, other = (told.new.opaque_id(object_name(oid(name))) for name in ("key-1", "key-2"))
     sealed = {one: seal_record(told.new, 1, record_type, one, 2, b"p" * 32, body) for one in (own, other)}
     sequence, name, _ = open_as_record(told.new, own, sealed[own], range(1, 2))
-    assert (sequence, name) == (2, key_name("key-1"))
+    assert (sequence, name) == (2, object_name(oid("key-1")))
     with pytest.raises(Tampered, match="under another record's id"):
         open_as_record(told.new, other, sealed[other], range(1, 2))
     for kind, content in ((record_type, b"\xff"), (record_pb2.RECORD_TYPE_POOL, body)):

@@ -12,12 +12,21 @@ from hsm_pool.common.secret import SecretBytes
 from hsm_pool.partition.core.cluster import membership
 from hsm_pool.partition.core.cluster.freshness import PeerRenewal
 from hsm_pool.partition.core.commands import AdmitPartition
-from hsm_pool.partition.core.model import POOL, Admission, KeyRecord, PoolRecord, Record, RecordName, key_name
+from hsm_pool.partition.core.model import (
+    POOL,
+    Admission,
+    ObjectRecord,
+    PoolRecord,
+    Record,
+    RecordName,
+    object_name,
+)
 from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.chain import Head, TableDigest
 from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import MissingEpoch, PoolKeys, RolledBack, Tampered, seal_record
 from mhsm.record.v1 import record_pb2
+from tests.support.core_commands import oid
 from tests.unit.partition.store.epoch_story import (
     MALLORY,
     POOL_ID,
@@ -39,10 +48,10 @@ def story() -> Story:
     old = PoolKeys.generate(POOL_ID, 1, SecretBytes(bytes(32)))
     told = Story(old, old.with_epoch(2))
     told.commit({POOL: pool_of(1)}, header_of(1))
-    told.commit({key_name("before"): KeyRecord("before", ("b" * 32,))})
+    told.commit({object_name(oid("before")): ObjectRecord(oid("before"), ("b" * 32,))})
     told.before = dict(told.store)
     told.commit({POOL: pool_of(2)}, header_of(2))
-    told.commit({key_name("after"): KeyRecord("after", ("c" * 32,))})
+    told.commit({object_name(oid("after")): ObjectRecord(oid("after"), ("c" * 32,))})
     return told
 
 
@@ -69,11 +78,13 @@ def test_an_honest_chain_crosses_epochs(story: Story) -> None:
             replica = Replica(copy_of(story.new, in_force), 0, 1)
             replica.load(7, story.store, known)
             assert replica.keys.epoch == replica.head.epoch == replica.state.pool().epoch == 2
-            assert replica.state.get(key_name("before")) is not None
+            assert replica.state.get(object_name(oid("before"))) is not None
     honest = forge(copy_of(story.new, 2), story)
     replica = story.replica()
     replica.apply(revision_of(honest))
-    assert replica.state.get(key_name("mallory")) is not None, "the same transaction under the epoch in force"
+    assert replica.state.get(object_name(oid("mallory"))) is not None, (
+        "the same transaction under the epoch in force"
+    )
 
 
 def test_the_transaction_that_puts_an_epoch_in_force_is_its_first(story: Story) -> None:
@@ -107,7 +118,7 @@ def test_an_old_quorum_cannot_put_an_epoch_in_force(story: Story) -> None:
         replica.load(101, {**story.store, **puts}, None)
     with pytest.raises(Tampered):
         replica.load(101, {**story.store, **puts, chain.HEADER_KEY: header_of(2)}, None)
-    assert replica.state.get(key_name("mallory")) is None
+    assert replica.state.get(object_name(oid("mallory"))) is None
 
 
 @pytest.mark.parametrize(("head_epoch", "entry_epoch"), [(1, 2), (2, 1), (1, 1)])

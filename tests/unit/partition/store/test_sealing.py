@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from hsm_pool.common.secret import SecretBytes
-from hsm_pool.partition.core.model import Curve, KeyType, SealedMaterial, key_name
+from hsm_pool.partition.core.model import Curve, KeyPayload, KeyType, SealedMaterial, object_name
 from hsm_pool.partition.store import sealing
 from hsm_pool.partition.store.sealing import (
     PoolKeys,
@@ -23,6 +23,7 @@ from hsm_pool.partition.store.sealing import (
     seal_record,
 )
 from mhsm.record.v1 import record_pb2
+from tests.support.core_commands import oid
 
 POOL = "0" * 32
 OTHER_POOL = "1" * 32
@@ -114,7 +115,7 @@ def test_a_record_does_not_open_in_another_pool(keys: PoolKeys, secret: SecretBy
 
 def test_no_record_of_a_table_opens_under_anothers_id(keys: PoolKeys) -> None:
     """G6: the swap matrix of a few records of one transaction."""
-    ids = [keys.opaque_id(key_name(f"key-{number}")) for number in range(6)]
+    ids = [keys.opaque_id(object_name(oid(f"key-{number}"))) for number in range(6)]
     values = [seal(keys, replace(HERE, opaque_id=opaque_id)) for opaque_id in ids]
     for row, opaque_id in enumerate(ids):
         for column, value in enumerate(values):
@@ -195,11 +196,9 @@ MATERIAL = b"private material of a key version"
 def seal_for(keys: PoolKeys, version: Version) -> SealedMaterial:
     return seal_material(
         keys,
-        version.key_id,
+        oid(version.key_id),
         version.version_id,
-        version.key_type,
-        version.curve,
-        version.size_bits,
+        KeyPayload(version.key_type, version.curve, version.size_bits),
         SecretBytes(MATERIAL),
     )
 
@@ -207,11 +206,9 @@ def seal_for(keys: PoolKeys, version: Version) -> SealedMaterial:
 def open_for(keys: PoolKeys, version: Version, sealed: SealedMaterial) -> bytes:
     return open_material(
         keys,
-        version.key_id,
+        oid(version.key_id),
         version.version_id,
-        version.key_type,
-        version.curve,
-        version.size_bits,
+        KeyPayload(version.key_type, version.curve, version.size_bits),
         sealed,
     ).reveal()
 
@@ -268,7 +265,9 @@ def test_material_opens_that_an_older_version_sealed_as_of_two_epochs(
     keys: PoolKeys, derived_from: int
 ) -> None:
     """What was stored stays usable: versions up to 2026-12 read the epoch three times while they sealed."""
-    binding = sealing._material_binding(POOL, 1, "key", "a" * 32, KeyType.EC, Curve.P256, 256)
+    binding = sealing._material_binding(
+        POOL, 1, oid("key"), "a" * 32, KeyPayload(KeyType.EC, Curve.P256, 256)
+    )
     key = AESGCMSIV(keys.derive(derived_from, binding))
     ciphertext = key.encrypt(bytes(12), sealing._pad(MATERIAL), binding)
     assert open_for(keys, Version(), SealedMaterial(2, bytes(12), ciphertext)) == MATERIAL

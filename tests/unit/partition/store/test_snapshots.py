@@ -11,15 +11,15 @@ from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import KeyNotFound, NotFresh, PermissionDenied
 from hsm_pool.partition.core.cluster.freshness import PeerRenewal
 from hsm_pool.partition.core.commands import DeleteKey, Reply
-from hsm_pool.partition.core.model import POOL, KeyRecord, Record, key_name
+from hsm_pool.partition.core.model import POOL, ObjectRecord, Record, object_name
 from hsm_pool.partition.core.state import State, View
 from hsm_pool.partition.deadline import Deadline, boot_time
 from hsm_pool.partition.store.committer import Committer, Mutation
 from hsm_pool.partition.store.sealing import PoolKeys
-from tests.support.core_commands import create
+from tests.support.core_commands import create, oid
 from tests.unit.partition.store.epoch_story import POOL_ID, Story, header_of, pool_of, revision_of
 
-NAME = key_name("key")
+NAME = object_name(oid("key"))
 
 
 class Pool:
@@ -41,9 +41,9 @@ class Pool:
         self.replica.tracker.observe_renewal(1, PeerRenewal(1, sequence, sequence, False, boot_time() + 60))
         self.replica.tracker.advance(boot_time())
 
-    def write(self) -> KeyRecord:
+    def write(self) -> ObjectRecord:
         """Change the key. Another thread applies the change, so this fails if the caller holds the lock."""
-        record = KeyRecord("key", (f"{self.story.head.sequence:032x}",))
+        record = ObjectRecord(oid("key"), (f"{self.story.head.sequence:032x}",))
         self.story.commit({NAME: record})
         revision = revision_of(dict(self.story.made[-1].puts), self.replica.revision + 1)
         follower = ThreadPoolExecutor(1)
@@ -71,9 +71,13 @@ def test_a_snapshot_is_unaffected_by_later_writes_and_keys(pool: Pool) -> None:
     record = pool.write()
     pool.replica.add_keys(before.keys.with_epoch(2).at_epoch(2))
     after = pool.replica.snapshot
-    assert (before.head.sequence, before.state.get(NAME), before.state.key_ids(9)) == (1, None, [])
+    assert (before.head.sequence, before.state.get(NAME), before.state.object_ids(9)) == (1, None, [])
     assert (before.state.key_count(), before.state.bytes_held("key"), before.keys.holds(2)) == (0, 0, False)
-    assert (after.head.sequence, after.state.get(NAME), after.state.key_ids(9)) == (2, record, ["key"])
+    assert (after.head.sequence, after.state.get(NAME), after.state.object_ids(9)) == (
+        2,
+        record,
+        [oid("key")],
+    )
     assert (after.keys.holds(2), after.keys.epoch) == (True, 1)
 
 
@@ -140,7 +144,7 @@ def test_a_new_lease_does_not_validate_a_cached_read_of_older_state(
 def test_a_new_lease_does_not_validate_a_rejection_based_on_older_state(
     pool: Pool, committer: Committer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    mutation = Mutation(DeleteKey(1, "key"))
+    mutation = Mutation(DeleteKey(1, oid("key")))
     with pytest.raises(KeyNotFound):
         committer.submit(mutation, Deadline.after(10))
     decide = committer._decide

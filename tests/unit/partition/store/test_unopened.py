@@ -9,15 +9,16 @@ from hsm_pool.partition.core.idempotency import answered_before
 from hsm_pool.partition.core.model import (
     POOL,
     Curve,
-    KeyRecord,
+    KeyPayload,
     KeyType,
-    KeyVersionRecord,
+    ObjectRecord,
+    ObjectVersion,
     Record,
     RecordName,
     RequestRecord,
     SealedMaterial,
-    key_name,
     name_of,
+    object_name,
     request_name,
     version_name,
 )
@@ -25,6 +26,7 @@ from hsm_pool.partition.core.state import Overlay
 from hsm_pool.partition.store import chain, lazy_records
 from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import PoolKeys
+from tests.support.core_commands import oid
 from tests.unit.partition.store.epoch_story import POOL_ID, Story, header_of, pool_of, revision_of
 
 ANSWERS = 12
@@ -34,23 +36,15 @@ def answer(number: int, reply: bytes = b"reply") -> RequestRecord:
     return RequestRecord(bytes([number]) * 32, b"d" * 32, reply, number)
 
 
-def version(number: int, tags: dict[str, str] | None = None) -> KeyVersionRecord:
-    return KeyVersionRecord(
-        key_id=f"key-{number}",
-        version_id="a" * 32,
-        key_type=KeyType.EC,
-        curve=Curve.P256,
-        size_bits=0,
-        public_key_der=b"public",
-        key_operations=(),
-        enabled=True,
-        not_before_ms=0,
-        expires_ms=0,
+def version(number: int, tags: dict[str, str] | None = None) -> ObjectVersion:
+    return ObjectVersion(
+        oid(f"key-{number}"),
+        "a" * 32,
+        KeyPayload(KeyType.EC, Curve.P256, 0, public_key_der=b"public"),
+        SealedMaterial(1, b"n" * 12, b"c" * 32),
         created_ms=1,
         updated_ms=1,
-        exportable=False,
         tags=tags or {},
-        sealed_material=SealedMaterial(1, b"n" * 12, b"c" * 32),
     )
 
 
@@ -61,7 +55,7 @@ def story() -> Story:
     told = Story(keys, keys)
     told.commit({POOL: pool_of(1)}, header_of(1))
     for number in range(3):
-        records: tuple[Record, ...] = (KeyRecord(f"key-{number}", ("a" * 32,)), version(number))
+        records: tuple[Record, ...] = (ObjectRecord(oid(f"key-{number}"), ("a" * 32,)), version(number))
         told.commit({name_of(record): record for record in records})
     for number in range(ANSWERS):
         told.commit({name_of(answer(number)): answer(number)})
@@ -124,7 +118,7 @@ def test_a_changed_version_is_the_new_one_and_a_purged_one_is_gone(story: Story)
     for look in (True, False):
         replica = loaded(story)
         state = replica.state
-        names = [version_name(f"key-{number}", "a" * 32) for number in range(3)]
+        names = [version_name(oid(f"key-{number}"), "a" * 32) for number in range(3)]
         if look:
             assert [state.get(name) for name in names] == [version(number) for number in range(3)]
         removed: list[RecordName] = []
@@ -135,12 +129,12 @@ def test_a_changed_version_is_the_new_one_and_a_purged_one_is_gone(story: Story)
             0,
             story.head,
             story.table,
-            {names[0]: changed, names[1]: None, key_name("key-1"): None},
+            {names[0]: changed, names[1]: None, object_name(oid("key-1")): None},
             [b"audit"],
         )
         replica.apply(revision_of(dict(puts.puts) | dict.fromkeys(puts.deletes), 101))  # type: ignore[arg-type]
         assert [replica.state.get(name) for name in names] == [changed, None, version(2)]
-        assert sorted(removed) == sorted([names[1], key_name("key-1")])
+        assert sorted(removed) == sorted([names[1], object_name(oid("key-1"))])
         assert replica.state.key_count() == 2
         assert [state.get(name) for name in names] == [version(number) for number in range(3)]
         assert state.get(names[2]) is replica.state.get(names[2])
@@ -150,15 +144,15 @@ def test_a_changed_version_is_the_new_one_and_a_purged_one_is_gone(story: Story)
 def test_a_table_that_is_loaded_again_names_what_is_gone(story: Story) -> None:
     """Parsed private keys are forgotten with their versions."""
     replica = loaded(story)
-    name = version_name("key-1", "a" * 32)
+    name = version_name(oid("key-1"), "a" * 32)
     assert replica.state.get(name)
     removed: list[RecordName] = []
     replica.on_removed = removed.append
-    for gone in (name, key_name("key-1")):
+    for gone in (name, object_name(oid("key-1"))):
         story.commit({gone: None})
         del story.store[chain.record_key(story.new.opaque_id(gone))]
     replica.load(200, story.store, (replica.head.sequence, replica.head.digest))
-    assert sorted(removed) == sorted([name, key_name("key-1")])
+    assert sorted(removed) == sorted([name, object_name(oid("key-1"))])
 
 
 def test_threads_that_decrypt_a_record_concurrently_get_one_object(

@@ -49,7 +49,7 @@ from hsm_pool.partition.core.model import (
     KeyOperation,
     KeyOrigin,
     KeyType,
-    KeyVersionRecord,
+    ObjectVersion,
 )
 from hsm_pool.partition.core.state import View
 from hsm_pool.partition.crypto.key_generation import KeyMaterial
@@ -238,10 +238,11 @@ class ExternalKeys:
         with self._reach(call) as proxy:
             response = proxy.ask(f"/{new.external_key_id}/metadata", {"request_context": self._context(call)})
         material, operations = _public_part(response), external_keys.OPERATIONS
-        return key_creation.commit(serving, call, new, material, operations, KeyOrigin.UNKNOWN, request)
+        payload = new.key_payload(material, operations, KeyOrigin.UNKNOWN)
+        return key_creation.commit(serving, call, new, payload, material.material, request)
 
     def use(
-        self, call: Call, version: KeyVersionRecord, algorithm: str, operation: KeyOperation, items: Any
+        self, call: Call, version: ObjectVersion, algorithm: str, operation: KeyOperation, items: Any
     ) -> list[Any]:
         """Wrap or unwrap a batch by forwarding each item to the external key manager.
 
@@ -254,8 +255,8 @@ class ExternalKeys:
             NotFresh: The connection changed during the call, or the deadline passed.
         """
         call.deadline.may_block()
-        if algorithm not in _ALGORITHMS[version.key_type]:
-            supported = " and ".join(_ALGORITHMS[version.key_type])
+        if algorithm not in _ALGORITHMS[version.key.key_type]:
+            supported = " and ".join(_ALGORITHMS[version.key.key_type])
             raise AlgorithmNotSupported(f"this external key supports only {supported}", field="algorithm")
         if len(items) > limits.EXTERNAL_KEY_ITEMS_MAX:
             raise PayloadTooLarge(
@@ -277,7 +278,7 @@ class ExternalKeys:
         self,
         call: Call,
         proxy: Proxy,
-        version: KeyVersionRecord,
+        version: ObjectVersion,
         algorithm: str,
         operation: KeyOperation,
         item: bytes,
@@ -289,7 +290,7 @@ class ExternalKeys:
             )
         payload = {"request_context": self._context(call), "alg": algorithm, "value": encode(item)}
         try:
-            response = proxy.ask(f"/{version.external_key_id}/{_PATHS[operation]}", payload)
+            response = proxy.ask(f"/{version.key.external_key_id}/{_PATHS[operation]}", payload)
         except ExternalKeyManagerRefused as refused:
             # As with the pool's own keys, do not reveal why an unwrap failed.
             if operation is KeyOperation.UNWRAP_KEY and refused.metadata["status"] == "400":

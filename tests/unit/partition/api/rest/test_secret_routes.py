@@ -14,18 +14,21 @@ from hsm_pool.partition.api.rest.call import RestCall
 from hsm_pool.partition.api.rest.secret_routes import SecretRoutes
 from hsm_pool.partition.core.certificates.certificate_policy import PEM, PKCS12
 from hsm_pool.partition.core.commands import VersionReply
-from hsm_pool.partition.core.model import Curve, KeyType, KeyVersionRecord, Retention, SealedMaterial
+from hsm_pool.partition.core.model import (
+    ObjectVersion,
+    Retention,
+    SealedMaterial,
+    SecretPayload,
+)
 from hsm_pool.partition.deadline import Deadline, WouldBlock
+from tests.support.core_commands import oid
 from tests.support.served import call_of
 
 
 def test_a_certificate_is_written_anew_where_nobody_waits() -> None:
     """It takes ten milliseconds to open a PFX: a few of those at once held up all clients of REST."""
     sealed = SealedMaterial(1, b"", b"")
-    version = KeyVersionRecord(
-        "kv1/secrets/web", "0" * 32, KeyType.OCT, Curve.NONE, 0, b"", (), True, 0, 1, 1, 1, False, {}, sealed,
-        content_type=PKCS12,
-    )  # fmt: skip
+    version = ObjectVersion(oid("kv1/secrets/web"), "0" * 32, SecretPayload(PKCS12), sealed)
     found = VersionReply(version, Retention(90, False), managed=True), SecretBytes(b"none")
     services: Any = SimpleNamespace(keys=None, backups=None, secrets=SimpleNamespace(get=lambda *_: found))
     call = call_of("client/a", "/mhsm.secrets.v1.SecretService/GetSecret")

@@ -35,6 +35,7 @@ from hsm_pool.partition.core.commands import (
 from hsm_pool.partition.core.model import (
     ROLES,
     Curve,
+    KeyPayload,
     KeyType,
     PrincipalRecord,
     RoleAssignment,
@@ -51,6 +52,7 @@ from hsm_pool.partition.store.committer import Committer, Mutation, _Submission
 from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import PoolKeys
 from tests.support import role_tables
+from tests.support.core_commands import oid
 from tests.support.states import MutableState, ReplicaState
 
 WHO = "client/somebody"
@@ -300,11 +302,11 @@ def test_one_principal_has_a_bounded_number_of_assignments() -> None:
 def test_a_purged_key_leaves_its_assignments() -> None:
     state = MutableState()
     sealed = SealedMaterial(1, b"n" * 12, b"c")
-    create = CreateKeyVersion(1, "a", "0" * 32, KeyType.OCT, Curve.NONE, 256, b"", sealed, ())
+    create = CreateKeyVersion(1, oid("a"), "0" * 32, KeyPayload(KeyType.OCT, Curve.NONE, 256), sealed)
     do(state, create)
     give(state, assigned(USER, "/keys/a"))
-    do(state, DeleteKey(2, "a"))
-    do(state, PurgeDeletedKey(3, "a"))
+    do(state, DeleteKey(2, oid("a")))
+    do(state, PurgeDeletedKey(3, oid("a")))
     do(state, create)
     assert allowed(state, SIGN)
 
@@ -479,7 +481,7 @@ def test_a_mutation_is_decided_again_in_its_batch() -> None:
     administrator = role_tables.GUIDS["Administrator"]
     give(ReplicaState(replica), assigned(USER), assigned(administrator, principal="client/admin", number=2))
     sealed = SealedMaterial(1, b"n" * 12, b"c")
-    create = CreateKeyVersion(1, "a", "0" * 32, KeyType.OCT, Curve.NONE, 256, b"", sealed, ())
+    create = CreateKeyVersion(1, oid("a"), "0" * 32, KeyPayload(KeyType.OCT, Curve.NONE, 256), sealed)
     remove = DeleteRoleAssignment("/", guid(1))
     may_remove = Access(("client/admin",), DataAction.ROLE_ASSIGNMENTS_DELETE)
     may_create = Access((WHO,), DataAction.KEYS_CREATE, "/keys/a")

@@ -17,8 +17,8 @@ from hsm_pool.partition.core.commands import (
     StoreCertificate,
     UpdateKeyVersion,
 )
-from hsm_pool.partition.core.model import KeyRecord, RoleAssignment, VaultRecord, key_name
-from hsm_pool.partition.core.objects.places import ObjectKind, in_vault
+from hsm_pool.partition.core.model import ObjectRecord, RoleAssignment, VaultRecord, object_name
+from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.core.state import Overlay, State
 from hsm_pool.partition.crypto.key_generation import KeyGenerator
 from hsm_pool.partition.pki import certificate_creation as making
@@ -30,7 +30,7 @@ from tests.support.states import publish
 from tests.unit.partition.pki.made import NOW_MS
 
 WHO = "client/tenant"
-KEY_ID = in_vault("kv1", ObjectKind.CERTIFICATE, "web")
+KEY_ID = ObjectId("kv1", ObjectKind.CERTIFICATE, "web")
 POLICY = certificate_policy.of_document({"key_props": {"kty": "EC"}, "x509_props": {"subject": "CN=web"}})
 UNSAID: Any = Request(lambda: None, b"", lambda _: None, lambda _: b"", lambda _: None)
 
@@ -78,8 +78,8 @@ def test_changes_of_a_policy_at_once_are_all_kept(served: Served, monkeypatch: p
 
     monkeypatch.setattr(served, "submit", later)
     change(validity_months=3)
-    key = served.replica.state.get(key_name(KEY_ID))
-    assert isinstance(key, KeyRecord)
+    key = served.replica.state.get(object_name(KEY_ID))
+    assert isinstance(key, ObjectRecord)
     assert key.certificate
     x509 = certificate_policy.of_document(json.loads(key.certificate.policy)).x509_props
     assert (x509.subject, x509.validity_months) == ("CN=new", 3)

@@ -30,16 +30,16 @@ from hsm_pool.partition.core.commands import (
 )
 from hsm_pool.partition.core.model import (
     Curve,
-    KeyRecord,
-    KeyVersionRecord,
+    ObjectRecord,
+    ObjectVersion,
     RotationPolicy,
     VaultRecord,
-    key_name,
+    object_name,
     vault_name,
     version_name,
 )
-from hsm_pool.partition.core.objects import places, rotation
-from hsm_pool.partition.core.objects.places import ObjectKind, in_vault
+from hsm_pool.partition.core.objects import rotation
+from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.crypto.key_generation import KeyGenerator
 from hsm_pool.partition.pki import certificate_creation as making
 from hsm_pool.partition.pki.certificate_creation import NewCertificate
@@ -48,7 +48,7 @@ from tests.support.core_commands import begin_due
 from tests.support.states import MutableState
 from tests.unit.partition.pki.made import NOW_MS, YEAR_MS
 
-KEY_ID = in_vault("kv1", ObjectKind.CERTIFICATE, "web")
+KEY_ID = ObjectId("kv1", ObjectKind.CERTIFICATE, "web")
 POLICY = certificate_policy.of_document(
     {"key_props": {"kty": "EC"}, "x509_props": {"subject": "CN=web"}, "issuer": {"name": "Self"}}
 )
@@ -85,11 +85,11 @@ def state(keys: PoolKeys, generator: KeyGenerator) -> MutableState:
 
 
 def renewal(state: MutableState, keys: PoolKeys, generator: KeyGenerator, now_ms: int) -> StoreCertificate:
-    vault, key = state.get(vault_name("kv1")), state.get(key_name(KEY_ID))
+    vault, key = state.get(vault_name("kv1")), state.get(object_name(KEY_ID))
     assert isinstance(vault, VaultRecord)
-    assert isinstance(key, KeyRecord)
+    assert isinstance(key, ObjectRecord)
     newest = state.get(version_name(KEY_ID, key.version_ids[-1]))
-    assert isinstance(newest, KeyVersionRecord)
+    assert isinstance(newest, ObjectVersion)
     before = certificates.linked_versions(state, newest)
     return making.renewal(keys, generator, vault, key, newest, before, now_ms, 60)
 
@@ -99,7 +99,7 @@ def test_a_renewal_that_two_partitions_found_due_happens_once(
 ) -> None:
     """G1: the second one, or one that came too early, is refused."""
     late = NOW_MS + YEAR_MS * 9 // 10
-    assert [action.key_id for action in rotation.due_work(state, late)[0]] == [KEY_ID]
+    assert [action.object_id for action in rotation.due_work(state, late)[0]] == [KEY_ID]
     assert rotation.due_work(state, NOW_MS + YEAR_MS * 7 // 10)[0] == []
     with pytest.raises(KeyChanged):
         rotation.still_due(state, KEY_ID, NOW_MS + YEAR_MS * 7 // 10)
@@ -109,8 +109,8 @@ def test_a_renewal_that_two_partitions_found_due_happens_once(
     with pytest.raises(KeyChanged):
         commit(second)
     for kind in ObjectKind:
-        key = state.get(key_name(places.linked(KEY_ID, kind)))
-        assert isinstance(key, KeyRecord)
+        key = state.get(object_name(KEY_ID.with_kind(kind)))
+        assert isinstance(key, ObjectRecord)
         assert len(key.version_ids) == 2
     assert rotation.due_work(state, late)[0] == []
 
@@ -140,7 +140,7 @@ def test_a_policy_that_no_certificate_can_follow_ends_no_partition(
 
 def test_the_key_of_a_certificate_is_not_rotated_by_itself(state: MutableState) -> None:
     command = UpdateRotationPolicy(
-        NOW_MS, places.linked(KEY_ID, ObjectKind.KEY), RotationPolicy(time_after_create="P28D")
+        NOW_MS, KEY_ID.with_kind(ObjectKind.KEY), RotationPolicy(time_after_create="P28D")
     )
     with pytest.raises(ManagedByCertificate):
         done(state, command)
@@ -160,15 +160,15 @@ def test_an_authority_ends_with_its_vault(keys: PoolKeys, generator: KeyGenerato
     assert len({key.public_numbers() for key in found if isinstance(key, EllipticCurvePublicKey)}) == 3
 
 
-def backup(state: MutableState, key_id: str = KEY_ID) -> RestoreKey:
+def backup(state: MutableState, key_id: ObjectId = KEY_ID) -> RestoreKey:
     """Return what a backup of it brings back."""
     found = []
     for kind in (ObjectKind.CERTIFICATE, ObjectKind.KEY, ObjectKind.SECRET):
-        key = state.get(key_name(places.linked(key_id, kind)))
-        if not isinstance(key, KeyRecord):
+        key = state.get(object_name(key_id.with_kind(kind)))
+        if not isinstance(key, ObjectRecord):
             continue
-        versions = [state.get(version_name(key.key_id, one)) for one in key.version_ids]
-        found.append((key, tuple(one for one in versions if isinstance(one, KeyVersionRecord))))
+        versions = [state.get(version_name(key.object_id, one)) for one in key.version_ids]
+        found.append((key, tuple(one for one in versions if isinstance(one, ObjectVersion))))
     return RestoreKey(*found[0], linked=tuple(found[1:]))
 
 
@@ -178,13 +178,16 @@ def test_no_secret_gets_under_a_certificate_that_has_still_to_come(state: Mutabl
     done(state, DeleteKey(1, KEY_ID))
     done(state, PurgeDeletedKey(0, KEY_ID))
     waited_for = replace(
-        saved.versions[0], key_id=in_vault("kv1", ObjectKind.CERTIFICATE, "Web"), expires_ms=0
+        saved.versions[0],
+        object_id=ObjectId("kv1", ObjectKind.CERTIFICATE, "Web"),
+        payload=replace(saved.versions[0].certificate, issued=False),
+        expires_ms=0,
     )
     done(state, StoreCertificate(NOW_MS, (waited_for,), certificates.shared(None, "{}", NOW_MS)))
     for key, versions in saved.linked:
         with pytest.raises(KeyExists, match="already used by certificate Web"):
             done(state, RestoreKey(key, versions))
-    saved_later = backup(state, waited_for.key_id)
+    saved_later = backup(state, waited_for.object_id)
     done(state, DeleteKey(1, KEY_ID))
     done(state, PurgeDeletedKey(0, KEY_ID))
     done(state, RestoreKey(*saved.linked[1]))
@@ -205,8 +208,8 @@ def test_a_policy_that_is_set_while_a_certificate_is_made_stays(
         commit(made)
     made = renewal(state, keys, generator, NOW_MS + YEAR_MS)
     done(state, made)
-    key = state.get(key_name(KEY_ID))
-    assert isinstance(key, KeyRecord)
+    key = state.get(object_name(KEY_ID))
+    assert isinstance(key, ObjectRecord)
     assert key.certificate
     assert (key.certificate.policy, key.certificate.policy_updated_ms) == (text, NOW_MS + 1)
     assert key.certificate.pending == made.certificate.pending
@@ -220,7 +223,7 @@ def test_the_key_of_a_certificate_ends_with_it_and_not_before(state: MutableStat
     found = rotation.due_work(state, late, after=KEY_ID)[0]
     for action in found:
         with pytest.raises(ManagedByCertificate):
-            done(state, PurgeDueKey(late, action.key_id))
+            done(state, PurgeDueKey(late, action.object_id))
     done(state, RecoverDeletedKey(late, KEY_ID))
     assert backup(state) == saved
     done(state, DeleteKey(NOW_MS, KEY_ID))
@@ -241,7 +244,7 @@ def test_a_key_that_is_kept_is_one_of_the_policy_and_never_leaves_later(
         done(state, ChangeCertificate(NOW_MS, KEY_ID, json.dumps(certificate_policy.as_document(policy))))
         made = renewal(state, keys, generator, NOW_MS + year * YEAR_MS)
         done(state, made)
-        return made.versions[1].public_key_der
+        return made.versions[1].key.public_key_der
 
     first = renewed(1, exportable=True)
     inside = renewed(2, exportable=False)

@@ -41,20 +41,22 @@ from hsm_pool.partition.core.model import (
     AccessPolicy,
     CertificateRecord,
     Curve,
-    KeyRecord,
+    KeyPayload,
     KeyType,
-    KeyVersionRecord,
+    ObjectRecord,
+    ObjectVersion,
     PendingCertificate,
     PoolRecord,
     RestorePhase,
     RestoreRecord,
     SealedMaterial,
     VaultRecord,
-    key_name,
+    object_name,
     stored_bytes,
 )
 from hsm_pool.partition.core.objects import lifecycle
 from hsm_pool.partition.core.state import Overlay
+from tests.support.core_commands import oid
 from tests.support.states import MutableState
 
 SEALED = SealedMaterial(1, b"n" * 12, b"c")
@@ -68,19 +70,19 @@ def do(state: MutableState, command: Command) -> None:
 
 
 def create(key_id: str, version_id: str = "0" * 32) -> CreateKeyVersion:
-    return CreateKeyVersion(1, key_id, version_id, KeyType.OCT, Curve.NONE, 256, b"", SEALED, ())
+    return CreateKeyVersion(1, oid(key_id), version_id, KeyPayload(KeyType.OCT, Curve.NONE, 256), SEALED)
 
 
-def key(key_id: str, versions: int = 1) -> tuple[KeyRecord, tuple[KeyVersionRecord, ...]]:
+def key(key_id: str, versions: int = 1) -> tuple[ObjectRecord, tuple[ObjectVersion, ...]]:
     """Return a key with versions, as a backup holds it."""
     ids = tuple(f"{number:032x}" for number in range(versions))
     records = tuple(
-        KeyVersionRecord(
-            key_id, version, KeyType.OCT, Curve.NONE, 256, b"", (), True, 0, 0, 1, 1, False, {}, SEALED
+        ObjectVersion(
+            oid(key_id), version, KeyPayload(KeyType.OCT, Curve.NONE, 256), SEALED, created_ms=1, updated_ms=1
         )
         for version in ids
     )
-    return KeyRecord(key_id, ids), records
+    return ObjectRecord(oid(key_id), ids), records
 
 
 def phase(state: MutableState) -> RestorePhase:
@@ -122,10 +124,10 @@ def test_a_restore_ends_with_one_set_of_keys_or_the_other(
     do(state, CommitRestore("r") if commit else CancelRestore("r"))
     finish(state)
     wanted = backup if commit else before
-    assert set(state.key_ids(1000)) == set(wanted)
+    assert set(state.object_ids(1000)) == set(map(oid, wanted))
     for key_id, versions in wanted.items():
-        record = state.get(key_name(key_id))
-        assert isinstance(record, KeyRecord)
+        record = state.get(object_name(oid(key_id)))
+        assert isinstance(record, ObjectRecord)
         assert len(record.version_ids) == versions
         assert all(lifecycle.version_of(state, record, version) for version in record.version_ids)
     assert state.staged_count() == 0
@@ -135,7 +137,7 @@ def test_a_restore_ends_with_one_set_of_keys_or_the_other(
         assert set(state.names()) - {RESTORE} == names
 
 
-def _records(key_id: str, versions: int) -> list[KeyRecord | KeyVersionRecord]:
+def _records(key_id: str, versions: int) -> list[ObjectRecord | ObjectVersion]:
     record, made = key(key_id, versions)
     return [record, *made]
 
@@ -164,7 +166,7 @@ def test_any_order_of_commands_keeps_the_rules(orders: list[str]) -> None:
         under_way = isinstance(record, RestoreRecord) and not record.phase.over
         restarted = order == "start" and not under_way
         if under_way:
-            for refused in (create("x"), DeleteKey(1, "old"), RestoreKey(*key("y"))):
+            for refused in (create("x"), DeleteKey(1, oid("old")), RestoreKey(*key("y"))):
                 with pytest.raises(RestoreState):
                     dispatch.apply(refused, Overlay(state))
         try:
@@ -205,7 +207,7 @@ def test_a_key_with_all_its_versions_is_removed_and_restored_in_one_transaction(
     do(state, StageRecords("r", 0, (), last=True))
     do(state, CommitRestore("r"))
     finish(state)
-    assert state.key_ids(10) == []
+    assert state.object_ids(10) == []
 
 
 def test_a_key_never_grows_beyond_one_transaction() -> None:
@@ -219,18 +221,18 @@ def test_a_key_never_grows_beyond_one_transaction() -> None:
             break
     else:
         raise AssertionError("nothing was refused")
-    record = state.get(key_name("k"))
-    assert isinstance(record, KeyRecord)
+    record = state.get(object_name(oid("k")))
+    assert isinstance(record, ObjectRecord)
     assert 10 < len(record.version_ids) < limits.VERSIONS_PER_KEY_MAX
     small = MutableState()
     for number in range(limits.VERSIONS_PER_KEY_MAX):
         do(small, create("k", f"{number:032x}"))
     with pytest.raises(LimitExceeded):
         for number in range(limits.VERSIONS_PER_KEY_MAX):
-            do(small, UpdateKeyVersion(2, "k", f"{number:032x}", tags=tags))
+            do(small, UpdateKeyVersion(2, oid("k"), f"{number:032x}", tags=tags))
     for full in (state, small):
-        versions = full.get(key_name("k"))
-        assert isinstance(versions, KeyRecord)
+        versions = full.get(object_name(oid("k")))
+        assert isinstance(versions, ObjectRecord)
         stored = tuple(lifecycle.version_of(full, versions, version) for version in versions.version_ids)
         changes = dispatch.apply(RestoreKey(versions, stored), MutableState()).changes
         assert sum(stored_bytes(r) for r in changes.values() if r) < limits.TRANSACTION_BYTES_MAX
@@ -249,7 +251,7 @@ def test_every_batch_of_a_restore_fits_a_transaction() -> None:
         outcome = dispatch.apply(AdvanceRestore("r"), Overlay(state))
         assert sum(stored_bytes(r) for r in outcome.changes.values() if r) < limits.TRANSACTION_BYTES_MAX
         state.apply(outcome.changes)
-    assert len(state.key_ids(100)) == 60
+    assert len(state.object_ids(100)) == 60
 
 
 def test_the_largest_vault_is_staged_beside_the_longest_manifest() -> None:
@@ -281,13 +283,13 @@ def test_a_pool_that_was_made_for_fewer_keys_refuses_a_backup_whole() -> None:
         if own == 2:
             do(state, CommitRestore("r"))
             finish(state)
-            assert sorted(state.key_ids(100)) == sorted(names)
+            assert sorted(state.object_ids(100)) == sorted(map(oid, names))
         else:
             with pytest.raises(LimitExceeded):
                 do(state, CommitRestore("r"))
             do(state, CancelRestore("r"))
             finish(state)
-            assert state.key_ids(100) == ["before"]
+            assert state.object_ids(100) == [oid("before")]
 
 
 def test_a_restored_key_counts(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -307,7 +309,7 @@ def test_a_restored_certificate_overwrites_no_key_and_no_secret(kind: str) -> No
     certificate, *linked = (key(f"kv1/{each}/web") for each in ("certificates", "keys", "secrets"))
     with pytest.raises(KeyExists):
         do(state, RestoreKey(*certificate, linked=tuple(linked)))
-    assert state.get(key_name(f"kv1/{kind}/web")) == KeyRecord(f"kv1/{kind}/web", ("f" * 32,))
+    assert state.get(object_name(oid(f"kv1/{kind}/web"))) == ObjectRecord(oid(f"kv1/{kind}/web"), ("f" * 32,))
 
 
 def test_a_key_that_was_deleted_when_the_backup_was_taken_comes_back_to_stay() -> None:
@@ -315,7 +317,7 @@ def test_a_key_that_was_deleted_when_the_backup_was_taken_comes_back_to_stay() -
     state = MutableState()
     record, versions = key("k")
     do(state, RestoreKey(replace(record, deleted_time_ms=1, scheduled_purge_time_ms=2), versions))
-    assert state.get(key_name("k")) == record
+    assert state.get(object_name(oid("k"))) == record
 
 
 def test_who_restores_a_certificate_is_told_of_it_and_not_of_the_renewal_that_waits() -> None:

@@ -28,10 +28,11 @@ from hsm_pool.partition.core.commands import (
 )
 from hsm_pool.partition.core.model import (
     Curve,
-    KeyRecord,
+    KeyPayload,
     KeyReleasePolicy,
     KeyType,
-    KeyVersionRecord,
+    ObjectRecord,
+    ObjectVersion,
     Record,
     RequestRecord,
     RotationPolicy,
@@ -47,6 +48,7 @@ from hsm_pool.partition.store import codec
 from hsm_pool.partition.store.committer import Committer, Mutation, _Submission
 from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import PoolKeys, seal_record
+from tests.support.core_commands import oid
 from tests.support.states import MutableState, ReplicaState
 
 SEALED = SealedMaterial(1, b"n" * 12, b"c")
@@ -61,7 +63,7 @@ def answer(number: int, size: int) -> RequestRecord:
 
 def create(key_id: str, number: int = 0, tags: dict[str, str] | None = None) -> CreateKeyVersion:
     return CreateKeyVersion(
-        1, key_id, f"{number:032x}", KeyType.OCT, Curve.NONE, 256, b"", SEALED, (), tags=tags
+        1, oid(key_id), f"{number:032x}", KeyPayload(KeyType.OCT, Curve.NONE, 256), SEALED, tags=tags
     )
 
 
@@ -140,17 +142,28 @@ def test_the_weight_of_a_record_is_not_less_than_what_is_stored() -> None:
     keys = PoolKeys.generate("0" * 32, 1, SecretBytes(bytes(32)))
     policy = KeyReleasePolicy(bytes(limits.RELEASE_POLICY_BYTES_MAX))
 
-    def version(tags: dict[str, str], policy: KeyReleasePolicy | None, public: bytes) -> KeyVersionRecord:
+    def version(tags: dict[str, str], policy: KeyReleasePolicy | None, public: bytes) -> ObjectVersion:
         sealed = SealedMaterial(1, b"n" * 12, bytes(4 * len(public)))
-        return KeyVersionRecord(
-            "k" * 127, "0" * 32, KeyType.RSA, Curve.NONE, 4096, public, (), True, 1, 1, 1, 1, True, tags,
-            sealed, policy,
-        )  # fmt: skip
+        return ObjectVersion(
+            oid("k" * 127),
+            "0" * 32,
+            KeyPayload(
+                KeyType.RSA, Curve.NONE, 4096, public_key_der=public, exportable=True, release_policy=policy
+            ),
+            sealed,
+            not_before_ms=1,
+            expires_ms=1,
+            created_ms=1,
+            updated_ms=1,
+            tags=tags,
+        )
 
     records: list[Record] = [
         *(answer(1, size) for size in (0, 1, 200, 1_000, 3_500, 4_000, 9_000, 48_000)),
-        KeyRecord("k", ("0" * 32,)),
-        KeyRecord("k" * 127, tuple(f"{number:032x}" for number in range(limits.VERSIONS_PER_KEY_MAX))),
+        ObjectRecord(oid("k"), ("0" * 32,)),
+        ObjectRecord(
+            oid("k" * 127), tuple(f"{number:032x}" for number in range(limits.VERSIONS_PER_KEY_MAX))
+        ),
         version({}, None, b""),
         version(FAT, policy, bytes(550)),
         StagedRecord(version(FAT, policy, bytes(550))),
@@ -170,7 +183,7 @@ def filled(monkeypatch: pytest.MonkeyPatch, keys: int = 4) -> MutableState:
     state = MutableState()
     for number in range(keys):
         run(state, create(f"k{number}", tags={"a": "b" * 200}))
-    run(state, UpdateRotationPolicy(1, "k0", RotationPolicy(time_after_create="P28D")))
+    run(state, UpdateRotationPolicy(1, oid("k0"), RotationPolicy(time_after_create="P28D")))
     monkeypatch.setattr(limits, "KEYS_BYTES_MAX", state.bytes_held("key", "version") + 100)
     return state
 
@@ -181,27 +194,27 @@ def test_all_keys_together_have_a_bound_and_what_makes_them_smaller_is_taken(
     state = filled(monkeypatch)
     before = {name: state.get(name) for name in state.names()}
     version = before["version", "k0", "0" * 32]
-    assert isinstance(version, KeyVersionRecord)
-    restored = KeyVersionRecord(
-        "r", "0" * 32, KeyType.OCT, Curve.NONE, 256, b"", (), True, 0, 0, 1, 1, False, {}, SEALED
+    assert isinstance(version, ObjectVersion)
+    restored = ObjectVersion(
+        oid("r"), "0" * 32, KeyPayload(KeyType.OCT, Curve.NONE, 256), SEALED, created_ms=1, updated_ms=1
     )
     growing: list[Command] = [
         create("new"),
         create("k1", 1),
-        UpdateKeyVersion(2, "k1", tags=FAT),
-        RotateKey(2, "k0", "1" * 32, KeyType.OCT, Curve.NONE, 256, b"", SEALED),
-        RestoreKey(KeyRecord("r", ("0" * 32,)), (restored,)),
+        UpdateKeyVersion(2, oid("k1"), tags=FAT),
+        RotateKey(2, oid("k0"), "1" * 32, KeyType.OCT, Curve.NONE, 256, b"", SEALED),
+        RestoreKey(ObjectRecord(oid("r"), ("0" * 32,)), (restored,)),
     ]
     for command in growing:
         with pytest.raises(errors.LimitExceeded):
             run(state, command)
         assert {name: state.get(name) for name in state.names()} == before
-    run(state, UpdateKeyVersion(2, "k1", enabled=False))
+    run(state, UpdateKeyVersion(2, oid("k1"), enabled=False))
     monkeypatch.setattr(limits, "KEYS_BYTES_MAX", 1)  # a pool that was filled under another bound
-    run(state, UpdateKeyVersion(2, "k1", enabled=True))
-    run(state, UpdateKeyVersion(2, "k1", tags={}))
-    run(state, DeleteKey(3, "k1"))
-    run(state, PurgeDeletedKey(4, "k1"))
+    run(state, UpdateKeyVersion(2, oid("k1"), enabled=True))
+    run(state, UpdateKeyVersion(2, oid("k1"), tags={}))
+    run(state, DeleteKey(3, oid("k1")))
+    run(state, PurgeDeletedKey(4, oid("k1")))
     assert state.key_count() == 3
 
 
@@ -219,9 +232,9 @@ def test_no_order_of_commands_stores_more_than_the_bound(seed: int, monkeypatch:
                 tags = {"t": "x" * chosen.randrange(3_000)}
                 commands: list[Command] = [
                     create(key_id, 4 * number + step, tags),
-                    UpdateKeyVersion(1, key_id, tags=tags),
-                    DeleteKey(1, key_id),
-                    PurgeDeletedKey(1, key_id),
+                    UpdateKeyVersion(1, oid(key_id), tags=tags),
+                    DeleteKey(1, oid(key_id)),
+                    PurgeDeletedKey(1, oid(key_id)),
                 ]
                 weights = (8, 4, 1, 1) if story % 2 else (1, 1, 1, 1)
                 (command,) = chosen.choices(commands, weights)
@@ -245,7 +258,7 @@ def test_what_a_restore_stages_has_a_bound_and_a_full_pool_fits(monkeypatch: pyt
     run(state, StartRestore("r", b"m", 1))
     run(state, StageRecords("r", 0, tuple(backup), last=True))  # type: ignore[arg-type]
     run(state, StageRecords("r", 0, tuple(backup), last=True))  # type: ignore[arg-type]
-    more = KeyRecord("more", tuple(f"{number:032x}" for number in range(90)))
+    more = ObjectRecord(oid("more"), tuple(f"{number:032x}" for number in range(90)))
     with pytest.raises(errors.LimitExceeded):
         run(state, StageRecords("r", 0, (more,), last=True))
     run(state, CommitRestore("r"))
@@ -342,7 +355,7 @@ def test_a_full_store_refuses_what_grows_answers_repeats_and_takes_deletions() -
         assert decided(create("b"), b"2").proposed
         committer.room = StoreRoom(1_000, 840, 1_200)
         before = replica.state.names()
-        growing: list[Command] = [create("c"), create("a", 1), UpdateKeyVersion(1, "a", tags=FAT)]
+        growing: list[Command] = [create("c"), create("a", 1), UpdateKeyVersion(1, oid("a"), tags=FAT)]
         for number, command in enumerate(growing):
             refused = decided(command, bytes([number]))
             assert not refused.proposed
@@ -351,8 +364,8 @@ def test_a_full_store_refuses_what_grows_answers_repeats_and_takes_deletions() -
         assert replica.state.names() == before
         repeated = decided(create("a"), b"1")
         assert (repeated.proposed, repeated.error, repeated.reply) == (False, None, b"1")
-        assert decided(DeleteKey(1, "a"), b"3").proposed
-        assert decided(PurgeDeletedKey(2, "a"), b"4").proposed
+        assert decided(DeleteKey(1, oid("a")), b"3").proposed
+        assert decided(PurgeDeletedKey(2, oid("a")), b"4").proposed
         committer.room = StoreRoom(1_000, 100, 1_200)
         assert decided(create("c"), b"5").proposed
         assert {name for name in replica.state.names() if name[0] == "key"} == {("key", "b"), ("key", "c")}
@@ -370,7 +383,7 @@ def test_a_large_answer_forgets_no_more_than_a_transaction_holds(monkeypatch: py
         run(ReplicaState(replica), create("a"))
         for number in range(904):
             octets = bytes(100 if number < 900 else 300_000)
-            command = UpdateKeyVersion(1, "a", tags={"n": str(number)})
+            command = UpdateKeyVersion(1, oid("a"), tags={"n": str(number)})
             request = number.to_bytes(2, "big")
             mutation = _kept(command, octets, request, number)
             submission = _Submission(mutation, Operation("KeyUpdate", "spiffe://pool/client/one"))
@@ -393,7 +406,7 @@ def test_the_committer_weighs_the_answers_that_it_keeps(monkeypatch: pytest.Monk
         for start in range(0, 60, 6):
             batch = []
             for number in range(start, start + 6):
-                command = UpdateKeyVersion(1, "a", tags={"n": str(number)})
+                command = UpdateKeyVersion(1, oid("a"), tags={"n": str(number)})
                 mutation = _kept(command, bytes(48_000), bytes([number]), number)
                 batch.append(_Submission(mutation, Operation("KeyUpdate", "spiffe://pool/client/one")))
             while batch:

@@ -28,7 +28,7 @@ from hsm_pool.partition.store import codec
 from hsm_pool.partition.tokens.attestation import AttestationVerifier
 from security_domain.encoding import decode, encode
 from tests.support.attested import TestPool
-from tests.support.core_commands import create, run
+from tests.support.core_commands import create, oid, run
 from tests.support.released_keys import (
     AUTHORITY,
     ENVIRONMENT,
@@ -79,20 +79,20 @@ def test_a_policy_is_replaced_until_it_is_immutable() -> None:
     """G8: after that nothing changes it, not even an update of something else."""
     state = MutableState()
     run(state, create("a", 1, exportable=True, release_policy=policy()))
-    run(state, UpdateKeyVersion(2, "a", release_policy=policy(value="better")))
-    assert newest(state).release_policy == policy(value="better")
+    run(state, UpdateKeyVersion(2, oid("a"), release_policy=policy(value="better")))
+    assert newest(state).key.release_policy == policy(value="better")
     with pytest.raises(errors.InvalidField):
-        run(state, UpdateKeyVersion(2, "a", release_policy=KeyReleasePolicy(b"[]")))
+        run(state, UpdateKeyVersion(2, oid("a"), release_policy=KeyReleasePolicy(b"[]")))
     fixed = policy(value="better", immutable=True)
-    run(state, UpdateKeyVersion(3, "a", release_policy=fixed))
+    run(state, UpdateKeyVersion(3, oid("a"), release_policy=fixed))
     for other in (policy(), policy(value="better"), policy(immutable=True)):
         with pytest.raises(errors.ReleasePolicyImmutable):
-            run(state, UpdateKeyVersion(4, "a", release_policy=other))
-    run(state, UpdateKeyVersion(5, "a", enabled=False, release_policy=fixed))
-    assert newest(state).release_policy == fixed
+            run(state, UpdateKeyVersion(4, oid("a"), release_policy=other))
+    run(state, UpdateKeyVersion(5, oid("a"), enabled=False, release_policy=fixed))
+    assert newest(state).key.release_policy == fixed
     run(state, create("b", 1))
     with pytest.raises(errors.InvalidField):
-        run(state, UpdateKeyVersion(6, "b", release_policy=policy()))
+        run(state, UpdateKeyVersion(6, oid("b"), release_policy=policy()))
 
 
 def test_an_expired_version_is_still_released_and_a_disabled_one_is_not() -> None:
@@ -100,7 +100,7 @@ def test_an_expired_version_is_still_released_and_a_disabled_one_is_not() -> Non
     state = MutableState()
     run(state, create("a", 1, exportable=True, release_policy=policy(), expires_ms=2))
     assert key_release.check_exportable(newest(state)) == policy()
-    run(state, UpdateKeyVersion(2, "a", enabled=False))
+    run(state, UpdateKeyVersion(2, oid("a"), enabled=False))
     with pytest.raises(errors.KeyNotUsable):
         key_release.check_exportable(newest(state))
 
@@ -108,12 +108,12 @@ def test_an_expired_version_is_still_released_and_a_disabled_one_is_not() -> Non
 def test_a_rotated_key_keeps_exportable_and_policy_and_the_store_keeps_them() -> None:
     state = MutableState()
     run(state, create("a", 1, exportable=True, release_policy=policy(immutable=True)))
-    run(state, UpdateRotationPolicy(2, "a", RotationPolicy(time_after_create="P90D")))
+    run(state, UpdateRotationPolicy(2, oid("a"), RotationPolicy(time_after_create="P90D")))
     material = SealedMaterial(1, b"m" * 12, b"d" * 32)
-    run(state, RotateKey(3, "a", f"{2:032x}", KeyType.EC, Curve.P256, 256, b"other", material))
+    run(state, RotateKey(3, oid("a"), f"{2:032x}", KeyType.EC, Curve.P256, 256, b"other", material))
     rotated = newest(state)
-    assert rotated.exportable
-    assert rotated.release_policy == policy(immutable=True)
+    assert rotated.key.exportable
+    assert rotated.key.release_policy == policy(immutable=True)
     assert codec.decode(*codec.encode(rotated)) == rotated
 
 

@@ -21,7 +21,7 @@ from hsm_pool.partition.core.model import Curve, KeyOperation, KeyType
 from hsm_pool.partition.crypto import key_transport
 from hsm_pool.partition.crypto.key_generation import import_pkcs8
 from hsm_pool.partition.services.keys.key_creation import Form, imported_material
-from tests.support.core_commands import create, run
+from tests.support.core_commands import create, oid, run
 from tests.support.released_keys import newest, policy
 from tests.support.served import Served, call_of
 from tests.support.states import MutableState
@@ -136,9 +136,9 @@ def test_a_key_that_imports_does_nothing_else_for_ever() -> None:
     run(state, create("b", 1, **RSA, key_operations=(KeyOperation.DECRYPT,)))
     for key_id, operations in (("a", (KeyOperation.DECRYPT,)), ("b", importing)):
         with pytest.raises(errors.InvalidField):
-            run(state, UpdateKeyVersion(2, key_id, key_operations=operations))
-    run(state, UpdateKeyVersion(3, "a", key_operations=importing, tags={"kept": "yes"}))
-    assert newest(state).key_operations == importing
+            run(state, UpdateKeyVersion(2, oid(key_id), key_operations=operations))
+    run(state, UpdateKeyVersion(3, oid("a"), key_operations=importing, tags={"kept": "yes"}))
+    assert newest(state).key.key_operations == importing
     with pytest.raises(errors.InvalidField):
         run(
             state,
@@ -174,15 +174,15 @@ class Exchange:
 def test_the_right_to_import_is_needed_at_the_exchange_key_too() -> None:
     """G3: else whoever may import anywhere brings in the key of somebody else, under a name of his own."""
     exchange = Exchange()
-    for scope in ("", key_scope("own")):
+    for scope in ("", key_scope(oid("own"))):
         if scope:
             exchange.served.give(WHO, "Crypto User", scope)
         with pytest.raises(errors.PermissionDenied):
             exchange.imported()
-    exchange.served.give(WHO, "Crypto Auditor", key_scope("kek"))
+    exchange.served.give(WHO, "Crypto Auditor", key_scope(oid("kek")))
     with pytest.raises(errors.PermissionDenied):
         exchange.imported()
-    exchange.served.give(WHO, "Crypto User", key_scope("kek"))
+    exchange.served.give(WHO, "Crypto User", key_scope(oid("kek")))
     assert exchange.imported() == SECRET
 
 
@@ -198,7 +198,7 @@ def test_what_a_blob_held_comes_in_only_if_its_exchange_key_is_as_it_was(
     def meanwhile(*arguments: Any) -> SecretBytes:
         match change:
             case "disabled":
-                served.do(UpdateKeyVersion(2, "kek", enabled=False))
+                served.do(UpdateKeyVersion(2, oid("kek"), enabled=False))
             case "role given":
                 served.give(WHO, "Crypto Auditor", "/")
             case "lease lost":

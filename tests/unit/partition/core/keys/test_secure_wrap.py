@@ -33,7 +33,7 @@ from hsm_pool.partition.services.pipeline.call import KeyReference
 from hsm_pool.partition.store import codec
 from hsm_pool.partition.tokens.attestation import AttestationVerifier
 from tests.support.attested import TestPool
-from tests.support.core_commands import create, run
+from tests.support.core_commands import create, oid, run
 from tests.support.released_keys import AUTHORITY, NOW, SIGNER, newest, policy, token
 from tests.support.served import Served, call_of
 from tests.support.states import MutableState
@@ -61,8 +61,8 @@ def test_a_key_that_wraps_securely_does_nothing_else(one: KeyOperation, other: K
     run(state, secure())
     for changed in ((other,), (other, one), (other, *BOTH)):
         with pytest.raises(errors.InvalidField):
-            run(state, UpdateKeyVersion(2, "a", key_operations=changed))
-    assert newest(state).key_operations == BOTH
+            run(state, UpdateKeyVersion(2, oid("a"), key_operations=changed))
+    assert newest(state).key.key_operations == BOTH
 
 
 def test_no_other_key_becomes_one() -> None:
@@ -73,7 +73,7 @@ def test_no_other_key_becomes_one() -> None:
     for key_id in ("a", "b"):
         for operation_set in (BOTH, (WRAP,), (UNWRAP,)):
             with pytest.raises(errors.InvalidField):
-                run(state, UpdateKeyVersion(2, key_id, key_operations=operation_set))
+                run(state, UpdateKeyVersion(2, oid(key_id), key_operations=operation_set))
 
 
 def test_it_has_a_policy_and_is_not_exportable() -> None:
@@ -97,21 +97,21 @@ def test_it_has_a_policy_and_is_not_exportable() -> None:
 def test_its_policy_is_replaced_until_it_is_immutable() -> None:
     state = MutableState()
     run(state, secure())
-    run(state, UpdateKeyVersion(2, "a", release_policy=policy(value="better", immutable=True)))
+    run(state, UpdateKeyVersion(2, oid("a"), release_policy=policy(value="better", immutable=True)))
     with pytest.raises(errors.ReleasePolicyImmutable):
-        run(state, UpdateKeyVersion(3, "a", release_policy=policy()))
-    run(state, UpdateKeyVersion(4, "a", key_operations=(UNWRAP,)))
-    assert newest(state).release_policy == policy(value="better", immutable=True)
+        run(state, UpdateKeyVersion(3, oid("a"), release_policy=policy()))
+    run(state, UpdateKeyVersion(4, oid("a"), key_operations=(UNWRAP,)))
+    assert newest(state).key.release_policy == policy(value="better", immutable=True)
 
 
 def test_a_rotated_one_wraps_securely_under_the_same_policy_and_the_store_keeps_it() -> None:
     state = MutableState()
     run(state, secure())
-    run(state, UpdateRotationPolicy(2, "a", RotationPolicy(time_after_create="P90D")))
+    run(state, UpdateRotationPolicy(2, oid("a"), RotationPolicy(time_after_create="P90D")))
     material = SealedMaterial(1, b"m" * 12, b"d" * 32)
-    run(state, RotateKey(3, "a", f"{2:032x}", KeyType.EC, Curve.P256, 256, b"other", material))
+    run(state, RotateKey(3, oid("a"), f"{2:032x}", KeyType.EC, Curve.P256, 256, b"other", material))
     rotated = newest(state)
-    assert (rotated.key_operations, rotated.release_policy) == (BOTH, policy())
+    assert (rotated.key.key_operations, rotated.key.release_policy) == (BOTH, policy())
     assert codec.decode(*codec.encode(rotated)) == rotated
 
 
@@ -121,7 +121,7 @@ def test_an_expired_one_still_unwraps_and_a_disabled_one_does_nothing() -> None:
     key_use.check_use(newest(state), UNWRAP, 3)
     with pytest.raises(errors.KeyNotUsable):
         key_use.check_use(newest(state), WRAP, 3)
-    run(state, UpdateKeyVersion(2, newest(state).key_id, enabled=False))
+    run(state, UpdateKeyVersion(2, newest(state).object_id, enabled=False))
     for operation in (UNWRAP, WRAP):
         with pytest.raises(errors.KeyNotUsable):
             key_use.check_use(newest(state), operation, 1)
@@ -174,7 +174,7 @@ def test_nothing_but_a_new_keys_length_comes_back(size: int, tmp_path: Path) -> 
     wraps = SecureWraps(partition, AttestationVerifier([authority], lambda: NOW))
     call = call_of("client/somebody", "/mhsm.crypto.v1.CryptoService/SecureUnwrapKey")
     key = load(made.key_type, made.material)
-    use = Use(KeyReference("a"), "A256KW")
+    use = Use(KeyReference(oid("a")), "A256KW")
     wrapped = operations.wrap_key(key, algorithms.named("A256KW"), os.urandom(size))
     if size == secure_wrap.WRAPPED_KEY_BYTES:
         assert wraps.unwrap(call, use, wrapped, token(), DIALECT)[1]

@@ -32,26 +32,26 @@ from hsm_pool.partition.core.model import (
     POOL,
     RESTORE,
     Curve,
-    KeyRecord,
+    KeyOrigin,
     KeyReleasePolicy,
     KeyType,
-    KeyVersionRecord,
+    ObjectRecord,
+    ObjectVersion,
     PoolRecord,
     RestorePhase,
     RestoreRecord,
     RotationPolicy,
     SealedMaterial,
     VaultRecord,
-    key_name,
+    object_name,
 )
 from hsm_pool.partition.core.objects import lifecycle, rotation
-from hsm_pool.partition.core.objects.places import ObjectKind, in_vault
 from hsm_pool.partition.core.objects.rotation import DAY_MS, PurgeDue, RotationDue
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.services.keys.keys import Keys
 from hsm_pool.partition.store import codec
 from mhsm.keys.v1 import keys_pb2
-from tests.support.core_commands import begin_due, create, run
+from tests.support.core_commands import begin_due, create, oid, run
 from tests.support.served import Served, call_of
 from tests.support.states import MutableState, ReplicaState
 
@@ -62,7 +62,7 @@ RELEASE_POLICY = b'{"version":"1.0.0","anyOf":[{"authority":"a","allOf":[{"claim
 def rotate(key_id: str, version: int, time_ms: int, **changes: object) -> RotateKey:
     fields: dict[str, object] = {
         "time_ms": time_ms,
-        "key_id": key_id,
+        "object_id": oid(key_id),
         "version_id": f"{version:032x}",
         "key_type": KeyType.EC,
         "curve": Curve.P256,
@@ -73,20 +73,20 @@ def rotate(key_id: str, version: int, time_ms: int, **changes: object) -> Rotate
     return RotateKey(**{**fields, **changes})  # type: ignore[arg-type]
 
 
-def key_of(state: MutableState, key_id: str = "a") -> KeyRecord:
-    record = state.get(key_name(key_id))
-    assert isinstance(record, KeyRecord)
+def key_of(state: MutableState, key_id: str = "a") -> ObjectRecord:
+    record = state.get(object_name(oid(key_id)))
+    assert isinstance(record, ObjectRecord)
     return record
 
 
-def newest_of(state: MutableState, key_id: str = "a") -> KeyVersionRecord:
+def newest_of(state: MutableState, key_id: str = "a") -> ObjectVersion:
     return lifecycle.version_of(state, key_of(state, key_id))
 
 
 def with_policy(policy: RotationPolicy, **changes: object) -> MutableState:
     state = MutableState()
     run(state, create("a", 1, **changes))
-    run(state, UpdateRotationPolicy(START_MS, "a", policy))
+    run(state, UpdateRotationPolicy(START_MS, oid("a"), policy))
     return state
 
 
@@ -116,10 +116,10 @@ def test_a_policy_is_stored_as_it_was_written(policy: RotationPolicy) -> None:
     found = key_of(state).rotation_policy
     assert found == replace(policy, created_ms=START_MS, updated_ms=START_MS)
     assert codec.decode(*codec.encode(key_of(state))) == key_of(state)
-    run(state, UpdateRotationPolicy(START_MS + 5, "a", RotationPolicy(time_after_create="P1Y")))
+    run(state, UpdateRotationPolicy(START_MS + 5, oid("a"), RotationPolicy(time_after_create="P1Y")))
     changed = key_of(state).rotation_policy
     assert changed == RotationPolicy("P1Y", created_ms=START_MS, updated_ms=START_MS + 5)
-    run(state, UpdateRotationPolicy(START_MS + 6, "a", RotationPolicy()))
+    run(state, UpdateRotationPolicy(START_MS + 6, oid("a"), RotationPolicy()))
     assert key_of(state).rotation_policy is None
     with pytest.raises(errors.RotationPolicyMissing):
         run(state, rotate("a", 2, START_MS + 7))
@@ -130,9 +130,9 @@ def test_a_policy_stays_with_its_key() -> None:
     state = with_policy(RotationPolicy(time_after_create="P28D"))
     policy = key_of(state).rotation_policy
     run(state, create("a", 2))
-    run(state, DeleteKey(START_MS, "a"))
+    run(state, DeleteKey(START_MS, oid("a")))
     assert key_of(state).rotation_policy == policy
-    run(state, RecoverDeletedKey(START_MS, "a"))
+    run(state, RecoverDeletedKey(START_MS, oid("a")))
     assert key_of(state).rotation_policy == policy
     pool = PoolRecord(7, purge_protection=True)
     assert codec.decode(*codec.encode(pool)) == pool
@@ -153,10 +153,9 @@ def test_a_rotated_key_has_the_same_parameters() -> None:
     new = newest_of(state)
     assert key_of(state).version_ids == (old.version_id, new.version_id)
     assert (new.not_before_ms, new.expires_ms) == (0, 2_000 + 90 * DAY_MS)
-    same = ("key_type", "curve", "size_bits", "key_operations", "enabled", "exportable", "tags")
-    same += ("release_policy",)
-    assert [getattr(new, name) for name in same] == [getattr(old, name) for name in same]
-    assert new.public_key_der != old.public_key_der
+    assert (new.enabled, new.tags) == (old.enabled, old.tags)
+    assert new.key == replace(old.key, public_key_der=b"another", origin=KeyOrigin.GENERATED)
+    assert new.key.public_key_der != old.key.public_key_der
     run(state, create("a", 3))
     assert newest_of(state).expires_ms == START_MS + 90 * DAY_MS, "the policy holds for every new version"
     run(state, create("a", 4, expires_ms=7_000))
@@ -165,7 +164,7 @@ def test_a_rotated_key_has_the_same_parameters() -> None:
 
 def test_a_disabled_key_is_not_switched_on_by_a_rotation() -> None:
     state = with_policy(RotationPolicy(time_after_create="P28D"))
-    run(state, UpdateKeyVersion(START_MS, "a", enabled=False))
+    run(state, UpdateKeyVersion(START_MS, oid("a"), enabled=False))
     assert due(state, START_MS + 365 * DAY_MS) == []
     run(state, rotate("a", 2, START_MS))
     assert not newest_of(state).enabled
@@ -208,29 +207,29 @@ def test_a_key_has_at_most_a_hundred_versions_however_they_were_made(
 
 def test_a_key_of_a_vault_is_rotated_until_it_has_the_versions_of_a_vault() -> None:
     """Those of the HSM's own keys are fewer: it was rotated no more, and nobody was told."""
-    state, key_id = MutableState(), in_vault("kv1", ObjectKind.KEY, "a")
+    state, key_id = MutableState(), "kv1/keys/a"
     run(state, CreateVault(VaultRecord("kv1", 1)))
     state.apply({POOL: PoolRecord(versions_per_key_max=2)})
     for version in (1, 2):
         run(state, create(key_id, version))
-    run(state, UpdateRotationPolicy(START_MS, key_id, RotationPolicy(time_after_create="P28D")))
+    run(state, UpdateRotationPolicy(START_MS, oid(key_id), RotationPolicy(time_after_create="P28D")))
     at_ms = START_MS + 28 * DAY_MS
     (found,) = due(state, at_ms)
     assert isinstance(found, RotationDue)
-    begin_due(state, found.key_id, at_ms)(rotate(key_id, 3, at_ms))
+    begin_due(state, found.object_id, at_ms)(rotate(key_id, 3, at_ms))
     assert len(key_of(state, key_id).version_ids) == 3
 
 
 def test_no_key_is_made_for_a_deleted_vault() -> None:
     """Each second one was, and refused, until the vault was purged."""
-    state, key_id = MutableState(), in_vault("kv1", ObjectKind.KEY, "a")
+    state, key_id = MutableState(), "kv1/keys/a"
     run(state, CreateVault(VaultRecord("kv1", 1)))
     run(state, create(key_id, 1))
-    run(state, UpdateRotationPolicy(START_MS, key_id, RotationPolicy(time_after_create="P28D")))
+    run(state, UpdateRotationPolicy(START_MS, oid(key_id), RotationPolicy(time_after_create="P28D")))
     run(state, DeleteVault(START_MS, "kv1"))
     assert due(state, START_MS + 28 * DAY_MS) == []
     run(state, RecoverDeletedVault("kv1"))
-    assert [one.key_id for one in due(state, START_MS + 28 * DAY_MS)] == [key_id]
+    assert [one.object_id for one in due(state, START_MS + 28 * DAY_MS)] == [oid(key_id)]
 
 
 def test_a_rotation_is_due_at_its_date_and_once() -> None:
@@ -240,13 +239,13 @@ def test_a_rotation_is_due_at_its_date_and_once() -> None:
     assert due(state, at_ms - 1) == []
     (first,) = due(state, at_ms)
     assert isinstance(first, RotationDue)
-    commit, commit_too = (begin_due(state, "a", at_ms) for _ in range(2))
+    commit, commit_too = (begin_due(state, oid("a"), at_ms) for _ in range(2))
     commit(rotate("a", 2, at_ms))
     assert newest_of(state).created_ms == at_ms
     with pytest.raises(errors.KeyChanged):
         commit_too(rotate("a", 3, at_ms))
     with pytest.raises(errors.KeyChanged, match="no longer due"):
-        rotation.still_due(state, "a", at_ms)
+        rotation.still_due(state, oid("a"), at_ms)
     assert len(key_of(state).version_ids) == 2
     assert due(state, at_ms) == []
     assert len(due(state, at_ms + 28 * DAY_MS)) == 1
@@ -255,20 +254,20 @@ def test_a_rotation_is_due_at_its_date_and_once() -> None:
 @pytest.mark.parametrize(
     "change",
     [
-        UpdateRotationPolicy(START_MS, "a", RotationPolicy(time_after_create="P29D")),
-        UpdateRotationPolicy(START_MS, "a", RotationPolicy()),
-        DeleteKey(START_MS, "a"),
+        UpdateRotationPolicy(START_MS, oid("a"), RotationPolicy(time_after_create="P29D")),
+        UpdateRotationPolicy(START_MS, oid("a"), RotationPolicy()),
+        DeleteKey(START_MS, oid("a")),
     ],
 )
 def test_a_rotation_found_due_under_an_old_policy_is_refused(change: Command) -> None:
     state = with_policy(RotationPolicy(time_after_create="P28D"))
     at_ms = START_MS + 28 * DAY_MS
-    commit = begin_due(state, "a", at_ms)
+    commit = begin_due(state, oid("a"), at_ms)
     run(state, change)
     with pytest.raises(errors.KeyChanged):
         commit(rotate("a", 2, at_ms))
     with pytest.raises(errors.KeyChanged, match="no longer due"):
-        rotation.still_due(state, "a", at_ms)
+        rotation.still_due(state, oid("a"), at_ms)
 
 
 def test_a_rotation_before_expiry_needs_a_version_that_expires() -> None:
@@ -282,34 +281,34 @@ def test_a_rotation_before_expiry_needs_a_version_that_expires() -> None:
 def test_a_deleted_key_is_purged_at_its_date_and_a_recovered_one_never() -> None:
     state = MutableState()
     run(state, create("a", 1))
-    run(state, DeleteKey(START_MS, "a"))
+    run(state, DeleteKey(START_MS, oid("a")))
     at_ms = START_MS + 90 * DAY_MS
     assert due(state, at_ms - 1) == []
     with pytest.raises(errors.KeyChanged):
-        run(state, PurgeDueKey(at_ms - 1, "a"))
-    assert due(state, at_ms) == [PurgeDue("a")]
-    run(state, RecoverDeletedKey(at_ms, "a"))
+        run(state, PurgeDueKey(at_ms - 1, oid("a")))
+    assert due(state, at_ms) == [PurgeDue(oid("a"))]
+    run(state, RecoverDeletedKey(at_ms, oid("a")))
     with pytest.raises(errors.DeletedKeyNotFound):
-        run(state, PurgeDueKey(at_ms, "a"))
-    run(state, DeleteKey(at_ms, "a"))
+        run(state, PurgeDueKey(at_ms, oid("a")))
+    run(state, DeleteKey(at_ms, oid("a")))
     with pytest.raises(errors.KeyChanged):
-        run(state, PurgeDueKey(at_ms, "a"))  # deleted anew, it has another date
-    run(state, PurgeDueKey(at_ms + 90 * DAY_MS, "a"))
+        run(state, PurgeDueKey(at_ms, oid("a")))  # deleted anew, it has another date
+    run(state, PurgeDueKey(at_ms + 90 * DAY_MS, oid("a")))
     assert state.names() == []
     with pytest.raises(errors.DeletedKeyNotFound):
-        run(state, PurgeDueKey(at_ms + 90 * DAY_MS, "a"))
+        run(state, PurgeDueKey(at_ms + 90 * DAY_MS, oid("a")))
 
 
 def test_purge_protection_refuses_a_purge_before_the_date() -> None:
     state = MutableState([(POOL, PoolRecord(7, purge_protection=True))])
     run(state, create("a", 1))
-    run(state, DeleteKey(START_MS, "a"))
+    run(state, DeleteKey(START_MS, oid("a")))
     at_ms = START_MS + 7 * DAY_MS
     for time_ms in (0, START_MS, at_ms - 1):
         with pytest.raises(errors.PurgeProtected):
-            run(state, PurgeDeletedKey(time_ms, "a"))
+            run(state, PurgeDeletedKey(time_ms, oid("a")))
     assert key_of(state).deleted
-    run(state, PurgeDeletedKey(at_ms, "a"))
+    run(state, PurgeDeletedKey(at_ms, oid("a")))
     assert state.names() == [POOL]
 
 
@@ -319,7 +318,7 @@ def test_a_protected_purge_waits_for_a_time_that_a_majority_agrees_on() -> None:
     served.give("client/somebody", "Crypto Officer", "/")
     ReplicaState(served.replica).apply({POOL: PoolRecord(7, purge_protection=True)})
     served.do(create("a", 1))
-    at_ms = served.do(DeleteKey(START_MS, "a")).key.scheduled_purge_time_ms
+    at_ms = served.do(DeleteKey(START_MS, oid("a"))).key.scheduled_purge_time_ms
     assert served.serving.now_ms() > at_ms, "the own clock is far beyond the date"
     call = call_of("client/somebody", "/mhsm.keys.v1.KeyService/PurgeDeletedKey")
     partition: Any = SimpleNamespace(serving=lambda: served.serving)
@@ -339,7 +338,7 @@ def test_a_protected_purge_waits_for_a_time_that_a_majority_agrees_on() -> None:
             service.PurgeDeletedKey(request, call)
     hear(at_ms + 60_000, at_ms - 60_000, at_ms + 60_000)
     service.PurgeDeletedKey(request, call)
-    assert served.replica.state.get(key_name("a")) is None
+    assert served.replica.state.get(object_name(oid("a"))) is None
 
 
 def test_nothing_is_due_while_the_pool_is_restored() -> None:
@@ -359,13 +358,13 @@ def test_a_pass_is_bounded_and_the_next_one_goes_on(monkeypatch: pytest.MonkeyPa
     for number in range(13):
         run(state, create(f"key-{number:02}", number))
         if number % 3 == 0 or number in {4, 5}:
-            run(state, DeleteKey(START_MS, f"key-{number:02}"))
+            run(state, DeleteKey(START_MS, oid(f"key-{number:02}")))
     found: list[str] = []
-    position = ""
+    position = None
     for _ in range(20):
         actions, position = rotation.due_work(state, START_MS + 90 * DAY_MS, position)
         assert len(actions) <= 2
-        found += [action.key_id for action in actions]
+        found += [action.object_id.name for action in actions]
         if not position:
             break
     assert found == [f"key-{number:02}" for number in (0, 3, 4, 5, 6, 9, 12)]
@@ -387,13 +386,13 @@ def test_whatever_the_clock_does_a_rotation_follows_its_version_by_the_policys_t
     state = with_policy(RotationPolicy(time_after_create=after))
     run(state, create("b", 1))
     if deleted:
-        run(state, DeleteKey(START_MS, "b"))
+        run(state, DeleteKey(START_MS, oid("b")))
     now_ms, made = START_MS, 1
     for jump in jumps:
         now_ms = max(0, now_ms + jump)
         actions = due(state, now_ms)
         commits = {
-            action.key_id: begin_due(state, action.key_id, now_ms)
+            action.object_id: begin_due(state, action.object_id, now_ms)
             for action in actions
             if isinstance(action, RotationDue)
         }
@@ -401,9 +400,9 @@ def test_whatever_the_clock_does_a_rotation_follows_its_version_by_the_policys_t
             made += 1
             try:
                 if isinstance(action, PurgeDue):
-                    run(state, PurgeDueKey(now_ms, action.key_id))
+                    run(state, PurgeDueKey(now_ms, action.object_id))
                 else:
-                    commits[action.key_id](rotate(action.key_id, made, now_ms))
+                    commits[action.object_id](rotate(action.object_id.name, made, now_ms))
             except (errors.KeyChanged, errors.DeletedKeyNotFound):
                 continue
         assert due(state, now_ms) == []
@@ -412,7 +411,7 @@ def test_whatever_the_clock_does_a_rotation_follows_its_version_by_the_policys_t
     wait_ms = rotation.duration_days(after, "field") * DAY_MS
     assert all(later - earlier >= wait_ms for earlier, later in pairwise(created))
     reached = max([START_MS, *_times(jumps)])
-    assert (state.get(key_name("b")) is None) == (deleted and reached >= START_MS + 90 * DAY_MS)
+    assert (state.get(object_name(oid("b"))) is None) == (deleted and reached >= START_MS + 90 * DAY_MS)
 
 
 def _times(jumps: list[int]) -> list[int]:

@@ -30,18 +30,16 @@ from hsm_pool.partition.core.commands import (
 )
 from hsm_pool.partition.core.model import (
     AccessPolicy,
-    Curve,
-    KeyType,
     RoleAssignment,
     SealedMaterial,
+    SecretPayload,
     VaultRecord,
-    key_name,
+    object_name,
     principal_name,
     vault_name,
     version_name,
 )
-from hsm_pool.partition.core.objects import places
-from hsm_pool.partition.core.objects.places import ObjectKind, in_vault
+from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.store import codec
 from hsm_pool.partition.store.sealing import (
     PoolKeys,
@@ -51,11 +49,12 @@ from hsm_pool.partition.store.sealing import (
     seal_material,
     seal_record,
 )
+from tests.support.core_commands import oid, payload_for
 from tests.support.states import MutableState
 
 WHO = "client/tenant"
 DAY_MS = 24 * 3600 * 1000
-KIND = KeyType.OCT, Curve.NONE, 0
+SECRET = SecretPayload()
 
 
 def done(state: MutableState, command: Command) -> object:
@@ -65,9 +64,9 @@ def done(state: MutableState, command: Command) -> object:
 
 
 def secret(vault: str, name: str, version: int = 0) -> CreateKeyVersion:
-    key_id = in_vault(vault, ObjectKind.SECRET, name)
+    key_id = ObjectId(vault, ObjectKind.SECRET, name)
     sealed = SealedMaterial(1, b"n", b"c")
-    return CreateKeyVersion(1, key_id, f"{version:032x}", *KIND, b"", sealed, ())
+    return CreateKeyVersion(1, key_id, f"{version:032x}", SECRET, sealed)
 
 
 def with_vaults(*names: str) -> MutableState:
@@ -87,17 +86,19 @@ def test_what_a_vault_holds_stands_together_and_beside_the_hsm() -> None:
             done(state, secret(vault, name))
     plain = [f"{name}" for name in ("kv", "kv1", "a")]
     for name in plain:
-        done(state, CreateKeyVersion(1, name, "0" * 32, *KIND, b"", SealedMaterial(1, b"", b""), ()))
-    assert state.key_ids_in("", "", 99) == sorted(plain)
-    assert state.key_ids_in("kv/secrets", "", 99) == ["kv/secrets/a", "kv/secrets/a-1", "kv/secrets/b"]
-    assert state.key_ids_in("kv/secrets", "kv/secrets/a", 1) == ["kv/secrets/a-1"]
-    assert state.key_ids_of_vault("kv", 99) == state.key_ids_in("kv/secrets", "", 99)
+        done(state, CreateKeyVersion(1, oid(name), "0" * 32, payload_for(name), SealedMaterial(1, b"", b"")))
+    assert state.object_ids_in("", ObjectKind.KEY, "", 99) == [oid(name) for name in sorted(plain)]
+    secrets = [oid(f"kv/secrets/{name}") for name in ("a", "a-1", "b")]
+    assert state.object_ids_in("kv", ObjectKind.SECRET, "", 99) == secrets
+    assert state.object_ids_in("kv", ObjectKind.SECRET, "a", 1) == [oid("kv/secrets/a-1")]
+    assert state.object_ids_in("kv", ObjectKind.KEY, "", 99) == []
+    assert state.object_ids_of_vault("kv", 99) == secrets
     assert [state.key_count(vault) for vault in ("", "kv", "kv1", None)] == [3, 3, 3, 12]
-    every, position = [], ""
-    while found := state.key_ids_after(position, 2):
+    every, position = [], None
+    while found := state.object_ids_after(position, 2):
         every += found
         position = found[-1]
-    assert every == state.key_ids(99)
+    assert every == state.object_ids(99)
     assert len(set(every)) == 12
 
 
@@ -157,12 +158,12 @@ def test_purge_protection_holds_a_vault_and_what_is_in_it() -> None:
     state = MutableState()
     done(state, CreateVault(VaultRecord("safe", 1, recoverable_days=7, purge_protection=True)))
     done(state, secret("safe", "kept"))
-    done(state, DeleteKey(1, "safe/secrets/kept"))
+    done(state, DeleteKey(1, oid("safe/secrets/kept")))
     with pytest.raises(errors.PurgeProtected):
-        done(state, PurgeDeletedKey(7 * DAY_MS, "safe/secrets/kept"))
+        done(state, PurgeDeletedKey(7 * DAY_MS, oid("safe/secrets/kept")))
     with pytest.raises(errors.KeyChanged):
-        done(state, PurgeDueKey(7 * DAY_MS, "safe/secrets/kept"))
-    done(state, PurgeDueKey(7 * DAY_MS + 1, "safe/secrets/kept"))
+        done(state, PurgeDueKey(7 * DAY_MS, oid("safe/secrets/kept")))
+    done(state, PurgeDueKey(7 * DAY_MS + 1, oid("safe/secrets/kept")))
     done(state, DeleteVault(1, "safe"))
     with pytest.raises(errors.PurgeProtected):
         done(state, PurgeDeletedVault(7 * DAY_MS, "safe"))
@@ -172,23 +173,24 @@ def test_purge_protection_holds_a_vault_and_what_is_in_it() -> None:
 def test_material_of_one_vault_does_not_open_in_another(monkeypatch: pytest.MonkeyPatch) -> None:
     """G6: under another name, and with the key of another vault or of the HSM even under its own name."""
     keys = PoolKeys.generate("pool", 1, SecretBytes(os.urandom(32)))
-    sealed = seal_material(keys, "a/secrets/x", "0" * 32, *KIND, SecretBytes(b"value"))
+    sealed = seal_material(keys, oid("a/secrets/x"), "0" * 32, SECRET, SecretBytes(b"value"))
     for other in ("b/secrets/x", "a/keys/x", "x"):
         with pytest.raises(Tampered):
-            open_material(keys, other, "0" * 32, *KIND, sealed)
+            open_material(keys, oid(other), "0" * 32, SECRET, sealed)
+    derive = PoolKeys.derive
     for vault in ("b", ""):
-        monkeypatch.setattr(places, "vault_of", lambda _, vault=vault: vault)
+        monkeypatch.setattr(PoolKeys, "derive", lambda *args, vault=vault: derive(*args[:3], vault))
         with pytest.raises(Tampered):
-            open_material(keys, "a/secrets/x", "0" * 32, *KIND, sealed)
+            open_material(keys, oid("a/secrets/x"), "0" * 32, SECRET, sealed)
     monkeypatch.undo()
-    assert open_material(keys, "a/secrets/x", "0" * 32, *KIND, sealed).reveal() == b"value"
+    assert open_material(keys, oid("a/secrets/x"), "0" * 32, SECRET, sealed).reveal() == b"value"
 
 
 def test_a_record_of_one_vault_does_not_open_in_another() -> None:
     """G6: whoever writes to the store cannot give a tenant what is another's."""
     keys = PoolKeys.generate("pool", 1, SecretBytes(os.urandom(32)))
-    for name in (key_name, lambda key_id: version_name(key_id, "0" * 32)):
-        ids = [keys.opaque_id(name(f"{vault}secrets/x")) for vault in ("a/", "b/")]
+    for name in (object_name, lambda key_id: version_name(key_id, "0" * 32)):
+        ids = [keys.opaque_id(name(oid(f"{vault}secrets/x"))) for vault in ("a/", "b/")]
         sealed = seal_record(keys, 1, 1, ids[0], 7, b"", b"body")
         assert open_record(keys, ids[0], sealed)[2] == b"body"
         with pytest.raises(Tampered):

@@ -1,0 +1,87 @@
+"""Object kinds and ids. An object is a Managed HSM key, or a key, secret or certificate in a vault."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import NamedTuple, Self
+
+from hsm_pool import limits
+from hsm_pool.errors import CertificateNotFound, KeyNotFound, SecretNotFound
+
+
+class ObjectKind(StrEnum):
+    """The table of object kinds. A kind's value is its URL path segment, which is also part of stored ids."""
+
+    KEY = "keys", "key", KeyNotFound, limits.TAG_LENGTH_MAX, "certificates"
+    SECRET = "secrets", "secret", SecretNotFound, limits.VAULT_TAG_LENGTH_MAX, "certificates"
+    CERTIFICATE = "certificates", "certificate", CertificateNotFound, limits.VAULT_TAG_LENGTH_MAX, ""
+
+    noun: str
+    not_found: type[KeyNotFound]
+    tag_length_max: int
+    _owner: str
+
+    def __new__(  # noqa: D102
+        cls, segment: str, noun: str, not_found: type[KeyNotFound], tag_length_max: int, owner: str
+    ) -> Self:
+        kind = str.__new__(cls, segment)
+        kind._value_ = segment
+        kind.noun, kind.not_found, kind.tag_length_max, kind._owner = noun, not_found, tag_length_max, owner
+        return kind
+
+    @property
+    def owner(self) -> ObjectKind | None:
+        """The kind that manages a vault's object of this kind if both have the same name."""
+        return _KINDS.get(self._owner)
+
+    @property
+    def parts(self) -> tuple[ObjectKind, ...]:
+        """The kinds that this kind manages: a certificate has a key and a secret."""
+        return _PARTS[self]
+
+
+_KINDS = {kind.value: kind for kind in ObjectKind}
+_PARTS = {kind: tuple(part for part in ObjectKind if part.owner is kind) for kind in ObjectKind}
+
+
+class ObjectId(NamedTuple):
+    """Identifies an object. Ids sort by vault, kind and name, so objects listed together are adjacent.
+
+    ``str(id)`` is the stored form: ``contoso/secrets/db-password``, or just the name for a Managed HSM key.
+    Records, opaque ids, associated data and the audit log contain it, so it must never change.
+    """
+
+    vault: str
+    """Empty for the Managed HSM, which holds only keys."""
+    kind: ObjectKind
+    name: str
+
+    @staticmethod
+    def parse(stored: str) -> ObjectId:
+        """Parse the stored form.
+
+        Raises:
+            ValueError: The string is neither a name nor vault/kind/name.
+        """
+        if "/" not in stored:
+            return ObjectId("", ObjectKind.KEY, stored)
+        parts = stored.split("/")
+        if len(parts) != 3 or not parts[0] or parts[1] not in _KINDS:
+            raise ValueError("an object id must be a name or vault/kind/name")
+        return ObjectId(parts[0], _KINDS[parts[1]], parts[2])
+
+    def __str__(self) -> str:
+        return "/".join(self) if self.vault else self.name
+
+    @property
+    def label(self) -> str:
+        """The object as messages name it, such as "secret db-password"."""
+        return f"{self.kind.noun} {self.name}"
+
+    def folded(self) -> ObjectId:
+        """Return the id with a lowercase name, for case-insensitive comparison. Names are ASCII."""
+        return ObjectId(self.vault, self.kind, self.name.lower())
+
+    def with_kind(self, kind: ObjectKind) -> ObjectId:
+        """Return the id of the same-named object of another kind, such as a certificate's key."""
+        return ObjectId(self.vault, kind, self.name)
