@@ -75,14 +75,15 @@ def _measure(directory: Path, threads: int, run: Callable[[AuditLog, list[float]
         "cpu_us_per_record": used / len(latencies) * 1e6,
         "p50_us": percentile(latencies, 0.5),
         "p99_us": percentile(latencies, 0.99),
-        "bytes_per_record": sum(p.stat().st_size for p in files.listed(directory, files.RECORDS)) / log.size,
+        "bytes_per_record": sum(p.stat().st_size for p in files.list_files(directory, files.RECORDS))
+        / log.size,
     }
 
 
 def _hashing(directory: Path) -> float:
     """Return how many records a second are read and hashed, as a verification does."""
     tree, began = Tree(), time.monotonic()
-    for path in files.listed(directory, files.RECORDS):
+    for path in files.list_files(directory, files.RECORDS):
         for record in files.read_lines(path, skip_header=True):
             tree.append(leaf_hash(record))
     return tree.size / (time.monotonic() - began)

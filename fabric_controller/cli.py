@@ -76,7 +76,7 @@ def serve(settings: FabricSettings) -> None:
         fail("another controller is already running with this data directory", "mhsm-fabric status")
     except JournalDamaged as error:
         directory = settings.data_directory
-        fail(f"{directory}: {error}", error.following)
+        fail(f"{directory}: {error}", error.hint)
     except OSError as error:
         fail(f"{error.filename}: {error.strerror}", "check the paths in the settings file")
 
@@ -222,6 +222,6 @@ def main() -> None:
     except JournalLocked:
         fail("the journal is locked by a process that is hung", HUNG, EXIT_UNREACHABLE)
     except JournalDamaged as error:  # while the command ran
-        fail(str(error), error.following)
+        fail(str(error), error.hint)
     except OSError as error:  # of standard output
         fail(error.strerror or str(error), "check the destination of standard output")

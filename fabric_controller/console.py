@@ -212,7 +212,7 @@ def open_journal(settings: FabricSettings) -> Journal:
 
 def fail_on_damaged_journal(settings: FabricSettings, error: JournalDamaged) -> NoReturn:
     """Report a damaged journal and exit."""
-    fail(f"{settings.data_directory}: {error}", error.following)
+    fail(f"{settings.data_directory}: {error}", error.hint)
 
 
 def confirm(prompt: str) -> None:

@@ -47,14 +47,14 @@ class JournalLocked(Exception):
 class JournalDamaged(Exception):
     """The journal was corrupted or edited."""
 
-    following = "keep the file as evidence, move it away, and start the controller again"
+    hint = "keep the file as evidence, move it away, and start the controller again"
     """Recovery advice for the operator."""
 
 
 class JournalVersionMismatch(JournalDamaged):
     """The journal is intact but was written by a different version of the controller."""
 
-    following = ""
+    hint = ""
 
 
 def _line(entry: Entry) -> bytes:

@@ -145,7 +145,7 @@ def parse(text: str) -> FabricSettings:
     )
 
 
-def _relocated(settings: FabricSettings, directory: Path) -> FabricSettings:
+def _relocate(settings: FabricSettings, directory: Path) -> FabricSettings:
     """Update the paths in the settings if the pool's data directory was moved or copied.
 
     Args:
@@ -192,7 +192,7 @@ def load(path: Path) -> FabricSettings:
     except UnicodeDecodeError:
         raise SettingsError("the file is not UTF-8") from None
     directory = path.parent.absolute()
-    settings = _relocated(parse(text), directory)
+    settings = _relocate(parse(text), directory)
     others = {owner, directory.stat().st_uid} - {os.geteuid()}
     if others and not Path(settings.data_directory).samefile(directory):
         # Otherwise the file's owner could make root write to any directory.

@@ -140,7 +140,7 @@ def goal_entry(goal: Goal) -> dict[str, Any]:
     }
 
 
-def _whole(value: Any, maximum: int) -> int:
+def _integer(value: Any, maximum: int) -> int:
     # bool is a kind of int in Python, not in JSON.
     if not isinstance(value, int) or isinstance(value, bool) or not 0 <= value <= maximum:
         raise ValueError("a numeric field of a journal entry must be an integer within range")
@@ -155,7 +155,7 @@ def _text(value: Any) -> str:
 
 
 def _partition(value: Any, pool: Collection[int]) -> int:
-    if _whole(value, max(pool)) not in pool:
+    if _integer(value, max(pool)) not in pool:
         raise ValueError("a journal entry must refer to a partition of this pool")
     return int(value)
 
@@ -168,7 +168,7 @@ def _partitions(value: Any, pool: Collection[int]) -> tuple[int, ...]:
 
 def _replacement(entry: Entry, pool: Collection[int]) -> Replacement:
     partition = _partition(entry["partition"], pool)
-    return Replacement(partition, _whole(entry["incarnation"], INCARNATION_MAX))
+    return Replacement(partition, _integer(entry["incarnation"], INCARNATION_MAX))
 
 
 def _goal(entry: Entry, pool: Collection[int]) -> Goal:
@@ -177,8 +177,8 @@ def _goal(entry: Entry, pool: Collection[int]) -> Goal:
     if entry["goal"] not in {"patch", "restart"}:
         raise ValueError("goal must be patch, restart or replace")
     partitions = _partitions(entry["partitions"], pool)
-    incarnations = [_whole(number, INCARNATION_MAX) for number in entry["incarnations"]]
-    version = _whole(entry["version"], FIRMWARE_VERSION_MAX)
+    incarnations = [_integer(number, INCARNATION_MAX) for number in entry["incarnations"]]
+    version = _integer(entry["version"], FIRMWARE_VERSION_MAX)
     return RollOut(partitions, dict(zip(partitions, incarnations, strict=True)), version)
 
 
@@ -198,7 +198,7 @@ def fold(work: Work, entry: Entry, pool: Collection[int]) -> Work:
         InvalidEntry: The entry is malformed or has an unsupported format.
     """
     try:
-        now_ms = _whole(entry["time_ms"], TIME_MAX_MS)
+        now_ms = _integer(entry["time_ms"], TIME_MAX_MS)
         match entry["kind"]:
             case "goal":
                 return _start_goal(work, _goal(entry, pool), now_ms)
@@ -219,7 +219,7 @@ def fold(work: Work, entry: Entry, pool: Collection[int]) -> Work:
                 return _without_goal(work)
             case "checkpoint":
                 return Work(
-                    counter=_whole(entry["counter"], COUNTER_MAX),
+                    counter=_integer(entry["counter"], COUNTER_MAX),
                     drained=frozenset(_partitions(entry["drained"], pool)),
                     begun=tuple(_replacement(each, pool) for each in entry["begun"]),
                 )
@@ -240,7 +240,7 @@ def _without_goal(work: Work) -> Work:
 
 def _command(work: Work, entry: Entry, pool: Collection[int]) -> Work:
     attempt = Attempt(
-        _whole(entry["counter"], COUNTER_MAX),
+        _integer(entry["counter"], COUNTER_MAX),
         Verb(entry["verb"]),
         _partition(entry["partition"], pool),
         entry["time_ms"],
@@ -263,7 +263,7 @@ def _command(work: Work, entry: Entry, pool: Collection[int]) -> Work:
 
 
 def _result(work: Work, entry: Entry) -> Work:
-    counter, code = _whole(entry["counter"], COUNTER_MAX), _text(entry["code"])
+    counter, code = _integer(entry["counter"], COUNTER_MAX), _text(entry["code"])
     attempts = tuple(
         replace(attempt, code=code) if attempt.counter == counter else attempt for attempt in work.attempts
     )

@@ -86,7 +86,7 @@ def check(data: bytes, number: int) -> None:
     if number > CERTIFICATES_MAX:
         raise too_many()
     try:
-        certificate = asn1_x509.Certificate.load(der.checked(data), strict=True)
+        certificate = asn1_x509.Certificate.load(der.check(data), strict=True)
         body = certificate["tbs_certificate"]
         _ = certificate["signature_value"], body["subject_public_key_info"], body["validity"].native
         name_bytes = max(len(body[name].chosen.contents) for name in ("subject", "issuer"))
@@ -110,7 +110,7 @@ def _add(found: list[bytes], data: bytes, name: str, *, has_trailer: bool = Fals
     try:
         values: list[bytes] = []
         while data and len(values) <= CERTIFICATES_MAX:
-            value = der.first(data if values else der.checked(data))
+            value = der.first(data if values else der.check(data))
             values += _in_pkcs7(value) if next(der.children(value), b"") == _SIGNED_DATA else [value]
             # OpenSSL appends trust settings to a TRUSTED CERTIFICATE.
             data = b"" if has_trailer or not data[len(value) :].strip(b"\0\r\n") else data[len(value) :]

@@ -10,7 +10,7 @@ _HIGH_BIT = bytes(byte >> 7 for byte in range(256))
 _LONG_RUN = b"\1" * 2048
 
 
-def checked(data: bytes) -> bytes:
+def check(data: bytes) -> bytes:
     """Return the data if asn1crypto can parse it in linear time.
 
     Tags and the arcs of object identifiers are base-128 numbers, which asn1crypto decodes in quadratic time.

@@ -36,7 +36,7 @@ def private_key(content: bytes, ask_passphrase: Callable[[], bytes] | None = Non
         UnreadableFile: The file has no key or several, exceeds a limit, or needs a passphrase.
         WrongPassword: The passphrase is wrong.
     """
-    return key_loading.validated(unvalidated_private_key(content, ask_passphrase))
+    return key_loading.validate(unvalidated_private_key(content, ask_passphrase))
 
 
 def unvalidated_private_key(content: bytes, ask_passphrase: Callable[[], bytes] | None) -> PrivateKeyTypes:
@@ -83,7 +83,7 @@ def is_private_key(data: bytes) -> bool:
 def _first_tags(data: bytes) -> bytes:
     """Return the tags of the first two fields of a SEQUENCE; b"" if the data is not DER."""
     try:
-        return bytes(field[0] for field in islice(der.children(der.checked(data)), 2))
+        return bytes(field[0] for field in islice(der.children(der.check(data)), 2))
     except ValueError:
         return b""
 

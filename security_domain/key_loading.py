@@ -44,12 +44,12 @@ def private_key(data: bytes) -> PrivateKeyTypes:
         UnreadableFile: The key is of a rejected type, too large or invalid.
         ValueError: The data is not a private key.
     """
-    return validated(unvalidated_private_key(data))
+    return validate(unvalidated_private_key(data))
 
 
 def unvalidated_private_key(data: bytes) -> PrivateKeyTypes:
-    """Load a key like :func:`private_key`. The caller must pass it to :func:`validated` before using it."""
-    fields = list(islice(der.children(der.checked(data)), _TRADITIONAL_DSA_FIELDS + 1))
+    """Load a key like :func:`private_key`. The caller must pass it to :func:`validate` before using it."""
+    fields = list(islice(der.children(der.check(data)), _TRADITIONAL_DSA_FIELDS + 1))
     if len(fields) == _TRADITIONAL_DSA_FIELDS and all(field.startswith(_INTEGER) for field in fields):
         raise _rejected("DSA")
     _check_algorithm(iter(fields[1:]))
@@ -61,7 +61,7 @@ def unvalidated_private_key(data: bytes) -> PrivateKeyTypes:
         raise ValueError("not an unencrypted private key") from None
 
 
-def validated(key: PrivateKeyTypes) -> PrivateKeyTypes:
+def validate(key: PrivateKeyTypes) -> PrivateKeyTypes:
     """Return a key that was loaded without RSA validation, once it has passed that validation.
 
     Raises:
@@ -79,7 +79,7 @@ def public_key(data: bytes) -> PublicKeyTypes:
         UnreadableFile: The key is of a rejected or unknown type.
         ValueError: The data is not a public key.
     """
-    _check_algorithm(der.children(der.checked(data)))
+    _check_algorithm(der.children(der.check(data)))
     try:
         return serialization.load_der_public_key(data)
     except UnsupportedAlgorithm:

@@ -67,7 +67,7 @@ def pool_settings(directory: Path) -> dict[str, Any]:
     return settings
 
 
-def nodes_here(pool: dict[str, Any]) -> list[int]:
+def local_nodes(pool: dict[str, Any]) -> list[int]:
     """Return the indexes of the nodes that run on this machine, given the content of pool.json."""
     if pool["format"] == POOL_FORMAT:
         return list(range(PARTITIONS))
@@ -78,7 +78,7 @@ NODE_SETTINGS = ("node.json", "partition.json")
 """Files that each node's directory must contain for the pool to start."""
 
 
-def lost_files(directory: Path, index: int) -> list[str]:
+def missing_files(directory: Path, index: int) -> list[str]:
     """Return a node's missing identity and settings files, which cannot be regenerated."""
     node = directory / "nodes" / str(index)
     needed = [*NODE_SETTINGS, "pki", "platform", "owner"]

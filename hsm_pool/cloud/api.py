@@ -93,7 +93,7 @@ class CloudApi:
             return ApiError(500, "InternalServerError", f"The request failed: {reason}.").response
 
     def _dispatch(self, request: Request) -> Response:
-        match azure_hosts.normalized(request.headers.get("host", "")):
+        match azure_hosts.normalize(request.headers.get("host", "")):
             case azure_hosts.LOGIN:
                 return self._entra.login(request)
             case azure_hosts.GRAPH:

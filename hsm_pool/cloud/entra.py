@@ -158,7 +158,7 @@ class Entra:
 
 def _audience_of(scope: str) -> str:
     """Return the resource of a ``scope`` parameter. Some libraries add OpenID scopes, which are ignored."""
-    resources = [one.removesuffix(_DEFAULT_SCOPE) for one in scope.split() if one.endswith(_DEFAULT_SCOPE)]
+    resources = [item.removesuffix(_DEFAULT_SCOPE) for item in scope.split() if item.endswith(_DEFAULT_SCOPE)]
     if len(resources) != 1 or not _AUDIENCE.fullmatch(resources[0]):
         raise _OAuthError(400, "invalid_scope", 1002012, "scope must be one resource followed by /.default.")
     return resources[0]

@@ -28,7 +28,7 @@ from hsm_pool import limits
 from hsm_pool.cloud import routes
 from hsm_pool.common import azure_hosts, logs
 
-fast_imports.imported()
+fast_imports.finish_imports()
 
 _CONNECT: Final = re.compile(
     rb"CONNECT (?:([A-Za-z0-9._-]{1,254})|\[([0-9A-Fa-f:.]{2,45})\]):([0-9]{1,5}) HTTP/1\.[01]"
@@ -100,7 +100,7 @@ class Gateway:
         try:
             target = self._read_routes().target(host, port, self._also_allowed)
         except routes.Rejected as error:
-            self._report(f"{azure_hosts.normalized(host)}:{port}", str(error))
+            self._report(f"{azure_hosts.normalize(host)}:{port}", str(error))
             _respond(client, HTTPStatus.FORBIDDEN, str(error))
         except OSError:
             _respond(client, HTTPStatus.BAD_GATEWAY, "the pool is not running")

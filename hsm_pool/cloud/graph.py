@@ -42,7 +42,9 @@ class Graph:
                 return Response(200, self._principal(request.parts[2], _TYPES[collection]))
             case "POST", ["v1.0" | "beta", "directoryobjects", "getbyids"]:
                 ids = (JsonFields(request.json()).texts("ids") or [])[: limits.GRAPH_IDS_MAX]
-                return Response(200, {"value": [self._principal(one) for one in ids if GUID.fullmatch(one)]})
+                return Response(
+                    200, {"value": [self._principal(item) for item in ids if GUID.fullmatch(item)]}
+                )
         raise ApiError(404, "Request_ResourceNotFound", "Only lookups of principals are simulated.")
 
     def _principal(self, name: str, kind: str = "servicePrincipal") -> dict[str, Any]:

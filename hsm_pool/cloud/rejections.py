@@ -18,7 +18,7 @@ _LINE_BYTES_MAX: Final = 4096
 
 
 @contextmanager
-def reported(proxy_url: str, report: Callable[[str], None]) -> Iterator[None]:
+def report_rejections(proxy_url: str, report: Callable[[str], None]) -> Iterator[None]:
     """Call ``report`` from another thread, once for each host that is rejected within the context.
 
     Raises:
@@ -79,6 +79,6 @@ class _Watcher:
 
 def _readable(sockets: list[socket.socket], seconds: float | None = None) -> list[int]:
     poll = select.poll()
-    for one in sockets:
-        poll.register(one, select.POLLIN)
+    for item in sockets:
+        poll.register(item, select.POLLIN)
     return [descriptor for descriptor, _ in poll.poll(None if seconds is None else seconds * 1000)]

@@ -74,7 +74,7 @@ class Routes:
         Raises:
             Rejected: The host is neither served nor allowed.
         """
-        host = azure_hosts.normalized(host)
+        host = azure_hosts.normalize(host)
         if azure_hosts.is_simulated(host):
             if port != _HTTPS_PORT:
                 raise Rejected(f"Azure's host names are served on port {_HTTPS_PORT} only")

@@ -18,19 +18,19 @@ DATA_PLANE_DOMAINS: Final = (HSM_DOMAIN, VAULT_DOMAIN)
 DOMAINS: Final = (*API_HOSTS, *DATA_PLANE_DOMAINS)
 
 
-def normalized(host: str) -> str:
+def normalize(host: str) -> str:
     """Return a host name or Host header in lower case, without the default port and a final dot."""
     return host.lower().removesuffix(":443").rstrip(".")
 
 
 def is_simulated(host: str) -> bool:
     """Return whether a host is one of :data:`DOMAINS`, or below one."""
-    return any(f".{normalized(host)}".endswith(f".{domain}") for domain in DOMAINS)
+    return any(f".{normalize(host)}".endswith(f".{domain}") for domain in DOMAINS)
 
 
 def data_plane_domain(host: str) -> str:
     """Return the domain of a vault's or Managed HSM's production host name, otherwise ""."""
-    domain = normalized(host).partition(".")[2]
+    domain = normalize(host).partition(".")[2]
     return domain if domain in DATA_PLANE_DOMAINS else ""
 
 

@@ -52,7 +52,7 @@ FAULTS = (
 )
 
 
-def parsed(text: str) -> Version | None:
+def parse(text: str) -> Version | None:
     """Parse the version at the start of a string such as 3.5.30 or 3.6.0-rc.1; None if there is none."""
     match = re.match(r"(\d{1,5})\.(\d{1,5})\.(\d{1,5})(?!\d)", text)
     return (int(match[1]), int(match[2]), int(match[3])) if match else None

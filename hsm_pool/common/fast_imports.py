@@ -18,7 +18,7 @@ if "rich" not in sys.modules:
     del sys.modules["rich"]
 
 
-def imported() -> None:
+def finish_imports() -> None:
     """Re-enable garbage collection after the imports, excluding all existing objects from it."""
     gc.freeze()
     gc.enable()

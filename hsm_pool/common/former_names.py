@@ -273,7 +273,7 @@ class _FormerNames(MetaPathFinder, InspectLoader):
 
 
 def install() -> None:
-    """Let the former names be imported."""
+    """Install the import hook that resolves the former names."""
     if not any(isinstance(finder, _FormerNames) for finder in sys.meta_path):
         # Insert first, or the default finder would load a moved package's modules a second time.
         sys.meta_path.insert(0, _FormerNames())

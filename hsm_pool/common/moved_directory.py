@@ -14,7 +14,7 @@ _NO_PATHS = frozenset({"prefix"})
 """Fields that start with a slash but hold store keys, not paths."""
 
 
-def relocated(settings: Any, file: Path) -> Any:
+def relocate(settings: Any, file: Path) -> Any:
     """Return settings with each path under the old data directory moved under the new one.
 
     Other paths, such as a firmware repository or an external store's certificates, are unchanged.

@@ -18,7 +18,7 @@ from typing import Any, Literal, TypeVar
 
 from hsm_pool import limits
 from hsm_pool.common import host_names
-from hsm_pool.common.moved_directory import relocated
+from hsm_pool.common.moved_directory import relocate
 from hsm_pool.errors import InvalidField
 
 REST_SOCKET = "MHSM_REST_SOCKET"
@@ -408,7 +408,7 @@ def load(kind: type[T], path: Path) -> T:
         ValueError: The file is not JSON, or a key is unknown, missing, of the wrong type or out of range.
         OSError: The file cannot be read.
     """
-    decoded: T = _decode(kind, relocated(json.loads(path.read_text()), path), path.name)
+    decoded: T = _decode(kind, relocate(json.loads(path.read_text()), path), path.name)
     return decoded
 
 

@@ -21,7 +21,7 @@ CLOUD: Final = "MHSM"
 VAULT_DOMAIN: Final = "vault.localhost"
 
 
-def described(path: str, url: str, pool_id: str, keys_path: str, pool_url: str) -> dict[str, Any] | None:
+def build_document(path: str, url: str, pool_id: str, keys_path: str, pool_url: str) -> dict[str, Any] | None:
     """Return the JSON document for a path, or None if the path is unknown.
 
     Args:

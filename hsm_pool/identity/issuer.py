@@ -295,7 +295,9 @@ class _Handler(RequestHandler):
     def _describe(self) -> None:
         """Serve the discovery endpoints of :mod:`azure_directory`."""
         settings, pool_url = self.server.issuer.settings, self.server.pool_url
-        found = azure_directory.described(self.path, settings.issuer, settings.pool_id, KEYS_PATH, pool_url)
+        found = azure_directory.build_document(
+            self.path, settings.issuer, settings.pool_id, KEYS_PATH, pool_url
+        )
         self._send_json(404 if found is None else 200, found or {"error": "not_found"})
 
     def _post(self, body: bytes) -> None:

@@ -17,7 +17,7 @@ from hsm_pool.node.supervision import agent
 from hsm_pool.node.supervision.ownership import NodeUsers
 from hsm_pool.partition.sandbox import confinement, hardening, system_calls
 
-fast_imports.imported()
+fast_imports.finish_imports()
 
 
 def main() -> int:

@@ -24,7 +24,7 @@ import structlog
 from hsm_pool import limits
 from hsm_pool.client import development_client
 from hsm_pool.client.connection import CONNECTION_FORMAT, SUPERVISOR_LOCK
-from hsm_pool.client.data_directory import POOL_FORMAT, DirectoryRefused, nodes_here, pool_settings
+from hsm_pool.client.data_directory import POOL_FORMAT, DirectoryRefused, local_nodes, pool_settings
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.common import logs
 from hsm_pool.common import settings as settings_module
@@ -46,12 +46,12 @@ from hsm_pool.node.supervision import users as users_module
 from hsm_pool.node.supervision.bind_mounts import PathNotReachable, refresh_mounts
 from hsm_pool.node.supervision.local_cloud import LocalCloud
 from hsm_pool.node.supervision.processes import Child, RunAs, SignalPipe, next_wait_seconds
-from hsm_pool.node.supervision.sandbox import NoSandbox, sandboxed
+from hsm_pool.node.supervision.sandbox import NoSandbox, wrap_in_sandbox
 from hsm_pool.node.supervision.shared_port import CHECK_SECONDS, SharedPort
 from hsm_pool.node.supervision.users import NotSeparated, Users
 from hsm_pool.pkcs11 import pins
 
-fast_imports.imported()
+fast_imports.finish_imports()
 
 _BACKOFF_SECONDS = (0.1, 5.0)
 _STOP_SECONDS = 15.0
@@ -117,7 +117,7 @@ class Supervisor:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._pool = pool_settings(directory)
-        self._indexes = nodes_here(self._pool)
+        self._indexes = local_nodes(self._pool)
         if not self._indexes:
             raise DirectoryRefused(f"{directory} is an operator's directory: it has no node to run")
         # Read once: the disk of a node may be lost while the other two serve.
@@ -216,7 +216,7 @@ class Supervisor:
         run_as = RunAs(self._users.fabric_controller) if self._users else None
         why = ""
         try:
-            command = sandboxed(command, directory, run_as)
+            command = wrap_in_sandbox(command, directory, run_as)
         except NoSandbox as reason:
             why = str(reason)
             _log.warning("the controller has no sandbox", reason=why)

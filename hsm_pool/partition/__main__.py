@@ -22,7 +22,7 @@ from hsm_pool.partition.attestation.evidence import measurement
 from hsm_pool.partition.sandbox import confinement, hardening, system_calls
 from hsm_pool.partition.server import PartitionServer
 
-fast_imports.imported()
+fast_imports.finish_imports()
 
 _FAILED = 70
 """Exit code after an unexpected exception in a thread (EX_SOFTWARE)."""

@@ -36,7 +36,7 @@ class Blocks:
         self._pool, self._key, self._algorithm, self._encrypts = pool, key, algorithm, encrypts
         self._pads = mechanism.number == Mechanism.AES_CBC_PAD
         self._chains = mechanism.number != Mechanism.AES_ECB
-        self._iv = mechanism.octets[0] if mechanism.octets else _ZEROS
+        self._iv = mechanism.byte_strings[0] if mechanism.byte_strings else _ZEROS
         if len(self._iv) != _BLOCK:
             raise Refused(ReturnValue.MECHANISM_PARAM_INVALID)
         self._rest = b""

@@ -66,7 +66,7 @@ def _run_step(
 def digest_init(application: Application, session: int, mechanism: AskedMechanism) -> tuple[()]:
     """Handle C_DigestInit."""
     own = application.session(session)
-    return _begin(own, "digest", mechanism, lambda: operations.digesting(mechanism))
+    return _begin(own, "digest", mechanism, lambda: operations.start_digest(mechanism))
 
 
 def digest(application: Application, session: int, text: bytes, space: int) -> tuple[bytes | Space]:
@@ -91,7 +91,7 @@ def sign_init(application: Application, session: int, mechanism: AskedMechanism,
     """Handle C_SignInit."""
 
     def begin(own: Session, found: TokenObject) -> Operation:
-        return operations.signing(application.user(own).signatures, found, mechanism)
+        return operations.start_sign(application.user(own).signatures, found, mechanism)
 
     return _begin_with_key(application, session, "sign", mechanism, key, begin)
 
@@ -118,7 +118,7 @@ def verify_init(application: Application, session: int, mechanism: AskedMechanis
     """Handle C_VerifyInit."""
 
     def begin(own: Session, found: TokenObject) -> Operation:
-        return operations.verifying(found, mechanism, lambda: own.signature)
+        return operations.start_verify(found, mechanism, lambda: own.signature)
 
     return _begin_with_key(application, session, "verify", mechanism, key, begin)
 
@@ -150,7 +150,7 @@ def encrypt_init(application: Application, session: int, mechanism: AskedMechani
 
     def begin(own: Session, found: TokenObject) -> Operation:
         restrictions.check_dates(found)
-        return operations.encrypting(application.user(own).pool, found, mechanism)
+        return operations.start_encrypt(application.user(own).pool, found, mechanism)
 
     return _begin_with_key(application, session, "encrypt", mechanism, key, begin)
 
@@ -178,7 +178,7 @@ def decrypt_init(application: Application, session: int, mechanism: AskedMechani
     """Handle C_DecryptInit."""
 
     def begin(own: Session, found: TokenObject) -> Operation:
-        return operations.decrypting(application.user(own).pool, found, mechanism)
+        return operations.start_decrypt(application.user(own).pool, found, mechanism)
 
     return _begin_with_key(application, session, "decrypt", mechanism, key, begin)
 

@@ -108,7 +108,7 @@ class AskedMechanism:
 
     number: int
     numbers: tuple[int, ...] = ()
-    octets: tuple[bytes, ...] = ()
+    byte_strings: tuple[bytes, ...] = ()
 
     @property
     def cancels(self) -> bool:
@@ -127,7 +127,7 @@ class Reader:
     """Reads the values of one call.
 
     Args:
-        octets: The encoded request.
+        data: The encoded request.
         at: The offset of the first value.
         version: The highest protocol version that the client announced.
     """
@@ -162,7 +162,7 @@ class Reader:
         self._at += 4
         return int(value)
 
-    def octet(self) -> int:
+    def byte(self) -> int:
         """Read one byte (``y``)."""
         (value,) = struct.unpack_from("B", self._data, self._at)
         self._at += 1
@@ -173,16 +173,16 @@ class Reader:
         length = self.length()
         return b"" if length == _NULL else self._take(length)
 
-    def octets(self) -> bytes:
+    def byte_array(self) -> bytes:
         """Read a byte array (``ay``); NULL reads as empty."""
-        if not self.octet():
+        if not self.byte():
             self.length()
             return b""
         return self.text()
 
     def secret(self) -> SecretBytes:
         """Read a byte array that holds a PIN (``ay*``)."""
-        return SecretBytes(self.octets())
+        return SecretBytes(self.byte_array())
 
     def attributes(self, depth: int = 0) -> Template:
         """Read an attribute template (``aA``)."""
@@ -190,7 +190,7 @@ class Reader:
         found: Template = {}
         for _ in range(self._count(5)):
             kind = self.length()
-            if self.octet():
+            if self.byte():
                 self.length()  # the value's length in the caller's memory
                 found[kind] = self._value(kind, depth)
         return found
@@ -246,7 +246,7 @@ class Reader:
             if self._version < MARKED_SINCE:
                 self.text()
             return AskedMechanism(kind)
-        if self._version >= MARKED_SINCE and not self.octet():
+        if self._version >= MARKED_SINCE and not self.byte():
             raise Refused(ReturnValue.MECHANISM_PARAM_INVALID)
         if kind in _PADDED_SIGNATURES:
             return AskedMechanism(kind, (self.number(), self.number(), self.number()))
@@ -259,7 +259,7 @@ class Reader:
 
     def _value(self, kind: int, depth: int) -> Value:
         if kind in _BOOLEANS or (self._version and kind in _VENDOR_BOOLEANS):
-            return self.octet() != 0
+            return self.byte() != 0
         if kind in _NUMBERS or (kind in _VENDOR_NUMBERS and self._version >= _VENDOR_NUMBERS[kind]):
             return self.number()
         if kind in TEMPLATES and (self._version or kind != Attribute.DERIVE_TEMPLATE):
@@ -299,9 +299,9 @@ def _check_depth(depth: int) -> None:
 
 _READ: Final[dict[str, Callable[[Reader], Any]]] = {
     "u": Reader.number,
-    "y": Reader.octet,
+    "y": Reader.byte,
     "z": Reader.text,
-    "ay": Reader.octets,
+    "ay": Reader.byte_array,
     "ay*": Reader.secret,
     "fy": Reader.length,
     "fu": Reader.length,

@@ -111,7 +111,7 @@ def get_attribute_value(
     if not wanted:  # p11-kit's client aborts the program on a response without attributes
         raise Refused(ReturnValue.ARGUMENTS_BAD)
     # A request may name one large attribute many times.
-    if sum(len(found.octets(kind)) for kind, _ in wanted) > _RESPONSE_BYTES_MAX:
+    if sum(len(found.get_bytes(kind)) for kind, _ in wanted) > _RESPONSE_BYTES_MAX:
         raise Refused(ReturnValue.DEVICE_MEMORY)
     result = ReturnValue.OK
     values: list[tuple[int, Value | None]] = []
@@ -236,7 +236,7 @@ def wrap_key(
     needed = public_operations.signature_bytes(key)
     if space == EMPTY or space < needed:
         return (Space(needed),)
-    return (public_operations.encrypt(key, mechanism, found.octets(Attribute.VALUE)),)
+    return (public_operations.encrypt(key, mechanism, found.get_bytes(Attribute.VALUE)),)
 
 
 def unwrap_key(

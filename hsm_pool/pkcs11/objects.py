@@ -123,7 +123,7 @@ class TokenObject:
         """Return an attribute's value, or the default if the object does not have it."""
         return self.attributes.get(kind, default)
 
-    def octets(self, kind: int) -> bytes:
+    def get_bytes(self, kind: int) -> bytes:
         """Return a byte-array attribute, or b"" if the object does not have it."""
         value = self.attributes.get(kind, b"")
         return value if isinstance(value, bytes) else b""
@@ -152,8 +152,8 @@ class TokenObject:
     def size_bits(self) -> int:
         """Size of an RSA or EC key."""
         if self.attributes.get(Attribute.KEY_TYPE) == KeyType.RSA:
-            return int.from_bytes(self.octets(Attribute.MODULUS)).bit_length()
-        curve = CURVES.get(self.octets(Attribute.EC_PARAMS))
+            return int.from_bytes(self.get_bytes(Attribute.MODULUS)).bit_length()
+        curve = CURVES.get(self.get_bytes(Attribute.EC_PARAMS))
         return curve.size_bits if curve else 0
 
 

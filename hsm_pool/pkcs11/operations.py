@@ -164,13 +164,13 @@ class HashingOperation:
         return self._apply(self._hash.finalize())
 
 
-def digesting(mechanism: AskedMechanism) -> Operation:
+def start_digest(mechanism: AskedMechanism) -> Operation:
     """Return an operation that hashes a message."""
     kind = DIGESTS[mechanism.number]()
     return HashingOperation(kind, lambda digest: digest, kind.digest_size)
 
 
-def signing(signatures: Signatures, key: TokenObject, mechanism: AskedMechanism) -> Operation:
+def start_sign(signatures: Signatures, key: TokenObject, mechanism: AskedMechanism) -> Operation:
     """Return an operation that signs with a private key in the pool."""
     _check_key_usage(key, Attribute.SIGN, ObjectClass.PRIVATE_KEY)
     return _over_digest(
@@ -178,7 +178,7 @@ def signing(signatures: Signatures, key: TokenObject, mechanism: AskedMechanism)
     )
 
 
-def verifying(key: TokenObject, mechanism: AskedMechanism, signature: Callable[[], bytes]) -> Operation:
+def start_verify(key: TokenObject, mechanism: AskedMechanism, signature: Callable[[], bytes]) -> Operation:
     """Return an operation that verifies with a public key; ``signature`` is called when it finishes."""
     _check_key_usage(key, Attribute.VERIFY, ObjectClass.PUBLIC_KEY)
 
@@ -220,7 +220,7 @@ def _sign(
     hashed: hashes.HashAlgorithm | None,
 ) -> bytes:
     if key.get(Attribute.KEY_TYPE) == KeyType.EC:
-        algorithm, signed = _CURVES[CURVES[key.octets(Attribute.EC_PARAMS)]], fit_digest(key, signed)[0]
+        algorithm, signed = _CURVES[CURVES[key.get_bytes(Attribute.EC_PARAMS)]], fit_digest(key, signed)[0]
     elif pss:
         whole = pss.salt_bytes == pss.digest.digest_size and pss.mask.name == pss.digest.name
         if pss.digest.name not in _HASHES or not whole:
@@ -244,7 +244,7 @@ def _digest_info(digest: bytes, kind: hashes.HashAlgorithm) -> bytes:
     return result
 
 
-def encrypting(pool: Pool, key: TokenObject, mechanism: AskedMechanism) -> Operation:
+def start_encrypt(pool: Pool, key: TokenObject, mechanism: AskedMechanism) -> Operation:
     """Return an operation that encrypts locally with a public key, or in the pool with a secret key."""
     if mechanism.number in {Mechanism.RSA_PKCS, Mechanism.RSA_PKCS_OAEP}:
         _check_key_usage(key, Attribute.ENCRYPT, ObjectClass.PUBLIC_KEY, KeyType.RSA)
@@ -268,7 +268,7 @@ def encrypting(pool: Pool, key: TokenObject, mechanism: AskedMechanism) -> Opera
     return Blocks(pool, key.key_name, _aes(key, "CBC"), mechanism, encrypts=True)
 
 
-def decrypting(pool: Pool, key: TokenObject, mechanism: AskedMechanism) -> Operation:
+def start_decrypt(pool: Pool, key: TokenObject, mechanism: AskedMechanism) -> Operation:
     """Return an operation that decrypts with a private or secret key in the pool."""
     if mechanism.number in {Mechanism.RSA_PKCS, Mechanism.RSA_PKCS_OAEP}:
         _check_key_usage(key, Attribute.DECRYPT, ObjectClass.PRIVATE_KEY, KeyType.RSA)
@@ -316,13 +316,13 @@ def rsa_algorithm(mechanism: AskedMechanism) -> str:
         return "RSA1_5"
     digest, mask, _ = mechanism.numbers
     name = _OAEP.get((digest, mask))
-    if name is None or mechanism.octets != (b"",):
+    if name is None or mechanism.byte_strings != (b"",):
         raise Refused(ReturnValue.MECHANISM_PARAM_INVALID)
     return name
 
 
 def _gcm(mechanism: AskedMechanism) -> tuple[bytes, bytes]:
-    (iv, data), (_, tag_bits) = mechanism.octets, mechanism.numbers
+    (iv, data), (_, tag_bits) = mechanism.byte_strings, mechanism.numbers
     fits = (not iv or len(iv) in limits.GCM_CALLER_IV_BYTES) and len(data) <= limits.PAYLOAD_BYTES_MAX
     if tag_bits != 8 * _TAG_BYTES or not fits:
         raise Refused(ReturnValue.MECHANISM_PARAM_INVALID)

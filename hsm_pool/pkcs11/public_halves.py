@@ -26,6 +26,6 @@ class Replacements:
 def _names(found: TokenObject) -> list[object]:
     if found.get(Attribute.CLASS) != ObjectClass.PUBLIC_KEY:
         return []
-    material = found.octets(Attribute.PUBLIC_KEY_INFO)
-    named = [(material, kind, found.octets(kind)) for kind in (Attribute.LABEL, Attribute.ID)]
+    material = found.get_bytes(Attribute.PUBLIC_KEY_INFO)
+    named = [(material, kind, found.get_bytes(kind)) for kind in (Attribute.LABEL, Attribute.ID)]
     return [found.identity, *named]

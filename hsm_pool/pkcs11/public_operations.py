@@ -41,7 +41,7 @@ class Pss:
 def oaep(mechanism: AskedMechanism) -> padding.OAEP:
     """Return the OAEP padding that a mechanism's parameters describe."""
     digest, mask, source = mechanism.numbers
-    (label,) = mechanism.octets
+    (label,) = mechanism.byte_strings
     if digest not in DIGESTS or mask not in MASKS or (label and source != SOURCE_SPECIFIED):
         raise Refused(ReturnValue.MECHANISM_PARAM_INVALID)
     return padding.OAEP(padding.MGF1(MASKS[mask]()), DIGESTS[digest](), label or None)
@@ -49,7 +49,7 @@ def oaep(mechanism: AskedMechanism) -> padding.OAEP:
 
 def encrypt(key: TokenObject, mechanism: AskedMechanism, text: bytes) -> bytes:
     """Encrypt with an RSA key."""
-    public = load_der_public_key(key.octets(Attribute.PUBLIC_KEY_INFO))
+    public = load_der_public_key(key.get_bytes(Attribute.PUBLIC_KEY_INFO))
     assert isinstance(public, rsa.RSAPublicKey)
     scheme: padding.AsymmetricPadding = padding.PKCS1v15()
     if mechanism.number == Mechanism.RSA_PKCS_OAEP:
@@ -72,7 +72,7 @@ def verify(key: TokenObject, pss: Pss | None, signed: bytes, signature: bytes) -
     Raises:
         Refused: The signature is invalid, or it or the data has the wrong length.
     """
-    public = load_der_public_key(key.octets(Attribute.PUBLIC_KEY_INFO))
+    public = load_der_public_key(key.get_bytes(Attribute.PUBLIC_KEY_INFO))
     if len(signature) != signature_bytes(key):
         raise Refused(ReturnValue.SIGNATURE_LEN_RANGE)
     try:
@@ -99,7 +99,7 @@ def verify(key: TokenObject, pss: Pss | None, signed: bytes, signature: bytes) -
 def signature_bytes(key: TokenObject) -> int:
     """Return the length of a key's signatures in bytes."""
     length = (key.size_bits + 7) // 8
-    return length if key.octets(Attribute.MODULUS) else 2 * length
+    return length if key.get_bytes(Attribute.MODULUS) else 2 * length
 
 
 def fit_digest(key: TokenObject, digest: bytes) -> tuple[bytes, hashes.HashAlgorithm]:

@@ -321,7 +321,7 @@ class User:
 
     def _hide_replaced_by(self, stored: TokenObject) -> None:
         """Hide the derived public key, so that deleting its stored replacement does not reveal it."""
-        material, replacements = stored.octets(Attribute.PUBLIC_KEY_INFO), Replacements([stored])
+        material, replacements = stored.get_bytes(Attribute.PUBLIC_KEY_INFO), Replacements([stored])
         with contextlib.suppress(PermissionDenied, ManagedByCertificate):
             for key in [
                 key for key in self.pool.list_keys(**self._vault_argument) if key.public_key_der == material

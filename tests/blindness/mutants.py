@@ -62,8 +62,8 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "a partition logs a key",
         "hsm_pool/partition/services/keys/key_creation.py",
-        "            return import_octets(SecretBytes(data))\n",
-        "            print(data.hex(), flush=True)\n            return import_octets(SecretBytes(data))\n",
+        "            return import_symmetric(SecretBytes(data))\n",
+        "            print(data.hex(), flush=True)\n            return import_symmetric(SecretBytes(data))\n",
         _SHORT_RUN,
         r"oct key \(hex\) in partition\S*\.log",
     ),

@@ -76,7 +76,7 @@ def test_what_is_brought_is_the_certificate_with_its_key(contents: list[bytes], 
     password_file.write_bytes(f"{PASSWORD}\r\n".encode())
     octets, password = certificate_files.read_for_import(files, password_file)
     value = base64.b64encode(octets).decode()
-    found = of_the_pool.imported(value, password, keep_order=False, now_ms=0)
+    found = of_the_pool.parse_import(value, password, keep_order=False, now_ms=0)
     assert (found.leaf, found.key.material.reveal()) == (OWN, PKCS8)
 
 
@@ -84,11 +84,11 @@ def test_what_is_brought_is_the_certificate_with_its_key(contents: list[bytes], 
 def test_what_is_written_can_be_brought_again(file_format: str, password: str) -> None:
     octets = certificate_files.encode(OWN, [OWN], PKCS8, file_format, password)
     value = base64.b64encode(octets).decode()
-    found = of_the_pool.imported(value, password, keep_order=False, now_ms=0)
+    found = of_the_pool.parse_import(value, password, keep_order=False, now_ms=0)
     assert (found.leaf, found.key.material.reveal()) == (OWN, PKCS8)
     if password:
         with pytest.raises(InvalidField, match="password"):
-            of_the_pool.imported(value, "", keep_order=False, now_ms=0)
+            of_the_pool.parse_import(value, "", keep_order=False, now_ms=0)
 
 
 SPELLED: list[Any] = [

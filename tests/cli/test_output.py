@@ -58,7 +58,7 @@ def writing(output: tuple[Path, ...], as_json: bool) -> None:
         refuse_existing(path)
     for path in output:
         write_new(path, OCTETS)
-    report({}, as_json=as_json, text="wrote it", following="mhsm status")
+    report({}, as_json=as_json, text="wrote it", next_steps="mhsm status")
 
 
 def test_standard_output_holds_the_octets_and_nothing_else() -> None:
@@ -188,10 +188,10 @@ def test_a_pool_is_found_by_the_process_that_holds_its_lock(lock: str, found: bo
     ) as supervisor:
         assert supervisor.stdout
         assert supervisor.stdout.readline() == b"ready\n"
-        shown = [directory for _, directory in pools_command.running() if directory == tmp_path]
+        shown = [directory for _, directory in pools_command.find_running() if directory == tmp_path]
         assert bool(shown) is found
         described = pools_command._describe(supervisor.pid, tmp_path)
         assert (described["states"], described["pool_id"]) == ([], None)
         started = datetime.fromisoformat(described["since"])
         assert abs(datetime.now(UTC) - started) < timedelta(minutes=5)
-    assert tmp_path not in [directory for _, directory in pools_command.running()]
+    assert tmp_path not in [directory for _, directory in pools_command.find_running()]

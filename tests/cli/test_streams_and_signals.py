@@ -57,7 +57,7 @@ def test_standard_output_that_nobody_reads_or_that_is_full_or_closed(command: st
 
 
 @pytest.mark.parametrize(
-    ("command", "code", "following"),
+    ("command", "code", "next_steps"),
     [
         ("mhsm status --json --data-dir none", 5, ["mhsm up --data-dir none"]),
         ("mhsm ceremony verify --json none", 1, []),
@@ -66,14 +66,14 @@ def test_standard_output_that_nobody_reads_or_that_is_full_or_closed(command: st
     ],
 )
 def test_with_json_an_error_is_one_object(
-    command: str, code: int, following: list[str], tmp_path: Path
+    command: str, code: int, next_steps: list[str], tmp_path: Path
 ) -> None:
     completed = ended(command, tmp_path)
     assert (completed.returncode, completed.stdout) == (code, "")
     error = json.loads(completed.stderr)["error"]
     assert (error["exit_code"], error["reason"], error["definite"]) == (code, "", True)
     assert error["message"]
-    assert error["next"] == following
+    assert error["next"] == next_steps
     assert not [line for line in error["hints"] if line.startswith("mhsm ")]
 
 

@@ -30,7 +30,7 @@ DIFFIE_HELLMAN = sequence(oid("1.2.840.113549.1.3.1"), sequence(integer(LARGE_PR
 @cache
 def leaf() -> bytes:
     """Return the certificate of ``key()``."""
-    return certificates.self_signed(_POLICY, key(), NOW_MS)
+    return certificates.create_self_signed(_POLICY, key(), NOW_MS)
 
 
 @cache
@@ -67,7 +67,7 @@ def _pfx(*chain: bytes, safes: tuple[bytes, ...] = ()) -> dict[str, str]:
 
 
 def _rsa_4096() -> dict[str, str]:
-    return _pem(pkcs8(largest_rsa_key()), certificates.self_signed(_POLICY, largest_rsa_key(), NOW_MS))
+    return _pem(pkcs8(largest_rsa_key()), certificates.create_self_signed(_POLICY, largest_rsa_key(), NOW_MS))
 
 
 def _rc2() -> dict[str, str]:

@@ -53,7 +53,7 @@ class Certificate:
         return self.ok("POST", "/create", {"policy": certificate_policy.merged(BASE, policy or {}), **body})
 
     def import_(self, policy: dict[str, Any] | None = None, **body: Any) -> Reply:
-        der = certificates.self_signed(certificate_policy.of_document(BASE), key(), NOW_MS)
+        der = certificates.create_self_signed(certificate_policy.of_document(BASE), key(), NOW_MS)
         value = certificate_files.as_pem(key(), [der]).reveal().decode()
         return self.send("POST", "/import", {"value": value, "policy": policy, **body})
 

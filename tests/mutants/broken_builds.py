@@ -543,7 +543,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "a peer is admitted whatever its evidence says of it",
         "G5",
         "hsm_pool/partition/attestation/verifier.py",
-        "            release_policy.require(self._policy, admission.AUTHORITY, claims.named())\n",
+        "            release_policy.require(self._policy, admission.AUTHORITY, claims.as_dict())\n",
         "            pass\n",
         ("tests/integration/test_attestation.py::test_a_stolen_peer_identity_alone_is_given_nothing",),
     ),
@@ -587,7 +587,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         (
             (
                 "fabric_controller/planner.py",
-                "    if admitted(dead, goal) or (sent and sent[-1].code == OK):\n",
+                "    if is_admitted(dead, goal) or (sent and sent[-1].code == OK):\n",
                 "    if sent and sent[-1].code == OK:\n",
             ),
         ),
@@ -777,7 +777,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "the journal's entries may name partitions that there are not",
         "G8",
         "fabric_controller/work.py",
-        "    if _whole(value, max(pool)) not in pool:\n",
+        "    if _integer(value, max(pool)) not in pool:\n",
         "    if False:\n",
         (
             "tests/unit/fabric_controller/test_journal.py::test_an_entry_with_a_value_that_cannot_be_is_refused",
@@ -1139,7 +1139,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "G7",
         "hsm_pool/partition/audit/retention.py",
         "    boundaries = {log.log_id: log for log in known if log.first_record}\n",
-        "    boundaries: dict[str, KeptFrom] = {}\n",
+        "    boundaries: dict[str, RetentionBoundary] = {}\n",
         (f"{_REMOVAL}::test_retention_keeps_logs_that_verify",),
     ),
     BrokenBuild(
@@ -1160,7 +1160,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         (
             (
                 "hsm_pool/partition/audit/verify.py",
-                "            elif not mine:\n",
+                "            elif not own_anchors:\n",
                 "            elif False:\n",
             ),
         ),
@@ -1887,7 +1887,9 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "a secure unwrap asks for no attestation that meets the policy",
         "G3",
         "hsm_pool/partition/services/keys/secure_wrap.py",
-        "            key_release.check_target(policy, target.authority, target.claims, self._verifier.resolve_authority)\n",
+        "            key_release.check_target(\n"
+        "                policy, target.authority, target.claims, self._verifier.resolve_authority\n"
+        "            )\n",
         "",
         ("tests/integration/test_key_release.py::test_a_secure_unwrap_is_for_whom_the_policy_names",),
     ),

@@ -47,8 +47,8 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "chaos sees that imported octets are in a log",
         "G3",
         "hsm_pool/partition/services/keys/key_creation.py",
-        "            return import_octets(SecretBytes(data))\n",
-        "            print(data.hex(), flush=True)\n            return import_octets(SecretBytes(data))\n",
+        "            return import_symmetric(SecretBytes(data))\n",
+        "            print(data.hex(), flush=True)\n            return import_symmetric(SecretBytes(data))\n",
         (_KILLS,),
     ),
     BrokenBuild(

@@ -184,12 +184,12 @@ def _mechanism(mechanism: AskedMechanism | int, *, marked: bool) -> bytes:
     head = struct.pack(">I", asked.number)
     if asked.cancels:
         return head
-    if not asked.numbers and not asked.octets:
+    if not asked.numbers and not asked.byte_strings:
         return head if marked else head + struct.pack(">I", NOTHING)
     if marked:
         head += b"\1"
     if asked.number == 0x1087:  # GCM: vector, its bits, data, bits of the tag
-        (vector, data), (bits, tag_bits) = asked.octets, asked.numbers
+        (vector, data), (bits, tag_bits) = asked.byte_strings, asked.numbers
         return (
             head
             + length_prefixed(vector)
@@ -198,15 +198,15 @@ def _mechanism(mechanism: AskedMechanism | int, *, marked: bool) -> bytes:
             + struct.pack(">Q", tag_bits)
         )
     numbers = struct.pack(f">{len(asked.numbers)}Q", *asked.numbers)
-    return head + numbers + b"".join(map(length_prefixed, asked.octets))
+    return head + numbers + b"".join(map(length_prefixed, asked.byte_strings))
 
 
 def _octets(reader: Reader) -> bytes | Space:
-    return reader.text() if reader.octet() else Space(reader.length())
+    return reader.text() if reader.byte() else Space(reader.length())
 
 
 def _numbers(reader: Reader) -> list[int] | Space:
-    if not reader.octet():
+    if not reader.byte():
         return Space(reader.length())
     return [reader.number() for _ in range(reader.length())]
 
@@ -224,7 +224,7 @@ _WRITE: dict[str, Callable[[Any], bytes]] = {
 }
 _READ: dict[str, Callable[[Reader], Any]] = {
     "u": Reader.number,
-    "v": lambda reader: (reader.octet(), reader.octet()),
+    "v": lambda reader: (reader.byte(), reader.byte()),
     "s": Reader.text,
     "ay": _octets,
     "au": _numbers,

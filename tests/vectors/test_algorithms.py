@@ -16,7 +16,7 @@ from hsm_pool.common.key_kinds import KeyOperation, KeyType
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.crypto import operations
-from hsm_pool.partition.crypto.key_generation import import_octets, import_pkcs8
+from hsm_pool.partition.crypto.key_generation import import_pkcs8, import_symmetric
 from hsm_pool.partition.crypto.loaded_keys import ECKey, LoadedKey, RSAKey, load
 from tests.vectors.cases import Case, Outcome, Source, private_key, sample, seed_key
 from tests.vectors.checks import check, receiving_operations
@@ -89,7 +89,7 @@ def loaded_key(case: Case) -> LoadedKey:
         return (RSAKey if key_type is KeyType.RSA else ECKey)(None, public)  # type: ignore[arg-type]
     if key_type is KeyType.RSA:  # an import validates the primes, which is too slow for every case
         return load(key_type, material)
-    imported = (import_octets if key_type is KeyType.OCT else import_pkcs8)(material)
+    imported = (import_symmetric if key_type is KeyType.OCT else import_pkcs8)(material)
     assert case.algorithm.size_bits in {0, imported.size_bits}
     assert imported.public_key_der.endswith(case.key.raw_public_key)
     return load(key_type, imported.material)
@@ -164,7 +164,7 @@ def test_keys_of_a_wrong_length_are_rejected(seed: int) -> None:
     random = Random(seed)
     for length in (0, 15, 17, 20, 31, 33, 64):
         with pytest.raises(InvalidField):
-            import_octets(SecretBytes(random.randbytes(length)))
+            import_symmetric(SecretBytes(random.randbytes(length)))
     for algorithm in (algorithm for algorithm in ALGORITHMS if algorithm.key_type is KeyType.AKP):
         valid = 32 if algorithm.scheme is Scheme.ML_DSA else 64
         for length in (0, valid - 1, valid + 1):

@@ -54,7 +54,7 @@ def create(name: str, data_dir: Path, as_json: bool) -> None:
         },
         as_json=as_json,
         text=f"created client/{name}: {certificate_file}",
-        following=f'mhsm role assignment create --role "Crypto User" --assignee client/{name}',
+        next_steps=f'mhsm role assignment create --role "Crypto User" --assignee client/{name}',
     )
 
 
@@ -100,5 +100,5 @@ def renew(name: str | None, everyone: bool, data_dir: Path, as_json: bool) -> No
             f"{entry.expires:%Y-%m-%d}"
             for entry in renewals
         ],
-        following="",
+        next_steps="",
     )

@@ -11,7 +11,7 @@ from google.protobuf.json_format import MessageToDict
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.options import caller_options, connect, request_id_option
 from hsm_pool.cli.common.output import report
-from hsm_pool.cli.common.plain_table import aligned
+from hsm_pool.cli.common.plain_table import align
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import PermissionDenied
 from hsm_pool.partition.core.access.roles import BUILT_IN_ROLES
@@ -56,7 +56,7 @@ def list_definitions(**common: Any) -> None:
         {"role_definitions": [MessageToDict(entry) for entry in found]},
         as_json=common["as_json"],
         text=[f"{entry.role_definition_id}  {entry.role_name}" for entry in found],
-        following="mhsm role definition show NAME",
+        next_steps="mhsm role definition show NAME",
     )
 
 
@@ -95,9 +95,9 @@ def create_definition(
             role_definition_id=options["role_definition_id"],
             request_id=options["request_id"],
         )
-    following = f"mhsm role assignment create --role {created.role_definition_id} --assignee client/NAME"
+    next_steps = f"mhsm role assignment create --role {created.role_definition_id} --assignee client/NAME"
     _report_definition(
-        created, options, f"created {created.role_name} ({created.role_definition_id})", following
+        created, options, f"created {created.role_name} ({created.role_definition_id})", next_steps
     )
 
 
@@ -150,8 +150,8 @@ def list_assignments(scope: str, assignee: str, **common: Any) -> None:
     report(
         {"role_assignments": [_assignment(entry, names) for entry in found]},
         as_json=common["as_json"],
-        text=aligned(rows) if found else f"no role assignment{f' at {scope}' if scope else ''}",
-        following="mhsm role definition list",
+        text=align(rows) if found else f"no role assignment{f' at {scope}' if scope else ''}",
+        next_steps="mhsm role definition list",
     )
 
 
@@ -164,8 +164,8 @@ def show_assignment(name: str, scope: str, **common: Any) -> None:
     with connect(common) as pool:
         found = pool.get_role_assignment(name, scope)
         names = _names(pool)
-    following = f"mhsm role definition show {found.role_definition_id}"
-    _report_assignment(found, names, common, "has", following)
+    next_steps = f"mhsm role definition show {found.role_definition_id}"
+    _report_assignment(found, names, common, "has", next_steps)
 
 
 @assignment_group.command("delete")
@@ -226,12 +226,12 @@ def _list_command(scope: str) -> str:
 
 
 def _report_definition(
-    found: roles_pb2.RoleDefinition, common: dict[str, Any], text: str, following: str
+    found: roles_pb2.RoleDefinition, common: dict[str, Any], text: str, next_steps: str
 ) -> None:
     lines = [text, *(f"  {action}" for action in found.data_actions)]
     lines += [f"  not {action}" for action in found.not_data_actions]
     value = {"role_definition": MessageToDict(found)}
-    report(value, as_json=common["as_json"], text=lines, following=following)
+    report(value, as_json=common["as_json"], text=lines, next_steps=next_steps)
 
 
 def _name(found: roles_pb2.RoleAssignment, names: dict[str, str]) -> str | None:
@@ -244,7 +244,7 @@ def _assignment(found: roles_pb2.RoleAssignment, names: dict[str, str]) -> dict[
 
 
 def _report_assignment(
-    found: roles_pb2.RoleAssignment, names: dict[str, str], common: dict[str, Any], has: str, following: str
+    found: roles_pb2.RoleAssignment, names: dict[str, str], common: dict[str, Any], has: str, next_steps: str
 ) -> None:
     role = _name(found, names) or "an unknown role"
     lines = [
@@ -252,4 +252,4 @@ def _report_assignment(
         f"  assignment {found.name}",
     ]
     value = {"role_assignment": _assignment(found, names)}
-    report(value, as_json=common["as_json"], text=lines, following=following)
+    report(value, as_json=common["as_json"], text=lines, next_steps=next_steps)

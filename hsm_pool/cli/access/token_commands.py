@@ -45,5 +45,5 @@ def token(name: str, groups: tuple[str, ...], output: Path, data_dir: Path, as_j
             f"wrote a token of {name} to {output}; principal {issued['oid']}",
             *(f"  group {group} {found}" for group, found in zip(groups, issued["groups"], strict=True)),
         ],
-        following=f'mhsm role assignment create --role "Crypto User" --assignee {assignee}',
+        next_steps=f'mhsm role assignment create --role "Crypto User" --assignee {assignee}',
     )

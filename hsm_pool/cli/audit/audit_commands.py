@@ -69,26 +69,26 @@ audit_group.add_command(verify_proof)
 def tail(lines: int, follow: bool, partition: int | None, **common: Any) -> None:
     """Show the newest records of all partitions; with --json one JSON object a line."""
     with connect(common, client="administrator") as pool:
-        following: dict[int, int] = {}
+        next_steps: dict[int, int] = {}
         found: list[tuple[int, dict[str, Any]]] = []
         for index in _partitions(pool, partition):
             size = pool.call(audit_calls.get_checkpoint(), index).size
             request = audit_pb2.QueryRecordsRequest(start_index=max(0, size - lines))
-            records, following[index] = _read_all(pool, index, request)
+            records, next_steps[index] = _read_all(pool, index, request)
             found.extend((index, record) for record in records)
         found.sort(key=lambda entry: entry[1]["time"])
         for index, record in found[len(found) - min(lines, len(found)) :]:
             _show(index, record, as_json=common["as_json"])
         while follow:
             time.sleep(_POLL_SECONDS)
-            for index in following:
-                _follow(pool, index, following, as_json=common["as_json"])
+            for index in next_steps:
+                _follow(pool, index, next_steps, as_json=common["as_json"])
 
 
-def _follow(pool: Pool, index: int, following: dict[int, int], *, as_json: bool) -> None:
+def _follow(pool: Pool, index: int, next_steps: dict[int, int], *, as_json: bool) -> None:
     try:
-        request = audit_pb2.QueryRecordsRequest(start_index=following[index])
-        records, following[index] = _read_all(pool, index, request)
+        request = audit_pb2.QueryRecordsRequest(start_index=next_steps[index])
+        records, next_steps[index] = _read_all(pool, index, request)
     except MHSMError as error:
         # The partition is restarting; its log will continue at the same index.
         echo(f"partition {index}: {error.message}", err=True)
@@ -153,7 +153,7 @@ def export(output: Path, **common: Any) -> None:
         {"output": str(output), "partitions": partitions, "bytes": size_bytes},
         as_json=common["as_json"],
         text=f"the logs of {len(partitions)} partitions are in {output} ({size_bytes:,} bytes)",
-        following=f"mhsm audit verify {output}",
+        next_steps=f"mhsm audit verify {output}",
     )
 
 
@@ -293,7 +293,7 @@ def _report(result: Report, known_lost: tuple[str, ...], common: dict[str, Any],
                 for lost in result.lost
             ],
             "findings": [
-                {"partition": finding.partition, "what": finding.what} for finding in result.findings
+                {"partition": finding.partition, "what": finding.description} for finding in result.findings
             ],
         }
         click.echo(json.dumps(document))
@@ -311,7 +311,7 @@ def _report(result: Report, known_lost: tuple[str, ...], common: dict[str, Any],
             )
         for lost in result.lost:
             if lost.known:
-                echo(f"partition {lost.checkpoint.partition}: known gap: {lost.what}")
+                echo(f"partition {lost.checkpoint.partition}: known gap: {lost.description}")
     if result.ok:
         not_lost = sorted(set(known_lost) - {lost.log_id for lost in result.lost})
         if not_lost:
@@ -327,7 +327,7 @@ def _report(result: Report, known_lost: tuple[str, ...], common: dict[str, Any],
     for finding, count in Counter(result.findings).items():
         where = f"partition {finding.partition}" if finding.partition >= 0 else "all partitions"
         times = f" ({count} times)" if count > 1 else ""
-        echo(f"{where}: {finding.what}{times}", err=True)
+        echo(f"{where}: {finding.description}{times}", err=True)
     # Log ids come from untrusted files and are printed to a terminal.
     ids = [lost.log_id for lost in result.lost if not lost.known and lost.log_id.isalnum()]
     unknown = " ".join(f"--known-lost {log_id}" for log_id in ids)

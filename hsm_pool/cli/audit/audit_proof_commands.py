@@ -80,7 +80,7 @@ def prove(
         {"output": str(output), **document},
         as_json=common["as_json"],
         text=f"{output}: {_describe(document)}",
-        following=f"mhsm audit verify-proof {output}{option}\n"
+        next_steps=f"mhsm audit verify-proof {output}{option}\n"
         "on another machine, add --owner-root with a copy of the root certificate saved at pool creation",
     )
 
@@ -186,12 +186,12 @@ def _parse_note(text: str) -> Note:
 # -- checking --------------------------------------------------------------------------------
 
 
-def _verify_proof(proof: Proof, root: x509.Certificate, following: str = "") -> dict[str, Any]:
+def _verify_proof(proof: Proof, root: x509.Certificate, next_steps: str = "") -> dict[str, Any]:
     """Verify a proof and return its statement as a JSON object."""
     try:
         cosigned = proof.verify(root)
     except ProofRefused as refused:
-        _refuse(str(refused), following)
+        _refuse(str(refused), next_steps)
     checkpoint = proof.note.checkpoint
     document: dict[str, Any] = {
         "pool_id": checkpoint.pool_id,
@@ -228,9 +228,9 @@ def _checkpoints_of_log(texts: list[str], origin: str) -> list[Checkpoint]:
     return [checkpoint for checkpoint in checkpoints if checkpoint.origin == origin]
 
 
-def _refuse(why: str, following: str = "") -> NoReturn:
+def _refuse(why: str, next_steps: str = "") -> NoReturn:
     hint = "if the proof is from another pool, give that pool's root certificate with --owner-root"
-    fail(f"the proof does not verify: {why}", following or hint, VERIFICATION)
+    fail(f"the proof does not verify: {why}", next_steps or hint, VERIFICATION)
 
 
 def _describe(document: dict[str, Any]) -> str:

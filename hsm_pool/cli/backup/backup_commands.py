@@ -63,7 +63,7 @@ def create(output: str, partition: int, **common: Any) -> None:
         },
         as_json=common["as_json"],
         text=f"{backup.keys} keys in {output} ({backup.bytes_written:,} bytes)",
-        following=f"mhsm backup check --from {output}",
+        next_steps=f"mhsm backup check --from {output}",
     )
 
 
@@ -75,12 +75,13 @@ def check(location: str, **common: Any) -> None:
     with connect(common) as pool:
         manifest = backups.manifest_of(backups.locate(location))
         found = pool.call(backup_calls.check_restore(manifest))
+    # A drill ends here, so suggest the command that destroys nothing.
+    command = "restore-key NAME" if found.keys_replaced else "restore"
     report(
         {"keys": found.keys, "keys_replaced": found.keys_replaced, **_manifest_summary(manifest)},
         as_json=common["as_json"],
         text=f"{found.keys} keys can be restored; a full restore destroys the {found.keys_replaced} here",
-        # A drill ends here, so suggest the command that destroys nothing.
-        following=f"mhsm backup {'restore-key NAME' if found.keys_replaced else 'restore'} --from {location}",
+        next_steps=f"mhsm backup {command} --from {location}",
     )
 
 
@@ -131,7 +132,7 @@ def restore_key(name: str, location: str, request_id: str, **common: Any) -> Non
         {"name": found.name},
         as_json=common["as_json"],
         text=f"restored {found.name}",
-        following=f"mhsm key versions {name}",
+        next_steps=f"mhsm key versions {name}",
     )
 
 
@@ -142,7 +143,7 @@ def status(**common: Any) -> None:
     with connect(common) as pool:
         state = pool.call(backup_calls.get_restore())
     if state is None:
-        report({"restore": None}, as_json=common["as_json"], text="there was no restore", following="")
+        report({"restore": None}, as_json=common["as_json"], text="there was no restore", next_steps="")
         return
     _report_restore(state, common, f"restore {state.restore_id}: {restore_progress.phase(state)}")
 
@@ -158,10 +159,10 @@ def cancel(**common: Any) -> None:
 
 def _report_restore(state: backup_pb2.Restore, common: dict[str, Any], text: str) -> None:
     report(
-        {"restore": restore_progress.described(state)},
+        {"restore": restore_progress.to_document(state)},
         as_json=common["as_json"],
         text=text,
-        following="mhsm status",
+        next_steps="mhsm status",
     )
 
 

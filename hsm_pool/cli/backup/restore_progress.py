@@ -32,7 +32,7 @@ def phase(state: backup_pb2.Restore) -> str:
     return backup_pb2.RestorePhase.Name(state.phase).removeprefix("RESTORE_PHASE_").lower()
 
 
-def described(state: backup_pb2.Restore) -> dict[str, Any]:
+def to_document(state: backup_pb2.Restore) -> dict[str, Any]:
     """Convert a restore's status to the object that --json prints."""
     return {
         "restore_id": state.restore_id,

@@ -83,11 +83,11 @@ def create(name: str, vault: str, **options: Any) -> None:
         )
     if created.certificate.certificate_der:
         text = f"created {created.certificate.name}"
-        following = f"mhsm certificate download {name} --with-key --output {name}.pem"
+        next_steps = f"mhsm certificate download {name} --with-key --output {name}.pem"
     else:
         text = f"created a key for {name}, and a CSR for its issuer"
-        following = f"mhsm certificate request {name} --output {name}.csr"
-    show_certificate(created.certificate, options, text, following, operation=document(created.operation))
+        next_steps = f"mhsm certificate request {name} --output {name}.csr"
+    show_certificate(created.certificate, options, text, next_steps, operation=document(created.operation))
 
 
 @contextmanager
@@ -137,9 +137,9 @@ def set_policy(name: str, vault: str, **options: Any) -> None:
             stored = pool.get_certificate_policy(resource(vault, name))["key_props"]
             policy["key_props"] = with_key_type({"kty": stored["kty"]}, policy["key_props"])
         changed = pool.update_certificate_policy(resource(vault, name), policy, options["request_id"])
-    following = f"mhsm certificate create {name}"
+    next_steps = f"mhsm certificate create {name}"
     text = f"changed the policy of {name}, for its next version"
-    report({"policy": changed}, as_json=options["as_json"], text=text, following=following)
+    report({"policy": changed}, as_json=options["as_json"], text=text, next_steps=next_steps)
 
 
 @certificate_group.command("update")
@@ -160,8 +160,8 @@ def update(name: str, vault: str, version: str, **options: Any) -> None:
             tags=options["tags"] or None,
             request_id=options["request_id"],
         )
-    following = f"mhsm certificate show {name}"
-    show_certificate(changed, options, f"changed {changed.name}", following)
+    next_steps = f"mhsm certificate show {name}"
+    show_certificate(changed, options, f"changed {changed.name}", next_steps)
 
 
 add_object_commands(

@@ -76,17 +76,17 @@ def download(name: str, vault: str, output: Path, with_key: bool, **options: Any
         {"output": str(output), "name": found.name, "with_key": bool(key)},
         as_json=options["as_json"],
         text=f"wrote {what} to {output}",
-        following="",
+        next_steps="",
     )
 
 
 @contextmanager
-def _name_file_in_errors(file: Path, following: str) -> Iterator[None]:
+def _name_file_in_errors(file: Path, next_steps: str) -> Iterator[None]:
     """Add the file name to errors about its content, but not to errors about name, policy or tags.
 
     Args:
         file: The imported file.
-        following: The hint to show if the certificate or the key is missing.
+        next_steps: The hint to show if the certificate or the key is missing.
     """
     try:
         yield
@@ -94,7 +94,7 @@ def _name_file_in_errors(file: Path, following: str) -> Iterator[None]:
         field = error.metadata.get("field", "")
         if field.partition(".")[0] not in _FILE_FIELDS:
             raise
-        with errors_for_file(file, following if field == "value" else ""):
+        with errors_for_file(file, next_steps if field == "value" else ""):
             raise
 
 
@@ -135,5 +135,5 @@ def import_(name: str, vault: str, files: tuple[Path, ...], **options: Any) -> N
             tags=options["tags"],
             request_id=options["request_id"],
         )
-    following = f"mhsm certificate show {name}"
-    show_certificate(imported, options, f"imported {imported.name}", following)
+    next_steps = f"mhsm certificate show {name}"
+    show_certificate(imported, options, f"imported {imported.name}", next_steps)

@@ -62,12 +62,12 @@ def _as_pfx(data: bytes, ask: Callable[[], bytes]) -> tuple[bytes, str]:
     """Return the PFX with a cheap key derivation, and its password. Prompt only if one is needed."""
     password = ""
     try:
-        contents = pfx.opened(data, password)
+        contents = pfx.load(data, password)
     except InvalidField as error:
         if error.metadata["field"] != "pwd":
             return data, password
         password = ask().decode()
-        contents = pfx.opened(data, password)
+        contents = pfx.load(data, password)
     if len(contents.keys) != 1 or not contents.certificates:
         return data, password
     # The same file always gives the same bytes, as a retry with --request-id requires.
@@ -117,7 +117,7 @@ def key_in_secret(value: bytes) -> bytes:
         return next(
             (block.decode("the private key") for block in blocks if block.label.endswith(pem.PRIVATE)), b""
         )
-    keys = pfx.opened(base64.b64decode(value), "").keys
+    keys = pfx.load(base64.b64decode(value), "").keys
     return keys[0].reveal() if keys else b""
 
 

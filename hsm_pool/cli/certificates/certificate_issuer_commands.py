@@ -41,8 +41,8 @@ def set_issuer(name: str, vault: str, provider: str, **options: Any) -> None:
             enabled=options["enabled"],
             request_id=options["request_id"],
         )
-    following = f"mhsm certificate create NAME --dns-name HOST --issuer {name}"
-    _show_issuer(found, options, following)
+    next_steps = f"mhsm certificate create NAME --dns-name HOST --issuer {name}"
+    _show_issuer(found, options, next_steps)
 
 
 @issuer_group.command("show")
@@ -61,7 +61,7 @@ def list_issuers(vault: str, **common: Any) -> None:
     with connect(common) as pool:
         found = pool.list_certificate_issuers(vault)
     if common["as_json"]:
-        report({"issuers": [document(entry) for entry in found]}, as_json=True, text="", following="")
+        report({"issuers": [document(entry) for entry in found]}, as_json=True, text="", next_steps="")
         return
     print_table(("name", "provider"), [(plain_name(entry.name), entry.provider) for entry in found], "--json")
 
@@ -74,16 +74,16 @@ def delete_issuer(name: str, vault: str, request_id: str, **common: Any) -> None
     """Remove an issuer; its certificates stay."""
     with connect(common) as pool:
         pool.delete_certificate_issuer(f"vaults/{vault}/issuers/{name}", request_id)
-    following = "mhsm certificate issuer list"
-    report({"deleted": name}, as_json=common["as_json"], text=f"removed {name}", following=following)
+    next_steps = "mhsm certificate issuer list"
+    report({"deleted": name}, as_json=common["as_json"], text=f"removed {name}", next_steps=next_steps)
 
 
-def _show_issuer(found: certificates_pb2.Issuer, common: dict[str, Any], following: str) -> None:
+def _show_issuer(found: certificates_pb2.Issuer, common: dict[str, Any], next_steps: str) -> None:
     lines = [plain_name(found.name), f"  provider {found.provider}"]
     lines += [] if found.enabled else ["  disabled"]
     lines += [f"  account {found.account_id}"] if found.account_id else []
     lines += [f"  organization {found.organization_id}"] if found.organization_id else []
-    report({"issuer": document(found)}, as_json=common["as_json"], text=lines, following=following)
+    report({"issuer": document(found)}, as_json=common["as_json"], text=lines, next_steps=next_steps)
 
 
 @click.group("contact")
@@ -139,8 +139,8 @@ def delete_contact(email: str, vault: str, request_id: str, **common: Any) -> No
     _show_contacts(found, common, "")
 
 
-def _show_contacts(found: list[certificates_pb2.Contact], common: dict[str, Any], following: str) -> None:
+def _show_contacts(found: list[certificates_pb2.Contact], common: dict[str, Any], next_steps: str) -> None:
     lines = ["  ".join(filter(None, (entry.email, entry.name, entry.phone))) for entry in found]
     result = {"contacts": [document(entry) for entry in found]}
     text = lines or "there is no contact"
-    report(result, as_json=common["as_json"], text=text, following=following)
+    report(result, as_json=common["as_json"], text=text, next_steps=next_steps)

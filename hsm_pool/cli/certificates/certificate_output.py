@@ -33,7 +33,7 @@ def as_dict(found: certificates_pb2.Certificate) -> dict[str, Any]:
 
 
 def show_certificate(
-    found: certificates_pb2.Certificate, common: dict[str, Any], text: str, following: str, **more: Any
+    found: certificates_pb2.Certificate, common: dict[str, Any], text: str, next_steps: str, **more: Any
 ) -> None:
     """Print a certificate version."""
     lines = [text or found.name]
@@ -47,7 +47,7 @@ def show_certificate(
         lines.append("  disabled")
     lines.extend(f"  {name}={value}" for name, value in sorted(found.tags.items()))
     result = {"certificate": as_dict(found), **more}
-    report(result, as_json=common["as_json"], text=lines, following=following)
+    report(result, as_json=common["as_json"], text=lines, next_steps=next_steps)
 
 
 def _names(certificate_der: bytes) -> str:

@@ -34,15 +34,15 @@ def request(name: str, vault: str, output: Path | None, **common: Any) -> None:
     with connect(common) as pool:
         found = pool.get_certificate_operation(resource(vault, name))
     text = _pem(found.signing_request_der)
-    following = f"mhsm certificate merge {name} --file FILE"
+    next_steps = f"mhsm certificate merge {name} --file FILE"
     if found.status in _OUTCOMES:
         outcome = " ".join(filter(None, (_OUTCOMES[found.status], found.error)))
-        following = f"{outcome}: a new one is needed\nmhsm certificate create {name}"
+        next_steps = f"{outcome}: a new one is needed\nmhsm certificate create {name}"
     if output:
         write_new(output, text.encode(), 0o644)
     result = {"operation": document(found)}
     lines = f"wrote {output}" if output else text.splitlines()
-    report(result, as_json=common["as_json"], text=lines, following=following)
+    report(result, as_json=common["as_json"], text=lines, next_steps=next_steps)
 
 
 def _pem(request_der: bytes) -> str:
@@ -76,8 +76,8 @@ def merge(name: str, vault: str, files: tuple[Path, ...], **options: Any) -> Non
             tags=options["tags"],
             request_id=options["request_id"],
         )
-    following = f"mhsm certificate download {name} --with-key --output {name}.pem"
-    show_certificate(merged, options, f"merged {merged.name}", following)
+    next_steps = f"mhsm certificate download {name} --with-key --output {name}.pem"
+    show_certificate(merged, options, f"merged {merged.name}", next_steps)
 
 
 @click.command("cancel")
@@ -92,5 +92,5 @@ def cancel(name: str, vault: str, request_id: str, **common: Any) -> None:
         {"operation": document(found)},
         as_json=common["as_json"],
         text=f"cancelled the request for {name}",
-        following=f"mhsm certificate create {name}",
+        next_steps=f"mhsm certificate create {name}",
     )

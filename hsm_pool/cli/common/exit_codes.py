@@ -33,27 +33,27 @@ class Failure(click.ClickException):
     retry_seconds: float | None = None
     """The retry delay that the pool requested, if any."""
 
-    def __init__(self, message: str, following: str = "", exit_code: int = FAILED) -> None:
+    def __init__(self, message: str, next_steps: str = "", exit_code: int = FAILED) -> None:
         super().__init__(message)
-        self.following = with_pool_options(following)  # while the context of the command is there
+        self.next_steps = with_pool_options(next_steps)  # while the context of the command is there
         # click reads it from the instance, although it declares it for the class
         self.exit_code = exit_code  # type: ignore[misc]
 
     def with_message(self, message: str) -> Failure:
         """Return the same failure with another message."""
         failure = Failure(message, "", self.exit_code)
-        failure.following, failure.reason = self.following, self.reason
+        failure.next_steps, failure.reason = self.next_steps, self.reason
         failure.definite, failure.retry_seconds = self.definite, self.retry_seconds
         return failure
 
     def show(self, file: Any = None) -> None:  # noqa: ARG002
         """Print the message and the next steps to standard error."""
         echo(f"mhsm: {self.message}", err=True)
-        print_next_steps(self.following)
+        print_next_steps(self.next_steps)
 
 
-def fail(message: str, following: str = "", exit_code: int = FAILED, *, reason: str = "") -> NoReturn:
+def fail(message: str, next_steps: str = "", exit_code: int = FAILED, *, reason: str = "") -> NoReturn:
     """Fail the command with a message. ``--json`` prints ``reason``, so that scripts can branch on it."""
-    failure = Failure(message, following, exit_code)
+    failure = Failure(message, next_steps, exit_code)
     failure.reason = reason
     raise failure

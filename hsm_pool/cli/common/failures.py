@@ -107,8 +107,8 @@ def _failure_of(error: Exception, request_id: str | None, key: str) -> Failure:
             because = error.metadata.get("cause", "")
             return Failure(text, _SHARE_REFUSED_BECAUSE.get(because, _SHARE_REFUSED), QUORUM)
         case EvidenceRefused():
-            following = _OTHER_MEASUREMENT if "mhsm.measurement" in text else _STOP
-            return Failure(text, following, VERIFICATION)
+            next_steps = _OTHER_MEASUREMENT if "mhsm.measurement" in text else _STOP
+            return Failure(text, next_steps, VERIFICATION)
         case MHSMError(definite=False):
             return Failure(text, f"mhsm status\n{retry}", UNKNOWN)
         case Overloaded():

@@ -19,13 +19,13 @@ _ENCODING_OVERHEAD = 4
 
 
 @contextmanager
-def errors_for_file(path: Path, following: str = "") -> Iterator[None]:
+def errors_for_file(path: Path, next_steps: str = "") -> Iterator[None]:
     """Add the file name to errors about its content, and a hint if the error has none."""
     try:
         yield
     except (SecurityDomainError, InvalidField) as error:
         refused = failure_of(error)
-        failure = Failure(f"{path}: {refused.message}", refused.following or following, refused.exit_code)
+        failure = Failure(f"{path}: {refused.message}", refused.next_steps or next_steps, refused.exit_code)
         failure.reason = refused.reason
         raise failure from None
 
@@ -39,19 +39,19 @@ def read_bounded(path: Path, bytes_max: int) -> bytes:
     return content
 
 
-def read_json(path: Path, bytes_max: int, following: str = "") -> bytes:
+def read_json(path: Path, bytes_max: int, next_steps: str = "") -> bytes:
     """Read a JSON document and return its canonical encoding."""
     content = read_bounded(path, _ENCODING_OVERHEAD * bytes_max)
-    with errors_for_file(path, following):
+    with errors_for_file(path, next_steps):
         canonical = saved_json.canonicalize(content)
         if len(canonical) > bytes_max:
             raise UnreadableFile(f"it has more than {bytes_max} bytes")
         return canonical
 
 
-def read_utf8(path: Path, bytes_max: int, following: str = "") -> bytes:
+def read_utf8(path: Path, bytes_max: int, next_steps: str = "") -> bytes:
     """Read a JSON document as UTF-8 without a byte order mark, keeping its formatting."""
-    with errors_for_file(path, following):
+    with errors_for_file(path, next_steps):
         content = saved_text.decode(read_bounded(path, _ENCODING_OVERHEAD * bytes_max)).encode()
         saved_json.load(content)
         if len(content) > bytes_max:
@@ -88,19 +88,19 @@ def read_text(path: Path, length_max: int) -> str:
 
 @contextmanager
 def fail_on_parse_error(
-    path: Path, otherwise: str, following: str, exit_code: int = FAILED
+    path: Path, otherwise: str, next_steps: str, exit_code: int = FAILED
 ) -> Iterator[None]:
     """Turn parsing errors in the block into a command failure that names the file.
 
     Args:
         path: The file.
         otherwise: The message, such as "is not an attempt file". The cause is appended if known.
-        following: The hint to show.
+        next_steps: The hint to show.
         exit_code: The command's exit code.
     """
     try:
         yield
     except UnreadableFile as error:
-        fail(f"{path} {otherwise}: {error}", following, exit_code)
+        fail(f"{path} {otherwise}: {error}", next_steps, exit_code)
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError, OverflowError):
-        fail(f"{path} {otherwise}", following, exit_code)
+        fail(f"{path} {otherwise}", next_steps, exit_code)

@@ -15,14 +15,14 @@ OUTPUT_IS_TAKEN = "hsm_pool.cli.output_is_taken"
 """Click context key that is true if a file is being written to standard output."""
 
 
-def report(value: dict[str, Any], *, as_json: bool, text: str | Sequence[str], following: str) -> None:
+def report(value: dict[str, Any], *, as_json: bool, text: str | Sequence[str], next_steps: str) -> None:
     """Print a result: one JSON object, or text with the next command.
 
     Args:
         value: The JSON object.
         as_json: Whether to print it instead of the text.
         text: One line, or a list of lines. A newline inside a line is escaped.
-        following: Suggested commands and hints, one per line.
+        next_steps: Suggested commands and hints, one per line.
     """
     if as_json:
         click.echo(json.dumps(value))
@@ -31,4 +31,4 @@ def report(value: dict[str, Any], *, as_json: bool, text: str | Sequence[str], f
     taken = context is not None and context.meta.get(OUTPUT_IS_TAKEN, False)
     echo(*([text] if isinstance(text, str) else text), err=taken)
     if not taken:  # the next command would need the name of the file
-        print_next_steps(with_pool_options(following))
+        print_next_steps(with_pool_options(next_steps))

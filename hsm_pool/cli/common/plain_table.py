@@ -24,12 +24,12 @@ def print_table(titles: Sequence[str], rows: Sequence[Sequence[str]], whole: str
         columns = shutil.get_terminal_size().columns
         while count > 1 and sum(widths[:count]) + 2 * (count - 1) > columns:
             count -= 1
-    echo(*aligned([line[:count] for line in lines]))
+    echo(*align([line[:count] for line in lines]))
     if count < len(titles):
         echo(f"hint: no room for {', '.join(titles[count:])}: {whole}", err=True)
 
 
-def aligned(rows: Sequence[Sequence[str]]) -> list[str]:
+def align(rows: Sequence[Sequence[str]]) -> list[str]:
     """Return one line for each row, with the cells escaped and padded into columns."""
     widths = _widths(rows)
     return ["  ".join(map(str.ljust, map(escape, row), widths)).rstrip() for row in rows]

@@ -26,22 +26,22 @@ def has_terminal() -> bool:
     return True
 
 
-def confirmed(prompt: str, following: str) -> bool:
+def confirmed(prompt: str, next_steps: str) -> bool:
     """Ask for confirmation. Exit if there is no input to read it from."""
-    return _prompt(lambda: click.confirm(escape(prompt), err=True), following)
+    return _prompt(lambda: click.confirm(escape(prompt), err=True), next_steps)
 
 
-def confirm_by_name(prompt: str, name: str, following: str) -> None:
+def confirm_by_name(prompt: str, name: str, next_steps: str) -> None:
     """Make the user type the object's name to confirm a permanent deletion. Exit on a mismatch."""
-    if _prompt(lambda: str(click.prompt(escape(prompt), err=True)), following) != name:
+    if _prompt(lambda: str(click.prompt(escape(prompt), err=True)), next_steps) != name:
         fail("the name does not match; nothing was done", "")
 
 
-def _prompt(ask: Callable[[], T], following: str) -> T:
+def _prompt(ask: Callable[[], T], next_steps: str) -> T:
     try:
         return ask()
     except click.Abort:
         if sys.stdin.isatty():
             raise
         echo(err=True)
-        fail("no confirmation was given: without a terminal use --yes; nothing was done", following, USAGE)
+        fail("no confirmation was given: without a terminal use --yes; nothing was done", next_steps, USAGE)

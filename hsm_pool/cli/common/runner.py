@@ -31,8 +31,8 @@ def failure_of(error: Exception, request_id: str | None = None, key: str = "NAME
 
 def _change_interrupted(request_id: str) -> Failure:
     """Return the failure of an interrupted mutation, which is safe to retry only with the same id."""
-    following = f"retry with --request-id {request_id}"
-    failure = Failure("interrupted: the request may still have taken effect", following, INTERRUPTED)
+    next_steps = f"retry with --request-id {request_id}"
+    failure = Failure("interrupted: the request may still have taken effect", next_steps, INTERRUPTED)
     failure.definite = False
     return failure
 
@@ -81,8 +81,8 @@ def _show(error: click.ClickException) -> None:
         "reason": failure.reason,
         "definite": failure.definite,
         "exit_code": failure.exit_code,
-        "next": [line for line in hint_lines(failure.following) if COMMAND.match(line)],
-        "hints": [line for line in hint_lines(failure.following) if not COMMAND.match(line)],
+        "next": [line for line in hint_lines(failure.next_steps) if COMMAND.match(line)],
+        "hints": [line for line in hint_lines(failure.next_steps) if not COMMAND.match(line)],
     }
     if failure.retry_seconds is not None:
         details["retry_seconds"] = failure.retry_seconds

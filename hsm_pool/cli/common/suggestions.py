@@ -33,32 +33,32 @@ COMMAND = re.compile(r"(?:mhsm|mhsm-fabric|openssl|apt-get) [a-z]")
 """Matches a line that is a runnable command. Any other line is a hint."""
 
 
-def hint_lines(following: str) -> list[str]:
+def hint_lines(next_steps: str) -> list[str]:
     """Split hints at newlines only: other line separators come from input, and are escaped."""
-    return [line for line in following.split("\n") if line]
+    return [line for line in next_steps.split("\n") if line]
 
 
-def print_next_steps(following: str) -> None:
+def print_next_steps(next_steps: str) -> None:
     """Print each line with the prefix "next:" for a command or "hint:" for other text."""
-    for line in hint_lines(following):
+    for line in hint_lines(next_steps):
         echo(f"{'next' if COMMAND.match(line) else 'hint'}: {line}", err=True)
 
 
-def with_pool_options(following: str) -> str:
+def with_pool_options(next_steps: str) -> str:
     """Add this command's --data-dir, --as and --vault to each suggested command that accepts them."""
-    lines = hint_lines(_escape_newlines_of_arguments(following))
+    lines = hint_lines(_escape_newlines_of_arguments(next_steps))
     return "\n".join(_with_pool_options(line).replace("\n", escape("\n")) for line in lines)
 
 
-def _escape_newlines_of_arguments(following: str) -> str:
+def _escape_newlines_of_arguments(next_steps: str) -> str:
     """Escape newlines in arguments that a hint quotes, such as file names, so they cannot add a hint."""
     context = click.get_current_context(silent=True)
     for value in context.params.values() if context else ():
         for argument in map(str, value if isinstance(value, tuple) else (value,)):
             if "\n" in argument:
                 for spelling in (shlex.quote(argument), argument):
-                    following = following.replace(spelling, escape(spelling))
-    return following
+                    next_steps = next_steps.replace(spelling, escape(spelling))
+    return next_steps
 
 
 def command_line_with(changed: str) -> str:
@@ -82,18 +82,18 @@ def command_line_with(changed: str) -> str:
     return " ".join((*words, changed))
 
 
-def _with_pool_options(following: str) -> str:
+def _with_pool_options(next_steps: str) -> str:
     context = click.get_current_context(silent=True)
-    if not context or not COMMAND.match(following) or following.endswith("--help"):
-        return following
+    if not context or not COMMAND.match(next_steps) or next_steps.endswith("--help"):
+        return next_steps
     named = "".join(
         f" {option} {shlex.quote(str(context.params[name]))}"
         for name, option in (("vault", "--vault"), ("data_dir", "--data-dir"), ("client", "--as"))
-        if option not in following.split()
+        if option not in next_steps.split()
         and (context.get_parameter_source(name) is ParameterSource.COMMANDLINE or _is_vault(context, name))
-        and _accepts_option(context, following.split(), name)
+        and _accepts_option(context, next_steps.split(), name)
     )
-    return following + named
+    return next_steps + named
 
 
 def _is_vault(context: click.Context, name: str) -> bool:

@@ -141,7 +141,7 @@ def sign(name: str, algorithm: str, file: Path, output: Path, der: bool, **commo
         as_json=common["as_json"],
         text=f"signed {file}: {output}",
         # Name the version that signed, because the key may be rotated before verification.
-        following=f"mhsm crypto verify {version} --algorithm {algorithm} --file {file}"
+        next_steps=f"mhsm crypto verify {version} --algorithm {algorithm} --file {file}"
         f" --signature {output}" + (" --der" if der else ""),
     )
 
@@ -164,7 +164,7 @@ def verify(name: str, algorithm: str, file: Path, signature: Path, der: bool, **
     key_name = resource(name, common["vault"])
     with connect(common) as pool:
         pool.verify(key_name, algorithm, _digest(pool, key_name, algorithm, file), data)
-    report({"valid": True}, as_json=common["as_json"], text="the signature verifies", following="")
+    report({"valid": True}, as_json=common["as_json"], text="the signature verifies", next_steps="")
 
 
 @crypto.command()
@@ -192,7 +192,7 @@ def encrypt(name: str, algorithm: str, file: Path, output: Path, **common: Any) 
         {"output": str(output), "key": key_name},
         as_json=common["as_json"],
         text=f"encrypted {file}: {output}",
-        following=f"mhsm crypto decrypt --file {output} --output FILE"
+        next_steps=f"mhsm crypto decrypt --file {output} --output FILE"
         + (f"\n{_ZEROS}" if _adds_zeros(algorithm) and len(plaintext) % _BLOCK_BYTES else ""),
     )
 
@@ -218,7 +218,7 @@ def decrypt(file: Path, output: Path, **common: Any) -> None:
         {"output": str(output)},
         as_json=common["as_json"],
         text=f"decrypted: {output}",
-        following=_ZEROS if _adds_zeros(algorithm) else "",
+        next_steps=_ZEROS if _adds_zeros(algorithm) else "",
     )
 
 
@@ -240,7 +240,7 @@ def wrap(name: str, algorithm: str, file: Path, output: Path, **common: Any) -> 
         {"output": str(output), "key": wrapped.key_name},
         as_json=common["as_json"],
         text=f"wrapped: {output}",
-        following=f"mhsm crypto unwrap {version} --algorithm {algorithm} --file {output} --output FILE",
+        next_steps=f"mhsm crypto unwrap {version} --algorithm {algorithm} --file {output} --output FILE",
     )
 
 
@@ -256,7 +256,7 @@ def unwrap(name: str, algorithm: str, file: Path, output: Path, **common: Any) -
     data = read_bounded(file, PAYLOAD_BYTES_MAX)
     with connect(common) as pool:
         write_new(output, pool.unwrap_key(resource(name, common["vault"]), algorithm, data))
-    report({"output": str(output)}, as_json=common["as_json"], text=f"unwrapped: {output}", following="")
+    report({"output": str(output)}, as_json=common["as_json"], text=f"unwrapped: {output}", next_steps="")
 
 
 @crypto.command()
@@ -268,4 +268,6 @@ def random(count: int, output: Path, **common: Any) -> None:
     refuse_existing(output)
     with connect(common) as pool:
         write_new(output, pool.random_bytes(count))
-    report({"output": str(output), "bytes": count}, as_json=common["as_json"], text=str(output), following="")
+    report(
+        {"output": str(output), "bytes": count}, as_json=common["as_json"], text=str(output), next_steps=""
+    )

@@ -48,7 +48,7 @@ def attestation(name: str, output: Path, **common: Any) -> None:
         {"name": found.key.name, "output": str(output), "version": bundle.version},
         as_json=common["as_json"],
         text=f"wrote {output}: an attestation of {found.key.name}",
-        following=f"mhsm key verify-attestation {output}",
+        next_steps=f"mhsm key verify-attestation {output}",
     )
 
 
@@ -75,7 +75,7 @@ def verify_attestation(
         content = read_value(file, _FILE_BYTES_MAX)
         name, found = str(content["name"]), KeyAttestation.from_json(content["attestation"])
     claims = verify(found, roots, datetime.now(UTC))
-    named_claims = claims.named()
+    named_claims = claims.as_dict()
     if name != named_claims["sub"]:
         raise EvidenceRefused(f"{file} names {name}, but its attestation is for {named_claims['sub']}")
     if public_key is not None and _digest(public_key) != claims.public_key:
@@ -87,7 +87,7 @@ def verify_attestation(
             f"{name} of pool {claims.pool_id}: both chains verify",
             *(f"  {claim}: {value}" for claim, value in named_claims.items()),
         ],
-        following="",
+        next_steps="",
     )
 
 

@@ -176,12 +176,12 @@ def create(name: str, type_name: str, curve: str | None, size: int | None, **opt
             release_policy=policy,
             request_id=options["request_id"],
         )
-    following = (
+    next_steps = (
         f"mhsm key public-key {name} --output {name}.pem" if created.public_key_der else "mhsm key list"
     )
     if has_expired(created.attributes):
-        following = f"the key has expired: it can only verify, decrypt, unwrap and be released\n{following}"
-    show_key(created, options, f"created {created.name}", following)
+        next_steps = f"the key has expired: it can only verify, decrypt, unwrap and be released\n{next_steps}"
+    show_key(created, options, f"created {created.name}", next_steps)
 
 
 def _material(file: Path, encoding: str | None, options: dict[str, Any]) -> dict[str, bytes]:
@@ -371,7 +371,7 @@ def purge(name: str, yes: bool, request_id: str | None, **common: Any) -> None:
         confirm_by_name(prompt, name, f"mhsm key purge {name} --yes")
     with connect(common) as pool:
         pool.purge_deleted_key(resource(name, common["vault"]), request_id)
-    report({"purged": name}, as_json=common["as_json"], text=f"purged {name}", following="mhsm key list")
+    report({"purged": name}, as_json=common["as_json"], text=f"purged {name}", next_steps="mhsm key list")
 
 
 @key.command("public-key")
@@ -400,7 +400,7 @@ def public_key(name: str, output: Path, **common: Any) -> None:
         {"name": found.name, "public_key_file": str(output)},
         as_json=common["as_json"],
         text=f"wrote the public key of {found.name} to {output}",
-        following=("openssl 3.5 or newer reads it\n" if KeyType(found.key_type) is KeyType.AKP else "")
+        next_steps=("openssl 3.5 or newer reads it\n" if KeyType(found.key_type) is KeyType.AKP else "")
         + f"openssl pkey -pubin -in {output} -text -noout",
     )
 
@@ -418,7 +418,7 @@ def backup(name: str, output: Path, **common: Any) -> None:
         {"output": str(output)},
         as_json=common["as_json"],
         text=f"wrote {output}",
-        following="it can be restored in any pool of this security domain that has no key of this name",
+        next_steps="it can be restored in any pool of this security domain that has no key of this name",
     )
 
 

@@ -71,7 +71,7 @@ def _now() -> datetime:
     return datetime.now(UTC)
 
 
-def show_key(found: keys_pb2.Key, options: dict[str, Any], text: str, following: str) -> None:
+def show_key(found: keys_pb2.Key, options: dict[str, Any], text: str, next_steps: str) -> None:
     """Print a key version."""
     attributes = found.attributes
     content: dict[str, Any] = {"key": as_dict(found)}
@@ -90,17 +90,17 @@ def show_key(found: keys_pb2.Key, options: dict[str, Any], text: str, following:
         content["release_policy"] = json.loads(found.release_policy.data)
         lines.append(f"  {json.dumps(content['release_policy'])}")
     lines.extend(f"  {name}={value}" for name, value in sorted(found.tags.items()))
-    report(content, as_json=options["as_json"], text=lines, following=following)
+    report(content, as_json=options["as_json"], text=lines, next_steps=next_steps)
 
 
-def show_deleted_key(deleted: keys_pb2.DeletedKey, common: dict[str, Any], following: str) -> None:
+def show_deleted_key(deleted: keys_pb2.DeletedKey, common: dict[str, Any], next_steps: str) -> None:
     """Print a soft-deleted key."""
     report(
         {"deleted_key": as_dict(deleted)},
         as_json=common["as_json"],
         text=f"{deleted.key.name} is soft-deleted; it will be purged at "
         f"{deleted.scheduled_purge_time.ToJsonString()}",
-        following=following,
+        next_steps=next_steps,
     )
 
 

@@ -84,7 +84,7 @@ def new_release_policy(
         {"output": str(output), "authority": issuer},
         as_json=as_json,
         text=f"wrote {output}, for {issuer}",
-        following=f"mhsm key create NAME --type RSA --exportable --release-policy {output}",
+        next_steps=f"mhsm key create NAME --type RSA --exportable --release-policy {output}",
     )
 
 
@@ -127,7 +127,7 @@ def attestation_token(
         {"output": str(output), "expires": issued["exp"]},
         as_json=as_json,
         text=f"wrote an attestation token to {output}",
-        following=f"mhsm key release NAME --attestation-token {output} --output released.jws",
+        next_steps=f"mhsm key release NAME --attestation-token {output} --output released.jws",
     )
 
 
@@ -176,5 +176,5 @@ def release(
         {"output": str(output), "encryption_algorithm": encryption_algorithm},
         as_json=common["as_json"],
         text=f"wrote {output}: {key_name}, encrypted to the attested environment",
-        following="to decrypt it in the environment, see mhsm help key-release",
+        next_steps="to decrypt it in the environment, see mhsm help key-release",
     )

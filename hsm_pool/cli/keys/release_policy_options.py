@@ -49,8 +49,8 @@ def release_policy_of(options: dict[str, Any]) -> keys_pb2.KeyReleasePolicy | No
     from hsm_pool.client import calls
     from hsm_pool.partition.core.keys import release_policy
 
-    following = "mhsm key new-release-policy --help"
-    content = read_utf8(path, RELEASE_POLICY_BYTES_MAX, following)
-    with errors_for_file(path, following):
+    next_steps = "mhsm key new-release-policy --help"
+    content = read_utf8(path, RELEASE_POLICY_BYTES_MAX, next_steps)
+    with errors_for_file(path, next_steps):
         release_policy.parse(content)
     return calls.release_policy(content, immutable=options["immutable"])

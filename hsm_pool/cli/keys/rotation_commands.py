@@ -40,8 +40,8 @@ def show_policy(name: str, **common: Any) -> None:
         policy = pool.get_key_rotation_policy(resource(name, common["vault"]))
     changing = f"mhsm key rotation-policy update {name} --help"
     known = policy.expiry_time or policy.lifetime_actions
-    following = f"mhsm key rotate {name}" if known else changing
-    _show_policy(resource(name, common["vault"]), policy, common, following)
+    next_steps = f"mhsm key rotate {name}" if known else changing
+    _show_policy(resource(name, common["vault"]), policy, common, next_steps)
 
 
 @rotation_policy.command("update")
@@ -68,10 +68,10 @@ def update_policy(
             expiry_time=expiry_time,
             request_id=options["request_id"],
         )
-    following = f"mhsm key rotation-policy show {name}"
+    next_steps = f"mhsm key rotation-policy show {name}"
     if expires_before_it_is_rotated(time_after_create, expiry_time):
-        following = f"each version expires before the next one is created\n{following}"
-    _show_policy(resource(name, options["vault"]), policy, options, following)
+        next_steps = f"each version expires before the next one is created\n{next_steps}"
+    _show_policy(resource(name, options["vault"]), policy, options, next_steps)
 
 
 def expires_before_it_is_rotated(time_after_create: str, expiry_time: str) -> bool:
@@ -82,7 +82,7 @@ def expires_before_it_is_rotated(time_after_create: str, expiry_time: str) -> bo
 
 
 def _show_policy(
-    key_name: str, policy: keys_pb2.KeyRotationPolicy, options: dict[str, Any], following: str
+    key_name: str, policy: keys_pb2.KeyRotationPolicy, options: dict[str, Any], next_steps: str
 ) -> None:
     lines = [
         f"  rotated {action.time_after_create} after creation"
@@ -97,5 +97,5 @@ def _show_policy(
         {"rotation_policy": MessageToDict(policy)},
         as_json=options["as_json"],
         text=[head, *lines],
-        following=following,
+        next_steps=next_steps,
     )

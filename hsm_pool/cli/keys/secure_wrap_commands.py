@@ -40,7 +40,7 @@ def secure_wrap(name: str, algorithm: str, output: Path, **common: Any) -> None:
         {"output": str(output), "key": wrapped.key_name, "algorithm": algorithm},
         as_json=common["as_json"],
         text=f"wrote {output}: a new key, wrapped with {wrapped.key_name}",
-        following=f"mhsm key secure-unwrap {version} --algorithm {algorithm}"
+        next_steps=f"mhsm key secure-unwrap {version} --algorithm {algorithm}"
         f" --file {output} --attestation-token FILE --output FILE",
     )
 
@@ -66,5 +66,5 @@ def secure_unwrap(
         {"output": str(output), "algorithm": algorithm},
         as_json=common["as_json"],
         text=f"wrote {output}: the key in {file}, encrypted to the attested environment",
-        following="to decrypt it in the environment, see mhsm help key-release",
+        next_steps="to decrypt it in the environment, see mhsm help key-release",
     )

@@ -81,7 +81,7 @@ def env(
         found, exports = variables(connection, rest, vault), []
     exports += [f"export {name}={shlex.quote(value)}" for name, value in found.items()]
     if as_json or sys.stdout.isatty():
-        report(found, as_json=as_json, text=exports, following='eval "$(...)" sets them in this shell')
+        report(found, as_json=as_json, text=exports, next_steps='eval "$(...)" sets them in this shell')
     else:  # a shell evaluates this, so paths must not be escaped
         write_exact(os.fsencode("\n".join(exports) + "\n"))
 
@@ -135,7 +135,7 @@ def az_setup(data_dir: Path, as_json: bool) -> None:
         {"directory": str(directory), "hsm_name": host},
         as_json=as_json,
         text=f"prepared {directory}; the pool's --hsm-name is {host}",
-        following=f"mhsm env\n{login}",
+        next_steps=f"mhsm env\n{login}",
     )
 
 

@@ -102,6 +102,6 @@ def create(
         },
         as_json=as_json,
         text=f"created pool {pool_id} for three machines",
-        following=f"move {'; '.join(moves)}\nthen on each machine: mhsm up --data-dir DIRECTORY\n"
+        next_steps=f"move {'; '.join(moves)}\nthen on each machine: mhsm up --data-dir DIRECTORY\n"
         f"mhsm status --data-dir {operator}",
     )

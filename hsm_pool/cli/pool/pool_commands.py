@@ -13,7 +13,7 @@ from hsm_pool.cli.common.exit_codes import FAILED, UNREACHABLE, fail
 from hsm_pool.cli.common.options import data_directory_option, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.client.connection import NoConnection, load_running
-from hsm_pool.client.data_directory import DirectoryRefused, nodes_here, pool_settings
+from hsm_pool.client.data_directory import DirectoryRefused, local_nodes, pool_settings
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.supervision.process_facts import signal_own, supervisor_process_id
 
@@ -44,13 +44,13 @@ def down(data_dir: Path, as_json: bool) -> None:
         {"was_running": process_id is not None, "data_directory": str(directory)},
         as_json=as_json,
         text=f"{what} is stopped" if process_id is not None else f"{what} was not running",
-        following="mhsm up",
+        next_steps="mhsm up",
     )
 
 
 def _describe_local_processes(directory: Path) -> str:
     try:
-        here = nodes_here(pool_settings(directory))
+        here = local_nodes(pool_settings(directory))
     except (OSError, DirectoryRefused):
         return "the pool"
     return f"partition {here[0]}" if len(here) == 1 else "the pool"
@@ -101,5 +101,5 @@ def kill(partition: int, what: str, signal_name: str, data_dir: Path, as_json: b
         {"partition": partition, "signal": signal_name, "process_ids": sent},
         as_json=as_json,
         text=f"sent {signal_name} to {', '.join(f'{name} ({pid})' for name, pid in sent.items())}",
-        following="mhsm status",
+        next_steps="mhsm status",
     )

@@ -50,14 +50,14 @@ class NotStarted(Exception):
 
     Args:
         text: The cause.
-        following: Suggested commands and hints, one per line.
+        next_steps: Suggested commands and hints, one per line.
         hopeless: Whether waiting cannot help, so the started processes should be stopped.
         reason: The reason in the command's JSON error.
     """
 
-    def __init__(self, text: str, following: str, *, hopeless: bool = True, reason: str = "") -> None:
+    def __init__(self, text: str, next_steps: str, *, hopeless: bool = True, reason: str = "") -> None:
         super().__init__(text)
-        self.following = following
+        self.next_steps = next_steps
         self.hopeless = hopeless
         self.reason = reason
 
@@ -160,12 +160,12 @@ class PoolStart:
             # A killed process of this pool exits only when its pending disk I/O completes.
             timeout = _UP_SECONDS if ports.is_left_of(self._directory, taken) else _PORT_SECONDS
             if taken.data_directory or time.monotonic() - began > timeout:
-                why, following = start_failures.explain_port_in_use(
+                why, next_steps = start_failures.explain_port_in_use(
                     taken, is_rest_port=taken.port == rest_port
                 )
                 if taken.port == cloud_settings.load(self._directory).proxy_port:
-                    following = "free the port, or move the gateway: mhsm up --proxy-port PORT"
-                raise NotStarted(why, following)
+                    next_steps = "free the port, or move the gateway: mhsm up --proxy-port PORT"
+                raise NotStarted(why, next_steps)
             self._on_progress(f"waiting for port {taken.endpoint}")
             time.sleep(_POLL_SECONDS)
 

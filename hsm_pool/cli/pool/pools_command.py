@@ -29,7 +29,9 @@ def pools(as_json: bool) -> None:
 
     Pools are found by their processes, so the list is never stale.
     """
-    found = sorted((_describe(*entry) for entry in running()), key=lambda pool: str(pool["data_directory"]))
+    found = sorted(
+        (_describe(*entry) for entry in find_running()), key=lambda pool: str(pool["data_directory"])
+    )
     if as_json:
         click.echo(json.dumps({"pools": found}))
         return
@@ -50,7 +52,7 @@ def pools(as_json: bool) -> None:
     print_table(("data directory", "state", "restarts", "since", "pool"), rows, "mhsm pools --json")
 
 
-def running() -> Iterator[tuple[int, Path]]:
+def find_running() -> Iterator[tuple[int, Path]]:
     """Yield the process id and data directory of each supervisor that holds its directory's lock."""
     for entry in Path("/proc").iterdir():
         if not entry.name.isdigit():

@@ -76,7 +76,7 @@ def run(
         # Blocked before a thread starts, so that only _run receives them.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, {*_FORWARDED, signal.SIGCHLD})
         try:
-            stack.enter_context(rejections.reported(gateway.proxy_url, _warn))
+            stack.enter_context(rejections.report_rejections(gateway.proxy_url, _warn))
         except OSError:
             fail(f"the gateway at {gateway.proxy_url} does not respond", "mhsm status", UNREACHABLE)
         code = _run(command, changes.applied_to(os.environ), {signal.Signals(number) for number in mask})

@@ -51,7 +51,7 @@ def setup(package: Path | None, sha256: str | None, as_json: bool) -> None:
         as_json=as_json,
         text=f"{'fetched' if fetched else 'found'} {binary}: etcd {version}"
         + (f" ({warning})" if warning else ""),
-        following="mhsm up"
+        next_steps="mhsm up"
         if etcd_binary.find_etcd(None) == binary
         else f"mhsm up --etcd {shlex.quote(binary)}",
     )

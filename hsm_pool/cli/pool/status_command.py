@@ -140,7 +140,7 @@ def status(context: click.Context, watch: bool, data_dir: Path, as_json: bool) -
             )
             if as_json:
                 document = _document(connection, rows, ceremonies)
-                document["restore"] = restore_progress.described(restore) if restore else None
+                document["restore"] = restore_progress.to_document(restore) if restore else None
                 click.echo(json.dumps(document))
             if not watch:
                 break
@@ -185,14 +185,16 @@ def _console() -> Console:
 def _document(
     connection: Connection, rows: list[dict[str, Any]], ceremonies: dict[int, security_domain_pb2.Ceremony]
 ) -> dict[str, Any]:
-    from hsm_pool.cli.security_domain.attempts import described  # with all that verifies evidence
+    from hsm_pool.cli.security_domain.attempts import to_document  # with all that verifies evidence
 
     keys = issuer_key_cache.status(Path(connection.data_directory))
     return {
         "pool_id": connection.pool_id,
         "attended": connection.attended,
         "partitions": rows,
-        "ceremonies": [{"partition": index, **described(ceremony)} for index, ceremony in ceremonies.items()],
+        "ceremonies": [
+            {"partition": index, **to_document(ceremony)} for index, ceremony in ceremonies.items()
+        ],
         "fabric_controller": _fabric_controller(connection),
         "users": process_facts.inspect_users(connection),
         **({"issuer_keys": keys} if keys else {}),
@@ -238,7 +240,7 @@ def _print_next_steps(
     for line in repair_commands(rows):
         print_next_steps(with_pool_options(line))
     polled = any(row["cause"] == Cause.DOWNLOADED_OVER_REST.name for row in rows)
-    following = {
+    next_steps = {
         "PROVISIONED": POLL if polled else DOWNLOAD,
         "LOCKED": _init_recovery(rows),
     }
@@ -249,8 +251,8 @@ def _print_next_steps(
     if drained:  # it has the keys, and gives them to the others when it serves
         print_next_steps(with_pool_options(f"mhsm-fabric resume {drained[0]}"))
     elif code:
-        for state in sorted(states & following.keys()):
-            print_next_steps(with_pool_options(following[state]))
+        for state in sorted(states & next_steps.keys()):
+            print_next_steps(with_pool_options(next_steps[state]))
 
 
 def _init_recovery(rows: list[dict[str, Any]]) -> str:
@@ -267,7 +269,7 @@ def _show_pool_activity(
     if restore:
         echo(restore_progress.status_line(restore))
         print_next_steps(with_pool_options(restore_progress.next_steps(restore)))
-    if not answering and (line := process_facts.starting(connection)):
+    if not answering and (line := process_facts.startup_message(connection)):
         echo(line)
 
 
@@ -443,7 +445,7 @@ def _machines(connection: Connection) -> Iterator[str]:
 def _missing_files(connection: Connection) -> Iterator[str]:
     """Yield one line per node that is missing files that cannot be recreated."""
     for entry in filter(lambda entry: entry.is_here, connection.partitions):
-        lost = data_directory.lost_files(Path(connection.data_directory), entry.index)
+        lost = data_directory.missing_files(Path(connection.data_directory), entry.index)
         if lost:
             yield f"partition {entry.index}: gone: {', '.join(lost)}; {_RESTORE_HINT}"
 
@@ -451,7 +453,7 @@ def _missing_files(connection: Connection) -> Iterator[str]:
 def store_lines(rows: list[dict[str, Any]]) -> Iterator[str]:
     """Yield one line per running etcd version, with any warning about it."""
     for version in sorted({row["store_version"] for row in rows if row["store_version"]}):
-        parsed = etcd_versions.parsed(version)
+        parsed = etcd_versions.parse(version)
         warning = etcd_versions.warning(parsed) if parsed else ""
         yield f"store: etcd {version}" + (f" ({warning})" if warning else "")
 

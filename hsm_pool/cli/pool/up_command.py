@@ -230,7 +230,7 @@ def _store_options(directory: Path, options: dict[str, Any], explicit: set[str])
         pool = data_directory.pool_settings(directory)
     except (OSError, ValueError, data_directory.DirectoryRefused) as refused:
         fail(str(refused), "choose another --data-dir")
-    nodes = data_directory.nodes_here(pool)
+    nodes = data_directory.local_nodes(pool)
     if not nodes:
         fail(
             f"{directory} is an operator directory: start each machine from its own directory", "mhsm status"
@@ -335,7 +335,7 @@ def _start(directory: Path, *, as_json: bool) -> tuple[pool_start.PoolStart, lis
             raise
         except pool_start.NotStarted as failed:
             stopped = "\nthe pool is stopped; then: mhsm up" if failed.hopeless and start.end() else ""
-            fail(str(failed), failed.following + stopped, UNREACHABLE, reason=failed.reason)
+            fail(str(failed), failed.next_steps + stopped, UNREACHABLE, reason=failed.reason)
 
 
 def _serve_with_own_officers(
@@ -378,15 +378,15 @@ def _report(
         if entry.rest_endpoint
     ]
     metrics = [f"http://{entry.metrics_endpoint}/metrics" for entry in here]
-    following = {
+    next_steps = {
         "PROVISIONED": f"mhsm officers create --output-dir officers\n{download_command(_OFFICERS, 2)}",
         "LOCKED": _UNLOCK,
     }.get(names[0], "mhsm status")
     if connection.rest and "SERVING" in names and created:
-        following += "\nmhsm run -- COMMAND\nmhsm env"
+        next_steps += "\nmhsm run -- COMMAND\nmhsm env"
     one_of_three = len(here) < len(connection.partitions)
     if one_of_three:
-        following = _machine_hints(names[0], start.awaited)
+        next_steps = _machine_hints(names[0], start.awaited)
     what = f"partition {here[0].index}" if one_of_three else "the pool"
     gateway = connection.gateway
     report(
@@ -409,7 +409,7 @@ def _report(
             *([f"with mhsm run: {gateway.hsm_url}"] if gateway and "SERVING" in names else []),
             f"metrics: {' '.join(metrics)}",
         ],
-        following=following,
+        next_steps=next_steps,
     )
 
 

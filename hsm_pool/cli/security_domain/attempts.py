@@ -237,7 +237,7 @@ def new_officers(paths: Sequence[Path], required: int) -> list[officers.Officer]
         fail(str(error), "mhsm security-domain plan --help")
 
 
-def described(ceremony: security_domain_pb2.Ceremony) -> dict[str, Any]:
+def to_document(ceremony: security_domain_pb2.Ceremony) -> dict[str, Any]:
     """Convert a ceremony's status to the object that --json prints."""
     certificate = exchange_certificate(ceremony)
     return {

@@ -82,7 +82,7 @@ def attest(
             "root_words": anchors.words,
             "partitions": [
                 {
-                    "claims": claims.named(),
+                    "claims": claims.as_dict(),
                     "measurement_words": words(claims.measurement),
                     "firmware_version": anchors.firmware_versions.get(claims.measurement),
                 }
@@ -99,12 +99,12 @@ def attest(
                 for line in _lines(claims, anchors.firmware_versions.get(claims.measurement))
             ),
         ],
-        following=f"mhsm attest --verify {output} --nonce {nonce.hex()}" if output else "",
+        next_steps=f"mhsm attest --verify {output} --nonce {nonce.hex()}" if output else "",
     )
 
 
 def _lines(claims: Claims, firmware_version: int | None) -> list[str]:
-    named = claims.named()
+    named = claims.as_dict()
     own = named.pop("mhsm")
     lines = [f"  {name}: {value}" for name, value in {**named, **own}.items()]
     head = (

@@ -24,10 +24,10 @@ from hsm_pool.cli.security_domain.attempts import (
     EXISTING_FILE,
     NEW_FILE,
     azure_output_option,
-    described,
     exchange_certificate,
     new_officers,
     partition_option,
+    to_document,
     write_attempt,
 )
 from hsm_pool.cli.security_domain.ceremony_progress import (
@@ -98,7 +98,7 @@ def plan(certificate_files: tuple[Path, ...], required: int, as_json: bool) -> N
         {"officers": rows, "required": required, "may_be_lost": spare, "warnings": warnings},
         as_json=as_json,
         text=lines,
-        following="each officer checks the words of their certificate\nfor a new pool:\n"
+        next_steps="each officer checks the words of their certificate\nfor a new pool:\n"
         + download_command(certificate_files, required)
         + "\nfor an active pool:\nmhsm security-domain rotate-shares --help"
         + "\nmhsm security-domain new-generation --help",
@@ -161,7 +161,7 @@ def download(
             *([] if ceremony.complete else [f"exchange key: {words(ceremony.exchange_public_key)}"]),
             "the pool is active" if ceremony.complete else "the pool becomes active when all have submitted",
         ],
-        following="mhsm status"
+        next_steps="mhsm status"
         if ceremony.complete
         else submit_share(attempt_output, output, officer_key(certificate_files)),
     )
@@ -199,9 +199,9 @@ def init_recovery(
             container.parse(file)
     if exchange_certificate_output:
         refuse_existing(exchange_certificate_output)
-    following = _restore_blob(output) if exchange_certificate_output else ""
+    next_steps = _restore_blob(output) if exchange_certificate_output else ""
     ceremony = _begin(
-        common, partition, output, lambda pool: pool.init_recovery(partition, file), following, domain_file
+        common, partition, output, lambda pool: pool.init_recovery(partition, file), next_steps, domain_file
     )
     if exchange_certificate_output:
         pem = officers.certificate_pem(exchange_certificate(ceremony))
@@ -250,8 +250,10 @@ def new_generation(
     Old shares cannot decrypt anything written after that. Take a new backup afterwards.
     """
     found = _certificates(certificate_files, required)
-    following = fetch_file(partition)
-    _begin(common, partition, output, lambda pool: pool.new_generation(found, required, partition), following)
+    next_steps = fetch_file(partition)
+    _begin(
+        common, partition, output, lambda pool: pool.new_generation(found, required, partition), next_steps
+    )
 
 
 def _certificates(paths: tuple[Path, ...], required: int) -> list[bytes]:
@@ -263,7 +265,7 @@ def _begin(
     partition: int,
     output: Path,
     begin: Callable[[Pool], security_domain_pb2.Ceremony],
-    following: str = "",
+    next_steps: str = "",
     domain_file: Path | None = None,
 ) -> security_domain_pb2.Ceremony:
     refuse_existing(output)
@@ -276,16 +278,16 @@ def _begin(
         "exchange key": ceremony.exchange_public_key,
         "exchange certificate": exchange_certificate(ceremony),
     }
-    if not following and not ceremony.required:
-        following = _restore_blob(output)
+    if not next_steps and not ceremony.required:
+        next_steps = _restore_blob(output)
     report(
-        {"attempt": str(output), **described(ceremony)},
+        {"attempt": str(output), **to_document(ceremony)},
         as_json=common["as_json"],
         text=[
             f"partition {partition} waits for {_wait_text(ceremony)} until {ceremony.expires.ToJsonString()}",
             *(f"{name}: {words(key)}" for name, key in keys.items() if key),
         ],
-        following=following or submit_share(output, domain_file or DOMAIN_FILE),
+        next_steps=next_steps or submit_share(output, domain_file or DOMAIN_FILE),
     )
     return ceremony
 

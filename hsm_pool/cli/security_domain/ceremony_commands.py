@@ -80,7 +80,7 @@ def list_plans(as_json: bool) -> None:
         },
         as_json=as_json,
         text=[f"{path.stem:16} {plan.title} ({len(plan.steps)} steps)" for path, plan in plans.items()],
-        following="mhsm ceremony run activation --dry-run",
+        next_steps="mhsm ceremony run activation --dry-run",
     )
 
 
@@ -191,9 +191,9 @@ def _run(
         left_open = [
             index for index, attempt in _active_attempts(connection).items() if before.get(index) != attempt
         ]
-    following = [f"mhsm ceremony verify {output_file} --ca-file {connection.client_ca_file}"]
+    next_steps = [f"mhsm ceremony verify {output_file} --ca-file {connection.client_ca_file}"]
     for index in left_open:
-        following += [
+        next_steps += [
             "to finish it by hand, see what is missing:",
             "mhsm security-domain status",
             "to discard its shares:",
@@ -215,7 +215,7 @@ def _run(
             *([outcome.reason] if outcome.reason else []),
             *(f"a security-domain ceremony is still open at partition {index}" for index in left_open),
         ],
-        following="\n".join(following),
+        next_steps="\n".join(next_steps),
     )
     return {COMPLETED: 0, FAILED: exit_codes.FAILED}.get(outcome.result, exit_codes.INTERRUPTED)
 
@@ -286,7 +286,7 @@ def verify(transcript_file: Path, ca_file: Path | None, files: tuple[Path, ...],
         },
         as_json=as_json,
         text=lines,
-        following=""
+        next_steps=""
         if verified.certificate_checked
         else f"mhsm ceremony verify {transcript_file} --ca-file CA",
     )

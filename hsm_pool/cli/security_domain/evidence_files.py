@@ -126,9 +126,9 @@ def load_roots(data_dir: Path, platform_root: Path | None, owner_root: Path | No
     return TrustAnchors(*(load_certificate(file, "--platform-root and --owner-root") for file in files))
 
 
-def load_certificate(path: Path, following: str) -> x509.Certificate:
+def load_certificate(path: Path, next_steps: str) -> x509.Certificate:
     """Read a CA certificate, or exit."""
-    with errors_for_file(path, following):
+    with errors_for_file(path, next_steps):
         return certificates.root(read_bounded(path, certificates.FILE_BYTES_MAX))
 
 

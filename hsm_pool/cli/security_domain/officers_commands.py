@@ -48,7 +48,7 @@ def create(count: int, output_dir: Path, as_json: bool) -> None:
         {"officers": created},
         as_json=as_json,
         text=f"created {count} officers in {output_dir}",
-        following=download_command((pair[0] for pair in targets), 2),
+        next_steps=download_command((pair[0] for pair in targets), 2),
     )
 
 

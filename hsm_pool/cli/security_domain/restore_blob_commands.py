@@ -17,12 +17,12 @@ from hsm_pool.cli.security_domain.attempts import (
     NEW_FILE,
     attempt_option,
     certificates,
-    described,
     private_key,
     read_attempt,
     require_evidence,
     require_own_pool,
     require_share,
+    to_document,
 )
 from hsm_pool.cli.security_domain.ceremony_progress import await_unlocked, completion_hints, describe_result
 from hsm_pool.cli.security_domain.evidence_files import Anchors, anchor_options
@@ -98,7 +98,7 @@ def restore_blob(
         {"output": str(output)},
         as_json=common["as_json"],
         text=f"wrote {output}: the security domain, encrypted to the exchange certificate",
-        following=f"mhsm security-domain upload --restore-blob {output} --attempt {attempt_file}",
+        next_steps=f"mhsm security-domain upload --restore-blob {output} --attempt {attempt_file}",
     )
 
 
@@ -115,8 +115,8 @@ def upload(attempt_file: Path, blob_file: Path, **common: Any) -> None:
         ceremony = pool.upload_restore_blob(attempt.partition, attempt.attempt_id, blob)
         await_unlocked(pool, ceremony)
     report(
-        described(ceremony),
+        to_document(ceremony),
         as_json=common["as_json"],
         text=describe_result(ceremony),
-        following=completion_hints(ceremony),
+        next_steps=completion_hints(ceremony),
     )

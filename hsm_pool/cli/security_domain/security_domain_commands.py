@@ -17,11 +17,11 @@ from hsm_pool.cli.security_domain.attempts import (
     EXISTING_FILE,
     NEW_FILE,
     azure_output_option,
-    described,
     exchange_certificate,
     partition_option,
     read_attempt,
     require_own_pool,
+    to_document,
     write_attempt,
 )
 from hsm_pool.cli.security_domain.ceremony_progress import stage
@@ -54,7 +54,7 @@ def rotate_kek(partition: int, **common: Any) -> None:
         {"epoch": epoch},
         as_json=common["as_json"],
         text=f"epoch {epoch} is in force",
-        following="mhsm status",
+        next_steps="mhsm status",
     )
 
 
@@ -105,7 +105,7 @@ def fetch_file(
         {"output": str(output), "file": file, "words": fingerprint},
         as_json=common["as_json"],
         text=[f"wrote {output} ({file})", f"security-domain file: {fingerprint}"],
-        following=ceremony_progress.submit_share(attempt_output or ceremony_progress.ATTEMPT_FILE, output),
+        next_steps=ceremony_progress.submit_share(attempt_output or ceremony_progress.ATTEMPT_FILE, output),
     )
 
 
@@ -120,23 +120,23 @@ def status(**common: Any) -> None:
         found = ceremony_progress.active_ceremonies(pool)
     entries: list[dict[str, Any]] = []
     lines: list[str] = []
-    following = ""
+    next_steps = ""
     for index, ceremony in found.items():
         if isinstance(ceremony, str):
             entries.append({"partition": index, "error": ceremony})
             lines.append(f"partition {index}: {ceremony}")
             continue
-        entries.append({"partition": index, **described(ceremony)})
+        entries.append({"partition": index, **to_document(ceremony)})
         lines.append(f"partition {index}: {ceremony_progress.progress(ceremony)}")
         lines.append(f"  until {ceremony.expires.ToJsonString()}")
         lines += [f"  {name}: {words(data)}" for name, data in _fingerprint_inputs(ceremony).items()]
         lines += [f"  accepted: officer {officer}" for officer in ceremony.accepted_officers]
-        following = ceremony_progress.next_command(ceremony)
+        next_steps = ceremony_progress.next_command(ceremony)
     report(
         {"ceremonies": entries},
         as_json=common["as_json"],
         text=lines or "no ceremony is under way",  # ceremony plans, including users' copies, expect this text
-        following=following or "mhsm status",
+        next_steps=next_steps or "mhsm status",
     )
     if any(isinstance(ceremony, str) for ceremony in found.values()):
         click.get_current_context().exit(UNREACHABLE)
@@ -179,7 +179,7 @@ def cancel(attempt_file: Path | None, partition: int | None, **common: Any) -> N
             if ceremony is None:
                 fail("no ceremony is in progress at this partition", "mhsm security-domain status")
             pool.cancel_ceremony(ceremony.partition_index, ceremony.attempt_id)
-    report({"cancelled": True}, as_json=common["as_json"], text="the ceremony is cancelled", following="")
+    report({"cancelled": True}, as_json=common["as_json"], text="the ceremony is cancelled", next_steps="")
 
 
 for _command in (

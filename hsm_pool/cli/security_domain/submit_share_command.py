@@ -24,12 +24,12 @@ from hsm_pool.cli.security_domain.attempts import (
     Attempt,
     attempt_option,
     certificates,
-    described,
     private_key,
     read_attempt,
     require_evidence,
     require_own_pool,
     require_share,
+    to_document,
 )
 from hsm_pool.cli.security_domain.evidence_files import Anchors, anchor_options
 from mhsm.security_domain.v1 import security_domain_pb2
@@ -128,20 +128,20 @@ def submit_share(
             {"output": str(output)},
             as_json=common["as_json"],
             text=f"wrote {output}: the share, encrypted to the exchange key and signed",
-            following=f"mhsm security-domain submit-share --attempt {attempt_file} --submission {output}",
+            next_steps=f"mhsm security-domain submit-share --attempt {attempt_file} --submission {output}",
         )
         return
     with connect(common, client="administrator") as pool:
         ceremony = pool.submit_share(attempt.partition, attempt.attempt_id, submitted)
         ceremony_progress.await_unlocked(pool, ceremony)
     if submission_file:
-        following = f"mhsm security-domain submit-share --attempt {attempt_file} --submission SUBMISSION"
+        next_steps = f"mhsm security-domain submit-share --attempt {attempt_file} --submission SUBMISSION"
     else:
-        following = ceremony_progress.submit_share(attempt_file, domain_file or "")
-        following += " --officer-certificate OFFICER.crt" if certificate_file else ""
+        next_steps = ceremony_progress.submit_share(attempt_file, domain_file or "")
+        next_steps += " --officer-certificate OFFICER.crt" if certificate_file else ""
         for option, root in (("--platform-root", platform_root), ("--owner-root", owner_root)):
-            following += f" {option} {shlex.quote(str(root))}" if root else ""
-    _report_progress(ceremony, common["as_json"], following)
+            next_steps += f" {option} {shlex.quote(str(root))}" if root else ""
+    _report_progress(ceremony, common["as_json"], next_steps)
 
 
 def _make_submission(
@@ -228,22 +228,22 @@ def _confirm_purpose(attempt: Attempt, new_officers: tuple[str, ...], required: 
         fail("nothing was submitted")
 
 
-def _report_progress(ceremony: security_domain_pb2.Ceremony, as_json: bool, following: str) -> None:
+def _report_progress(ceremony: security_domain_pb2.Ceremony, as_json: bool, next_steps: str) -> None:
     """Print a ceremony's progress.
 
     Args:
         ceremony: The ceremony.
         as_json: Whether to print one JSON object.
-        following: The next officer's command, used if more shares are needed.
+        next_steps: The next officer's command, used if more shares are needed.
     """
     missing = ceremony.required - ceremony.accepted
     text = f"{ceremony.accepted} of {ceremony.required} shares"
     if ceremony.complete:
         text += f": {ceremony_progress.describe_result(ceremony)}"
-        following = ceremony_progress.completion_hints(ceremony)
+        next_steps = ceremony_progress.completion_hints(ceremony)
     elif not ceremony.accepted:
         text = f"the old quorum is complete; the new file waits for {ceremony.required} new shares"
-        following = ceremony_progress.fetch_file(ceremony.partition_index)
+        next_steps = ceremony_progress.fetch_file(ceremony.partition_index)
     else:
         text += f", {missing} more needed"
-    report(described(ceremony), as_json=as_json, text=text, following=following)
+    report(to_document(ceremony), as_json=as_json, text=text, next_steps=next_steps)

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 _EXIT_CODES: Final = {"valid": 0, "invalid": FAILED, "unknown": UNKNOWN}
 
 
-def _failures_are_no_verdict(command: Callable[..., None]) -> Callable[..., None]:
+def _exit_distinctly_on_crash(command: Callable[..., None]) -> Callable[..., None]:
     """Keep the command's own failures from exiting with the code of the verdict "invalid"."""
 
     @functools.wraps(command)
@@ -45,7 +45,7 @@ def _failures_are_no_verdict(command: Callable[..., None]) -> Callable[..., None
             sys.exit(NO_VERDICT)
         except DirectoryRefused as error:
             refused = failure_of(error)
-            raise Failure(refused.message, refused.following, NO_VERDICT) from None
+            raise Failure(refused.message, refused.next_steps, NO_VERDICT) from None
         except Exception as error:  # noqa: BLE001 - Python would exit with 1
             echo(*traceback.format_exc().splitlines(), err=True)
             message = f"internal error ({type(error).__name__}); there is no verdict"
@@ -85,7 +85,7 @@ def _names(given: tuple[str, ...]) -> tuple[str, ...]:
     help="Only check the recorded history of an earlier run.",
 )
 @json_option
-@_failures_are_no_verdict
+@_exit_distinctly_on_crash
 @typed_errors
 def chaos(
     workloads: tuple[str, ...],

@@ -73,7 +73,7 @@ def new_repository(output: Path, keys_output: Path, as_json: bool) -> None:
         {"repository": str(output), "keys": str(keys_output)},
         as_json=as_json,
         text=f"created {output}; keep the keys in {keys_output} apart from each other and offline",
-        following=f"mhsm up --firmware-repository {output}\nmhsm firmware build --version 1 --output FILE",
+        next_steps=f"mhsm up --firmware-repository {output}\nmhsm firmware build --version 1 --output FILE",
     )
 
 
@@ -115,7 +115,7 @@ def build(version: int, security_version: int, sources: Path | None, output: Pat
             f"wrote {output}: version {version}, security version {security_version}",
             *_measurement_lines(measurement),
         ],
-        following=f"mhsm firmware publish --image {output} --repository DIRECTORY --keys DIRECTORY",
+        next_steps=f"mhsm firmware publish --image {output} --repository DIRECTORY --keys DIRECTORY",
     )
 
 
@@ -148,7 +148,7 @@ def publish(repository: Path, image_file: Path, keys: Path, as_json: bool) -> No
         },
         as_json=as_json,
         text=[f"published version {manifest.version}", *_measurement_lines(measurement)],
-        following=f"mhsm-fabric patch {manifest.version}",
+        next_steps=f"mhsm-fabric patch {manifest.version}",
     )
 
 
@@ -213,7 +213,7 @@ def _report_renewed(repo: Repository, repository: Path, renewed: list[str], *, a
             f"{role}: until {end}{' (renewed)' * (role in renewed)}"
             for role, end in _expiry_times(repo).items()
         ],
-        following=f"mhsm firmware {command} --repository {repository} --keys DIRECTORY" if soon else "",
+        next_steps=f"mhsm firmware {command} --repository {repository} --keys DIRECTORY" if soon else "",
     )
 
 
@@ -250,7 +250,7 @@ def list_images(repository: Path, as_json: bool) -> None:
     ends = _expiry_times(repo)
     lines = lines or ["no image yet"]
     lines += [f"{role}: until {end}" for role, end in ends.items()]
-    report({"images": rows, "ends": ends}, as_json=as_json, text=lines, following="")
+    report({"images": rows, "ends": ends}, as_json=as_json, text=lines, next_steps="")
 
 
 def _measurement_lines(measurement: bytes) -> list[str]:

@@ -29,5 +29,5 @@ def openapi(output: Path, as_json: bool) -> None:
         {"operations": count, "output": str(output)},
         as_json=as_json,
         text=f"wrote a description of {count} operations to {output}",
-        following="mhsm env",
+        next_steps="mhsm env",
     )

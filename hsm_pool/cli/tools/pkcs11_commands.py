@@ -77,7 +77,7 @@ def serve(path: Path | None, public_client: str | None, data_dir: Path, as_json:
         {"address": _address(location)},
         as_json=as_json,
         text=f"serving at {location}, until Ctrl-C",
-        following="mhsm pkcs11 setup",
+        next_steps="mhsm pkcs11 setup",
     )
     sys.stdout.flush()
     try:
@@ -119,7 +119,7 @@ def pin(client: str, data_dir: Path, as_json: bool) -> None:
     connection = load_running(data_dir)
     home, client = Path(connection.data_directory), _client(connection, client)
     found = (pins.pin_of(home, client) or pins.create(home, client)).reveal().decode()
-    report({"client": client, "pin": found}, as_json=as_json, text=found, following="")
+    report({"client": client, "pin": found}, as_json=as_json, text=found, next_steps="")
 
 
 @pkcs11_group.command("setup")
@@ -175,7 +175,7 @@ def setup(
         found | ({"module_file": str(module_file)} if module_file else {}),
         as_json=as_json,
         text=[f"# wrote {module_file}", *exports] if module_file else exports,
-        following="mhsm help pkcs11" if serves else "mhsm pkcs11 serve\nmhsm help pkcs11",
+        next_steps="mhsm help pkcs11" if serves else "mhsm pkcs11 serve\nmhsm help pkcs11",
     )
 
 

@@ -49,5 +49,5 @@ def export(output_dir: Path, as_json: bool) -> None:
         {"output_dir": str(output_dir), "files": own, "imports": [n for n in sources if n not in own]},
         as_json=as_json,
         text=f"wrote {len(sources)} .proto files to {output_dir}",
-        following=f"protoc -I {shlex.quote(str(output_dir))} --go_out=. mhsm/keys/v1/keys.proto",
+        next_steps=f"protoc -I {shlex.quote(str(output_dir))} --go_out=. mhsm/keys/v1/keys.proto",
     )

@@ -107,8 +107,8 @@ def _add_soft_delete(group: click.Group, kind: ObjectType) -> None:
             confirm_by_name(kind.purge_question, name, f"mhsm {word} purge {name} --yes")
         with connect(common) as pool:
             getattr(pool, f"purge_deleted_{word}")(kind.resource(vault, name), request_id)
-        following = f"mhsm {word} list"
-        report({"purged": name}, as_json=common["as_json"], text=f"purged {name}", following=following)
+        next_steps = f"mhsm {word} list"
+        report({"purged": name}, as_json=common["as_json"], text=f"purged {name}", next_steps=next_steps)
 
 
 def _add_backup(group: click.Group, kind: ObjectType) -> None:
@@ -122,8 +122,8 @@ def _add_backup(group: click.Group, kind: ObjectType) -> None:
         refuse_existing(output)
         with connect(common) as pool:
             write_new(output, getattr(pool, f"backup_{word}")(kind.resource(vault, name)))
-        text, following = f"wrote {output}", f"mhsm {word} restore --file {output}"
-        report({"output": str(output)}, as_json=common["as_json"], text=text, following=following)
+        text, next_steps = f"wrote {output}", f"mhsm {word} restore --file {output}"
+        report({"output": str(output)}, as_json=common["as_json"], text=text, next_steps=next_steps)
 
     @group.command("restore", help="Restore a backup into any vault of the pool.")
     @click.option("--file", type=click.Path(exists=True, dir_okay=False, path_type=Path), required=True)
@@ -136,7 +136,7 @@ def _add_backup(group: click.Group, kind: ObjectType) -> None:
         kind.show(found, common, f"restored {found.name}", f"mhsm {word} list")
 
 
-def _show_deleted(kind: ObjectType, found: list[Any], common: dict[str, Any], following: str) -> None:
+def _show_deleted(kind: ObjectType, found: list[Any], common: dict[str, Any], next_steps: str) -> None:
     word = kind.word
     lines = [
         f"{plain_name(getattr(entry, word).name)} is soft-deleted; it will be purged at "
@@ -145,4 +145,4 @@ def _show_deleted(kind: ObjectType, found: list[Any], common: dict[str, Any], fo
     ]
     result = [{**document(entry), word: kind.as_dict(getattr(entry, word))} for entry in found]
     text = lines or f"no {word} is soft-deleted"
-    report({f"deleted_{word}s": result}, as_json=common["as_json"], text=text, following=following)
+    report({f"deleted_{word}s": result}, as_json=common["as_json"], text=text, next_steps=next_steps)

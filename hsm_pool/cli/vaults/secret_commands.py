@@ -143,7 +143,7 @@ def update(name: str, vault: str, version: str, **options: Any) -> None:
     _report(changed, options, f"changed {changed.name}", "mhsm secret list")
 
 
-def _report(found: secrets_pb2.Secret, common: dict[str, Any], text: str, following: str) -> None:
+def _report(found: secrets_pb2.Secret, common: dict[str, Any], text: str, next_steps: str) -> None:
     lines = [text]
     if found.content_type:
         lines.append(f"  {found.content_type}")
@@ -151,7 +151,7 @@ def _report(found: secrets_pb2.Secret, common: dict[str, Any], text: str, follow
         lines.append("  disabled")
     lines.extend(f"  {name}={value}" for name, value in sorted(found.tags.items()))
     result = {"secret": document(found)}
-    report(result, as_json=common["as_json"], text=lines, following=following)
+    report(result, as_json=common["as_json"], text=lines, next_steps=next_steps)
 
 
 def _report_list(found: list[secrets_pb2.Secret], common: dict[str, Any], *, versions: bool = False) -> None:

@@ -11,7 +11,7 @@ import click
 from hsm_pool.cli.common.exit_codes import INTERRUPTED, Failure, fail
 from hsm_pool.cli.common.options import connect, request_id_option
 from hsm_pool.cli.common.output import report
-from hsm_pool.cli.common.plain_table import aligned
+from hsm_pool.cli.common.plain_table import align
 from hsm_pool.cli.common.progress import progress_bars
 from hsm_pool.cli.common.runner import failure_of
 from hsm_pool.cli.common.suggestions import hint_lines
@@ -83,8 +83,8 @@ def import_(
     report(
         {"vault": vault, "format": file_format, "dry_run": dry_run, "secrets": secrets},
         as_json=options["as_json"],
-        text=[f"{'would import' if dry_run else 'imported'} {count} into {vault}", *aligned(rows)],
-        following="" if dry_run else f"mhsm secret get {entries[0].name}",
+        text=[f"{'would import' if dry_run else 'imported'} {count} into {vault}", *align(rows)],
+        next_steps="" if dry_run else f"mhsm secret get {entries[0].name}",
     )
 
 
@@ -146,8 +146,8 @@ def _with_progress(
     )
     failure.definite = failure.definite and not written
     if not failure.definite:
-        hints = [line for line in hint_lines(failure.following) if request_id not in line]
-        failure.following = "\n".join(
+        hints = [line for line in hint_lines(failure.next_steps) if request_id not in line]
+        failure.next_steps = "\n".join(
             [*hints, f"to resume, run the command again with --request-id {request_id}"]
         )
     return failure

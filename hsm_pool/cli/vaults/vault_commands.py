@@ -61,10 +61,10 @@ def create(name: str, administrators: tuple[str, ...], **options: Any) -> None:
             uses_access_policies=options["access_policies"],
             request_id=options["request_id"],
         )
-    following = (
+    next_steps = (
         f'eval "$(mhsm env --vault {created.name})"\nmhsm secret set NAME --vault {created.name} --file FILE'
     )
-    _report(created, options, f"created {created.name}", following)
+    _report(created, options, f"created {created.name}", next_steps)
 
 
 def _own_clients(options: dict[str, Any]) -> list[str]:
@@ -85,10 +85,10 @@ def list_(deleted: bool, **common: Any) -> None:
         found = list(pool.list_vaults(deleted))
     documents = [_document(entry, common) for entry in found]
     if common["as_json"]:
-        report({"vaults": documents}, as_json=True, text="", following="")
+        report({"vaults": documents}, as_json=True, text="", next_steps="")
         return
     if not found:
-        report({}, as_json=False, text="no vaults", following="mhsm vault create NAME")
+        report({}, as_json=False, text="no vaults", next_steps="mhsm vault create NAME")
         return
     rows = [(entry["name"], entry["url"], str(entry["object_count"])) for entry in documents]
     print_table(("name", "url", "objects"), rows, "--json")
@@ -101,8 +101,8 @@ def show(name: str, **common: Any) -> None:
     """Show a vault, a soft-deleted one too."""
     with connect(common) as pool:
         found = pool.get_vault(name)
-    following = "" if found.HasField("deleted_time") else f"mhsm secret list --vault {found.name}"
-    _report(found, common, found.name, following)
+    next_steps = "" if found.HasField("deleted_time") else f"mhsm secret list --vault {found.name}"
+    _report(found, common, found.name, next_steps)
 
 
 @vault_group.command("update")
@@ -158,11 +158,11 @@ def set_policy(name: str, assignee: str, permissions: tuple[str, ...], **options
             name, access_policies={assignee: permissions}, request_id=options["request_id"]
         )
     what = f"may do {', '.join(permissions)}" if permissions else "has no policy"
-    text, following = f"{assignee} {what} in {changed.name}", f"mhsm vault show {changed.name}"
+    text, next_steps = f"{assignee} {what} in {changed.name}", f"mhsm vault show {changed.name}"
     if not changed.uses_access_policies:
         text = f"stored, but without effect: {changed.name} uses RBAC"
-        following = f"mhsm vault update {changed.name} --access-policies\nmhsm role assignment create --help"
-    _report(changed, options, text, following)
+        next_steps = f"mhsm vault update {changed.name} --access-policies\nmhsm role assignment create --help"
+    _report(changed, options, text, next_steps)
 
 
 @vault_group.command("delete")
@@ -199,7 +199,7 @@ def purge(name: str, yes: bool, request_id: str, **common: Any) -> None:
         confirm_by_name(prompt, name, f"mhsm vault purge {name} --yes")
     with connect(common) as pool:
         pool.purge_deleted_vault(name, request_id)
-    report({"purged": name}, as_json=common["as_json"], text=f"purged {name}", following="mhsm vault list")
+    report({"purged": name}, as_json=common["as_json"], text=f"purged {name}", next_steps="mhsm vault list")
 
 
 def _document(found: vaults_pb2.Vault, common: dict[str, Any]) -> dict[str, Any]:
@@ -214,7 +214,7 @@ def _document(found: vaults_pb2.Vault, common: dict[str, Any]) -> dict[str, Any]
     }
 
 
-def _report(found: vaults_pb2.Vault, common: dict[str, Any], text: str, following: str) -> None:
+def _report(found: vaults_pb2.Vault, common: dict[str, Any], text: str, next_steps: str) -> None:
     result = _document(found, common)
     lines = [text, *([f"  {result['url']}"] if result["url"] else [])]
     lines.append(f"  {found.recoverable_days} days to recover what is deleted")
@@ -229,4 +229,4 @@ def _report(found: vaults_pb2.Vault, common: dict[str, Any], text: str, followin
         lines.append(f"  reachable from {', '.join(found.allowed_networks)} only")
     if found.HasField("deleted_time"):
         lines.append(f"  soft-deleted; it will be purged at {found.scheduled_purge_time.ToJsonString()}")
-    report({"vault": result}, as_json=common["as_json"], text=lines, following=following)
+    report({"vault": result}, as_json=common["as_json"], text=lines, next_steps=next_steps)

@@ -43,8 +43,8 @@ class FirstPool:
             connection.request(method, request.target, request.body, headers)
             response = connection.getresponse()
             body = response.read(_RESPONSE_BYTES_MAX)
-            kept = {name: value for name in _RESPONSE_HEADERS if (value := response.getheader(name))}
-            return Response(response.status, json.loads(body) if body else None, kept)
+            forwarded = {name: value for name in _RESPONSE_HEADERS if (value := response.getheader(name))}
+            return Response(response.status, json.loads(body) if body else None, forwarded)
         except (http.client.InvalidURL, UnicodeError):
             raise ApiError(400, "InvalidRequestUri", "The URL has characters that must be encoded.") from None
         except (OSError, ValueError, http.client.HTTPException):

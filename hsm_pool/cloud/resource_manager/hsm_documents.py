@@ -73,10 +73,10 @@ def new_hsm(name: str, group: str, body: JsonFields, now: int) -> ManagedHsm:
         _retention_days(properties) or limits.RECOVERABLE_DAYS_MAX,
         bool(properties.flag("enablePurgeProtection")),
     )
-    return updated(created, body, merge=False)
+    return apply_update(created, body, merge=False)
 
 
-def updated(hsm: ManagedHsm, body: JsonFields, *, merge: bool) -> ManagedHsm:
+def apply_update(hsm: ManagedHsm, body: JsonFields, *, merge: bool) -> ManagedHsm:
     """Return a Managed HSM after a PUT request, or with ``merge`` after a PATCH request.
 
     Raises:
@@ -118,8 +118,8 @@ def _check_fixed_fields(hsm: ManagedHsm, body: JsonFields) -> None:
         raise properties.refused(fixed, "enablePurgeProtection")
     if _retention_days(properties) not in (None, hsm.retention_days):
         raise properties.refused(fixed, "softDeleteRetentionInDays")
-    administrators = {one.lower() for one in properties.texts("initialAdminObjectIds") or ()}
-    if administrators and administrators != {one.lower() for one in hsm.administrators}:
+    administrators = {item.lower() for item in properties.texts("initialAdminObjectIds") or ()}
+    if administrators and administrators != {item.lower() for item in hsm.administrators}:
         raise properties.refused(fixed, "initialAdminObjectIds")
 
 
@@ -136,7 +136,7 @@ def _admits_loopback(properties: JsonFields) -> bool:
         networks = [ip_network(rule.text("value"), strict=False) for rule in rules.objects("ipRules")]
     except ValueError:
         raise rules.refused("each value must be an IP address or a CIDR range", "ipRules") from None
-    return access != "disabled" and (action != "deny" or any(_LOOPBACK in one for one in networks))
+    return access != "disabled" and (action != "deny" or any(_LOOPBACK in item for item in networks))
 
 
 def resource_id(hsm: ManagedHsm, subscription: str) -> str:

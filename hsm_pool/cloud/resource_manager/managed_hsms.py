@@ -77,8 +77,8 @@ class ManagedHsms:
     def documents(self, call: Call) -> list[dict[str, Any]]:
         """Return the Managed HSMs in the call's resource group, or in all groups if it names none."""
         group, routes = call.names.get("group", "").lower(), self._read_routes()
-        found = [one for one in self._running(self._store.read()) if group in ("", one.group.lower())]
-        return [self._document(call, one, routes) for one in found]
+        found = [item for item in self._running(self._store.read()) if group in ("", item.group.lower())]
+        return [self._document(call, item, routes) for item in found]
 
     def delete_group(self, resources: Resources, group: str) -> None:
         """Soft-delete the Managed HSMs of a resource group, within the caller's transaction.
@@ -104,7 +104,7 @@ class ManagedHsms:
 
     def _list_deleted(self, call: Call) -> Response:
         deleted = self._deleted(self._store.read())
-        return page(documents.deleted_document(one, call.subscription) for one in deleted)
+        return page(documents.deleted_document(item, call.subscription) for item in deleted)
 
     def _get_deleted(self, call: Call) -> Response:
         hsm = self._require_deleted(self._store.read(), call)
@@ -123,7 +123,7 @@ class ManagedHsms:
     def _get_operation(self, call: Call) -> Response:
         """Return the status of a delete or purge. The operation's id is the Managed HSM's instance id."""
         hsms = self._store.read().hsms.values()
-        hsm = next((one for one in hsms if one.instance_id == call.names["operation"]), None)
+        hsm = next((item for item in hsms if item.instance_id == call.names["operation"]), None)
         if hsm and hsm.deleted_at and _status(hsm, self._read_routes()) != hsm.wanted(self._now()):
             return _accepted(call, hsm)
         return Response(200, {"status": "Succeeded"})
@@ -145,7 +145,7 @@ class ManagedHsms:
                 message = f"The name '{name}' is already in use in the resource group '{existing.group}'."
                 raise ApiError(409, "Conflict", message)
             if existing:
-                hsm = documents.updated(existing, body, merge=mode == "recover")
+                hsm = documents.apply_update(existing, body, merge=mode == "recover")
             elif mode == "recover":
                 hsm = self._recovered(resources, call, body)
             else:
@@ -162,8 +162,8 @@ class ManagedHsms:
         self._check_quota(resources)
         resources.hsms.pop(name.lower(), None)
         if len(resources.hsms) >= limits.MANAGED_HSM_RECORDS_MAX:
-            kept = [*self._running(resources), *self._deleted(resources)]
-            purged = next((key for key, one in resources.hsms.items() if one not in kept), None)
+            retained = [*self._running(resources), *self._deleted(resources)]
+            purged = next((key for key, item in resources.hsms.items() if item not in retained), None)
             if purged is None:
                 raise ApiError(409, "QuotaExceeded", "Too many Managed HSMs are soft-deleted. Purge one.")
             del resources.hsms[purged]
@@ -184,13 +184,13 @@ class ManagedHsms:
             for name in ("networkAcls", "publicNetworkAccess")
             if name in properties
         }
-        restricted = documents.updated(recovered, JsonFields({"properties": rules}), merge=True)
+        restricted = documents.apply_update(recovered, JsonFields({"properties": rules}), merge=True)
         return recovered if restricted.public else restricted
 
     def _patch(self, call: Call) -> Response:
         body = self._body(call)
         with self._store.transaction() as resources:
-            hsm = documents.updated(self._require(resources, call), body, merge=True)
+            hsm = documents.apply_update(self._require(resources, call), body, merge=True)
             self._save(resources, hsm)
         return self._response(call, hsm)
 
@@ -248,13 +248,13 @@ class ManagedHsms:
 
     def _running(self, resources: Resources) -> list[ManagedHsm]:
         first = replace(self._first_pool, tags=resources.first_pool_tags)
-        return [first, *(one for one in resources.hsms.values() if not one.deleted_at)]
+        return [first, *(item for item in resources.hsms.values() if not item.deleted_at)]
 
     def _deleted(self, resources: Resources) -> list[ManagedHsm]:
         """Return the soft-deleted Managed HSMs, including those whose purge has not finished."""
         routes, first = self._read_routes(), self._first_pool.name.lower()
-        deleted = [one for name, one in resources.hsms.items() if one.deleted_at and name != first]
-        return [one for one in deleted if _status(one, routes) != "purged"]
+        deleted = [item for name, item in resources.hsms.items() if item.deleted_at and name != first]
+        return [item for item in deleted if _status(item, routes) != "purged"]
 
     def _find(self, resources: Resources, call: Call) -> ManagedHsm | None:
         hsm = _named(self._running(resources), call.names["name"])
@@ -286,7 +286,7 @@ class ManagedHsms:
 
 
 def _named(hsms: Sequence[ManagedHsm], name: str) -> ManagedHsm | None:
-    return next((one for one in hsms if one.name.lower() == name.lower()), None)
+    return next((item for item in hsms if item.name.lower() == name.lower()), None)
 
 
 def _group_name(resources: Resources, call: Call) -> str:

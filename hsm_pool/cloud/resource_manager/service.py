@@ -110,6 +110,6 @@ def _provider(call: Call, namespace: str) -> dict[str, Any]:
         "namespace": namespace,
         "registrationState": "Registered",
         "resourceTypes": [
-            {"resourceType": one, "apiVersions": [API_VERSION]} for one in _PROVIDERS[namespace]
+            {"resourceType": item, "apiVersions": [API_VERSION]} for item in _PROVIDERS[namespace]
         ],
     }

@@ -94,14 +94,14 @@ def read(file: Path) -> Resources:
         stored = json.loads(read_own_file(file, _FILE_BYTES_MAX))
         if stored["format"] != _FORMAT:
             raise StateUnreadable(f"{file} was {other_version(stored['format'], _FORMAT) or 'damaged'}")
-        groups = [Group(**one) for one in stored["groups"][: limits.RESOURCE_GROUPS_MAX]]
+        groups = [Group(**item) for item in stored["groups"][: limits.RESOURCE_GROUPS_MAX]]
         hsms = [
-            ManagedHsm(**{**one, "administrators": tuple(one["administrators"])})
-            for one in stored["managed_hsms"][: limits.MANAGED_HSM_RECORDS_MAX]
+            ManagedHsm(**{**item, "administrators": tuple(item["administrators"])})
+            for item in stored["managed_hsms"][: limits.MANAGED_HSM_RECORDS_MAX]
         ]
         return Resources(
-            {one.name.lower(): one for one in groups},
-            {one.name.lower(): one for one in hsms},
+            {item.name.lower(): item for item in groups},
+            {item.name.lower(): item for item in hsms},
             stored["first_pool_tags"],
         )
     except FileNotFoundError:

@@ -93,7 +93,7 @@ def usable_version(binary: str, timeout_seconds: float = 10.0) -> Version:
         ).stdout
     except (OSError, subprocess.SubprocessError):
         raise EtcdUnusable(f"{binary} does not run") from None
-    version = etcd_versions.parsed(output.partition("etcd Version: ")[2])
+    version = etcd_versions.parse(output.partition("etcd Version: ")[2])
     if version is None:
         raise EtcdUnusable(f"{binary} is not etcd")
     text = ".".join(map(str, version))

@@ -173,7 +173,7 @@ def endpoints_in(directory: Path) -> list[str]:
     """Return every host:port that a stored pool's processes listen on, on this machine."""
     files = [
         directory / "nodes" / str(index) / "partition.json"
-        for index in data_directory.nodes_here(data_directory.pool_settings(directory))
+        for index in data_directory.local_nodes(data_directory.pool_settings(directory))
     ]
     found = list(endpoints_of(settings_module.load(PartitionSettings, file) for file in files))
     issuer = directory / "token-issuer" / "token-issuer.json"

@@ -12,7 +12,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.client.data_directory import NODE_SETTINGS, nodes_here, pool_settings
+from hsm_pool.client.data_directory import NODE_SETTINGS, local_nodes, pool_settings
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.regular_files import read_own_file
 from hsm_pool.identity.issuer_key_cache import POOL_FIELD
@@ -65,7 +65,7 @@ class _Stored:
     """The raw JSON content of a pool's settings files."""
 
     def __init__(self, directory: Path) -> None:
-        here = nodes_here(pool_settings(directory))
+        here = local_nodes(pool_settings(directory))
         self.nodes = [directory / "nodes" / str(index) for index in here]
         paths = [directory / "pool.json", *(node / name for node in self.nodes for name in NODE_SETTINGS)]
         self.files: dict[Path, Content] = {

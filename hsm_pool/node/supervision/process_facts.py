@@ -51,7 +51,7 @@ def supervisor_process_id(directory: Path) -> int | None:
         os.close(descriptor)
 
 
-def starting(connection: Connection) -> str:
+def startup_message(connection: Connection) -> str:
     """Return a status message if the pool is still starting, or "" if it should be responding."""
     directory = Path(connection.data_directory)
     failed = any(count for entry in connection.partitions for count in entry.failures.values())

@@ -35,7 +35,7 @@ class NoSandbox(Exception):
     """The sandbox is unavailable; the message gives the reason."""
 
 
-def sandboxed(command: Sequence[str], data_directory: Path, run_as: RunAs | None) -> list[str]:
+def wrap_in_sandbox(command: Sequence[str], data_directory: Path, run_as: RunAs | None) -> list[str]:
     """Wrap a command in bubblewrap. The result prints a JSON object with "child-pid" to standard output.
 
     Raises:

@@ -148,7 +148,7 @@ class Claims:
             raise ValueError("the claims must be deterministic CBOR with no unknown claims")
         return found
 
-    def named(self) -> dict[str, Any]:
+    def as_dict(self) -> dict[str, Any]:
         """Return the claims by JSON name, for policies and for display. Bytes are hex-encoded."""
         named: dict[str, Any] = {
             "sub": f"spiffe://{self.pool_id}/partition/{self.partition_index}",

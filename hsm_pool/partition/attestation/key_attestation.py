@@ -40,7 +40,7 @@ class KeyAttestation:
     """The platform chain, then the owner chain. Each is the partition's certificate followed by the root."""
     private_key: bytes
     public_key: bytes
-    """b"" for a symmetric key."""
+    """The attestation of the public key; b"" for a symmetric key."""
     version: str = VERSION
 
     def to_json(self) -> dict[str, str]:

@@ -139,7 +139,7 @@ class KeyClaims:
             raise ValueError("the claims must be deterministic CBOR with no unknown claims")
         return found
 
-    def named(self) -> dict[str, Any]:
+    def as_dict(self) -> dict[str, Any]:
         """Return the claims by name, for display. Bytes are hex-encoded."""
         named: dict[str, Any] = {
             "iss": f"spiffe://{self.pool_id}/partition/{self.partition_index}",

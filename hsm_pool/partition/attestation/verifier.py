@@ -124,7 +124,7 @@ class Verifier:
         if claims.security_version < self._security_version_floor:
             raise EvidenceRefused("the evidence is for firmware below the pool's security version")
         try:
-            release_policy.require(self._policy, admission.AUTHORITY, claims.named())
+            release_policy.require(self._policy, admission.AUTHORITY, claims.as_dict())
         except PolicyNotMet as unmet:
             raise EvidenceRefused(f"the evidence does not meet the admission policy: {unmet}") from None
         return claims

@@ -32,8 +32,8 @@ def peers_page(directory: Path, token: str) -> ExportPage:
 def log_page(directory: Path, token: str) -> ExportPage:
     """Return a page of the log: checkpoints first, so that no checkpoint is ahead of the records."""
     # List the checkpoints last, so that they cover the removal of any record file missing from the list.
-    records = files.listed(directory, files.RECORDS)
-    return _page([*files.listed(directory, files.CHECKPOINTS), *records], token)
+    records = files.list_files(directory, files.RECORDS)
+    return _page([*files.list_files(directory, files.CHECKPOINTS), *records], token)
 
 
 def _page(paths: list[Path], token: str) -> ExportPage:

@@ -113,7 +113,7 @@ def checkpoints_name(first: int) -> str:
     return f"{CHECKPOINTS}{first:016d}.jsonl"
 
 
-def listed(directory: Path, prefix: str) -> list[Path]:
+def list_files(directory: Path, prefix: str) -> list[Path]:
     """Return the files of one kind, the oldest first."""
     return sorted(directory.glob(f"{prefix}{'[0-9]' * 16}.jsonl"))
 

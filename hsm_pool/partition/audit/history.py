@@ -29,7 +29,7 @@ class CheckpointHistory:
         self.newest: Note | None = None
         self.newest_cosigned: Note | None = None
         """The newest checkpoint that has a cosignature, with all cosignatures received."""
-        existing = files.listed(directory, files.CHECKPOINTS)
+        existing = files.list_files(directory, files.CHECKPOINTS)
         # If the last file is still empty, the newest checkpoint is in the file before it.
         for path in existing[-2:-1]:
             for line in files.read_lines(path):
@@ -129,7 +129,7 @@ class CheckpointHistory:
         Args:
             first_record: The index of the oldest retained record.
         """
-        existing = files.listed(self._directory, files.CHECKPOINTS)
+        existing = files.list_files(self._directory, files.CHECKPOINTS)
         while len(existing) > 1 and _first_size(existing[1]) <= first_record:
             del existing[0]
         newest = self.newest.checkpoint.number if self.newest else 1
@@ -141,7 +141,7 @@ class CheckpointHistory:
         Raises:
             OSError: A file could not be removed. The next call removes it.
         """
-        for path in files.listed(self._directory, files.CHECKPOINTS):
+        for path in files.list_files(self._directory, files.CHECKPOINTS):
             if _first_number(path) < number:
                 path.unlink()
 

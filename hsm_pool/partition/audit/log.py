@@ -200,7 +200,7 @@ class AuditLog:
 
     def _open(self) -> None:
         """Resume after the last complete record. A partial record from a crash was never acknowledged."""
-        existing = files.listed(self.directory, files.RECORDS)
+        existing = files.list_files(self.directory, files.RECORDS)
         if not existing:
             self.log_id, self.sequence, self._tree = uuid.uuid4().hex, 0, Tree()
             self._begin_file()
@@ -262,7 +262,7 @@ class AuditLog:
             self._file_bytes += limits.AUDIT_FILE_BYTES
             return
         self._old.append(finished)
-        existing = files.listed(self.directory, files.RECORDS)
+        existing = files.list_files(self.directory, files.RECORDS)
         if len(existing) > 1:
             self._tree.forget(files.read_header(existing[-2]).first)
 
@@ -373,7 +373,7 @@ class AuditLog:
             Forgotten: That file was removed.
             Unreadable: A file is damaged.
         """
-        existing = files.listed(self.directory, files.RECORDS)
+        existing = files.list_files(self.directory, files.RECORDS)
         headers = [files.read_header(path) for path in existing]
         if headers[0].first > index:
             raise Forgotten  # fail before hashing up to a gibibyte of records

@@ -38,7 +38,7 @@ class LostLog:
         return log_id_of(self.checkpoint)
 
     @property
-    def what(self) -> str:
+    def description(self) -> str:
         """A description of the lost log and of the sources that prove it existed."""
         checkpoint = f"checkpoint {self.checkpoint.number} of {self.checkpoint.size} records"
         if self.replaced:

@@ -76,7 +76,7 @@ class LogMutations:
         """The first and last audited sequence. The first is 0 if there is none."""
         return self._first, self._last
 
-    def take(self, record: bytes, size: int) -> int:
+    def add_record(self, record: bytes, size: int) -> int:
         """Process the next record of the log, whether or not it is a mutation.
 
         Args:

@@ -74,13 +74,13 @@ class Page:
 
 def first_index(directory: Path) -> int:
     """Return the index of the oldest retained record."""
-    existing = files.listed(directory, files.RECORDS)
+    existing = files.list_files(directory, files.RECORDS)
     return files.read_header(existing[0]).first if existing else 0
 
 
 def records_from(directory: Path, start: int) -> Iterator[tuple[int, bytes]]:
     """Yield (index, record) starting at ``start``, skipping records that are no longer retained."""
-    existing = files.listed(directory, files.RECORDS)
+    existing = files.list_files(directory, files.RECORDS)
     firsts = [files.read_header(path).first for path in existing]
     begin = max((number for number, first in enumerate(firsts) if first <= start), default=0)
     for path, first in zip(existing[begin:], firsts[begin:], strict=True):

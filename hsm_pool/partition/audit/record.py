@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import orjson
 
-from hsm_pool.partition.audit.retention import KeptFrom
+from hsm_pool.partition.audit.retention import RetentionBoundary
 from hsm_pool.partition.core.objects.ids import ObjectId
 
 HTTP_STATUS: Final = {
@@ -103,7 +103,7 @@ class Operation:
     """Version that is staged or activated."""
     code: str = "OK"
     reason: str = ""
-    kept_from: tuple[KeptFrom, ...] = ()
+    kept_from: tuple[RetentionBoundary, ...] = ()
     """The retention boundary of each audit log whose oldest records may have been removed."""
     on_chain: bool = False
     """Whether a committed transaction already contains this operation's audit record."""

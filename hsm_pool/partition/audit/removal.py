@@ -16,7 +16,7 @@ import structlog
 from hsm_pool.partition.audit import files
 from hsm_pool.partition.audit.history import CheckpointHistory
 from hsm_pool.partition.audit.log import AuditLog
-from hsm_pool.partition.audit.retention import KeptFrom
+from hsm_pool.partition.audit.retention import RetentionBoundary
 from hsm_pool.partition.audit.tree import Tree, leaf_hash
 
 _log = structlog.get_logger()
@@ -29,7 +29,7 @@ _FILES_MIN = 2
 class _Removal:
     """A removal that is committed to the chain but not yet carried out."""
 
-    kept: KeptFrom
+    kept: RetentionBoundary
     sequence: int
     """The sequence that another partition must have applied before files are removed."""
     size: int
@@ -51,7 +51,9 @@ class Removals:
         self._noted: _Removal | None = None
         self._counted: dict[Path, tuple[int, int]] = {}
 
-    def step(self, noted: KeptFrom | None, sequence: int, elsewhere: int) -> KeptFrom | None:
+    def step(
+        self, noted: RetentionBoundary | None, sequence: int, elsewhere: int
+    ) -> RetentionBoundary | None:
         """Carry out a committed removal, or return a new retention boundary to commit to the chain.
 
         It is called every :data:`limits.AUDIT_NOTE_SECONDS`, so a record at another partition is covered by
@@ -67,7 +69,7 @@ class Removals:
                 self._remove(self._noted.kept)
                 self._noted = None
             written = {self._records.file}
-            existing = files.listed(self._records.directory, files.RECORDS)
+            existing = files.list_files(self._records.directory, files.RECORDS)
             # The log may have rotated meanwhile.
             written.add(self._records.file)
             if noted and existing and existing[0].name < files.records_name(noted.first_record):
@@ -86,13 +88,13 @@ class Removals:
         covered = newest.checkpoint.size if newest else 0
         return elsewhere >= removal.sequence and covered >= removal.size
 
-    def _remove(self, boundary: KeptFrom) -> None:
-        for path in files.listed(self._records.directory, files.RECORDS):
+    def _remove(self, boundary: RetentionBoundary) -> None:
+        for path in files.list_files(self._records.directory, files.RECORDS):
             if path.name < files.records_name(boundary.first_record):
                 path.unlink()
         self._history.remove_before(boundary.first_checkpoint)
 
-    def _beyond_retention(self, existing: list[Path], written: set[Path]) -> KeptFrom | None:
+    def _beyond_retention(self, existing: list[Path], written: set[Path]) -> RetentionBoundary | None:
         sizes = [path.stat().st_size for path in existing]
         total, removed = sum(sizes), 0
         while len(existing) - removed > _FILES_MIN and total > self.retention_bytes:
@@ -105,7 +107,9 @@ class Removals:
         for number, (path, following) in enumerate(pairwise(existing)):
             self._check_contiguous(path, sizes[number], following, hashed=number < removed)
         first_record = files.read_header(existing[removed]).first
-        return KeptFrom(self._records.log_id, first_record, self._history.first_retained(first_record))
+        return RetentionBoundary(
+            self._records.log_id, first_record, self._history.first_retained(first_record)
+        )
 
     def _check_contiguous(self, path: Path, size: int, following: Path, *, hashed: bool) -> None:
         """Check that the next file continues this one: by hash if ``hashed``, otherwise by record count.

@@ -15,7 +15,7 @@ from hsm_pool.partition.audit import files
 
 
 @dataclass(frozen=True, slots=True)
-class KeptFrom:
+class RetentionBoundary:
     """The oldest retained record and checkpoint of a log. Earlier ones may have been removed."""
 
     log_id: str
@@ -31,7 +31,9 @@ class KeptFrom:
         }
 
 
-def stated(known: Iterable[KeptFrom], removal: KeptFrom | None) -> tuple[KeptFrom, ...]:
+def boundaries_to_commit(
+    known: Iterable[RetentionBoundary], removal: RetentionBoundary | None
+) -> tuple[RetentionBoundary, ...]:
     """Return the boundaries to commit: one for each log whose oldest records may have been removed.
 
     Args:
@@ -44,7 +46,7 @@ def stated(known: Iterable[KeptFrom], removal: KeptFrom | None) -> tuple[KeptFro
     return tuple(boundaries.values())
 
 
-def boundaries_in(record: bytes) -> list[KeptFrom]:
+def boundaries_in(record: bytes) -> list[RetentionBoundary]:
     """Return the retention boundaries in a NoteCheckpoint record, or [] for any other record."""
     if b'"keptFrom":' not in record:
         return []
@@ -53,7 +55,7 @@ def boundaries_in(record: bytes) -> list[KeptFrom]:
         if fields["operationName"] != "NoteCheckpoint":
             return []
         return [
-            KeptFrom(
+            RetentionBoundary(
                 str(entry["log"]),
                 files.parse_index(entry["firstRecord"]),
                 files.parse_index(entry["firstCheckpoint"]),
@@ -68,10 +70,10 @@ class Claims:
     """Collects the retention boundaries stated in all logs of a pool."""
 
     def __init__(self) -> None:
-        self._claims: list[tuple[int, int, int, KeptFrom]] = []
+        self._claims: list[tuple[int, int, int, RetentionBoundary]] = []
         self._covered: dict[int, tuple[int, int]] = {}
 
-    def take(self, partition: int, record: bytes, sequence: int, size: int) -> None:
+    def add_record(self, partition: int, record: bytes, sequence: int, size: int) -> None:
         """Collect the boundaries in the audit record of a mutation.
 
         Args:
@@ -92,7 +94,7 @@ class Claims:
         """
         self._covered[partition] = (size, sequence)
 
-    def kept_from(self, partition: int, log_id: str) -> KeptFrom:
+    def kept_from(self, partition: int, log_id: str) -> RetentionBoundary:
         """Return the trusted retention boundary of a log. Call it after all logs were read.
 
         A boundary in another partition's log is trusted. A boundary in the log itself is trusted only if no
@@ -112,4 +114,4 @@ class Claims:
             and size <= self._covered.get(index, (0, 0))[0]
             and (index != partition or sequence > elsewhere)
         ]
-        return max(trusted, key=lambda boundary: boundary.first_record, default=KeptFrom(log_id))
+        return max(trusted, key=lambda boundary: boundary.first_record, default=RetentionBoundary(log_id))

@@ -110,7 +110,7 @@ class AuditTrail:
         own = self.history.newest_cosigned or self.history.newest
         return sorted([*([own.text] if own else []), *self.witness.newest()])
 
-    def worth_noting(self, noted_size: int) -> Note | None:
+    def checkpoint_to_commit(self, noted_size: int) -> Note | None:
         """Return the newest cosigned checkpoint if it should be committed to the chain.
 
         Args:

@@ -49,7 +49,7 @@ class Finding:
     """A sign of tampering or damage in a log."""
 
     partition: int
-    what: str
+    description: str
 
 
 @dataclass(slots=True)
@@ -151,7 +151,7 @@ class Verifier:
         self._report.lost = lost_logs.find(anchors, self._present, known_lost)
         for lost in self._report.lost:
             if not lost.known:
-                self._find(lost.checkpoint.partition, lost.what)
+                self._find(lost.checkpoint.partition, lost.description)
         self._check_removals()
         self._check_witnesses(directories)
         self._report.repeated_names = self._signers.repeated_names()
@@ -168,7 +168,7 @@ class Verifier:
     def _collect_signers(self, partition: int, directory: Path) -> None:
         documents: list[dict[str, str]] = []
         try:
-            for path in files.listed(directory, files.CHECKPOINTS):
+            for path in files.list_files(directory, files.CHECKPOINTS):
                 lines = [line for line in files.read_lines(path) if line.startswith(b'{"signer"')]
                 documents.extend(files.parse(line, path.name)["signer"] for line in lines)
             for name in (files.PEERS, PEERS_AFTER):
@@ -228,7 +228,7 @@ class Verifier:
     def _verify_log(self, partition: int, directory: Path, anchors: list[Anchor]) -> None:
         report = LogReport(partition, str(directory))
         self._report.logs.append(report)
-        paths = files.listed(directory, files.RECORDS) if directory.is_dir() else []
+        paths = files.list_files(directory, files.RECORDS) if directory.is_dir() else []
         if not paths:
             if not anchors:
                 self._find(partition, "there is no log")
@@ -255,7 +255,7 @@ class Verifier:
         """Check the chain of checkpoints and return them."""
         found: list[Checkpoint] = []
         cosigned: set[int] = set()
-        for path in files.listed(directory, files.CHECKPOINTS):
+        for path in files.list_files(directory, files.CHECKPOINTS):
             for line in files.read_lines(path):
                 try:
                     self._checkpoint_line(
@@ -349,9 +349,9 @@ class Verifier:
             for record in files.read_lines(path, skip_header=True):
                 tree.append(leaf_hash(record))
                 self._progress(len(record) + 1)
-                sequence = mutations.take(record, tree.size)
+                sequence = mutations.add_record(record, tree.size)
                 if sequence:
-                    self._claims.take(partition, record, sequence, tree.size)
+                    self._claims.add_record(partition, record, sequence, tree.size)
                 elif not record.startswith(b'{"'):
                     self._find(partition, f"record {tree.size - 1} is not a JSON object")
                 before = position

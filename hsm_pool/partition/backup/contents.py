@@ -38,7 +38,7 @@ class StoredKey:
 
     @property
     def records(self) -> tuple[ObjectRecord | ObjectVersion, ...]:
-        """All records."""
+        """The key's record, followed by the records of its versions."""
         return (self.key, *self.versions)
 
     @property
@@ -55,7 +55,7 @@ class StoredAccess:
 
     @property
     def records(self) -> tuple[AccessRecord]:
-        """All records."""
+        """The key's record, followed by the records of its versions."""
         return (self.record,)
 
     @property
@@ -112,7 +112,7 @@ def into_batches(everything: Iterable[Stored]) -> list[tuple[Restorable, ...]]:
     return [*batches, tuple(batch), *([()] if size > BATCH_BYTES else [])]
 
 
-def take(keys: PoolKeys, part: Sequence[Stored]) -> SecretBytes:
+def serialize_part(keys: PoolKeys, part: Sequence[Stored]) -> SecretBytes:
     """Return the plaintext of a part. The caller must encrypt it immediately.
 
     Raises:
@@ -139,11 +139,11 @@ def take(keys: PoolKeys, part: Sequence[Stored]) -> SecretBytes:
     return SecretBytes(message.SerializeToString(deterministic=True))
 
 
-def put_back(keys: PoolKeys, plaintext: SecretBytes) -> list[Stored]:
+def parse_part(keys: PoolKeys, plaintext: SecretBytes) -> list[Stored]:
     """Parse a part into its keys and roles, and seal the key material for this pool.
 
     Raises:
-        BackupRefused: The plaintext is not a valid part as created by :func:`take`.
+        BackupRefused: The plaintext is not a valid part as created by :func:`serialize_part`.
     """
     try:
         message = record_pb2.BackupPart.FromString(plaintext.reveal())

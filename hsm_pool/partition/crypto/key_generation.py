@@ -33,7 +33,7 @@ from security_domain.errors import UnreadableFile
 
 _EXPONENT_MAX = 2**32
 _PRIME_ATTEMPTS_MAX = 200
-"""One pair of primes in four works with exponent 3, and more work with the other exponents."""
+"""Maximum attempts to find suitable primes. With exponent 3, the worst case, one pair in four fits."""
 _WORKERS = 2
 _WAITING_MAX = 32
 
@@ -119,7 +119,7 @@ def import_pkcs8(der: SecretBytes) -> KeyMaterial:
         key = key_loading.unvalidated_private_key(der.reveal())
         if isinstance(key, rsa.RSAPrivateKey):
             _check_rsa(key)
-        key_loading.validated(key)
+        key_loading.validate(key)
     except UnreadableFile as error:
         raise InvalidField(str(error), field="material") from None
     except ValueError:
@@ -148,7 +148,7 @@ def _check_rsa(key: rsa.RSAPrivateKey) -> None:
         )
 
 
-def import_octets(octets: SecretBytes) -> KeyMaterial:
+def import_symmetric(octets: SecretBytes) -> KeyMaterial:
     """Import a symmetric key of 128, 192 or 256 bits.
 
     Raises:

@@ -38,7 +38,7 @@ from hsm_pool.partition.services.pipeline.operations import OPERATIONS, Kind, Lo
 _BUCKETS_SECONDS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 _OTHER = "other"
 _AVAILABILITY_SECONDS = 60.0
-"""Azure's time grain (PT1M)."""
+"""The aggregation interval of the availability metric: Azure's time grain, PT1M."""
 _CONNECTION_SECONDS = 2.0
 """The timeout for one scrape connection. It is short because scrapes are served one at a time."""
 _STOP_POLL_SECONDS = 0.2

@@ -177,7 +177,7 @@ def _includes_private_key(keys: PoolKeys, version: ObjectVersion) -> bool:
     value = open_version(keys, version).reveal()
     if version.secret.content_type != PKCS12:
         return b"PRIVATE KEY" in value
-    return bool(pfx.opened(base64.b64decode(value), "").keys)
+    return bool(pfx.load(base64.b64decode(value), "").keys)
 
 
 def issued(
@@ -192,12 +192,12 @@ def issued(
     if name == UNKNOWN:
         return ()
     if name == SELF:
-        return (x509.self_signed(policy, key, now_ms),)
+        return (x509.create_self_signed(policy, key, now_ms),)
     authority_key = vault_authority.key_of(keys, vault, name.lower())
-    authority = x509.authority(f"CN={vault.name} {name.lower()}", authority_key, vault.created_ms)
+    authority = x509.create_ca(f"CN={vault.name} {name.lower()}", authority_key, vault.created_ms)
     public = load_der_public_key(material.public_key_der)
     assert isinstance(public, x509.PublicKey)
-    return x509.issued(policy, public, authority, authority_key, now_ms), authority
+    return x509.issue(policy, public, authority, authority_key, now_ms), authority
 
 
 def renewal(

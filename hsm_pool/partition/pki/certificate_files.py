@@ -44,7 +44,7 @@ class Imported:
     """The format of the imported file: PKCS12 or PEM."""
 
 
-def imported(value: str, password: str, *, keep_order: bool, now_ms: int) -> Imported:
+def parse_import(value: str, password: str, *, keep_order: bool, now_ms: int) -> Imported:
     """Read a certificate with its private key: a PFX in base64, or PEM, plain or in base64.
 
     Args:
@@ -75,7 +75,7 @@ def imported(value: str, password: str, *, keep_order: bool, now_ms: int) -> Imp
         raise InvalidField("the certificate does not match the private key", field="value")
     if certificate_reading.facts(leaf).expires_ms <= now_ms:
         raise InvalidField("the certificate has expired", field="value")
-    ordered = tuple(chain) if keep_order else certificate_reading.ordered(chain, leaf)
+    ordered = tuple(chain) if keep_order else certificate_reading.order_chain(chain, leaf)
     return Imported(key, ordered, leaf, PEM if is_pem else PKCS12)
 
 
@@ -83,7 +83,7 @@ def derived_policy(found: Imported, given: Mapping[str, Any] | None = None) -> C
     """Derive a policy from an imported certificate. Fields in ``given`` override the derived ones.
 
     Args:
-        found: From :func:`imported`.
+        found: From :func:`parse_import`.
         given: A complete or partial policy in Azure's JSON format.
 
     Raises:
@@ -102,7 +102,7 @@ def derived_policy(found: Imported, given: Mapping[str, Any] | None = None) -> C
     return policy if given is None else certificate_requests.imported_policy(policy, given)
 
 
-def merged(x5c: Sequence[str], public_key_der: bytes, *, keep_order: bool) -> tuple[bytes, ...]:
+def parse_merge(x5c: Sequence[str], public_key_der: bytes, *, keep_order: bool) -> tuple[bytes, ...]:
     """Parse the chain that an external CA issued for a CSR, and return it as DER.
 
     Args:
@@ -133,7 +133,7 @@ def merged(x5c: Sequence[str], public_key_der: bytes, *, keep_order: bool) -> tu
             "not match the public part of the specified private key. Please check if certificate is valid.",
             field="x5c",
         )
-    return tuple(chain) if keep_order else certificate_reading.ordered(chain, leaf)
+    return tuple(chain) if keep_order else certificate_reading.order_chain(chain, leaf)
 
 
 def as_pfx(key: PrivateKey | None, chain: Sequence[bytes], password: str = "") -> SecretBytes:
@@ -154,7 +154,7 @@ def as_pem(key: PrivateKey | None, chain: Sequence[bytes]) -> SecretBytes:
 
 def pfx_to_pem(data: SecretBytes) -> SecretBytes:
     """Convert a PFX that :func:`as_pfx` wrote with the empty password to PEM."""
-    found = pfx.opened(data.reveal(), "")
+    found = pfx.load(data.reveal(), "")
     blocks = [_block("PRIVATE KEY", key.reveal()) for key in found.keys]
     return SecretBytes(
         "".join(
@@ -222,7 +222,7 @@ def _read_pfx(data: bytes, password: str) -> tuple[list[SecretBytes], list[bytes
             raise pem.wrong_content_error(data, "PEM or a PFX")
         with contextlib.suppress(UnreadableFile):
             return [], certificate_der.load_all_der(data)
-    contents = pfx.opened(data, _checked_password(password))
+    contents = pfx.load(data, _checked_password(password))
     chain = list(dict.fromkeys(contents.certificates))
     for number, certificate in enumerate(chain, 1):
         certificate_der.check(certificate, number)

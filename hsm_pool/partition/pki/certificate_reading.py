@@ -103,7 +103,7 @@ def leaf(chain: Sequence[bytes], public_key_der: bytes) -> bytes | None:
     return max(matching, key=_expires_ms, default=None)
 
 
-def ordered(chain: Sequence[bytes], first: bytes) -> tuple[bytes, ...]:
+def order_chain(chain: Sequence[bytes], first: bytes) -> tuple[bytes, ...]:
     """Sort a chain from leaf to root. Unrelated certificates go last."""
     remaining = {item: _encoded(item, "subject") for item in chain if item != first}
     found, issuer_name = [first], _encoded(first, "issuer")

@@ -74,7 +74,7 @@ def check(policy: CertificatePolicy) -> None:
     signing_request(policy, ec.generate_private_key(ec.SECP256R1()))
 
 
-def self_signed(policy: CertificatePolicy, key: PrivateKey, now_ms: int) -> bytes:
+def create_self_signed(policy: CertificatePolicy, key: PrivateKey, now_ms: int) -> bytes:
     """Return the certificate (DER) that a policy describes, signed with its own key.
 
     Raises:
@@ -83,14 +83,14 @@ def self_signed(policy: CertificatePolicy, key: PrivateKey, now_ms: int) -> byte
     return _certificate(policy, key.public_key(), _subject(policy), key, now_ms)
 
 
-def issued(
+def issue(
     policy: CertificatePolicy,
     public_key: PublicKey,
     issuer_certificate_der: bytes,
     issuer_key: PrivateKey,
     now_ms: int,
 ) -> bytes:
-    """Issue the certificate (DER) that a policy describes, from a CA created by :func:`authority`.
+    """Issue the certificate (DER) that a policy describes, from a CA created by :func:`create_ca`.
 
     Raises:
         InvalidField: As :func:`signing_request`.
@@ -99,7 +99,7 @@ def issued(
     return _certificate(policy, public_key, issuer, issuer_key, now_ms)
 
 
-def authority(name: str, key: PrivateKey, now_ms: int) -> bytes:
+def create_ca(name: str, key: PrivateKey, now_ms: int) -> bytes:
     """Create a self-signed CA certificate (DER). ``name`` is its subject, such as ``CN=Our CA``.
 
     The same arguments always produce the same bytes, so clients need to trust the certificate only once.

@@ -45,7 +45,7 @@ class Contents:
     certificates: list[bytes] = field(default_factory=list)
 
 
-def opened(data: bytes, password: str) -> Contents:
+def load(data: bytes, password: str) -> Contents:
     """Parse and decrypt a PFX.
 
     Raises:
@@ -53,7 +53,7 @@ def opened(data: bytes, password: str) -> Contents:
             expensive.
     """
     try:
-        pfx = pkcs12.Pfx.load(der.checked(data))
+        pfx = pkcs12.Pfx.load(der.check(data))
         safes = pfx["auth_safe"]["content"].native
         mac_data = pfx["mac_data"]
         signed = pfx["auth_safe"]["content_type"].native != "data"
@@ -110,7 +110,7 @@ class _Reader:
         has_mac = not isinstance(mac_data, core.Void)
         macs = [(Mac(mac_data, self._budget), candidate) for candidate in candidates if has_mac]
         items = [
-            item for safe in pkcs12.AuthenticatedSafe.load(der.checked(safes)) for item in self._safe(safe)
+            item for safe in pkcs12.AuthenticatedSafe.load(der.check(safes)) for item in self._safe(safe)
         ]
         password = candidates[0]
         if has_mac:
@@ -148,7 +148,7 @@ class _Reader:
         return [_Encrypted(scheme, encrypted["encrypted_content"].native, is_key=False)]
 
     def _load_bags(self, data: bytes) -> list[_Item]:
-        return self._bags(pkcs12.SafeContents.load(der.checked(data)), 1)
+        return self._bags(pkcs12.SafeContents.load(der.check(data)), 1)
 
     def _bags(self, bags: Any, depth: int) -> list[_Item]:
         if depth > _SAFES_MAX:

@@ -142,7 +142,7 @@ class Runner:
                 if result != DONE and not (result == FAILED and self._confirm_retry(step, reason)):
                     break
             result = COMPLETED if result == DONE else result
-            transcript = journal.sealed(identity, result, reason, audit_checkpoints())
+            transcript = journal.sign_transcript(identity, result, reason, audit_checkpoints())
             write(transcript)
             journal.remove()
         return Outcome(result, reason, done, transcript)

@@ -170,7 +170,7 @@ class Journal:
         self.entries.append(entry)
         return entry
 
-    def sealed(
+    def sign_transcript(
         self, identity: Identity, result: str, reason: str, audit_checkpoints: Sequence[str] = ()
     ) -> bytes:
         """Add the end entry and return the signed transcript.

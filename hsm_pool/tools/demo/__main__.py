@@ -283,8 +283,8 @@ def main() -> int:
         try:
             summary = demo.run()
         except KeyboardInterrupt:
-            kept = "is kept" if arguments.keep else "is deleted"
-            print(f"demo: stopped, and so is its pool; {directory} {kept}", file=sys.stderr)
+            disposition = "is kept" if arguments.keep else "is deleted"
+            print(f"demo: stopped, and so is its pool; {directory} {disposition}", file=sys.stderr)
             return INTERRUPTED
         except (RuntimeError, MHSMError) as error:
             print(f"demo: {error} (seed {seed})", file=sys.stderr)

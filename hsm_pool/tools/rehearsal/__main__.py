@@ -209,8 +209,8 @@ def main() -> int:
         try:
             summary = rehearsal.run()
         except KeyboardInterrupt:
-            kept = "is kept" if arguments.keep else "is deleted"
-            print(f"rehearsal: stopped, and so are its pools; {directory} {kept}", file=sys.stderr)
+            disposition = "is kept" if arguments.keep else "is deleted"
+            print(f"rehearsal: stopped, and so are its pools; {directory} {disposition}", file=sys.stderr)
             return INTERRUPTED
         except (RuntimeError, MHSMError) as error:
             print(f"rehearsal: {error} (seed {seed})", file=sys.stderr)

@@ -61,13 +61,13 @@ def _parts() -> list[bytes]:
     ]
     access = record_pb2.BackupPart(principals=[{}], role_definitions=[{}], vaults=[{}])
     return [
-        *(contents.take(_POOL_KEYS, [_stored_key(key)]).reveal() for key in keys),
+        *(contents.serialize_part(_POOL_KEYS, [_stored_key(key)]).reveal() for key in keys),
         access.SerializeToString(),
     ]
 
 
 def _read_part(data: bytes) -> None:
-    contents.into_batches(contents.put_back(_POOL_KEYS, SecretBytes(data)))
+    contents.into_batches(contents.parse_part(_POOL_KEYS, SecretBytes(data)))
 
 
 TARGET = Target(

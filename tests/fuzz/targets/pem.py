@@ -67,12 +67,14 @@ def _read_private_key(data: bytes) -> None:
 
 def _import(data: bytes) -> None:
     with cheap_key_derivation():
-        found = certificate_files.imported(as_text(data), _PASSPHRASE.decode(), keep_order=False, now_ms=0)
+        found = certificate_files.parse_import(
+            as_text(data), _PASSPHRASE.decode(), keep_order=False, now_ms=0
+        )
     certificate_files.derived_policy(found)
 
 
 def _merge(data: bytes) -> None:
-    merged = certificate_files.merged([as_text(data)], _public(Encoding.DER), keep_order=False)
+    merged = certificate_files.parse_merge([as_text(data)], _public(Encoding.DER), keep_order=False)
     certificate_reading.facts(merged[0])
 
 

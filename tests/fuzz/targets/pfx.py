@@ -41,7 +41,7 @@ def _files() -> list[bytes]:
 def _import(data: bytes) -> None:
     value = base64.b64encode(data).decode()
     with cheap_key_derivation():
-        found = certificate_files.imported(value, _PASSWORD, keep_order=False, now_ms=0)
+        found = certificate_files.parse_import(value, _PASSWORD, keep_order=False, now_ms=0)
     certificate_files.derived_policy(found)
 
 

@@ -32,7 +32,7 @@ CERTIFICATE_ATTRIBUTES = {"enabled": False, "nbf": 1, "exp": FAR}
 ATTRIBUTES = {"enabled": False, "nbf": 1_000_000_000, "exp": 4_000_000_000}
 TENANT = "72f988bf-0000-4000-8000-000000000001"
 SECRETS_USER = "4633458b-17de-408a-b874-0445c86b69e6"
-CA = x509.authority("CN=Example CA", key(), NOW_MS)
+CA = x509.create_ca("CN=Example CA", key(), NOW_MS)
 _numbers = itertools.count()
 
 

@@ -334,6 +334,6 @@ def test_an_interrupted_change_names_the_request_id_that_makes_a_repeat_no_secon
     with pytest.raises(exit_codes.Failure) as ended:
         interrupted(request_id="00000000-0000-0000-0000-000000000001")
     assert (ended.value.exit_code, ended.value.definite) == (130, False)
-    assert "--request-id 00000000-0000-0000-0000-000000000001" in ended.value.following
+    assert "--request-id 00000000-0000-0000-0000-000000000001" in ended.value.next_steps
     with pytest.raises(KeyboardInterrupt):  # nothing was to be changed
         interrupted()

@@ -58,9 +58,9 @@ def test_without_it_the_refusal_says_how_to_verify_another_version(elsewhere: El
         elsewhere.anchors(None).verifier.verify(elsewhere.evidence[1], EXPECTED)
     failure = failure_of(refused.value)
     assert failure.exit_code == 6
-    assert "--firmware-repository" in failure.following
-    assert "--policy" in failure.following
-    assert "--firmware-repository" not in failure_of(EvidenceRefused("a chain does not verify")).following
+    assert "--firmware-repository" in failure.next_steps
+    assert "--policy" in failure.next_steps
+    assert "--firmware-repository" not in failure_of(EvidenceRefused("a chain does not verify")).next_steps
 
 
 def test_a_repository_whose_metadata_was_changed_vouches_for_nothing(elsewhere: Elsewhere) -> None:

@@ -208,7 +208,7 @@ def refuse(error: MHSMError) -> Script:
 
 
 @pytest.mark.parametrize(
-    ("error", "following"),
+    ("error", "next_steps"),
     [
         (errors.KeyNotUsable("why", cause="disabled"), ["next: mhsm key update k --enable"]),
         (errors.KeyNotUsable("why", cause="expires"), ["next: mhsm key show k"]),
@@ -236,13 +236,13 @@ def refuse(error: MHSMError) -> Script:
         (errors.PoolLocked("why"), ["next: mhsm security-domain init-recovery --output attempt.json"]),
     ],
 )
-def test_a_refusal_says_what_to_do(servers: Servers, error: MHSMError, following: list[str]) -> None:
+def test_a_refusal_says_what_to_do(servers: Servers, error: MHSMError, next_steps: list[str]) -> None:
     """The way out is a command, and not words alone."""
     servers.script(refuse(error))
     ended = run(servers, "key", "show", "k")
     assert ended.exit_code in {1, 3}
     at = f" --data-dir {servers.directory}"
-    wanted = [line + at * line.startswith("next") for line in following]
+    wanted = [line + at * line.startswith("next") for line in next_steps]
     assert ended.stderr.splitlines() == ["mhsm: why", *wanted]
 
 

@@ -49,7 +49,7 @@ def test_a_pool_that_was_unlocked_at_a_drained_partition_serves_nobody(
     unlocked = security_domain_pb2.Ceremony(purpose=recovery, complete=True, partition_index=1)
     with pytest.raises(Failure, match="partition 1 is drained") as told:
         ceremony_progress.await_unlocked(pool, unlocked)
-    assert told.value.following == "mhsm-fabric resume 1"
+    assert told.value.next_steps == "mhsm-fabric resume 1"
 
 
 @dataclass(frozen=True, slots=True)

@@ -150,11 +150,11 @@ def test_what_comes_next_is_a_replacement_where_nothing_else_helps(
 def test_a_drained_partition_brings_back_those_that_are_locked(capsys: pytest.CaptureFixture[str]) -> None:
     """It has the keys and gives them to nobody before it is resumed: no officer is needed."""
     found = answers(state=LOCKED)
-    for state, following in (("DRAINED", "mhsm-fabric resume 0"), ("LOCKED", "mhsm security-domain init-")):
+    for state, next_steps in (("DRAINED", "mhsm-fabric resume 0"), ("LOCKED", "mhsm security-domain init-")):
         found[0]["state"], found[1]["state"] = state, "LOCKED"
         _print_next_steps(found, {}, 3)
         (line,) = capsys.readouterr().err.splitlines()
-        assert following in line
+        assert next_steps in line
 
 
 @pytest.mark.parametrize("width", [24, 40, 60, 79, 80, 100, 120, 160])
@@ -186,10 +186,10 @@ def test_an_activation_under_way_is_told_from_a_pool_without_a_download() -> Non
 
 
 @pytest.mark.parametrize(
-    ("why", "following"),
+    ("why", "next_steps"),
     [({}, "mhsm security-domain status"), ({"cause": Cause.DOWNLOADED_OVER_REST.name}, "poll")],
 )
-def test_a_download_over_rest_is_polled_and_not_repeated(why: dict[str, str], following: str) -> None:
+def test_a_download_over_rest_is_polled_and_not_repeated(why: dict[str, str], next_steps: str) -> None:
     failure = failure_of(NotActivated("the pool is not active", **why))
-    assert failure.following.startswith(following)
+    assert failure.next_steps.startswith(next_steps)
     assert failure.exit_code == 3

@@ -221,7 +221,7 @@ def test_a_pool_that_stays_down_is_a_502(running, monkeypatch):
 
 def test_each_rejected_host_is_reported_once(running):
     messages = []
-    with rejections.reported(f"http://127.0.0.1:{running.address[1]}", messages.append):
+    with rejections.report_rejections(f"http://127.0.0.1:{running.address[1]}", messages.append):
         for host in (b"a.test", b"b.test", b"A.test"):
             assert status(running.connect(b"CONNECT %s:443 HTTP/1.1\r\n\r\n" % host)) == 403
     assert [message.split()[3] for message in messages] == ["a.test:443:", "b.test:443:"]

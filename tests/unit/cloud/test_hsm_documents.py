@@ -6,7 +6,7 @@ import uuid
 
 import pytest
 
-from hsm_pool.cloud.resource_manager.hsm_documents import new_hsm, updated
+from hsm_pool.cloud.resource_manager.hsm_documents import apply_update, new_hsm
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.errors import InvalidField
 
@@ -21,9 +21,9 @@ def body(days: object) -> JsonFields:
 def test_retention_days_may_be_a_string_as_az_sends_it() -> None:
     hsm = new_hsm("hsm1", "group", body("7"), 0)
     assert hsm.retention_days == 7
-    assert updated(hsm, body("7"), merge=False) == hsm
+    assert apply_update(hsm, body("7"), merge=False) == hsm
     with pytest.raises(InvalidField, match="cannot be changed"):
-        updated(hsm, body("8"), merge=False)
+        apply_update(hsm, body("8"), merge=False)
 
 
 @pytest.mark.parametrize(

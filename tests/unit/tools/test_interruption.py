@@ -57,5 +57,5 @@ def test_who_begins_a_ceremony_and_interrupts_it_is_told_how_to_end_it() -> None
     with pytest.raises(Failure) as told, report_interruption(2, "or repeat it"):
         signal.raise_signal(signal.SIGTERM)
     assert "a ceremony may be in progress at partition 2" in told.value.message
-    assert "mhsm security-domain cancel --partition 2\nor repeat it" in told.value.following
+    assert "mhsm security-domain cancel --partition 2\nor repeat it" in told.value.next_steps
     assert (told.value.exit_code, told.value.definite) == (130, False)

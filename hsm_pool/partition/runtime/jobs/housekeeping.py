@@ -15,7 +15,7 @@ from hsm_pool.partition.audit import retention
 from hsm_pool.partition.audit.checkpoint import Note
 from hsm_pool.partition.audit.lost_logs import log_id_of
 from hsm_pool.partition.audit.record import Operation
-from hsm_pool.partition.audit.retention import KeptFrom
+from hsm_pool.partition.audit.retention import RetentionBoundary
 from hsm_pool.partition.audit.trail import AuditTrail
 from hsm_pool.partition.core.cluster import epochs
 from hsm_pool.partition.core.commands import AdvanceRestore, Command, HoldEpoch, NoteCheckpoint
@@ -49,7 +49,7 @@ class _RecordedLog:
     """The size and retention point of one audit log, as recorded on the chain."""
 
     size: int
-    kept: KeptFrom
+    kept: RetentionBoundary
 
 
 class Housekeeper(PeriodicJob):
@@ -110,12 +110,12 @@ class Housekeeper(PeriodicJob):
         sequence, known = snapshot.head.sequence, self._recorded_logs(snapshot.state)
         recorded = known.get(self._trail.log.log_id)
         removal = self._trail.removals.step(recorded.kept if recorded else None, sequence, elsewhere)
-        note = self._trail.worth_noting(recorded.size if recorded else 0)
+        note = self._trail.checkpoint_to_commit(recorded.size if recorded else 0)
         note = note or (self._trail.history.newest_cosigned if removal else None)
         if note is None:
             return
         operation = Operation("NoteCheckpoint", self._trail.identity, partition=replica.index)
-        operation.kept_from = retention.stated((log.kept for log in known.values()), removal)
+        operation.kept_from = retention.boundaries_to_commit((log.kept for log in known.values()), removal)
         first = (removal.first_record, removal.first_checkpoint) if removal else (0, 0)
         self._submit(NoteCheckpoint(replica.index, note.checkpoint.number, note.text, *first), operation)
 
@@ -128,7 +128,7 @@ class Housekeeper(PeriodicJob):
             if isinstance(record, CheckpointRecord):
                 checkpoint = Note.parse(record.checkpoint).checkpoint
                 log_id = log_id_of(checkpoint)
-                kept = KeptFrom(log_id, record.first_record, record.first_checkpoint)
+                kept = RetentionBoundary(log_id, record.first_record, record.first_checkpoint)
                 found[log_id] = _RecordedLog(checkpoint.size, kept)
         return found
 

@@ -148,7 +148,7 @@ class StoreUpkeep(PeriodicJob):
         ):
             return False
         self._defragmented_at[number] = now
-        fault = etcd_versions.fault(etcd_versions.parsed(status.version))
+        fault = etcd_versions.fault(etcd_versions.parse(status.version))
         if fault and fault.defragmenting:
             _log.error("skipped defragmenting a store member", version=status.version, cause=fault.what)
             return False

@@ -138,7 +138,7 @@ class Backups:
                 )
             backup.used_at = boot_time()
         content = backup.sealer.content_key.seal(
-            index, contents.take(serving.keyring(), backup.parts[index]).reveal()
+            index, contents.serialize_part(serving.keyring(), backup.parts[index]).reveal()
         )
         with self._lock:
             backup.digests[index] = bundle.part_digest(content)
@@ -225,7 +225,7 @@ class Backups:
         if index in status.record.staged_parts:
             return status
         manifest = self._open(serving, status.record.manifest)
-        stored = contents.put_back(serving.keyring(), bundle.open_part(manifest, index, content))
+        stored = contents.parse_part(serving.keyring(), bundle.open_part(manifest, index, content))
         batches = contents.into_batches(stored)
         for number, batch in enumerate(batches, start=1):
             command = StageRecords(restore_id, index, batch, last=number == len(batches))
@@ -305,7 +305,7 @@ class Backups:
             source = serving.replica.snapshot
             head, keys = source.head, source.keys
             snapshot = Snapshot(self._partition.settings.pool_id, head.sequence, head.digest, 1)
-            plaintext, domain = contents.take(keys, stored), self._domain()
+            plaintext, domain = contents.serialize_part(keys, stored), self._domain()
             return bundle.seal_key_backup(domain, _backup_key(keys, domain), snapshot, plaintext.reveal())
 
         decision = roles.permitted(call.access_to_key(key), decide)
@@ -323,7 +323,7 @@ class Backups:
         """
         keys = self._partition.serving().keyring()
         plaintext = bundle.open_key_backup(backup, self._domain().pool_id, keys.backup_private_key)
-        found = [entry for entry in contents.put_back(keys, plaintext) if isinstance(entry, StoredKey)]
+        found = [entry for entry in contents.parse_part(keys, plaintext) if isinstance(entry, StoredKey)]
         if not found:
             raise BackupRefused("the backup is empty")
         if vault and found[0].key.object_id.vault:
@@ -357,7 +357,7 @@ class Backups:
         manifest, content = _manifest(manifest), _part(content)
         serving.replica.consult(lambda view: roles.check(view, access), call.deadline)
         opened = self._open(serving, manifest)
-        part = contents.put_back(serving.keyring(), bundle.open_part(opened, index, content))
+        part = contents.parse_part(serving.keyring(), bundle.open_part(opened, index, content))
         named = [
             stored
             for stored in part

@@ -31,7 +31,7 @@ from hsm_pool.partition.core.objects import lifecycle
 from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.core.state import View
 from hsm_pool.partition.crypto import key_transport
-from hsm_pool.partition.crypto.key_generation import KeyMaterial, import_octets, import_pkcs8
+from hsm_pool.partition.crypto.key_generation import KeyMaterial, import_pkcs8, import_symmetric
 from hsm_pool.partition.crypto.loaded_keys import RSAKey
 from hsm_pool.partition.runtime.jobs import scheduled_work
 from hsm_pool.partition.runtime.partition import Partition
@@ -275,7 +275,7 @@ def imported_material(serving: Serving, call: Call, form: Form, data: bytes) -> 
         case Form.PKCS8_DER:
             return import_pkcs8(SecretBytes(data))
         case Form.OCTETS:
-            return import_octets(SecretBytes(data))
+            return import_symmetric(SecretBytes(data))
         case Form.KEY_TRANSFER_BLOB:
             return _transferred(serving, call, data)
 
@@ -302,4 +302,4 @@ def _transferred(serving: Serving, call: Call, document: bytes) -> KeyMaterial:
     if not serving.replica.unchanged(consulted):
         raise NotFresh("the key exchange key or the caller's roles changed while it was used")
     is_symmetric = len(material) * 8 in algorithms.OCT_SIZES_BITS
-    return import_octets(material) if is_symmetric else import_pkcs8(material)
+    return import_symmetric(material) if is_symmetric else import_pkcs8(material)

@@ -229,7 +229,7 @@ class Certificates:
         previous = mutations.answered(serving, call, call.access_to_key(certificate), request)
         if previous is not None:
             return previous
-        found = certificate_files.imported(
+        found = certificate_files.parse_import(
             value, password, keep_order=wanted.keep_order, now_ms=serving.now_ms()
         )
         derived = certificate_files.derived_policy(found)
@@ -267,7 +267,7 @@ class Certificates:
                 certificate.object_id,
                 policy,
                 material,
-                certificate_files.merged(
+                certificate_files.parse_merge(
                     x5c, material.public_key_der, keep_order=version.certificate.keep_order
                 ),
                 content.request,

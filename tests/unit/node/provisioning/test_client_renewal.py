@@ -70,7 +70,7 @@ def test_an_expired_certificate_names_the_remedy_and_the_remedy_works(directory:
     old = load(file)
     with pytest.raises(PoolUnreachable, match=f"expired on .*mhsm client renew {name}$") as raised:
         connect(directory, name)
-    assert failure_of(raised.value).following == f"mhsm client renew {name}"
+    assert failure_of(raised.value).next_steps == f"mhsm client renew {name}"
     assert renew(directory, name).stdout.startswith(f"renewed client/{name}")
     connect(directory, name)
     new = load(file)

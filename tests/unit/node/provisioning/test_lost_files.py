@@ -15,17 +15,17 @@ def test_identities_and_settings_that_are_gone_are_named(tmp_path: Path) -> None
             (node / name).mkdir(parents=True)
         for name in ("node.json", "partition.json"):
             (node / name).touch()
-    found = [data_directory.lost_files(tmp_path, index) for index in range(3)]
+    found = [data_directory.missing_files(tmp_path, index) for index in range(3)]
     assert found == [[], [], []]
     for name in ("partition", "store", "audit"):  # these are healed
         shutil.rmtree(tmp_path / "nodes/0" / name)
     (tmp_path / "nodes/1/partition.json").unlink()
     shutil.rmtree(tmp_path / "nodes/2")
     names = ["node.json", "partition.json", "pki", "platform", "owner"]
-    assert data_directory.lost_files(tmp_path, 0) == []
-    assert data_directory.lost_files(tmp_path, 1) == ["nodes/1/partition.json"]
-    assert data_directory.lost_files(tmp_path, 2) == [f"nodes/2/{name}" for name in names]
+    assert data_directory.missing_files(tmp_path, 0) == []
+    assert data_directory.missing_files(tmp_path, 1) == ["nodes/1/partition.json"]
+    assert data_directory.missing_files(tmp_path, 2) == [f"nodes/2/{name}" for name in names]
     (tmp_path / "nodes/0/firmware").mkdir()
-    assert data_directory.lost_files(tmp_path, 0) == ["nodes/0/firmware/root.json"]
+    assert data_directory.missing_files(tmp_path, 0) == ["nodes/0/firmware/root.json"]
     (tmp_path / "nodes/0/firmware/root.json").touch()
-    assert data_directory.lost_files(tmp_path, 0) == []
+    assert data_directory.missing_files(tmp_path, 0) == []

@@ -12,7 +12,7 @@ from cryptography import x509
 
 from hsm_pool.cli.main import mhsm
 from hsm_pool.client.connection import load_running
-from hsm_pool.client.data_directory import DirectoryRefused, nodes_here, pool_settings
+from hsm_pool.client.data_directory import DirectoryRefused, local_nodes, pool_settings
 from hsm_pool.common import settings
 from hsm_pool.common.settings import NodeSettings, PartitionSettings, listened_on
 from hsm_pool.node.etcd.store_member import command_of
@@ -60,10 +60,10 @@ def test_g3_no_machine_has_a_secret_of_another_one_or_of_the_pools_users(made: P
 def test_each_machine_has_its_own_node_and_the_first_what_a_pool_has_once(made: Path) -> None:
     for index in range(3):
         machine = made / f"machine-{index}"
-        assert nodes_here(pool_settings(machine)) == [index]
+        assert local_nodes(pool_settings(machine)) == [index]
         assert [file.name for file in (machine / "nodes").iterdir()] == [str(index)]
         assert [(machine / name).exists() for name in ("fabric", "token-issuer")] == [index == 0] * 2
-    assert nodes_here(pool_settings(made / "operator")) == []
+    assert local_nodes(pool_settings(made / "operator")) == []
 
 
 def test_machines_find_each_other_by_their_names(made: Path) -> None:

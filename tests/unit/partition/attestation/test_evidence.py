@@ -71,7 +71,7 @@ def test_evidence_verifies(attested: TestPool, node: Node, good: evidence_pb2.Ev
     for one in (good, node.changed(good)):
         claims = attested.verifier.verify(one, EXPECTED)
         assert (claims.partition_index, claims.boot_count) == (1, 4)
-        assert claims.named()["dbgstat"] == "disabled-since-boot"
+        assert claims.as_dict()["dbgstat"] == "disabled-since-boot"
 
 
 def test_a_token_is_what_the_standards_say(node: Node, good: evidence_pb2.Evidence) -> None:

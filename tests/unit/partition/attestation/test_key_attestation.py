@@ -81,7 +81,7 @@ def test_an_attestation_verifies_and_says_what_the_key_is(pool: TestPool, node: 
         exportable=False,
         origin=KeyOrigin.GENERATED,
     )
-    assert claims.named()["public_key"] == DIGEST.hex()
+    assert claims.as_dict()["public_key"] == DIGEST.hex()
     symmetric = attested(node, **OCT, origin=KeyOrigin.IMPORTED)
     assert symmetric.public_key == b""
     assert "publicKeyAttestation" not in symmetric.to_json()

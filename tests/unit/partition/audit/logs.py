@@ -14,7 +14,7 @@ from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.partition.attestation.evidence import Attester
 from hsm_pool.partition.audit.record import Operation
-from hsm_pool.partition.audit.retention import KeptFrom, stated
+from hsm_pool.partition.audit.retention import RetentionBoundary, boundaries_to_commit
 from hsm_pool.partition.audit.trail import AuditTrail
 from hsm_pool.partition.audit.verify import Report, Verifier
 from hsm_pool.partition.core.model import CheckpointRecord
@@ -37,7 +37,7 @@ class ThreeLogs:
         self._root = owner_root(directory)
         self._incarnations = [0, 0, 0]
         self.sequence = 0
-        self.kept: dict[int, KeptFrom] = {}
+        self.kept: dict[int, RetentionBoundary] = {}
         """What the chain says is kept of the logs."""
         self.noted: dict[int, CheckpointRecord] = {}
         """What it has taken note of."""
@@ -93,7 +93,7 @@ class ThreeLogs:
         applied = self.sequence if elsewhere is None else elsewhere
         trail = self.trails[index]
         removal = trail.removals.step(self.kept.get(index), self.sequence, applied)
-        kept_from = stated(self.kept.values(), removal)
+        kept_from = boundaries_to_commit(self.kept.values(), removal)
         if removal:
             self.kept[index] = removal
         newest, kept = trail.history.newest_cosigned, self.kept.get(index)

@@ -34,7 +34,7 @@ def _with_broken(text: str, number: int) -> str:
 
 def _in_checkpoints(pool: Path, key: str, change: Callable[[dict[str, object]], None]) -> None:
     """Change the newest line of a kind in the file of checkpoints of log 0."""
-    path = files.listed(pool / "nodes/0/audit", files.CHECKPOINTS)[-1]
+    path = files.list_files(pool / "nodes/0/audit", files.CHECKPOINTS)[-1]
     lines = [json.loads(line) for line in path.read_bytes().splitlines()]
     change(next(line for line in reversed(lines) if key in line))
     path.write_text("".join(json.dumps(line) + "\n" for line in lines))
@@ -76,7 +76,7 @@ FORGED = {
 @pytest.mark.parametrize("forge", FORGED.values(), ids=FORGED)
 def test_verify_checks_each_signature(honest: Honest, copied: Path, forge: Callable[[Path], None]) -> None:
     forge(copied)
-    found = {finding.what for finding in verify(copied, honest.pool_id).findings}
+    found = {finding.description for finding in verify(copied, honest.pool_id).findings}
     assert any("checkpoint signature of" in what for what in found), found
 
 
@@ -113,7 +113,7 @@ def test_a_noted_checkpoint_that_its_own_partition_cosigned_is_detected(logs: Th
     own = logs.trails[0].signer.cosign(note.checkpoint)
     entry["checkpoint"] = Note(note.checkpoint, (note.signatures[0], own)).text
     path.write_text(json.dumps(document))
-    found = {finding.what for finding in verify(logs.directory, logs.pool_id).findings}
+    found = {finding.description for finding in verify(logs.directory, logs.pool_id).findings}
     assert any("a partition has cosigned its own checkpoint" in what for what in found), found
 
 
@@ -132,7 +132,7 @@ def test_one_peer_does_not_cosign_for_both(logs: ThreeLogs, monkeypatch: pytest.
     logs.read(0)
     trail.step()
     newest = Note.parse(_newest(logs)).checkpoint.number
-    (path,) = files.listed(logs.log_directory(0), files.CHECKPOINTS)
+    (path,) = files.list_files(logs.log_directory(0), files.CHECKPOINTS)
     lines = [json.loads(line) for line in path.read_bytes().splitlines()]
     assert sum("cosignatures" in line and line["number"] == newest for line in lines) == 1
 

@@ -61,7 +61,7 @@ def test_files_rotate_and_old_proofs_are_read_from_them(tmp_path: Path) -> None:
     for _ in range(50):
         log.append(_record())
     records = _records(tmp_path)
-    assert len(files.listed(tmp_path, files.RECORDS)) > 5
+    assert len(files.list_files(tmp_path, files.RECORDS)) > 5
     for index in (0, 1, 20, 50):
         proof = log.inclusion_proof(index, 51)
         verify_inclusion(leaf_hash(records[index]), index, 51, proof, log.root_of(51))
@@ -99,7 +99,7 @@ def test_a_new_file_is_begun_when_the_one_before_is_on_disk(
     for _ in range(30):
         log.append(_record())
     log.close()
-    assert len(files.listed(tmp_path, files.RECORDS)) > 3
+    assert len(files.list_files(tmp_path, files.RECORDS)) > 3
 
 
 def test_a_file_that_was_begun_in_part_is_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -140,7 +140,7 @@ def test_a_file_names_the_newest_mutation_before_it(tmp_path: Path) -> None:
         log.append_mutations(sequence, [_record("KeyCreate", sequence, 1)])
     log.close()
     newest = 0
-    for path in files.listed(tmp_path, files.RECORDS):
+    for path in files.list_files(tmp_path, files.RECORDS):
         assert files.read_header(path).sequence == newest
         found = [files.sequence_of(record)[0] for record in files.read_lines(path, skip_header=True)]
         newest = max([newest, *found])
@@ -154,7 +154,7 @@ def test_what_a_kill_cut_is_removed_whole(tmp_path: Path, cut: int) -> None:
     log.append_mutations(1, [_record("KeyCreate", 1, 1)])
     log.append_mutations(2, [_record("KeyUpdate", 2, 3) for _ in range(3)])
     log.close()
-    (path,) = files.listed(tmp_path, files.RECORDS)
+    (path,) = files.list_files(tmp_path, files.RECORDS)
     path.write_bytes(path.read_bytes()[:-cut])
     again = AuditLog(tmp_path, IDENTITY, 0)
     assert again.sequence == 1

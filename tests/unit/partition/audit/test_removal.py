@@ -16,7 +16,7 @@ from hsm_pool.errors import CheckpointRefused
 from hsm_pool.partition.audit import files, query
 from hsm_pool.partition.audit.checkpoint import Note, origin, signer_of
 from hsm_pool.partition.audit.record import Operation, own_record
-from hsm_pool.partition.audit.retention import KeptFrom
+from hsm_pool.partition.audit.retention import RetentionBoundary
 from hsm_pool.partition.audit.tree import Forgotten, Tree, leaf_hash
 from hsm_pool.partition.audit.verify import Report
 from mhsm.peer.v1 import peer_pb2
@@ -57,7 +57,7 @@ def _cosigners(logs: ThreeLogs) -> set[int]:
 
 
 def _texts(report: Report) -> str:
-    return "\n".join(f"{finding.partition}: {finding.what}" for finding in report.findings)
+    return "\n".join(f"{finding.partition}: {finding.description}" for finding in report.findings)
 
 
 def _assert_verifies(logs: ThreeLogs) -> None:
@@ -72,7 +72,7 @@ def test_a_damaged_old_file_ends_no_partition(logs: ThreeLogs) -> None:
     logs.checkpoint()
     logs.unreachable = {1}
     _fill(logs)
-    oldest = files.listed(logs.trails[0].log.directory, files.RECORDS)[0]
+    oldest = files.list_files(logs.trails[0].log.directory, files.RECORDS)[0]
     oldest.write_bytes(b"x" + oldest.read_bytes())
     logs.unreachable = set()
     logs.read(0)
@@ -105,7 +105,7 @@ def test_the_oldest_files_go_with_the_retention(logs: ThreeLogs) -> None:
     logs.checkpoint()
     _assert_verifies(logs)
     log = logs.trails[0].log
-    assert sum(path.stat().st_size for path in files.listed(log.directory, files.RECORDS)) < 14_000
+    assert sum(path.stat().st_size for path in files.list_files(log.directory, files.RECORDS)) < 14_000
     with pytest.raises(Forgotten):
         log.inclusion_proof(0, log.size)
     assert log.inclusion_proof(kept.first_record, log.size)
@@ -247,7 +247,7 @@ def test_removed_first_records_are_no_retention(logs: ThreeLogs) -> None:
     _bound(logs, retention_bytes=10**9)
     _fill(logs)
     _assert_verifies(logs)
-    paths = files.listed(logs.log_directory(0), files.RECORDS)
+    paths = files.list_files(logs.log_directory(0), files.RECORDS)
     assert len(paths) > 3
     paths[0].unlink()
     assert "were removed" in _texts(verify(logs.directory, logs.pool_id))
@@ -261,7 +261,7 @@ def _cut_beginning(audit: Path, cut: int) -> int:
 
     Whoever has the disk can compute the frontier that the header needs.
     """
-    (path,) = files.listed(audit, files.RECORDS)
+    (path,) = files.list_files(audit, files.RECORDS)
     first, *records = path.read_bytes().splitlines(keepends=True)
     tree = Tree()
     for record in records[:cut]:
@@ -271,7 +271,7 @@ def _cut_beginning(audit: Path, cut: int) -> int:
     path.unlink()
     (audit / files.records_name(cut)).write_bytes(b"".join([header.line(), *records[cut:]]))
     lines = [
-        line for path in files.listed(audit, files.CHECKPOINTS) for line in path.read_bytes().splitlines()
+        line for path in files.list_files(audit, files.CHECKPOINTS) for line in path.read_bytes().splitlines()
     ]
     notes = [
         (number, Note.parse(json.loads(line)["checkpoint"]).checkpoint)
@@ -279,7 +279,7 @@ def _cut_beginning(audit: Path, cut: int) -> int:
         if b'"checkpoint":' in line
     ]
     begin, kept = next((number, checkpoint) for number, checkpoint in notes if checkpoint.size >= cut)
-    for path in files.listed(audit, files.CHECKPOINTS):
+    for path in files.list_files(audit, files.CHECKPOINTS):
         path.unlink()
     signers = [line for line in lines[:begin] if b'"signer"' in line]
     remaining = b"".join(line + b"\n" for line in (*signers, *lines[begin:]))
@@ -287,21 +287,21 @@ def _cut_beginning(audit: Path, cut: int) -> int:
     return kept.number
 
 
-def _retention_record(logs: ThreeLogs, kept: KeptFrom) -> bytes:
+def _retention_record(logs: ThreeLogs, kept: RetentionBoundary) -> bytes:
     identity = logs.trails[0].identity
     return own_record(
         "AuditRetention", identity, 0, firstRecord=kept.first_record, firstCheckpoint=kept.first_checkpoint
     )
 
 
-def _note_record(logs: ThreeLogs, kept: KeptFrom) -> bytes:
+def _note_record(logs: ThreeLogs, kept: RetentionBoundary) -> bytes:
     operation = Operation("NoteCheckpoint", logs.trails[0].identity, kept_from=(kept,))
     return operation.record(logs.sequence + 1, 1)
 
 
 @pytest.mark.parametrize("claim", [_retention_record, _note_record])
 def test_a_removal_that_was_forged_at_a_stopped_partition_is_detected(
-    tmp_path: Path, claim: Callable[[ThreeLogs, KeptFrom], bytes]
+    tmp_path: Path, claim: Callable[[ThreeLogs, RetentionBoundary], bytes]
 ) -> None:
     """One disk is enough to append a line: the partition signs it when it goes on, the peers cosign that."""
     logs = ThreeLogs(tmp_path / "pool")
@@ -312,9 +312,9 @@ def test_a_removal_that_was_forged_at_a_stopped_partition_is_detected(
             logs.mutate()
             logs.checkpoint()
         logs.trails[0].close()
-        (path,) = files.listed(audit, files.RECORDS)
+        (path,) = files.list_files(audit, files.RECORDS)
         cut = len(path.read_bytes().splitlines()) - 1
-        kept = KeptFrom(logs.trails[0].log.log_id, cut, 4)
+        kept = RetentionBoundary(logs.trails[0].log.log_id, cut, 4)
         with path.open("ab") as stream:
             stream.write(claim(logs, kept) + b"\n")
         logs.trails[0] = logs._open(0)
@@ -334,18 +334,18 @@ def test_a_removal_that_no_checkpoint_covers_is_no_retention(copied: Path, hones
     """Whoever has an export can append to any log, and describe it as he likes; he signs nothing."""
     cut = 20
     kept_number = _cut_beginning(copied / "nodes/0/audit", cut)
-    (path,) = files.listed(copied / "nodes/0/audit", files.RECORDS)
-    kept = KeptFrom(files.read_header(path).log_id, cut, kept_number)
+    (path,) = files.list_files(copied / "nodes/0/audit", files.RECORDS)
+    kept = RetentionBoundary(files.read_header(path).log_id, cut, kept_number)
     sequence = 1 + verify(copied, honest.pool_id).logs[1].sequences[1]
     operation = Operation("NoteCheckpoint", f"spiffe://{honest.pool_id}/partition/0", kept_from=(kept,))
-    (path,) = files.listed(copied / "nodes/1/audit", files.RECORDS)
+    (path,) = files.list_files(copied / "nodes/1/audit", files.RECORDS)
     with path.open("ab") as stream:
         stream.write(operation.record(sequence, 1) + b"\n")
     header, *records = path.read_bytes().splitlines()
     tree = Tree()
     for record in records:
         tree.append(leaf_hash(record))
-    (checkpoints,) = files.listed(copied / "nodes/1/audit", files.CHECKPOINTS)
+    (checkpoints,) = files.list_files(copied / "nodes/1/audit", files.CHECKPOINTS)
     line = [line for line in checkpoints.read_bytes().splitlines() if b'"checkpoint":' in line][-1]
     newest = Note.parse(json.loads(line)["checkpoint"])
     name = origin(honest.pool_id, 1, files.Header.parse(header, path.name).log_id)
@@ -376,19 +376,19 @@ def test_only_anchors_that_were_compared_are_counted(logs: ThreeLogs) -> None:
 
 def _beside(directory: Path, number: int, first: int, size: int = 10**8) -> None:
     """Put a file with a well-formed header beside the records."""
-    log_id = files.read_header(files.listed(directory, files.RECORDS)[0]).log_id
+    log_id = files.read_header(files.list_files(directory, files.RECORDS)[0]).log_id
     path = directory / files.records_name(number)
     path.write_bytes(files.Header(log_id, first, (bytes(32),) * first.bit_count(), 0).line())
     os.truncate(path, max(size, path.stat().st_size))
 
 
 def _beside_what_is_kept(directory: Path) -> None:
-    first = files.read_header(files.listed(directory, files.RECORDS)[-1]).first - 1
+    first = files.read_header(files.list_files(directory, files.RECORDS)[-1]).first - 1
     _beside(directory, first, first, 0)
 
 
 def _rewrite_the_oldest(directory: Path) -> None:
-    path = files.listed(directory, files.RECORDS)[0]
+    path = files.list_files(directory, files.RECORDS)[0]
     path.write_bytes(path.read_bytes().replace(b"client/one", b"client/two", 1))
 
 
@@ -422,7 +422,7 @@ def test_records_that_were_made_longer_stay_for_verification(logs: ThreeLogs) ->
     """Their file counts like any other: older ones go for it, it does not."""
     _bound(logs, retention_bytes=10**9)
     _fill(logs)
-    path = files.listed(logs.log_directory(0), files.RECORDS)[-2]
+    path = files.list_files(logs.log_directory(0), files.RECORDS)[-2]
     path.write_bytes(path.read_bytes().replace(b"KeyGet", b"KeyGet" * 1_000))
     _bound(logs)
     for _ in range(4):

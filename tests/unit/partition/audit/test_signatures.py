@@ -36,11 +36,11 @@ def logs(tmp_path: Path) -> Iterator[ThreeLogs]:
 
 
 def _findings(logs: ThreeLogs) -> str:
-    return "\n".join(finding.what for finding in verify(logs.directory, logs.pool_id).findings)
+    return "\n".join(finding.description for finding in verify(logs.directory, logs.pool_id).findings)
 
 
 def _lines(logs: ThreeLogs, index: int) -> tuple[Path, list[dict[str, object]]]:
-    (path,) = files.listed(logs.log_directory(index), files.CHECKPOINTS)
+    (path,) = files.list_files(logs.log_directory(index), files.CHECKPOINTS)
     return path, [json.loads(line) for line in path.read_bytes().splitlines()]
 
 
@@ -101,7 +101,7 @@ def test_a_header_that_names_other_records_before_it_is_detected(logs: ThreeLogs
     logs.trails[0].log._file_bytes = 1_000
     logs.read(0, 12)
     logs.checkpoint()
-    path = files.listed(logs.log_directory(0), files.RECORDS)[-1]
+    path = files.list_files(logs.log_directory(0), files.RECORDS)[-1]
     header, _, records = path.read_bytes().partition(b"\n")
     first = files.Header.parse(header, path.name)
     changed = dataclasses.replace(first, frontier=(bytes(32), *first.frontier[1:]))

@@ -29,7 +29,7 @@ def _change(path: Path, change: Callable[[list[bytes]], list[bytes]]) -> None:
 
 
 def _texts(report: Report) -> str:
-    return "\n".join(f"{finding.partition}: {finding.what}" for finding in report.findings)
+    return "\n".join(f"{finding.partition}: {finding.description}" for finding in report.findings)
 
 
 def test_an_honest_pool_verifies(honest: Honest) -> None:
@@ -96,14 +96,14 @@ def test_one_change_is_one_finding_of_each_holder_of_checkpoints(tmp_path: Path)
         return lines
 
     _change(path, rewrite)
-    found = [finding.what for finding in verify(logs.directory, logs.pool_id).findings]
+    found = [finding.description for finding in verify(logs.directory, logs.pool_id).findings]
     assert len(found) == 3, found
     (own,) = (what for what in found if "that the log holds" in what)
     assert "the first 7 records do not match checkpoint 3" in own
     assert "after record 4 records were changed" in own
     assert "2 later checkpoints" in own
     path.write_bytes(b"".join(before.splitlines(keepends=True)[:6]))
-    cut = [finding.what for finding in verify(logs.directory, logs.pool_id).findings]
+    cut = [finding.description for finding in verify(logs.directory, logs.pool_id).findings]
     assert len(cut) == 3, cut
 
 

@@ -172,7 +172,7 @@ def test_material_moves_from_pool_to_pool() -> None:
     """G3: records come back equal but for their seal; the material opens under the new pool's keys."""
     here, there = (PoolKeys.generate(pool * 32, 1, KEY) for pool in "ab")
     keys = [stored(here, f"k{number}", number + 1, bytes([number]) * 32) for number in range(3)]
-    moved = contents.put_back(there, contents.take(here, keys))
+    moved = contents.parse_part(there, contents.serialize_part(here, keys))
     assert [entry.key for entry in moved] == [entry.key for entry in keys]
     for number, entry in enumerate(moved):
         for version in entry.versions:
@@ -184,16 +184,16 @@ def test_material_moves_from_pool_to_pool() -> None:
                 version.sealed_material,
             )
             assert opened_material.reveal() == bytes([number]) * 32
-    for junk in (b"\xff" * 9, contents.take(here, keys).reveal()[:-3]):
+    for junk in (b"\xff" * 9, contents.serialize_part(here, keys).reveal()[:-3]):
         with pytest.raises(BackupRefused):
-            contents.put_back(there, SecretBytes(junk))
+            contents.parse_part(there, SecretBytes(junk))
 
 
 @pytest.mark.parametrize("change", ["order", "fewer", "more", "other key", "none", "materials", "nothing"])
 def test_a_key_and_its_versions_belong_together(change: str) -> None:
     """G2, G8: whoever made the part; a key that names other versions than it has could not be served."""
     keys = PoolKeys.generate("a" * 32, 1, KEY)
-    plaintext = contents.take(keys, [stored(keys, "k", 3, b"m" * 32)])
+    plaintext = contents.serialize_part(keys, [stored(keys, "k", 3, b"m" * 32)])
     message = record_pb2.BackupPart.FromString(plaintext.reveal())
     (entry,) = message.keys
     names = list(entry.key.version_ids)
@@ -213,10 +213,10 @@ def test_a_key_and_its_versions_belong_together(change: str) -> None:
             del entry.materials[-1]
     changed = SecretBytes(message.SerializeToString())
     if change == "nothing":
-        assert contents.put_back(keys, changed)[0].records[0] == ObjectRecord(oid("k"), tuple(names), 5, 6)
+        assert contents.parse_part(keys, changed)[0].records[0] == ObjectRecord(oid("k"), tuple(names), 5, 6)
     else:
         with pytest.raises(BackupRefused):
-            contents.put_back(keys, changed)
+            contents.parse_part(keys, changed)
 
 
 def test_parts_and_batches_hold_everything_once() -> None:
@@ -237,9 +237,9 @@ def test_a_certificate_that_is_larger_than_a_part_is_in_several() -> None:
     keys = PoolKeys.generate("a" * 32, 1, KEY)
     large = stored(keys, "kv1/secrets/web", 40, b"m" * 60_000)
     other = stored(keys, "kv1/secrets/other", 2, b"m")
-    parts = [contents.take(keys, part) for part in contents.into_parts([large, other])]
+    parts = [contents.serialize_part(keys, part) for part in contents.into_parts([large, other])]
     assert max(len(part.reveal()) for part in parts) < limits.BACKUP_PART_BYTES_MAX
-    restored = [entry for part in parts for entry in contents.put_back(keys, part)]
+    restored = [entry for part in parts for entry in contents.parse_part(keys, part)]
     assert {entry.records[0] for entry in restored} == {large.key, other.key}
     versions = [name_of(record) for entry in restored for record in entry.records[1:]]
     assert versions == [name_of(version) for whole in (large, other) for version in whole.versions]
@@ -252,7 +252,7 @@ def test_the_largest_backup_of_its_own_can_be_sent_back() -> None:
     with pytest.raises(LimitExceeded):
         while versions := versions + 1:
             pool_limits.check_backup(large.key.object_id, large.versions * versions)
-    plaintext = contents.take(keys, [replace(large, versions=large.versions * (versions - 1))])
+    plaintext = contents.serialize_part(keys, [replace(large, versions=large.versions * (versions - 1))])
     backup = bundle.seal_key_backup(DOMAIN, KEY, SNAPSHOT, plaintext.reveal())
     assert len(backup) < limits.KEY_BACKUP_BYTES_MAX
     assert len(canonical({"value": encode(backup)})) < limits.REST_BODY_BYTES_MAX
@@ -270,10 +270,14 @@ def test_a_renewal_that_waits_for_its_issuer_is_kept_with_its_key() -> None:
     had, comes = whole.key.version_ids
     waits = CertificateRecord("{}", 1, 2, PendingCertificate("r", comes, "inProgress"))
     key = ObjectRecord(whole.key.object_id, (had,), certificate=waits)
-    (moved,) = contents.put_back(keys, contents.take(keys, [contents.StoredKey(key, whole.versions)]))
+    (moved,) = contents.parse_part(
+        keys, contents.serialize_part(keys, [contents.StoredKey(key, whole.versions)])
+    )
     assert moved.records[0] == key
     assert [version.version_id for version in moved.versions] == [had, comes]
-    (moved,) = contents.put_back(keys, contents.take(keys, [contents.StoredKey(key, whole.versions[:1])]))
+    (moved,) = contents.parse_part(
+        keys, contents.serialize_part(keys, [contents.StoredKey(key, whole.versions[:1])])
+    )
     assert moved.records[0] == replace(key, certificate=replace(waits, pending=None))
 
 

@@ -30,8 +30,8 @@ from hsm_pool.partition.crypto.key_generation import (
     KeyGenerator,
     KeyMaterial,
     generate,
-    import_octets,
     import_pkcs8,
+    import_symmetric,
 )
 from hsm_pool.partition.crypto.loaded_keys import LoadedKey, LoadedKeyCache, load
 
@@ -472,7 +472,7 @@ def test_an_ml_kem_wrap_is_opened_by_what_its_standards_say(keys, kind: tuple[Ke
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: f"{kind[0].name}-{kind[1].name}-{kind[2]}")
 def test_exported_material_comes_back_the_same(keys, kind: tuple[KeyType, Curve, int]) -> None:
     material, _ = keys[kind]
-    again = import_octets(material.material) if kind[0] is KeyType.OCT else import_pkcs8(material.material)
+    again = import_symmetric(material.material) if kind[0] is KeyType.OCT else import_pkcs8(material.material)
     assert (again.key_type, again.curve, again.size_bits) == kind
     assert again.public_key_der == material.public_key_der
     assert again.material.equals(material.material)
@@ -541,7 +541,7 @@ def test_imports_that_the_pool_does_not_hold_are_refused(keys) -> None:
         assert "Error" not in refused.value.message, name
     for length in (0, 15, 20, 33, 64):
         with pytest.raises(errors.InvalidField):
-            import_octets(SecretBytes(bytes(length)))
+            import_symmetric(SecretBytes(bytes(length)))
 
 
 @pytest.mark.parametrize("public_exponent", [0, *algorithms.RSA_EXPONENTS])

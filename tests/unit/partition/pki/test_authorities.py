@@ -73,8 +73,8 @@ def test_it_goes_with_its_vault_into_the_pool_that_takes_a_lost_ones_place(
     """Whoever trusts it has to trust the certificates that are renewed there."""
     vault = BEFORE if older else made(served)
     keys, others = served.serving.keyring(), PoolKeys.generate("1" * 32, 1, SecretBytes(os.urandom(32)))
-    backup = contents.take(keys, [StoredAccess(vault)])
-    (restored,) = contents.put_back(others, backup)
+    backup = contents.serialize_part(keys, [StoredAccess(vault)])
+    (restored,) = contents.parse_part(others, backup)
     moved = cast("VaultRecord", cast("StoredAccess", restored).record)
     assert replace(moved, authority=None) == replace(vault, authority=None)
     assert authority(others, moved, material) == authority(keys, vault, material)
@@ -90,7 +90,7 @@ def test_that_of_a_vault_of_before_is_still_the_one_that_clients_trust(served: S
 
 def test_a_backup_of_an_older_version_is_restored_without_it(served: Served, material: KeyMaterial) -> None:
     part = record_pb2.BackupPart(vaults=[codec.encode_vault(BEFORE)])
-    (restored,) = contents.put_back(served.serving.keyring(), SecretBytes(part.SerializeToString()))
+    (restored,) = contents.parse_part(served.serving.keyring(), SecretBytes(part.SerializeToString()))
     assert restored == StoredAccess(BEFORE)
     assert authority(served.serving.keyring(), BEFORE, material)
 

@@ -50,7 +50,7 @@ def never_asked() -> bytes:
 
 
 def import_value(value: str, password: str = PASSWORD) -> certificate_files.Imported:
-    return certificate_files.imported(value, password, keep_order=False, now_ms=0)
+    return certificate_files.parse_import(value, password, keep_order=False, now_ms=0)
 
 
 @pytest.mark.parametrize(("algorithm", "cause"), TOO_EXPENSIVE.values(), ids=TOO_EXPENSIVE)
@@ -69,14 +69,14 @@ def test_every_reader_rejects_expensive_encryption(algorithm: bytes, cause: str)
         crafted.pfx_with([], crafted.encrypted_safe(algorithm, bytes(32))),
     ):
         with pytest.raises(InvalidField, match=cause):
-            pfx.opened(file, "password")
+            pfx.load(file, "password")
 
 
 def test_the_bags_of_a_pfx_share_one_budget_that_is_charged_first() -> None:
     """Decrypting the first bag would report a wrong password instead."""
     bag = crafted.bag(2, crafted.encrypted_key(crafted.pbkdf2(ITERATIONS_MAX // 10), bytes(31)))
     with pytest.raises(InvalidField, match="iterations"):
-        pfx.opened(crafted.pfx_with([bag] * 11), "password")
+        pfx.load(crafted.pfx_with([bag] * 11), "password")
 
 
 def test_the_key_length_of_a_pbmac1_is_limited() -> None:
@@ -88,7 +88,7 @@ def test_the_key_length_of_a_pbmac1_is_limited() -> None:
     )
     mac_data = sequence(sequence(algorithm, octet_string(bytes(32))), octet_string(b"s"))
     with pytest.raises(InvalidField, match="derived key"):
-        pfx.opened(sequence(*der.children(crafted.pfx_with([])), mac_data), PASSWORD)
+        pfx.load(sequence(*der.children(crafted.pfx_with([])), mac_data), PASSWORD)
 
 
 def test_the_number_and_depth_of_bags_are_limited() -> None:
@@ -97,7 +97,7 @@ def test_the_number_and_depth_of_bags_are_limited() -> None:
         nested = crafted.bag(6, sequence(nested))
     for bags, cause in (([nested], "nested"), ([crafted.bag(6, sequence())] * 1000, "1000 safes and bags")):
         with pytest.raises(InvalidField, match=cause):
-            pfx.opened(crafted.pfx_with(bags), "")
+            pfx.load(crafted.pfx_with(bags), "")
 
 
 def test_bcrypt_rounds_of_an_openssh_key_are_limited() -> None:
@@ -149,7 +149,7 @@ def test_a_diffie_hellman_public_key_is_never_loaded() -> None:
     with pytest.raises(InvalidOfficers, match="must be an RSA key"):
         officers.parse_officer(certificate)
     x5c = [armored("CERTIFICATE", one) for one in (certificate, leaf())]
-    assert certificate_files.merged(x5c, public_der(key()), keep_order=False) == (leaf(), certificate)
+    assert certificate_files.parse_merge(x5c, public_der(key()), keep_order=False) == (leaf(), certificate)
 
 
 @pytest.mark.parametrize(
@@ -221,7 +221,7 @@ def test_chain_length_and_name_size_are_limited() -> None:
             with pytest.raises(InvalidField, match=cause):
                 import_value(value)
         with pytest.raises(InvalidField, match=cause):
-            certificate_files.merged(blocks, public_der(key()), keep_order=False)
+            certificate_files.parse_merge(blocks, public_der(key()), keep_order=False)
 
 
 @pytest.mark.full

@@ -24,12 +24,12 @@ from hsm_pool.errors import InvalidField
 from hsm_pool.partition.core.certificates import certificate_policy as policies
 from hsm_pool.partition.core.certificates.certificate_policy import PEM, PKCS12, of_document
 from hsm_pool.partition.pki import certificate_files, certificate_reading, certificates, pfx
-from hsm_pool.partition.pki.certificate_files import Imported, as_pem, as_pfx, derived_policy, merged
+from hsm_pool.partition.pki.certificate_files import Imported, as_pem, as_pfx, derived_policy, parse_merge
 from tests.unit.partition.pki.made import NOW_MS, YEAR_MS, key, pkcs8, public_der
 
 POLICY = of_document({"x509_props": {"subject": "CN=leaf", "sans": {"dns_names": ["leaf.example"]}}})
-ROOT = certificates.authority("CN=root", key("EC", 1), NOW_MS)
-MIDDLE = certificates.issued(
+ROOT = certificates.create_ca("CN=root", key("EC", 1), NOW_MS)
+MIDDLE = certificates.issue(
     of_document({"x509_props": {"subject": "CN=middle", "basic_constraints": {"ca": True}}}),
     key("EC", 2).public_key(),
     ROOT,
@@ -37,14 +37,14 @@ MIDDLE = certificates.issued(
     NOW_MS,
 )
 CHAIN = {
-    kind: (certificates.issued(POLICY, key(kind).public_key(), MIDDLE, key("EC", 2), NOW_MS), MIDDLE, ROOT)
+    kind: (certificates.issue(POLICY, key(kind).public_key(), MIDDLE, key("EC", 2), NOW_MS), MIDDLE, ROOT)
     for kind in ("RSA", "EC")
 }
 LEAF = CHAIN["EC"][0]
 
 
 def imported(value: str, password: str = "", *, keep_order: bool = False, now_ms: int = NOW_MS) -> Imported:
-    return certificate_files.imported(value, password, keep_order=keep_order, now_ms=now_ms)
+    return certificate_files.parse_import(value, password, keep_order=keep_order, now_ms=now_ms)
 
 
 def b64(octets: bytes) -> str:
@@ -159,7 +159,7 @@ def test_a_wrong_password_is_refused_and_not_quoted() -> None:
 
 @given(st.binary(max_size=300) | st.binary(max_size=60).map(lambda octets: b"0\x82\1\0\2\1\3" + octets))
 def test_any_octets_are_refused(octets: bytes) -> None:
-    for read in (imported, lambda value: merged([value], public_der(key()), keep_order=False)):
+    for read in (imported, lambda value: parse_merge([value], public_der(key()), keep_order=False)):
         for value in (b64(octets), octets.decode("latin-1"), f"-----BEGIN CERTIFICATE-----{b64(octets)}"):
             with pytest.raises(InvalidField):
                 read(value)
@@ -194,18 +194,18 @@ def bundle() -> bytes:
     ],
 )
 def test_a_merged_certificate_comes_in_many_forms(x5c: list[str]) -> None:
-    assert merged(x5c, public_der(key()), keep_order=False) == CHAIN["EC"]
+    assert parse_merge(x5c, public_der(key()), keep_order=False) == CHAIN["EC"]
 
 
 def test_a_merge_keeps_the_order_on_request() -> None:
     given_chain = (ROOT, MIDDLE, LEAF)
-    assert merged([b64(one) for one in given_chain], public_der(key()), keep_order=True) == given_chain
+    assert parse_merge([b64(one) for one in given_chain], public_der(key()), keep_order=True) == given_chain
 
 
 @pytest.mark.parametrize("x5c", [[], [b64(ROOT)], [b64(CHAIN["RSA"][0]), b64(MIDDLE)]])
 def test_a_merge_needs_the_certificate_of_the_pending_key(x5c: list[str]) -> None:
     with pytest.raises(InvalidField, match="The public key of the end-entity certificate in the specified"):
-        merged(x5c, public_der(key()), keep_order=False)
+        parse_merge(x5c, public_der(key()), keep_order=False)
 
 
 def test_the_policy_of_an_import_says_what_the_certificate_says() -> None:
@@ -254,7 +254,7 @@ def test_an_old_certificate_without_extensions_has_a_policy() -> None:
     asked = of_document(
         {"x509_props": {"subject": subject, "ekus": [], "key_usage": [], "basic_constraints": {"ca": True}}}
     )
-    der = certificates.self_signed(asked, key("RSA"), NOW_MS)
+    der = certificates.create_self_signed(asked, key("RSA"), NOW_MS)
     said = certificate_reading.x509_props(der)
     assert said == {
         "subject": subject,

@@ -61,7 +61,7 @@ def test_a_request_asks_for_what_the_policy_says(kind: str) -> None:
 
 
 def test_a_self_signed_certificate_is_as_azures() -> None:
-    der = certificates.self_signed(policy(validity_months=1), key("RSA"), NOW_MS)
+    der = certificates.create_self_signed(policy(validity_months=1), key("RSA"), NOW_MS)
     text = told("x509", der)
     assert "Version: 3" in text
     assert "Signature Algorithm: sha256WithRSAEncryption" in text
@@ -86,26 +86,26 @@ def test_it_is_valid_for_calendar_months(now: str, months: int, end: str) -> Non
     now_ms, end_ms = (
         int(datetime.fromisoformat(at).replace(tzinfo=UTC).timestamp()) * 1000 for at in (now, end)
     )
-    der = certificates.self_signed(policy(validity_months=months), key(), now_ms)
+    der = certificates.create_self_signed(policy(validity_months=months), key(), now_ms)
     assert certificate_reading.facts(der).expires_ms == end_ms
 
 
 def test_without_a_subject_the_other_names_are_critical() -> None:
     found = policies.of_document({"x509_props": {"sans": {"ipAddresses": ["10.0.0.1"]}}})
-    text = told("x509", certificates.self_signed(found, key(), NOW_MS))
+    text = told("x509", certificates.create_self_signed(found, key(), NOW_MS))
     assert "X509v3 Subject Alternative Name: critical\nIP Address:10.0.0.1" in text
 
 
 def test_an_authority_of_the_pools_own_is_always_the_same() -> None:
     """Partitions make it anew for each certificate, and people trust it once."""
     for kind in ("EC", "RSA"):
-        assert len({certificates.authority("CN=Our CA", key(kind), NOW_MS) for _ in range(3)}) == 1
+        assert len({certificates.create_ca("CN=Our CA", key(kind), NOW_MS) for _ in range(3)}) == 1
 
 
 def test_an_authority_of_the_pools_own_issues_what_others_trust(tmp_path: Path) -> None:
-    authority = certificates.authority("CN=Our CA, O=Example", key("RSA"), NOW_MS)
+    authority = certificates.create_ca("CN=Our CA, O=Example", key("RSA"), NOW_MS)
     assert "X509v3 Basic Constraints: critical\nCA:TRUE" in told("x509", authority)
-    issued = certificates.issued(policy(**WHOLE), key().public_key(), authority, key("RSA"), NOW_MS)
+    issued = certificates.issue(policy(**WHOLE), key().public_key(), authority, key("RSA"), NOW_MS)
     for name, der in (("ca", authority), ("leaf", issued)):
         (tmp_path / name).write_text(run("openssl", "x509", "-inform", "DER", octets=der))
     run(
@@ -125,7 +125,7 @@ def test_an_authority_of_the_pools_own_issues_what_others_trust(tmp_path: Path) 
 def test_any_key_usage_can_be_asked_for(usages: list[str], ca: bool) -> None:
     """Azure takes decipherOnly by itself, and its clients' tests ask for it."""
     asked = policy(key_usage=usages, basic_constraints={"ca": ca}, ekus=[])
-    said = certificate_reading.x509_props(certificates.self_signed(asked, key(), NOW_MS))
+    said = certificate_reading.x509_props(certificates.create_self_signed(asked, key(), NOW_MS))
     assert said["key_usage"] == [usage for usage in KEY_USAGES if usage in usages]
     assert said["basic_constraints"] == {"ca": ca}
     assert said["ekus"] == []
@@ -156,6 +156,6 @@ SANS = st.fixed_dictionaries(dict.fromkeys(("dns_names", "emails", "upns", "uris
 def test_whatever_is_asked_for_is_issued_or_refused(subject: str, sans: dict[str, list[str]]) -> None:
     try:
         asked = policies.of_document({"x509_props": {"subject": f'CN="{subject}"', "sans": sans}})
-        certificates.self_signed(asked, key(), NOW_MS)
+        certificates.create_self_signed(asked, key(), NOW_MS)
     except InvalidField as refused:
         assert refused.metadata["field"].startswith("policy.x509_props")

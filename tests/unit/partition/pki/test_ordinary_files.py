@@ -28,9 +28,9 @@ from tests.unit.partition.pki.made import NOW_MS, key, pkcs8, public_der, run
 pytestmark = [pytest.mark.filterwarnings("error::UserWarning"), pytest.mark.slow]
 
 PASSWORD = "pässword"
-ROOT = certificates.authority("CN=root", key("EC", 1), NOW_MS)
+ROOT = certificates.create_ca("CN=root", key("EC", 1), NOW_MS)
 POLICY = of_document({"x509_props": {"subject": "CN=FRONT-END SERVER"}})
-LEAF = certificates.issued(POLICY, key().public_key(), ROOT, key("EC", 1), NOW_MS)
+LEAF = certificates.issue(POLICY, key().public_key(), ROOT, key("EC", 1), NOW_MS)
 CHAIN = (LEAF, ROOT)
 KEY_PEM = armored("PRIVATE KEY", pkcs8(key()))
 LEAF_PEM, ROOT_PEM = (armored("CERTIFICATE", one) for one in CHAIN)
@@ -46,7 +46,7 @@ def pkcs7(*chain: bytes, ber: bool = False) -> bytes:
 
 
 def over_api(content: bytes, password: str = PASSWORD) -> Imported:
-    return certificate_files.imported(
+    return certificate_files.parse_import(
         base64.b64encode(content).decode(), password, keep_order=False, now_ms=0
     )
 
@@ -137,7 +137,7 @@ def test_pkcs7_is_merged_and_imported_without_a_warning(label: str, ber: bool, t
         bundle = pkcs7(*order, ber=ber)
         content = armored(label, bundle).encode() if label else bundle
         x5c = [base64.b64encode(content).decode()]
-        assert certificate_files.merged(x5c, public_der(key()), keep_order=True) == order
+        assert certificate_files.parse_merge(x5c, public_der(key()), keep_order=True) == order
         assert_whole(by_command(tmp_path, content, KEY_PEM.encode()))
 
 
@@ -255,7 +255,7 @@ def test_a_pfx_with_as_many_iterations_as_windows_accepts_is_imported(options: s
 def test_an_imported_ca_keeps_its_path_length() -> None:
     constraints = {"ca": True, "path_len_constraint": 0}
     policy = of_document({"x509_props": {"subject": "CN=ca", "basic_constraints": constraints}})
-    certificate = certificates.self_signed(policy, key(), NOW_MS)
+    certificate = certificates.create_self_signed(policy, key(), NOW_MS)
     assert certificate_reading.x509_props(certificate)["basic_constraints"] == constraints
 
 

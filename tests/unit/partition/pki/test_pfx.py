@@ -23,8 +23,8 @@ from security_domain import rc2
 from tests.unit.partition.pki.made import NOW_MS, key, pkcs8, run
 
 POLICY = of_document({"x509_props": {"subject": "CN=leaf"}})
-AUTHORITY = certificates.authority("CN=ca", key("EC", 1), NOW_MS)
-LEAF = certificates.issued(POLICY, key().public_key(), AUTHORITY, key("EC", 1), NOW_MS)
+AUTHORITY = certificates.create_ca("CN=ca", key("EC", 1), NOW_MS)
+LEAF = certificates.issue(POLICY, key().public_key(), AUTHORITY, key("EC", 1), NOW_MS)
 CHAIN = (LEAF, AUTHORITY)
 
 
@@ -59,12 +59,12 @@ def exported(pem: Path, password: str, *options: str) -> bytes:
 )
 def test_every_form_of_openssl_opens(pem: Path, password: str, options: str) -> None:
     octets = exported(pem, password, *options.split())
-    found = pfx.opened(octets, password)
+    found = pfx.load(octets, password)
     assert [one.reveal() for one in found.keys] == [pkcs8(key())]
     assert sorted(found.certificates) == sorted(CHAIN)
     if options != "-nomac":
         with pytest.raises(InvalidField) as refused:
-            pfx.opened(octets, password + "x")
+            pfx.load(octets, password + "x")
         assert refused.value.metadata["field"] == "pwd"
 
 
@@ -85,14 +85,14 @@ def test_a_store_of_java_opens(tmp_path: Path) -> None:
         ),
         *("-keystore", store, "-storepass", "secret"),
     )
-    found = pfx.opened(store.read_bytes(), "secret")
+    found = pfx.load(store.read_bytes(), "secret")
     assert (len(found.keys), len(found.certificates)) == (1, 1)
 
 
 def test_what_is_written_opens_everywhere_without_a_password(tmp_path: Path) -> None:
     path = tmp_path / "ours.pfx"
     path.write_bytes(certificate_files.as_pfx(key(), CHAIN).reveal())
-    assert pfx.opened(path.read_bytes(), "").certificates == list(CHAIN)
+    assert pfx.load(path.read_bytes(), "").certificates == list(CHAIN)
     text = run("openssl", "pkcs12", "-in", path, "-passin", "pass:", "-nodes")
     assert text.count("BEGIN CERTIFICATE") == 2
     assert text.count("BEGIN PRIVATE KEY") == 1
@@ -109,7 +109,9 @@ def test_java_finds_the_key_with_its_chain(tmp_path: Path) -> None:
 def test_node_serves_with_it(tmp_path: Path) -> None:
     path = tmp_path / "ours.pfx"
     path.write_bytes(
-        certificate_files.as_pfx(key("RSA"), [certificates.self_signed(POLICY, key("RSA"), NOW_MS)]).reveal()
+        certificate_files.as_pfx(
+            key("RSA"), [certificates.create_self_signed(POLICY, key("RSA"), NOW_MS)]
+        ).reveal()
     )
     read = "require('fs').readFileSync(process.argv[1])"
     run("node", "-e", f"require('tls').createSecureContext({{pfx: {read}, passphrase: ''}})", path)
@@ -137,7 +139,7 @@ def test_it_has_the_form_that_azure_writes() -> None:
 
 
 def test_without_a_key_it_holds_the_certificates() -> None:
-    found = pfx.opened(certificate_files.as_pfx(None, CHAIN).reveal(), "")
+    found = pfx.load(certificate_files.as_pfx(None, CHAIN).reveal(), "")
     assert (found.keys, found.certificates) == ([], list(CHAIN))
 
 
@@ -160,7 +162,7 @@ def in_ber(der: bytes) -> bytes:
 
 def test_a_pfx_of_unknown_length_opens() -> None:
     octets = in_ber(certificate_files.as_pfx(key(), CHAIN).reveal())
-    assert pfx.opened(octets, "").certificates == list(CHAIN)
+    assert pfx.load(octets, "").certificates == list(CHAIN)
 
 
 def test_the_newest_kind_of_mac_is_known() -> None:
@@ -184,7 +186,7 @@ def test_the_newest_kind_of_mac_is_known() -> None:
     digest = hmac.digest(hashlib.pbkdf2_hmac("sha256", b"", b"salt", 9, 32), octets, "sha256")
     mac = {"digest_algorithm": algos.DigestAlgorithm.load(algorithm.dump()), "digest": digest}
     whole["mac_data"] = {"mac": mac, "mac_salt": b"unused", "iterations": 1}
-    assert pfx.opened(whole.dump(force=True), "").certificates == list(CHAIN)
+    assert pfx.load(whole.dump(force=True), "").certificates == list(CHAIN)
 
 
 def with_rounds(place: str, rounds: int) -> bytes:
@@ -211,7 +213,7 @@ def with_rounds(place: str, rounds: int) -> bytes:
 def test_absurd_rounds_are_refused_before_they_are_done(place: str, rounds: int) -> None:
     """G8: 2^31 rounds would take half an hour."""
     with pytest.raises(InvalidField, match="iterations") as refused:
-        pfx.opened(with_rounds(place, rounds), "")
+        pfx.load(with_rounds(place, rounds), "")
     assert refused.value.metadata["field"] == "value"
 
 
@@ -230,11 +232,11 @@ def test_a_damaged_pfx_is_refused_or_opens(data: Any) -> None:
     for _ in range(data.draw(st.integers(1, 3))):
         octets[data.draw(st.integers(0, len(octets) - 1))] = data.draw(st.integers(0, 255))
     try:
-        pfx.opened(bytes(octets), "")
+        pfx.load(bytes(octets), "")
     except InvalidField as refused:
         assert refused.metadata["field"] in {"value", "pwd"}
 
 
 def test_a_secret_is_not_shown() -> None:
-    found = pfx.opened(certificate_files.as_pfx(key(), CHAIN).reveal(), "")
+    found = pfx.load(certificate_files.as_pfx(key(), CHAIN).reveal(), "")
     assert repr(found.keys) == f"[{SecretBytes(os.urandom(1))!r}]"

@@ -173,8 +173,8 @@ def test_a_key_is_used_where_it_lies(
     kind, body = codec.encode(made)
     assert codec.decode(kind, body) == made
     record = pool.served.replica.state.get(("key", "a"))
-    backup = contents.take(pool.served.serving.keyring(), [StoredKey(cast("Any", record), (made,))])
-    (restored,) = contents.put_back(pool.served.serving.keyring(), backup)
+    backup = contents.serialize_part(pool.served.serving.keyring(), [StoredKey(cast("Any", record), (made,))])
+    (restored,) = contents.parse_part(pool.served.serving.keyring(), backup)
     assert cast("StoredKey", restored).versions[0].key.external_key_id == key
     manager.keys.clear()
     with pytest.raises(ExternalKeyManagerRefused, match="404, KeyNotFound"):

@@ -118,9 +118,9 @@ def test_a_full_backup_brings_back_all_that_a_pool_held_and_nothing_else() -> No
     do(CreateVault(VaultRecord("gone", 1)))
     do(StartRestore("r", b"m", len(parts)))
     for index, part in enumerate(parts):
-        plaintext = contents.take(HERE, part)
+        plaintext = contents.serialize_part(HERE, part)
         assert len(plaintext.reveal()) < limits.BACKUP_PART_BYTES_MAX
-        batches = contents.into_batches(contents.put_back(THERE, plaintext))
+        batches = contents.into_batches(contents.parse_part(THERE, plaintext))
         for number, batch in enumerate(batches, start=1):
             do(StageRecords("r", index, batch, last=number == len(batches)))
     do(CommitRestore("r"))

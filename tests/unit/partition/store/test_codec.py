@@ -57,7 +57,7 @@ def test_stored_material_decrypts_into_the_same_backup() -> None:
     """The associated data of every kind, and the plaintext of a backup part, are unchanged."""
     records = [record for record in map(decoded, GOLDEN["records"]) if isinstance(record, ObjectRecord)]
     objects = [contents.StoredKey(record, (decoded(f"version {record.object_id}"),)) for record in records]
-    part = contents.take(KEYS, [*objects, contents.StoredAccess(decoded("vault kv"))])
+    part = contents.serialize_part(KEYS, [*objects, contents.StoredAccess(decoded("vault kv"))])
     assert hashlib.sha256(part.reveal()).hexdigest() == GOLDEN["backup_part_sha256"]
 
 

@@ -137,6 +137,6 @@ def made_transcript(
     for position, number in enumerate(steps, start=1):
         changed = last if position == len(steps) else {}
         journal.append(entry_fields(plan, number, values, **changed))
-    sealed = journal.sealed(identity, ended, last.get("reason", ""))
+    sealed = journal.sign_transcript(identity, ended, last.get("reason", ""))
     journal.remove()
     return sealed

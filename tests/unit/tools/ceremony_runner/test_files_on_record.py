@@ -40,7 +40,7 @@ def made(path: Path, administrator: Administrator, *files: dict[str, Any]) -> by
     journal = Journal(path, header)
     for number, fields in enumerate(files, start=1):
         journal.append(entry_fields(plan, number, values, **fields))
-    octets = journal.sealed(administrator.identity, "completed", "")
+    octets = journal.sign_transcript(administrator.identity, "completed", "")
     journal.remove()
     return octets
 
