@@ -125,14 +125,14 @@ def test_a_key_that_is_deleted_meanwhile_is_not_backed_up(monkeypatch: pytest.Mo
     settings = SimpleNamespace(pool_id=served.serving.keyring().pool_id)
     backups = Backups(cast("Any", SimpleNamespace(serving=lambda: served.serving, settings=settings)))
     monkeypatch.setattr(backups, "_domain", lambda: Domain(settings.pool_id, 1))
-    take = contents.take
+    serialize = contents.serialize_part
 
     def paused(*arguments: Any) -> SecretBytes:
-        monkeypatch.setattr(contents, "take", take)
+        monkeypatch.setattr(contents, "serialize_part", serialize)
         served.do(DeleteKey(2, oid("a")))
-        return take(*arguments)
+        return serialize(*arguments)
 
-    monkeypatch.setattr(contents, "take", paused)
+    monkeypatch.setattr(contents, "serialize_part", paused)
     with pytest.raises(KeySoftDeleted):
         backups.backup_key(call_of(WHO, "/mhsm.keys.v1.KeyService/BackupKey"), KeyReference(oid("a")))
 
