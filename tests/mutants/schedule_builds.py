@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.mutants.broken_build import BrokenBuild
 
 _SCHEDULES = ("tests/simulation/test_schedules.py::test_no_schedule_breaks_a_guarantee",)
+_SEALING = "hsm_pool/partition/store/sealing.py"
 
 BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     BrokenBuild(
@@ -46,5 +47,50 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "awaited <= self.tracker.stable_sequence and ",
         "",
         _SCHEDULES,
+    ),
+    BrokenBuild(
+        "the active epoch changes while material is sealed",
+        "G1",
+        _SEALING,
+        "        return self if epoch == self._epoch else self._copy(epoch, self._keks, self._backup_private_keys)\n",
+        "        self._epoch = epoch\n        return self\n",
+        _SCHEDULES,
+        elsewhere=(
+            (
+                _SEALING,
+                "        return self._copy(self._epoch, other._keks | self._keks, backup_private_keys)\n",
+                (
+                    "        self._keks = other._keks | self._keks\n"
+                    "        self._backup_private_keys = backup_private_keys\n"
+                    "        return self\n"
+                ),
+            ),
+            (
+                _SEALING,
+                "    return SealedMaterial(epoch, nonce",
+                "    return SealedMaterial(keys.epoch, nonce",
+            ),
+            # Without this, the fallback for material that older releases mislabelled would repair the damage.
+            (
+                _SEALING,
+                "        for bound in keys.epochs_before(sealed.epoch)\n",
+                "        for bound in ()\n",
+            ),
+        ),
+        fails_with="cannot decrypt a version",
+    ),
+    BrokenBuild(
+        "a cancel is committed without validating what it read",
+        "G2",
+        "hsm_pool/partition/services/vaults/certificates.py",
+        "operation=pending, forget=forget)\n\n        read = partial(_read_operation, certificate)\n",
+        "operation=pending, forget=forget)\n\n        read = partial(_read_operation, certificate)\n"
+        "        previous = mutations.answered(serving, call, call.access_to_key(certificate), request)\n"
+        "        if previous is not None:\n"
+        "            return previous\n"
+        "        command = prepare(serving.replica.consult(read, call.deadline).value)\n"
+        "        return mutations.commit(serving, call, call.access_to_key(certificate), command, request)\n",
+        _SCHEDULES,
+        fails_with="the responses for certificate are not linearizable",
     ),
 )

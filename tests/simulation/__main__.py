@@ -17,10 +17,16 @@ from tests.simulation.product import import_product
 
 FAILED_BEFORE = Path(__file__).parent / "seeds.txt"
 _MODULES = (
+    "hsm_pool.partition.ceremony.epochs",
     "hsm_pool.partition.runtime.activation",
     "hsm_pool.partition.services.keys.crypto",
     "hsm_pool.partition.services.keys.keys",
+    "hsm_pool.partition.services.vaults.certificates",
+    "hsm_pool.partition.services.vaults.secrets",
+    "hsm_pool.partition.services.vaults.vaults",
 )
+_VAULT_SEEDS = 10
+"""Multiples of this number run the vault scenario, and all other seeds the key scenario."""
 
 
 def main() -> int:
@@ -31,6 +37,7 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, help="of processor time, after which no further one begins")
     parser.add_argument("--replay", action="store_true", help="begin with the seeds that failed once")
     parser.add_argument("--trace", action="store_true", help="tell what happens")
+    parser.add_argument("--vaults", action="store_true", help="use only the seeds of the vault scenario")
     options = parser.parse_args()
 
     import_product(_MODULES)
@@ -38,10 +45,16 @@ def main() -> int:
     os.urandom = random.randbytes
     logs = "debug" if options.trace else "critical"
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logs))
-    from tests.simulation import pool
+    from tests.simulation import cryptography_setup
+
+    cryptography_setup.install()
+    from tests.simulation import pool, vault_pool
 
     disks = pool.new_disks()
     seeds = list(range(options.seed, options.seed + options.schedules))
+    if options.vaults:
+        first = options.seed + -options.seed % _VAULT_SEEDS
+        seeds = [first + number * _VAULT_SEEDS for number in range(options.schedules)]
     if options.replay:
         lines = FAILED_BEFORE.read_text().splitlines()
         seeds = [int(line.split()[0]) for line in lines if line and line[0] != "#"] + seeds
@@ -52,7 +65,8 @@ def main() -> int:
         if options.seconds and time.process_time() - started > options.seconds:
             break
         random.seed(seed)
-        schedule = pool.Pool(seed, disks, print if options.trace else lambda _: None)
+        scenario = pool.Pool if seed % _VAULT_SEEDS else vault_pool.VaultPool
+        schedule = scenario(seed, disks, print if options.trace else lambda _: None)
         try:
             schedule.run()
         except pool.Failure as failure:

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import os
 import shutil
-import sys
 import tempfile
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from functools import lru_cache
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
@@ -21,31 +20,28 @@ from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import MHSMError
 from hsm_pool.partition.audit.record import Operation as AuditOperation
 from hsm_pool.partition.core.access import roles
+from hsm_pool.partition.runtime import pool_header
 from hsm_pool.partition.runtime.activation import first_transaction
-from hsm_pool.partition.store import chain, loading, sealing, state_file
+from hsm_pool.partition.store import chain, loading, state_file
 from hsm_pool.partition.store.replica import Stopped
-from hsm_pool.partition.store.sealing import PoolKeys
+from hsm_pool.partition.store.sealing import PoolKeys, Tampered
+from hsm_pool.tools.chaos.checkers.key_life_cycle import KEY_LIFE_CYCLE, REASONS
+from hsm_pool.tools.chaos.checkers.linearizability import Model, Operation, Verdict, check
+from hsm_pool.tools.chaos.workloads.recorded import explain
 from mhsm.record.v1 import record_pb2
 from tests.simulation import stand_ins
-from tests.simulation.checkers import KEY_LIFE_CYCLE, REASONS, Operation, Verdict, check
+from tests.simulation.cryptography_setup import POOL_ID
 from tests.simulation.disk import Disks
 from tests.simulation.partition import CALLER, Partition
 from tests.simulation.scheduler import Machine, Scheduler
 from tests.simulation.store import Store, Troubles
 
 PARTITIONS = 3
-POOL_ID = "0" * 32
-# What each partition would compute of the same octets is computed once: that is half of the time.
-_open_record = lru_cache(1024)(sealing.open_record)
-for _name, _module in list(sys.modules.items()):
-    if _name.startswith("hsm_pool.partition.store.") and hasattr(_module, "open_record"):
-        _module.open_record = _open_record  # type: ignore[attr-defined]
 KEYS = PoolKeys.generate(POOL_ID, 1, SecretBytes(bytes(32)))
-"""Of all partitions: no schedule changes the epoch."""
-for _name in ("derive", "mac", "opaque_id"):
-    setattr(KEYS, _name, lru_cache(1024)(getattr(KEYS, _name)))
+"""The keys of the first epoch."""
+CHECKER = 99
+"""The client that prepares a schedule and makes the final reads. It does not fail over."""
 LEASE_SECONDS_MAX = limits.LEASE_SECONDS * (1 + limits.CLOCK_RATE_ERROR)
-READS = {"get", "sign"}
 VERBS = ("sign", "get", "update", "create", "delete", "recover", "purge")
 WEIGHTS = (10, 4, 8, 4, 3, 3, 1)
 HEALING_SECONDS = 60.0
@@ -57,7 +53,10 @@ class Failure(Exception):
 
 
 def _first_values() -> dict[str, bytes]:
-    header = b"header"
+    first_epoch = record_pb2.SealedEpoch(epoch=1)
+    header = pool_header.serialize(
+        record_pb2.PoolHeader(pool_id=POOL_ID, generation=1, sealed_epoch=first_epoch)
+    )
     settings = SimpleNamespace(
         pool_id=POOL_ID,
         index=0,
@@ -65,7 +64,7 @@ def _first_values() -> dict[str, bytes]:
         purge_protection=False,
         keys_max=100,
         versions_per_key_max=100,
-        initial_administrators=(),
+        initial_administrators=CALLER.principals,
         initial_assignments=[
             SimpleNamespace(principal_id=CALLER.principals[0], role_definition_id=role.role_definition_id)
             for role in (roles.CRYPTO_USER, roles.CRYPTO_OFFICER)
@@ -90,7 +89,13 @@ class Attempted:
 
 
 class Pool:
-    """Three partitions, a store and clients."""
+    """Three partitions, a store and clients. This is the key scenario: key life cycles under one epoch."""
+
+    partition_type = Partition
+    networks = (Troubles(), Troubles(0.01, 0.02, 0.01), Troubles(0.05, 0.1, 0.02))
+    reads = frozenset({"get", "sign"})
+    reasons = REASONS
+    """The errors that are results in the reference models."""
 
     def __init__(self, seed: int, disks: Disks, say: Callable[[str], None]) -> None:
         self.scheduler = Scheduler(seed)
@@ -101,15 +106,17 @@ class Pool:
         self.counts: Counter[str] = Counter()
         self.history: list[Operation] = []
         self.attempts: list[Attempted] = []
-        self.troubles = draw.choice([Troubles(), Troubles(0.01, 0.02, 0.01), Troubles(0.05, 0.1, 0.02)])
+        self.troubles = draw.choice(self.networks)
         self.store = Store(self.scheduler, FIRST_VALUES)
         self._say = say
         self._outside = Machine("outside")
-        self._ends_at = draw.choice([0.5, 1.5, 5.0])
+        self._load_seconds = draw.choice([0.5, 1.5, 5.0])
+        self._ends_at = 0.0
         self._key_ids = ["a", "b"][: draw.choice([1, 2])]
         self._directory = Path(tempfile.mkdtemp(prefix="simulation-", dir=_memory()))
         self.partitions = [
-            Partition(self, index, KEYS, self._directory / str(index)) for index in range(PARTITIONS)
+            self.partition_type(self, index, KEYS, self._directory / str(index))
+            for index in range(PARTITIONS)
         ]
 
     def say(self, text: str) -> None:
@@ -140,19 +147,24 @@ class Pool:
     # -- the schedule ----------------------------------------------------------------------
 
     def _live(self) -> None:
-        draw, spawn = self.scheduler.draw, self.scheduler.spawn
         for partition in self.partitions:
             partition.start()
-        clients = [
-            spawn(self._outside, lambda number=number: self._use(number), f"client {number}")
-            for number in range(draw.randint(2, 5))
-        ]
-        faults = spawn(self._outside, self._strike, "faults")
-        self.scheduler.sleep(self._ends_at)
-        while not all(task.dead for task in (*clients, faults)):
+        self._prepare()
+        self._ends_at = self.scheduler.now + self._load_seconds
+        tasks = [self.scheduler.spawn(self._outside, actor, "actor") for actor in self._actors()]
+        self.scheduler.sleep(self._load_seconds)
+        while not all(task.dead for task in tasks):
             self.scheduler.sleep(0.05)
         self._heal()
         self._judge()
+
+    def _prepare(self) -> None:
+        """Create what the clients need."""
+
+    def _actors(self) -> list[Callable[[], None]]:
+        """Return what runs concurrently until the load ends."""
+        clients = [partial(self._use, number) for number in range(self.scheduler.draw.randint(2, 5))]
+        return [*clients, self._inject_faults]
 
     def _until(self, condition: Callable[[], bool], what: str) -> None:
         ends_at = self.scheduler.now + HEALING_SECONDS
@@ -172,17 +184,21 @@ class Pool:
             partition.machine.skew_seconds = partition.skew_seconds
         self.troubles = Troubles()
         for partition in self.partitions:
-            for key_id in self._key_ids:
-                self._until(
-                    lambda: self._answers(partition, key_id),  # noqa: B023 - called at once
-                    f"partition {partition.index} does not answer",
-                )
+            for name, operation in self._final_reads():
+                answers = partial(self._answers, partition, name, operation)
+                self._until(answers, f"partition {partition.index} does not answer")
 
-    def _answers(self, partition: Partition, key_id: str) -> bool:
+    def _final_reads(self) -> list[tuple[str, tuple[Any, ...]]]:
+        return [(key_id, ("get",)) for key_id in self._key_ids]
+
+    def _answers(self, partition: Partition, name: str, operation: tuple[Any, ...]) -> bool:
+        self._resume(partition)
+        return self._call(CHECKER, name, operation, partition.index)
+
+    def _resume(self, partition: Partition) -> None:
         if partition.replica and partition.replica.drained:
             self._ask(partition, partition.resume)
             self.scheduler.sleep(1.0)
-        return self._call(99, key_id, ("get",), partition.index)
 
     # -- clients ---------------------------------------------------------------------------
 
@@ -190,9 +206,14 @@ class Pool:
         draw = self.scheduler.draw
         while self.scheduler.now < self._ends_at:
             self.scheduler.sleep(draw.choice([0.0, draw.expovariate(20), draw.expovariate(3)]))
-            verb = draw.choices(VERBS, WEIGHTS)[0]
-            operation = (verb, draw.random() < 0.5) if verb in {"create", "update"} else (verb,)
-            self._call(process, draw.choice(self._key_ids), operation, draw.randrange(PARTITIONS))
+            self._call(process, *self._choose(), draw.randrange(PARTITIONS))
+
+    def _choose(self) -> tuple[str, tuple[Any, ...]]:
+        """Return the object and the operation of a client's next call."""
+        draw = self.scheduler.draw
+        verb = draw.choices(VERBS, WEIGHTS)[0]
+        operation = (verb, draw.random() < 0.5) if verb in {"create", "update"} else (verb,)
+        return draw.choice(self._key_ids), operation
 
     def _call(self, process: int, key_id: str, operation: tuple[Any, ...], index: int) -> bool:
         """Call one partition after the other until one answers; return whether one did."""
@@ -202,22 +223,22 @@ class Pool:
         attempted = Attempted(verb, key_id)
         invoked_at = self.scheduler.tick()
         open_outcome = False
-        for _ in range(1 if process == 99 else draw.randint(1, 4)):
-            if verb in READS:
+        for _ in range(1 if process == CHECKER else draw.randint(1, 4)):
+            if verb in self.reads:
                 invoked_at = self.scheduler.tick()
             outcome, used_at = self._try(index, key_id, operation, request_id, attempted)
             if outcome == ("unknown",):
                 open_outcome = True
-            elif outcome is not None and (outcome[0] == "ok" or not open_outcome or verb in READS):
+            elif outcome is not None and (outcome[0] == "ok" or not open_outcome or verb in self.reads):
                 self.counts[f"{verb} {outcome[0]}"] += 1
                 attempted.acknowledged = outcome[0] == "ok"
                 # Stricter than one machine has to be: a key may not even be used after it was disabled.
                 self._note(process, key_id, operation, used_at or invoked_at, outcome, attempted)
                 return True
-            if open_outcome and request_id is None and verb not in READS:
+            if open_outcome and request_id is None and verb not in self.reads:
                 break
             index = (index + draw.choice([1, 2])) % PARTITIONS
-        if open_outcome and verb not in READS:
+        if open_outcome and verb not in self.reads:
             self.counts[f"{verb} unknown"] += 1
             self._note(process, key_id, operation, invoked_at, None, attempted)
         return False
@@ -233,7 +254,7 @@ class Pool:
     ) -> None:
         returned_at = None if result is None else self.scheduler.tick()
         self.history.append(Operation(process, key_id, invoked_at, returned_at, operation, result))
-        if operation[0] not in READS:
+        if operation[0] not in self.reads:
             self.attempts.append(attempted)
 
     def _try(
@@ -263,16 +284,15 @@ class Pool:
         def serve() -> None:
             arrived_at = scheduler.now
             try:
-                argument = len(operation) > 1 and operation[1]
                 answer: tuple[Any, ...] | None
-                answer = partition.perform(verb, key_id, argument, request_id, seconds, record)
+                answer = self._perform(partition, key_id, operation, request_id, seconds, record)
             except MHSMError as error:
-                answer = ("error", error.reason) if error.reason in REASONS else None
+                answer = ("error", error.reason) if error.reason in self.reasons else None
                 if not error.definite:
                     answer = ("unknown",)
             except Stopped:
                 answer = None
-            if answer is not None and answer != ("unknown",) and verb in READS:
+            if answer is not None and answer != ("unknown",) and verb in self.reads:
                 self._check_lease(partition, getattr(getcurrent(), "used_at", (0, arrived_at))[1])
             if draw.random() >= self.troubles.lost:
                 used_at = getattr(getcurrent(), "used_at", (0, 0.0))[0] if answer and answer[0] == "ok" else 0
@@ -299,6 +319,12 @@ class Pool:
         self.say(f"client: {' '.join(map(str, operation))} {key_id} at partition {index}: {outcome[0]}")
         return outcome
 
+    def _perform(
+        self, partition: Any, name: str, operation: tuple[Any, ...], *request: Any
+    ) -> tuple[Any, ...]:
+        """Serve a request, given its id, timeout and audit record. Runs on the partition."""
+        return partition.perform(operation[0], name, len(operation) > 1 and operation[1], *request)
+
     def _check_lease(self, partition: Partition, since: float) -> None:
         """Check by the store's own word that a lease was held at some time while an answer was made."""
         for revision, committed_at in zip(
@@ -315,9 +341,8 @@ class Pool:
 
     # -- faults ----------------------------------------------------------------------------
 
-    def _strike(self) -> None:
-        draw, scheduler = self.scheduler.draw, self.scheduler
-        faults = [
+    def _faults(self) -> list[Callable[[Any, float], None]]:
+        return [
             self._crash,
             self._pause,
             self._cut,
@@ -328,6 +353,9 @@ class Pool:
             self._fill_disk,
             self._set_clock,
         ]
+
+    def _inject_faults(self) -> None:
+        draw, scheduler, faults = self.scheduler.draw, self.scheduler, self._faults()
         faults = draw.sample(faults, draw.randint(1, len(faults)))
         pause_seconds = draw.choice([0.3, 1.0, 3.0])
         while True:
@@ -409,16 +437,20 @@ class Pool:
 
     # -- what must hold --------------------------------------------------------------------
 
+    def _model(self, _name: str) -> Model:
+        """Return the reference model of an object."""
+        return KEY_LIFE_CYCLE
+
+    def _keyring(self) -> PoolKeys:
+        """Return keys with which the checks can read the store."""
+        return KEYS
+
     def _judge(self) -> None:
-        report = check(self.history, KEY_LIFE_CYCLE, 20.0)
-        if report.verdict is Verdict.INVALID:
-            assert report.witness
-            order = "\n".join(f"  {operation}" for operation in report.witness.linearised)
-            stuck = "\n".join(f"  {operation}" for operation in report.witness.stuck)
-            raise Failure(
-                f"the history is not that of one machine; the longest order:\n{order}\nstuck:\n{stuck}"
-            )
-        self.counts[report.verdict.value] += 1
+        for name in sorted({operation.key for operation in self.history}):
+            report = check([each for each in self.history if each.key == name], self._model(name), 20.0)
+            if report.verdict is Verdict.INVALID:
+                raise Failure(explain(report))
+            self.counts[f"histories {report.verdict.value}"] += 1
         self._judge_chain()
         self._judge_records()
 
@@ -426,7 +458,7 @@ class Pool:
         # What was sent long ago may still be committed.
         self._until(self._all_follow, "not all partitions follow the chain")
         self.scheduler.until_pause = 1 << 60
-        table = loading.read_table(KEYS, self.store.values, (0, chain.genesis_digest(POOL_ID)))
+        table = loading.read_table(self._keyring(), self.store.values, (0, chain.genesis_digest(POOL_ID)))
         for partition in self.partitions:
             replica = partition.replica
             assert replica
@@ -439,8 +471,12 @@ class Pool:
                 raise Failure(f"partition {partition.index} holds another state than its chain says")
 
     def _all_follow(self) -> bool:
-        sequence = chain.read_head(KEYS, self.store.values[chain.HEAD_KEY]).sequence
-        return all(each.replica and each.replica.head.sequence == sequence for each in self.partitions)
+        with self.scheduler.uninterrupted(self._outside):
+            try:
+                sequence = chain.read_head(self._keyring(), self.store.values[chain.HEAD_KEY]).sequence
+            except Tampered:  # the partitions that hold the head's epoch are restarting
+                return False
+            return all(each.replica and each.replica.head.sequence == sequence for each in self.partitions)
 
     def _judge_records(self) -> None:
         """Each acknowledged change stands in the chain once, and nothing stands there twice."""

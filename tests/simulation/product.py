@@ -1,7 +1,7 @@
 """The partition's own code, imported so that a scheduler runs it.
 
 It sees the stand-ins for threads and clocks, and in the modules of ``PREEMPTED`` a thread may lose the
-processor between any two statements. Nothing else is changed.
+processor between any two statements.
 """
 
 from __future__ import annotations
@@ -16,13 +16,31 @@ from types import CodeType, ModuleType
 
 from tests.simulation import stand_ins
 
-PREEMPTED = frozenset(
-    f"hsm_pool.partition.{name}"
+_PACKAGE = "hsm_pool.partition."
+SLOW_MODULES = tuple(
+    _PACKAGE + name
+    for name in (
+        "ceremony.epochs",
+        "runtime.key_search",
+        "services.vaults.certificates",
+        "store.sealing",
+        "store.transactions",
+    )
+)
+"""The vault scenario stalls threads in one of these modules."""
+PREEMPTED = frozenset(SLOW_MODULES).union(
+    _PACKAGE + name
     for name in (
         "core.state",
+        "runtime.jobs.housekeeping",
+        "runtime.lifecycle",
+        "runtime.platform_seal",
         "runtime.serving",
         "services.keys.crypto",
+        "services.keys.key_creation",
         "services.pipeline.mutations",
+        "services.vaults.secrets",
+        "services.vaults.vaults",
         "store.applied",
         "store.committer",
         "store.follower",
@@ -31,13 +49,22 @@ PREEMPTED = frozenset(
         "store.lazy_records",
     )
 )
+_ONLY_FUNCTIONS = {_PACKAGE + "store.sealing": frozenset({"seal_material", "open_material"})}
+"""Modules that are preempted only in some functions. The others are pure, and their results are cached."""
 _POINT = "__between_statements__"
 
 
 class _Preemptible(ast.NodeTransformer):
     """Puts a call of the scheduler before each statement of a function."""
 
+    def __init__(self, only: frozenset[str] | None) -> None:
+        self._only = only
+        self.visited: set[str] = set()
+
     def visit_FunctionDef(self, node: ast.FunctionDef) -> ast.FunctionDef:
+        self.visited.add(node.name)
+        if self._only is not None and node.name not in self._only:
+            return node
         for inner in ast.walk(node):
             for block in ("body", "orelse", "finalbody"):
                 statements = getattr(inner, block, None)
@@ -54,11 +81,16 @@ class _Preemptible(ast.NodeTransformer):
 class _Loader(SourceFileLoader):
     def get_code(self, fullname: str) -> CodeType:
         path = self.get_filename(fullname)
-        tree = _Preemptible().visit(ast.parse(self.get_data(path)))
+        only = _ONLY_FUNCTIONS.get(fullname)
+        transformer = _Preemptible(only)
+        tree = transformer.visit(ast.parse(self.get_data(path)))
+        if only and not only <= transformer.visited:
+            raise ImportError(f"{fullname} no longer has {', '.join(sorted(only - transformer.visited))}")
         return compile(tree, path, "exec", dont_inherit=True)
 
     def exec_module(self, module: ModuleType) -> None:
-        setattr(module, _POINT, stand_ins.point)
+        name = module.__name__
+        setattr(module, _POINT, stand_ins.stalling_point(name) if name in SLOW_MODULES else stand_ins.point)
         super().exec_module(module)
 
 

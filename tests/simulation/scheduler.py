@@ -9,7 +9,8 @@ from __future__ import annotations
 import heapq
 import itertools
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from greenlet import GreenletExit, getcurrent, greenlet
@@ -36,6 +37,8 @@ class Machine:
         """In the order in which they began."""
         self.held: list[Task] = []
         """Tasks that could run if it were not paused."""
+        self.on_error: Callable[[BaseException], bool] = lambda _: False
+        """Gets the exception that ended a task, and returns whether it was expected."""
 
 
 class Task(greenlet):  # type: ignore[misc]
@@ -66,6 +69,10 @@ class Scheduler:
         self._pause_every = self.draw.choice([50, 300, 3000])
         self.until_pause = 1
         """How many statements still run before the next preemption."""
+        self.slow_module = ""
+        """A module in which threads often stall for long, which widens every race window in it."""
+        self.stall_probability = 0.0
+        """For each statement of that module."""
 
     # -- what tasks call -------------------------------------------------------------------
 
@@ -74,7 +81,7 @@ class Scheduler:
         draw = self.draw
         self.until_pause = draw.randrange(1, 2 * self._pause_every)
         task = getcurrent()
-        if task is self._hub:
+        if task is self._hub or not task.machine.alive:
             return
         luck = draw.random()
         if luck < 0.75:
@@ -82,6 +89,23 @@ class Scheduler:
             self._leave(task)
         else:
             self.sleep(draw.expovariate(1000 if luck < 0.95 else 10 if luck < 0.995 else 0.7))
+
+    def stall(self) -> None:
+        """Sometimes suspend the running task, which is between two statements of the slow module."""
+        task = getcurrent()
+        if task is not self._hub and task.machine.alive and self.draw.random() < self.stall_probability:
+            self.sleep(self.draw.expovariate(10))
+
+    @contextmanager
+    def uninterrupted(self, machine: Machine) -> Iterator[None]:
+        """Run code that does not wait without preemption, and with the clocks of a given machine."""
+        task = getcurrent()
+        saved = self.until_pause, self.slow_module, task.machine
+        self.until_pause, self.slow_module, task.machine = 1 << 60, "", machine
+        try:
+            yield
+        finally:
+            self.until_pause, self.slow_module, task.machine = saved
 
     def suspend(self, seconds: float | None = None) -> bool:
         """Wait until woken, or for so many seconds of virtual time; return whether it was woken."""
@@ -122,7 +146,8 @@ class Scheduler:
             except Killed:
                 pass
             except BaseException as error:  # noqa: BLE001 - an exception that ends a thread is a failure
-                self.failure = self.failure or error
+                if not machine.on_error(error):
+                    self.failure = self.failure or error
             finally:
                 machine.tasks.pop(task, None)
 

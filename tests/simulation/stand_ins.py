@@ -40,6 +40,17 @@ def point() -> None:
         scheduler.preempt()
 
 
+def stalling_point(module: str) -> Callable[[], None]:
+    """Return the :func:`point` of a module that a schedule may choose as its slow module."""
+
+    def between_statements() -> None:
+        if _scheduler.slow_module == module:
+            _scheduler.stall()
+        point()
+
+    return between_statements
+
+
 class Lock:
     """A lock of threading; reentrant, which shows only in a deadlock that the product does not have."""
 

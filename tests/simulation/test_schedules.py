@@ -38,12 +38,32 @@ def test_no_schedule_breaks_a_guarantee(request: pytest.FixtureRequest, seed: in
     assert done.returncode == 0, f"{done.stdout}{done.stderr[-4000:]}"
     signed = re.search(r"(\d+) sign ok", done.stdout)
     assert signed and int(signed[1]) > 100, "the partitions hardly served: nothing was proved"
+    vault_events = ("rotations", "starts from a peer", "starts from a seal", "merge ok", "cancel ok")
+    missing = [event for event in vault_events if event not in done.stdout]
+    assert size == "quick" or not missing, "the vault scenario did not reach these events"
+
+
+def events_of(*arguments: str) -> list[str]:
+    done = simulate(*arguments, "--trace")
+    assert done.returncode == 0, f"{done.stdout[-2000:]}{done.stderr[-4000:]}"
+    return re.findall(r"^ +\d+\.\d{4} .*", done.stdout, re.MULTILINE)
 
 
 def test_a_seed_repeats_its_schedule() -> None:
-    """Else no failure could be looked into."""
-    first, second = (simulate("--seed", "7", "--schedules", "3", "--trace") for _ in range(2))
-    assert first.returncode == second.returncode == 0, first.stderr[-4000:]
-    events = [re.findall(r"^ +\d+\.\d{4} .*", run.stdout, re.MULTILINE) for run in (first, second)]
-    assert len(events[0]) > 50
-    assert events[0] == events[1]
+    """A failure can be replayed without the schedules before it. Seed 10 runs the vault scenario."""
+    longer, shorter = (
+        events_of("--seed", "7", "--schedules", "4"),
+        events_of("--seed", "8", "--schedules", "3"),
+    )
+    assert len(shorter) > 50
+    assert any("verify vault" in event for event in shorter)
+    assert longer[-len(shorter) :] == shorter
+
+
+@pytest.mark.full
+def test_a_seed_repeats_its_vault_schedule() -> None:
+    """Keys, signatures and caches must not make a schedule depend on anything but its seed."""
+    longer = events_of("--vaults", "--seed", "10", "--schedules", "30")
+    shorter = events_of("--vaults", "--seed", "110", "--schedules", "20")
+    assert len(shorter) > 500
+    assert longer[-len(shorter) :] == shorter
