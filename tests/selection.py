@@ -43,6 +43,13 @@ SHARED_POOLS = (
         "tests/interop/test_examples.py",
         "tests/interop/test_pkcs11_programs.py",
     ),
+    (
+        "tests/integration/test_fabric_controller.py",
+        "tests/integration/test_vaults.py",
+        "tests/integration/test_rest_backup.py",
+        "tests/integration/test_shared_port.py",
+        "tests/integration/test_overload.py",
+    ),
 )
 """The modules of a group run in this order on one pool, cleared of keys and ceremonies in between."""
 
