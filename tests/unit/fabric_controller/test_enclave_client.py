@@ -423,7 +423,7 @@ def test_a_pool_with_one_partition_out(partitions: Partitions, tmp_path: Path) -
     assert _fabric("history", *place).stdout == ""
 
     assert _fabric("patch", "4", "--no-wait", *place).returncode == 0
-    assert "something else: patch to version 4" in ends("restart", "1")[1]
+    assert "busy with another goal: patch to version 4" in ends("restart", "1")[1]
     looked = _fabric("status", *place)
     assert "work: patch to version 4, running, 0 of 3 done: partition 0 cannot be drained" in looked.stdout
     assert _fabric("halt", *place).returncode == 0

@@ -15,9 +15,11 @@ import pytest
 from hsm_pool import limits
 from hsm_pool.common.settings import Identity
 from hsm_pool.node.provisioning.pki import Authority
+from hsm_pool.partition.api.http import connection as http_connection
+from hsm_pool.partition.api.http import http_server
 from hsm_pool.partition.api.http.http_server import HttpServer
 from hsm_pool.partition.api.http.messages import HttpRequest, HttpResponse
-from hsm_pool.partition.deadline import WouldBlock
+from hsm_pool.partition.deadline import WouldBlock, boot_time
 from tests.support.running_pool import until
 
 pytestmark = pytest.mark.slow
@@ -328,13 +330,14 @@ def test_what_is_no_request_is_refused_and_ends_the_connection(
     connect: Connect, echo: Echo, request_octets: bytes, status: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """G8: quickly, in the shape of all errors, and the application hears nothing of it."""
-    monkeypatch.setattr(limits, "REST_REQUEST_SECONDS", 2)
     connection = connect()
     connection.sendall(request_octets)
     ((found, content),) = read_answers(connection, 1)
     assert found == status
     assert set(json.loads(content)["error"]) == {"code", "message"}
     assert echo.threads == []
+    for module in (http_connection, http_server):  # skip the time in which the server discards input
+        monkeypatch.setattr(module, "boot_time", lambda: boot_time() + limits.REST_REQUEST_SECONDS)
     until(lambda: is_closed(connection), 60, "the end of the connection")
 
 
