@@ -408,7 +408,7 @@ class CoreMachine(RuleBasedStateMachine):
         assert self.state.object_ids_after(None, 100) == [oid(key) for key in sorted(everything)]
         for position in ("B", "b", "z"):
             after = [oid(key) for key in sorted(everything) if key > position]
-            assert self.state.object_ids_after(position, 2) == after[:2]
+            assert self.state.object_ids_after(oid(position), 2) == after[:2]
 
 
 def as_reference(record: ObjectVersion) -> Version:

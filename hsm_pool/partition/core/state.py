@@ -251,8 +251,8 @@ class Overlay:
         """The net change in the number of records, by record kind."""
         self._key_counts: Counter[str] = Counter()
         """The net change in the number of objects, by vault."""
-        self._objects: set[ObjectId] = set()
-        """The objects that were created, changed or removed."""
+        self._objects: dict[ObjectId, ObjectId] = {}
+        """The folded id of each object that was created, changed or removed."""
         self.reads: set[RecordName] = set()
 
     @property
@@ -303,7 +303,7 @@ class Overlay:
     def spellings(self, object_id: ObjectId) -> Collection[ObjectId]:
         """Return the object ids that match when case is ignored, in order. Some may have been deleted."""
         wanted = object_id.folded()
-        changed = (other for other in self._objects if other.folded() == wanted)
+        changed = (other for other, folded in self._objects.items() if folded == wanted)
         return sorted({*self._base.spellings(object_id), *changed})
 
     def staged(self, count: int) -> list[StagedRecord]:
@@ -330,7 +330,7 @@ class Overlay:
             self._counts[name[0]] += added
             if isinstance(changed := record or before, ObjectRecord):
                 self._key_counts[changed.object_id.vault] += added
-                self._objects.add(changed.object_id)
+                self._objects[changed.object_id] = changed.object_id.folded()
             self._changes[name] = record
 
 

@@ -62,6 +62,13 @@ VAULT = record_pb2.RECORD_TYPE_VAULT
 EXTERNAL_ENDPOINTS = record_pb2.RECORD_TYPE_EXTERNAL_ENDPOINTS
 
 
+# Loading a pool decodes many versions, and a dict lookup is ten times as fast as calling an enum.
+_KEY_TYPES = {int(member): member for member in KeyType}
+_CURVES = {int(member): member for member in Curve}
+_ORIGINS = {int(member): member for member in KeyOrigin}
+_OPERATIONS = {int(member): member for member in KeyOperation}
+
+
 def encode(record: Record) -> tuple[int, bytes]:
     """Serialize a record; return (record type, body)."""
     message = record_pb2.Record()
@@ -561,10 +568,14 @@ def decode_version(message: record_pb2.KeyVersionRecord) -> ObjectVersion:
         ValueError: The id is malformed, or an enum field has an unknown value.
     """
     object_id = ObjectId.parse(message.key_id)
+    try:
+        payload = _decode_payload(object_id.kind, message)
+    except KeyError as error:
+        raise ValueError(f"a version has the unknown enum value {error}") from None
     return ObjectVersion(
         object_id=object_id,
         version_id=message.version_id,
-        payload=_decode_payload(object_id.kind, message),
+        payload=payload,
         sealed_material=_decode_sealed(message.sealed_material),
         enabled=message.enabled,
         not_before_ms=message.not_before_ms,
@@ -577,15 +588,15 @@ def decode_version(message: record_pb2.KeyVersionRecord) -> ObjectVersion:
 
 
 def _decode_payload(kind: ObjectKind, message: record_pb2.KeyVersionRecord) -> Payload:
-    origin = KeyOrigin(message.origin)
+    origin = _ORIGINS[message.origin]
     match kind:
         case ObjectKind.KEY:
             return KeyPayload(
-                key_type=KeyType(message.key_type),
-                curve=Curve(message.curve),
+                key_type=_KEY_TYPES[message.key_type],
+                curve=_CURVES[message.curve],
                 size_bits=message.size_bits,
                 public_key_der=message.public_key_der,
-                key_operations=tuple(map(KeyOperation, message.key_operations)),
+                key_operations=tuple([_OPERATIONS[number] for number in message.key_operations]),
                 exportable=message.exportable,
                 release_policy=KeyReleasePolicy(message.release_policy.data, message.release_policy.immutable)
                 if message.HasField("release_policy")
@@ -599,8 +610,8 @@ def _decode_payload(kind: ObjectKind, message: record_pb2.KeyVersionRecord) -> P
             return SecretPayload(message.content_type, origin, message.keep_order)
         case ObjectKind.CERTIFICATE:
             return CertificatePayload(
-                key_type=KeyType(message.key_type),
-                curve=Curve(message.curve),
+                key_type=_KEY_TYPES[message.key_type],
+                curve=_CURVES[message.curve],
                 size_bits=message.size_bits,
                 public_key_der=message.public_key_der,
                 issued=message.expires_ms != 0,

@@ -17,6 +17,7 @@ from hsm_pool.partition.services.pipeline.call import Call, KeyReference
 from hsm_pool.partition.services.registry import Services
 from hsm_pool.tools.openapi.document import openapi_document
 from hsm_pool.tools.openapi.exchanges import EXCHANGES
+from tests.support.core_commands import oid
 from tests.support.described_answers import check_answer
 
 DOCUMENT = openapi_document()
@@ -91,7 +92,7 @@ def read(route: Route, query: dict[str, str], body: Any) -> set[str]:
         headers={"host": "localhost", "authorization": "Bearer TOKEN"},
         parts=[part for part in route.path.split("/") if part],
     )
-    call = SimpleNamespace(vault="", key=lambda name, version, **_: KeyReference(name, version))
+    call = SimpleNamespace(vault="", key=lambda name, version, **_: KeyReference(oid(name), version))
     names = dict.fromkeys(("name", "version", "job", "setting", "endpoint"), "a")
     names["id"] = "00000000-0000-0000-0000-000000000001"
     with pytest.raises(Reached):

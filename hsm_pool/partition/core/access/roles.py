@@ -235,7 +235,8 @@ _KEYS: Final = "/keys/"
 _NAME: Final = rf"[0-9a-zA-Z-]{{1,{limits.KEY_ID_LENGTH_MAX}}}"
 _KEY_SCOPE = re.compile(rf"{_KEYS}{_NAME}")
 _VAULTS: Final = "/vaults/"
-_VAULT_SCOPE = re.compile(rf"{_VAULTS}([0-9a-zA-Z-]{{3,24}})(/(keys|secrets|certificates)/{_NAME})?")
+_KINDS = "|".join(ObjectKind)
+_VAULT_SCOPE = re.compile(rf"{_VAULTS}([0-9a-zA-Z-]{{3,24}})(/({_KINDS})/{_NAME})?")
 
 Action = DataAction | VaultAction
 """A Managed HSM or vault data action."""

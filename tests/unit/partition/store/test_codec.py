@@ -10,10 +10,14 @@ import base64
 import hashlib
 import json
 from dataclasses import replace
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
 
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.partition.backup import contents
@@ -95,6 +99,31 @@ def test_a_new_certificate_is_stored_as_before(name: str, count: int) -> None:
     for version in versions:
         expected = decoded(f"version {version.object_id}")
         assert replace(version, sealed_material=expected.sealed_material) == expected
+
+
+def test_a_certificate_that_expired_at_the_unix_epoch_is_still_issued_when_decoded() -> None:
+    """The stored format marks a pending version with an expiry of 0."""
+    key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name([])
+    validity = datetime(1969, 1, 1, tzinfo=UTC), datetime(1970, 1, 1, tzinfo=UTC)
+    signed = x509.CertificateBuilder(name, name, key.public_key(), 1, *validity).sign(key, hashes.SHA256())
+    record, old = (decoded(f"{part} kv/certificates/web") for part in ("key", "version"))
+    new = certificate_creation.NewCertificate(
+        old.object_id,
+        certificate_policy.of_json(record.certificate.policy),
+        certificate_creation.material_of(KEYS, old, b"material"),
+        (signed.public_bytes(serialization.Encoding.DER),),
+    )
+    version = certificate_creation.versions(KEYS, new, old.created_ms)[0]
+    assert version.certificate.issued
+    assert codec.decode(*codec.encode(version)) == version
+
+
+@pytest.mark.parametrize("field", ["key_type", "curve", "origin"])
+def test_an_unknown_enum_value_is_rejected(field: str) -> None:
+    message = codec.encode_version(decoded("version Signer"))
+    setattr(message, field, 99)
+    with pytest.raises(ValueError, match="unknown enum value 99"):
+        codec.decode_version(message)
 
 
 @pytest.mark.parametrize("stored_id", ["kv/a", "kv/storage/a", "/keys/a", "kv/keys/a/b"])
