@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
 import time
 from collections.abc import Callable
-from typing import Final
+from dataclasses import replace
 
 from hsm_pool import limits
 from hsm_pool.common import azure_hosts, cloud_identity
 from hsm_pool.common.settings import PartitionSettings, TokenSettings
 from hsm_pool.partition.tokens.audiences import Service
 from hsm_pool.partition.tokens.issuer_keys import IssuerKeys
-from hsm_pool.partition.tokens.verification import Bearer, TokenVerifier, verified_claims
+from hsm_pool.partition.tokens.verification import Bearer, TokenVerifier
 from security_domain.encoding import decode
 from security_domain.errors import InvalidFile
-
-_CACHED_MAX: Final = 1_024
 
 
 class TwoIssuers:
@@ -33,17 +30,12 @@ class TwoIssuers:
         now: Callable[[], float] = time.time,
     ) -> None:
         self._configured = configured
-        self._issuer = azure_hosts.token_issuer(cloud.tenant_id)
-        self._keys = IssuerKeys(cloud.token_keys_file, "")
-        self._now = now
-        self._cached: dict[bytes, Bearer] = {}
+        settings = replace(configured.settings, issuer=azure_hosts.token_issuer(cloud.tenant_id))
+        self._cloud = TokenVerifier(settings, IssuerKeys(cloud.token_keys_file, ""), now, any_audience=True)
 
     def known(self, token: str, service: Service | None = None) -> Bearer | None:
         """Return the bearer of a token that was verified before and is still valid, otherwise None."""
-        if bearer := self._configured.known(token, service):
-            return bearer
-        bearer = self._cached.get(_digest(token))
-        return bearer if bearer and bearer.expires_at > self._now() else None
+        return self._configured.known(token, service) or self._cloud.known(token, service)
 
     def verify(self, token: str, service: Service | None = None) -> Bearer:
         """Return the bearer of a token.
@@ -51,14 +43,8 @@ class TwoIssuers:
         Raises:
             Unauthenticated: The token is not valid.
         """
-        if _claimed_issuer(token) != self._issuer:
-            return self._configured.verify(token, service)
-        claims = verified_claims(token, self._keys, self._issuer, self._now())
-        bearer = Bearer((claims["oid"],), claims["exp"] + limits.TOKEN_SKEW_SECONDS)
-        if len(self._cached) >= _CACHED_MAX:
-            self._cached.clear()
-        self._cached[_digest(token)] = bearer
-        return bearer
+        from_cloud = _claimed_issuer(token) == self._cloud.settings.issuer
+        return (self._cloud if from_cloud else self._configured).verify(token, service)
 
 
 def token_verifier(settings: PartitionSettings, tokens: TokenSettings) -> TokenVerifier | TwoIssuers:
@@ -74,7 +60,3 @@ def _claimed_issuer(token: str) -> object:
         return json.loads(decode(token[: limits.TOKEN_BYTES_MAX].split(".")[1]))["iss"]
     except (InvalidFile, ValueError, LookupError, TypeError, RecursionError):
         return None
-
-
-def _digest(token: str) -> bytes:
-    return hashlib.sha256(token.encode("utf-8", "surrogatepass")).digest()

@@ -52,12 +52,19 @@ class TokenVerifier:
         settings: Issuer and audience.
         keys: The issuer's keys.
         now: Returns the current time in Unix seconds.
+        any_audience: Whether to accept tokens for every audience, instead of the one in ``settings``.
     """
 
     def __init__(
-        self, settings: TokenSettings, keys: IssuerKeys, now: Callable[[], float] = time.time
+        self,
+        settings: TokenSettings,
+        keys: IssuerKeys,
+        now: Callable[[], float] = time.time,
+        *,
+        any_audience: bool = False,
     ) -> None:
-        self._settings = settings
+        self.settings = settings
+        self._any_audience = any_audience
         self._keys = keys
         self._now = now
         self._cache: dict[tuple[bytes, Service | None], tuple[float, Bearer]] = {}
@@ -80,14 +87,9 @@ class TokenVerifier:
             Unauthenticated: The token is invalid, has the wrong audience or has malformed principal claims.
         """
         fetched_at, _ = self._keys.age()
-        claims = verified_claims(token, self._keys, self._settings.issuer, self._now())
-        audience = claims.get("aud")
-        presented = audience if isinstance(audience, list) else [audience]
-        accepted = audiences.accepted(self._settings.audience, service)
-        if not any(entry in presented for entry in accepted):
-            expected = self._settings.audience
-            expected = audiences.resource(expected, service) if service else expected
-            raise Unauthenticated(f"the token is for another audience; expected {expected}")
+        claims = verified_claims(token, self._keys, self.settings.issuer, self._now())
+        if not self._any_audience:
+            self._check_audience(claims, service)
         subject = claims.get("oid", claims.get("appid"))
         groups = claims.get("groups", [])
         if not isinstance(groups, list) or len(groups) > limits.TOKEN_GROUPS_MAX:
@@ -106,6 +108,14 @@ class TokenVerifier:
                 self._cache.clear()
             self._cache[_digest(token), service] = (fetched_at, bearer)
         return bearer
+
+    def _check_audience(self, claims: dict[str, Any], service: Service | None) -> None:
+        audience, expected = claims.get("aud"), self.settings.audience
+        presented = audience if isinstance(audience, list) else [audience]
+        accepted = audiences.accepted(expected, service)
+        if not any(entry in presented for entry in accepted):
+            expected = audiences.resource(expected, service) if service else expected
+            raise Unauthenticated(f"the token is for another audience; expected {expected}")
 
 
 def _digest(token: str) -> bytes:

@@ -123,7 +123,9 @@ def test_a_partition_accepts_its_tenants_access_tokens_only(tmp_path):
     )
     token = PRINCIPALS.access_token("alice", VAULT).value
     assert verifier.known(token) is None
+    verifier.verify(token)  # fetches the keys; a result is cached only if they did not change meanwhile
     assert verifier.verify(token).principals == verifier.known(token).principals == (ALICE["client_id"],)
+    assert verifier.verify(PRINCIPALS.access_token("alice", "https://another.example").value).principals
     other_key = Principals(POOL_ID, new_key(), b"", "").access_token("alice", VAULT).value
     other_tenant = Principals(uuid.uuid4().hex, KEY, b"", "").access_token("alice", VAULT).value
     for rejected in (ALICE["federated_token"], other_key, other_tenant, "a.b.c"):
