@@ -41,7 +41,7 @@ class Graph:
             case "GET", ["v1.0" | "beta", collection, _] if collection in _TYPES:
                 return Response(200, self._principal(request.parts[2], _TYPES[collection]))
             case "POST", ["v1.0" | "beta", "directoryobjects", "getbyids"]:
-                ids = (JsonFields(request.json()).texts("ids") or [])[: limits.GRAPH_IDS_MAX]
+                ids = (JsonFields(request.json()).strings("ids") or [])[: limits.GRAPH_IDS_MAX]
                 return Response(
                     200, {"value": [self._principal(item) for item in ids if GUID.fullmatch(item)]}
                 )

@@ -11,7 +11,7 @@ from hsm_pool.errors import InvalidField
 T = TypeVar("T")
 
 _STRINGS_MAX: Final = 1000
-"""Maximum number of items that ``bounded_texts`` accepts."""
+"""Maximum number of items that ``bounded_strings`` accepts."""
 _TO_STANDARD = str.maketrans("-_", "+/")
 """Translates base64url to standard base64."""
 _TYPES: dict[type, str] = {
@@ -53,11 +53,11 @@ class JsonFields:
         """Return the full path of a field in the request, such as ``policy.key_props.kty``."""
         return f"{self._path}.{name}" if self._path else name
 
-    def refused(self, text: str, name: str) -> InvalidField:
+    def field_error(self, message: str, name: str) -> InvalidField:
         """Build an InvalidField error whose message starts with the field's path."""
-        return InvalidField(f"{self.field(name)}: {text}", field=self.field(name))
+        return InvalidField(f"{self.field(name)}: {message}", field=self.field(name))
 
-    def text(self, name: str) -> str:
+    def string(self, name: str) -> str:
         """Return a string field, or "" if it is absent."""
         found = self.find(name, str) or ""
         if not found.isascii():
@@ -75,20 +75,20 @@ class JsonFields:
         """Return a boolean field, or None if it is absent."""
         return self.find(name, bool)
 
-    def octets(self, name: str) -> bytes:
+    def base64url(self, name: str) -> bytes:
         """Decode a base64url field, with or without padding. Return b"" if it is absent."""
-        text = self.text(name).rstrip("=")
+        text = self.string(name).rstrip("=")
         padded = text + "=" * (-len(text) % 4)
         try:
             return binascii.a2b_base64(padded.translate(_TO_STANDARD), strict_mode=True)
         except (binascii.Error, ValueError):
             raise self._invalid(name, "a base64url-encoded string") from None
 
-    def members(self, name: str) -> JsonFields:
+    def nested(self, name: str) -> JsonFields:
         """Return a nested object, or an empty one if it is absent."""
         return JsonFields(self.find(name, dict) or {}, self.field(name))
 
-    def texts(self, name: str) -> list[str] | None:
+    def strings(self, name: str) -> list[str] | None:
         """Return an array of strings, or None if it is absent."""
         found = self.find(name, list)
         if found is not None and not all(isinstance(item, str) for item in found):
@@ -102,36 +102,36 @@ class JsonFields:
             raise self._invalid(name, "an array of objects")
         return [JsonFields(item, f"{self.field(name)}[{index}]") for index, item in enumerate(found)]
 
-    def texts_by_name(self, name: str) -> dict[str, str] | None:
+    def string_map(self, name: str) -> dict[str, str] | None:
         """Return an object with string values, such as tags, or None if it is absent."""
         found = self.find(name, dict)
         if found is None:
             return None
         inner = JsonFields(found, self.field(name))
-        return {key: inner.text(key) for key in found}
+        return {key: inner.string(key) for key in found}
 
-    def bounded_text(self, name: str, length_max: int) -> str:
+    def bounded_string(self, name: str, length_max: int) -> str:
         """Return a string of at most ``length_max`` characters, or "" if it is absent."""
         found = self.find(name, str) or ""
         if len(found) > length_max:
-            raise self.refused(f"must be at most {length_max} characters long, got {len(found)}", name)
+            raise self.field_error(f"must be at most {length_max} characters long, got {len(found)}", name)
         return found
 
-    def bounded_texts(self, name: str, length_max: int) -> tuple[str, ...] | None:
+    def bounded_strings(self, name: str, length_max: int) -> tuple[str, ...] | None:
         """Return an array of strings of 1 to ``length_max`` characters, or None if it is absent."""
-        found = self.texts(name)
+        found = self.strings(name)
         if found is None:
             return None
         if len(found) > _STRINGS_MAX or not all(0 < len(item) <= length_max for item in found):
             requirement = f"must have at most {_STRINGS_MAX} strings, each 1 to {length_max} characters long"
-            raise self.refused(requirement, name)
+            raise self.field_error(requirement, name)
         return tuple(found)
 
-    def bounded_number(self, name: str, least: int, most: int) -> int | None:
-        """Return an integer from ``least`` to ``most`` inclusive, or None if it is absent."""
+    def bounded_number(self, name: str, minimum: int, maximum: int) -> int | None:
+        """Return an integer from ``minimum`` to ``maximum`` inclusive, or None if it is absent."""
         found = self.find(name, int)
-        if found is not None and not least <= found <= most:
-            raise self.refused(f"must be an integer from {least} to {most}", name)
+        if found is not None and not minimum <= found <= maximum:
+            raise self.field_error(f"must be an integer from {minimum} to {maximum}", name)
         return found
 
     def choice(self, name: str, choices: Mapping[str, T], default: T) -> T:
@@ -141,7 +141,7 @@ class JsonFields:
 
     def choices(self, name: str, choices: Mapping[str, T]) -> tuple[T, ...]:
         """Look up each string of an array in ``choices``, ignoring case and dropping duplicates."""
-        return tuple(dict.fromkeys(self._look_up(word, choices, name) for word in self.texts(name) or ()))
+        return tuple(dict.fromkeys(self._look_up(word, choices, name) for word in self.strings(name) or ()))
 
     def find(self, name: str, kind: type[T]) -> T | None:
         """Return a field after checking its type, or None if it is absent."""
@@ -156,7 +156,7 @@ class JsonFields:
         for known, choice in choices.items():
             if word.lower() == known.lower():
                 return choice
-        raise self.refused(f"must be one of {', '.join(choices)}", name)
+        raise self.field_error(f"must be one of {', '.join(choices)}", name)
 
     def _invalid(self, name: str, requirement: str) -> InvalidField:
         return InvalidField(f"{self.field(name)} must be {requirement}", field=self.field(name))

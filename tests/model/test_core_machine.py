@@ -368,11 +368,11 @@ class CoreMachine(RuleBasedStateMachine):
         digest, _, answered_ms = self.answers[request_key]
         if self.now_ms - answered_ms > limits.REQUEST_RETENTION_MS:
             return
-        record = idempotency.answered_before(self.overlay, request_key, digest)
+        record = idempotency.find_stored_request(self.overlay, request_key, digest)
         assert record is not None
         assert record.reply == b"reply" + request_key
         with pytest.raises(MHSMError) as refused:
-            idempotency.answered_before(self.overlay, request_key, digest + b"x")
+            idempotency.find_stored_request(self.overlay, request_key, digest + b"x")
         assert refused.value.reason == "REQUEST_ID_REUSED"
 
     @invariant()

@@ -208,7 +208,7 @@ class Partition:
         request: Request[str] = Request(
             key=lambda: request_id,
             digest=verb.encode(),
-            answer=lambda reply: reply.version.version_id if verb in {"create", "update"} else "",
+            render=lambda reply: reply.version.version_id if verb in {"create", "update"} else "",
             encode=str.encode,
             decode=bytes.decode,
         )
@@ -230,7 +230,7 @@ class Partition:
         serving: Serving, call: Call, key: KeyReference, must_not_exist: bool, request: Request[str]
     ) -> str:
         access = call.access_to_key(key)
-        answered = mutations.answered(serving, call, access, request)
+        answered = mutations.stored_response(serving, call, access, request)
         if answered is not None:
             return answered
         command = CreateKeyVersion(

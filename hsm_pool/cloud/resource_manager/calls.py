@@ -62,9 +62,9 @@ def location_of(body: JsonFields) -> str:
     Raises:
         InvalidField: It is missing or malformed.
     """
-    location = body.text("location").replace(" ", "").lower()
+    location = body.string("location").replace(" ", "").lower()
     if not _LOCATION.fullmatch(location):
-        raise body.refused("must be the name of a region", "location")
+        raise body.field_error("must be the name of a region", "location")
     return location
 
 
@@ -74,11 +74,11 @@ def tags_of(body: JsonFields, default: Mapping[str, str]) -> Mapping[str, str]:
     Raises:
         InvalidField: The tags exceed Azure's limits.
     """
-    tags = body.texts_by_name("tags")
+    tags = body.string_map("tags")
     if tags is None:
         return default
     most, name_length, value_length = limits.RESOURCE_TAGS_MAX
     if len(tags) > most or any(len(k) > name_length or len(v) > value_length for k, v in tags.items()):
         sizes = f"names of at most {name_length} and values of at most {value_length} characters"
-        raise body.refused(f"must have at most {most} entries, with {sizes}", "tags")
+        raise body.field_error(f"must have at most {most} entries, with {sizes}", "tags")
     return tags

@@ -58,11 +58,11 @@ def new_hsm(name: str, group: str, body: JsonFields, now: int) -> ManagedHsm:
     Raises:
         InvalidField: The request is invalid.
     """
-    properties = body.members("properties")
-    administrators = properties.texts("initialAdminObjectIds") or []
+    properties = body.nested("properties")
+    administrators = properties.strings("initialAdminObjectIds") or []
     most = limits.MANAGED_HSM_ADMINISTRATORS_MAX
     if not 0 < len(administrators) <= most or not all(map(GUID.fullmatch, administrators)):
-        raise properties.refused(f"must have 1 to {most} object ids (GUIDs)", "initialAdminObjectIds")
+        raise properties.field_error(f"must have 1 to {most} object ids (GUIDs)", "initialAdminObjectIds")
     created = ManagedHsm(
         name,
         uuid.uuid4().hex,
@@ -82,19 +82,19 @@ def apply_update(hsm: ManagedHsm, body: JsonFields, *, merge: bool) -> ManagedHs
     Raises:
         InvalidField: The request is invalid, or changes what was fixed at creation.
     """
-    properties = body.members("properties")
+    properties = body.nested("properties")
     _check_fixed_fields(hsm, body)
     before = hsm.written if merge else {}
     written = dict(before)
     for name in ("sku", "identity"):
         if name in body:
-            written[name] = body.members(name).value
+            written[name] = body.nested(name).value
     if "publicNetworkAccess" in properties:
-        written["publicNetworkAccess"] = properties.text("publicNetworkAccess")
+        written["publicNetworkAccess"] = properties.string("publicNetworkAccess")
     if "networkAcls" in properties:
-        written["networkAcls"] = {**before.get("networkAcls", {}), **properties.members("networkAcls").value}
+        written["networkAcls"] = {**before.get("networkAcls", {}), **properties.nested("networkAcls").value}
     if len(json.dumps(written)) > limits.VAULT_RESOURCE_BYTES_MAX:
-        raise body.refused(f"must have at most {limits.VAULT_RESOURCE_BYTES_MAX} bytes", "properties")
+        raise body.field_error(f"must have at most {limits.VAULT_RESOURCE_BYTES_MAX} bytes", "properties")
     public = _admits_loopback(JsonFields(written, "properties"))
     return replace(hsm, written=written, public=public, tags=tags_of(body, hsm.tags if merge else {}))
 
@@ -109,33 +109,33 @@ def _retention_days(properties: JsonFields) -> int | None:
 
 
 def _check_fixed_fields(hsm: ManagedHsm, body: JsonFields) -> None:
-    properties, fixed = body.members("properties"), "cannot be changed after the Managed HSM is created"
+    properties, fixed = body.nested("properties"), "cannot be changed after the Managed HSM is created"
     if "location" in body and location_of(body) != hsm.location:
-        raise body.refused(fixed, "location")
+        raise body.field_error(fixed, "location")
     if properties.flag("enableSoftDelete") is False:
-        raise properties.refused("must be true", "enableSoftDelete")
+        raise properties.field_error("must be true", "enableSoftDelete")
     if properties.flag("enablePurgeProtection") not in (None, hsm.purge_protection):
-        raise properties.refused(fixed, "enablePurgeProtection")
+        raise properties.field_error(fixed, "enablePurgeProtection")
     if _retention_days(properties) not in (None, hsm.retention_days):
-        raise properties.refused(fixed, "softDeleteRetentionInDays")
-    administrators = {item.lower() for item in properties.texts("initialAdminObjectIds") or ()}
+        raise properties.field_error(fixed, "softDeleteRetentionInDays")
+    administrators = {item.lower() for item in properties.strings("initialAdminObjectIds") or ()}
     if administrators and administrators != {item.lower() for item in hsm.administrators}:
-        raise properties.refused(fixed, "initialAdminObjectIds")
+        raise properties.field_error(fixed, "initialAdminObjectIds")
 
 
 def _admits_loopback(properties: JsonFields) -> bool:
     """Return whether the network rules admit this machine, which is where all callers of the gateway are."""
-    rules = properties.members("networkAcls")
-    access = properties.text("publicNetworkAccess").lower()
+    rules = properties.nested("networkAcls")
+    access = properties.string("publicNetworkAccess").lower()
     if access not in {"", "enabled", "disabled"}:
-        raise properties.refused("must be Enabled or Disabled", "publicNetworkAccess")
-    action = rules.text("defaultAction").lower()
+        raise properties.field_error("must be Enabled or Disabled", "publicNetworkAccess")
+    action = rules.string("defaultAction").lower()
     if action not in {"", "allow", "deny"}:
-        raise rules.refused("must be Allow or Deny", "defaultAction")
+        raise rules.field_error("must be Allow or Deny", "defaultAction")
     try:
-        networks = [ip_network(rule.text("value"), strict=False) for rule in rules.objects("ipRules")]
+        networks = [ip_network(rule.string("value"), strict=False) for rule in rules.objects("ipRules")]
     except ValueError:
-        raise rules.refused("each value must be an IP address or a CIDR range", "ipRules") from None
+        raise rules.field_error("each value must be an IP address or a CIDR range", "ipRules") from None
     return access != "disabled" and (action != "deny" or any(_LOOPBACK in item for item in networks))
 
 

@@ -111,7 +111,7 @@ class ManagedHsms:
         return Response(200, documents.deleted_document(hsm, call.subscription))
 
     def _check_name(self, call: Call) -> Response:
-        name, resources = call.body(_NAME_CHECK).text("name"), self._store.read()
+        name, resources = call.body(_NAME_CHECK).string("name"), self._store.read()
         if not is_hsm_name(name):
             reason, message = "AccountNameInvalid", f"The name must have {HSM_NAME_RULE}."
         elif _named([*self._running(resources), *self._deleted(resources)], name):
@@ -132,9 +132,9 @@ class ManagedHsms:
 
     def _put(self, call: Call) -> Response:
         body, name = self._body(call), call.names["name"]
-        mode = body.members("properties").text("createMode").lower()
+        mode = body.nested("properties").string("createMode").lower()
         if mode not in {"", "default", "recover"}:
-            raise body.members("properties").refused("must be default or recover", "createMode")
+            raise body.nested("properties").field_error("must be default or recover", "createMode")
         if not is_hsm_name(name):
             raise ApiError(
                 400, "InvalidResourceName", f"The name of a Managed HSM must have {HSM_NAME_RULE}."
@@ -176,9 +176,9 @@ class ManagedHsms:
         self._check_quota(resources)
         recovered = replace(hsm, deleted_at=0, group=_group_name(resources, call))
         # Clients send defaults for the fields that were fixed at creation. Azure ignores them.
-        properties = body.members("properties")
+        properties = body.nested("properties")
         if properties.flag("enablePurgeProtection") and not hsm.purge_protection:
-            raise properties.refused("cannot be enabled by a recovery", "enablePurgeProtection")
+            raise properties.field_error("cannot be enabled by a recovery", "enablePurgeProtection")
         rules = {
             name: properties.value[name]
             for name in ("networkAcls", "publicNetworkAccess")
@@ -238,9 +238,9 @@ class ManagedHsms:
 
     def _body(self, call: Call) -> JsonFields:
         body = call.body(documents.SCHEMA)
-        properties = body.members("properties")
-        if properties.text("tenantId").lower() not in ("", self._tenant_id):
-            raise properties.refused(f"must be {self._tenant_id}, the only tenant", "tenantId")
+        properties = body.nested("properties")
+        if properties.string("tenantId").lower() not in ("", self._tenant_id):
+            raise properties.field_error(f"must be {self._tenant_id}, the only tenant", "tenantId")
         return body
 
     def _is_first_pool(self, hsm: ManagedHsm) -> bool:

@@ -8,7 +8,7 @@ from hsm_pool.partition.core.model import Record, RecordName, RequestRecord, req
 from hsm_pool.partition.core.state import Changes, View
 
 
-def answered_before(view: View, request_key: bytes, request_digest: bytes) -> RequestRecord | None:
+def find_stored_request(view: View, request_key: bytes, request_digest: bytes) -> RequestRecord | None:
     """Return the stored response for a request id, or None if there is none.
 
     Raises:

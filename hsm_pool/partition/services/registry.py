@@ -16,7 +16,7 @@ from hsm_pool.partition.services.admin.security_domain import SecurityDomain
 from hsm_pool.partition.services.keys.crypto import Crypto
 from hsm_pool.partition.services.keys.external.external_endpoints import ExternalEndpoints
 from hsm_pool.partition.services.keys.external.external_keys import ExternalKeys
-from hsm_pool.partition.services.keys.key_creation import KeyMaking
+from hsm_pool.partition.services.keys.key_creation import KeyCreation
 from hsm_pool.partition.services.keys.key_release import KeyReleases
 from hsm_pool.partition.services.keys.keys import Keys
 from hsm_pool.partition.services.keys.secure_wrap import SecureWraps
@@ -49,7 +49,7 @@ class Services:
         self.backups = Backups(partition)
         self.backup_jobs = BackupJobs(settings)
         self.keys = Keys(partition, self.backups)
-        self.key_creation = KeyMaking(partition, self.queues)
+        self.key_creation = KeyCreation(partition, self.queues)
         self.key_releases = KeyReleases(partition, attestations)
         self.external_keys = ExternalKeys(partition)
         self.external_endpoints = ExternalEndpoints(partition)

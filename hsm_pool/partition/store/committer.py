@@ -325,7 +325,7 @@ class Committer:
                 if mutation.access:
                     # Authorize retries too, so a caller who lost a role cannot read the cached response.
                     roles.check(scratch, mutation.access)
-                before = mutation.request_key and idempotency.answered_before(
+                before = mutation.request_key and idempotency.find_stored_request(
                     scratch, mutation.request_key, mutation.request_digest
                 )
                 if before:

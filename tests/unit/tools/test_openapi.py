@@ -84,8 +84,8 @@ def read(route: Route, query: dict[str, str], body: Any) -> set[str]:
         def body(self) -> dict[str, Any]:
             return dict(body)
 
-        def members(self, schema: Any = None) -> JsonFields:
-            return JsonFields(recorded(super().members(schema).value, "", asked))
+        def fields(self, schema: Any = None) -> JsonFields:
+            return JsonFields(recorded(super().fields(schema).value, "", asked))
 
     request = SimpleNamespace(
         query=Recorded(query, "?", asked),

@@ -80,7 +80,7 @@ class CertificateService:
     def ImportCertificate(  # noqa: N802, D102
         self, request: pb.ImportCertificateRequest, call: Call
     ) -> pb.ImportCertificateResponse:
-        data = values.octets(request.value, limits.CERTIFICATE_BYTES_MAX, "certificate", "value")
+        data = values.bounded_bytes(request.value, limits.CERTIFICATE_BYTES_MAX, "certificate", "value")
         return self._certificates.import_certificate(
             call,
             _unversioned(call, request.name),

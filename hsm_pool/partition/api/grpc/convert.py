@@ -98,7 +98,7 @@ def request_key(call: Call, request: Message) -> bytes:
     return hashlib.sha256(f"{call.caller.uri}\x00{request_id}".encode()).digest()
 
 
-def mutation(call: Call, request: Message, response: type[R], answer: Callable[[Reply], R]) -> Request[R]:
+def mutation(call: Call, request: Message, response: type[R], render: Callable[[Reply], R]) -> Request[R]:
     """Build an idempotent mutation request whose response is stored as a serialized gRPC message.
 
     Args:
@@ -106,7 +106,7 @@ def mutation(call: Call, request: Message, response: type[R], answer: Callable[[
         request: The request message. Its digest identifies a retry and excludes the request ID, which can be
             written in several ways.
         response: The response message type.
-        answer: Builds the response from the core's reply.
+        render: Builds the response from the core's reply.
     """
     content = type(request)()
     content.CopyFrom(request)
@@ -118,13 +118,13 @@ def mutation(call: Call, request: Message, response: type[R], answer: Callable[[
         return message.SerializeToString(deterministic=True)
 
     return Request(
-        lambda: request_key(call, request), digest, answer, encode, response.FromString, _audit_response
+        lambda: request_key(call, request), digest, render, encode, response.FromString, _audit_response
     )
 
 
-def _audit_response(answer: Message, record: Operation) -> None:
+def _audit_response(response: Message, record: Operation) -> None:
     """Add the key version, role or assignment in the response's first field to the audit record."""
-    created = next((value for _, value in answer.ListFields()), None)
+    created = next((value for _, value in response.ListFields()), None)
     match created:
         case roles_pb2.RoleAssignment() if record.role:
             record.role = replace(record.role, assignment=created.name)
@@ -134,8 +134,8 @@ def _audit_response(answer: Message, record: Operation) -> None:
             record.key_version = str(getattr(created, "name", "")).partition("/versions/")[2]
 
 
-def _must_be_one_of(subject: str, members: Iterable[KeyType | Curve | KeyOperation]) -> str:
-    return f"{subject} must be one of {', '.join(map(contract_name, members))}"
+def _must_be_one_of(subject: str, choices: Iterable[KeyType | Curve | KeyOperation]) -> str:
+    return f"{subject} must be one of {', '.join(map(contract_name, choices))}"
 
 
 def key_type(value: int) -> KeyType:

@@ -41,18 +41,18 @@ class HealthWatchers:
 
     Args:
         is_healthy: Returns the partition's status; must not block.
-        most: Maximum number of watchers in total.
-        most_of_principal: Maximum number of watchers per principal.
+        limit: Maximum number of watchers in total.
+        principal_limit: Maximum number of watchers per principal.
     """
 
     def __init__(
         self,
         is_healthy: Callable[[], bool],
-        most: int = limits.HEALTH_WATCHERS_MAX,
-        most_of_principal: int = limits.HEALTH_WATCHERS_MAX * 3 // 4,
+        limit: int = limits.HEALTH_WATCHERS_MAX,
+        principal_limit: int = limits.HEALTH_WATCHERS_MAX * 3 // 4,
     ) -> None:
         self._is_healthy = is_healthy
-        self._quotas = Quotas(most, most_of_principal)
+        self._quotas = Quotas(limit, principal_limit)
         self._changed = threading.Condition()
         self._watchers: set[Watcher] = set()
         self._healthy = False

@@ -11,7 +11,7 @@ from hsm_pool.partition.api.grpc import convert
 from hsm_pool.partition.api.grpc.contract_errors import contract_errors
 from hsm_pool.partition.core.commands import DeletedKeyReply, Reply, RotationPolicyReply, VersionReply
 from hsm_pool.partition.services.admin.backups import Backups
-from hsm_pool.partition.services.keys.key_creation import Form, KeyKind, KeyMaking, NewVersion
+from hsm_pool.partition.services.keys.key_creation import Form, KeyCreation, KeyKind, NewVersion
 from hsm_pool.partition.services.keys.key_release import KeyReleases
 from hsm_pool.partition.services.keys.keys import KeyChange, Keys
 from hsm_pool.partition.services.pipeline.call import Call
@@ -32,7 +32,7 @@ _FORMS = {
 class KeyService:
     """Key lifecycle operations."""
 
-    def __init__(self, keys: Keys, creation: KeyMaking, releases: KeyReleases, backups: Backups) -> None:
+    def __init__(self, keys: Keys, creation: KeyCreation, releases: KeyReleases, backups: Backups) -> None:
         self._keys = keys
         self._creation = creation
         self._releases = releases

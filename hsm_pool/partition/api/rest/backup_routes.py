@@ -36,10 +36,10 @@ class BackupRoutes:
         )
 
     def _backup(self, request: RestCall) -> Response:
-        return self._begin(request, "backup", request.members())
+        return self._begin(request, "backup", request.fields())
 
     def _check_backup(self, request: RestCall) -> Response:
-        return self._begin(request, "check_backup", request.members())
+        return self._begin(request, "check_backup", request.fields())
 
     def _restore(self, request: RestCall) -> Response:
         return self._begin_restore(request, "restore", "folderToRestore")
@@ -50,12 +50,12 @@ class BackupRoutes:
     def _restore_key(self, request: RestCall) -> Response:
         return self._begin_restore(request, "restore_key", "folder", str(request.key().object_id))
 
-    def _begin_restore(self, request: RestCall, kind: Kind, member: str, key: str = "") -> Response:
-        fields = request.members()
-        folder = _text(fields, member)
+    def _begin_restore(self, request: RestCall, kind: Kind, field_name: str, key: str = "") -> Response:
+        fields = request.fields()
+        folder = _text(fields, field_name)
         if not folder:
-            raise InvalidField(f"{member} must be set to the name of the backup folder", field=member)
-        return self._begin(request, kind, fields.members("sasTokenParameters"), folder, key)
+            raise InvalidField(f"{field_name} must be set to the name of the backup folder", field=field_name)
+        return self._begin(request, kind, fields.nested("sasTokenParameters"), folder, key)
 
     def _begin(
         self, request: RestCall, kind: Kind, storage: JsonFields, folder: str = "", key: str = ""
@@ -97,7 +97,7 @@ def _text(fields: JsonFields, name: str) -> str:
     Raises:
         InvalidField: The value is too long or is not printable ASCII.
     """
-    found, field = fields.text(name), fields.field(name)
+    found, field = fields.string(name), fields.field(name)
     if len(found) > limits.STORAGE_TEXT_LENGTH_MAX or not (found.isascii() and found.isprintable()):
         requirement = f"at most {limits.STORAGE_TEXT_LENGTH_MAX} printable ASCII characters"
         raise InvalidField(f"{field} must have {requirement}", field=field)

@@ -95,7 +95,7 @@ class RestCall:
         """The caller's bearer token, for operations that act on the caller's behalf."""
         return self._request.headers["authorization"].partition(" ")[2].strip()
 
-    def text(self, name: str) -> str:
+    def parameter(self, name: str) -> str:
         """Return a query parameter, or "" if it is absent."""
         return self._request.query.get(name.lower(), "")
 
@@ -122,13 +122,13 @@ class RestCall:
         """
         return self.call.key(self.names["name"], self.names.get("version", ""), kind=kind)
 
-    def mutation(self, answer: Callable[[Reply], Mapping[str, Any]]) -> Request[Mapping[str, Any]]:
-        """Build a mutation request whose JSON response is produced by ``answer``.
+    def mutation(self, render: Callable[[Reply], Mapping[str, Any]]) -> Request[Mapping[str, Any]]:
+        """Build a mutation request whose JSON response is produced by ``render``.
 
         Azure requests carry no idempotency key, so a retry counts as a new request.
         """
         self.resource("/")  # reject an invalid Host header before the change is committed
-        return Request(lambda: None, b"", answer, orjson.dumps, orjson.loads)
+        return Request(lambda: None, b"", render, orjson.dumps, orjson.loads)
 
     def resource(self, path: str) -> str:
         """Return the absolute URL of a path, using the host name from the request's Host header.
@@ -167,7 +167,7 @@ class RestCall:
             InvalidField: The token is malformed.
         """
         try:
-            return decode(self.text(_SKIP_TOKEN)[:_SKIP_TOKEN_LENGTH_MAX]).decode()
+            return decode(self.parameter(_SKIP_TOKEN)[:_SKIP_TOKEN_LENGTH_MAX]).decode()
         except (InvalidFile, UnicodeDecodeError):
             raise InvalidField(
                 f"{_SKIP_TOKEN} must come from the nextLink of a previous response", field=_SKIP_TOKEN
@@ -184,7 +184,7 @@ class RestCall:
         more = {_SKIP_TOKEN: encode(last.encode()), **copied}
         return Response({"value": items, "nextLink": self.url(path, **more)})
 
-    def members(self, schema: request_schema.Schema | None = None) -> JsonFields:
+    def fields(self, schema: request_schema.Schema | None = None) -> JsonFields:
         """Return the JSON object of the request, to be read field by field; see :mod:`spelling`.
 
         Args:
@@ -198,7 +198,7 @@ class RestCall:
         return JsonFields(spelling.normalize(request_schema.checked(body, schema) if schema else body))
 
     def body(self) -> dict[str, Any]:
-        """Return the JSON object of the request as it was sent. Routes use :meth:`members`.
+        """Return the JSON object of the request as it was sent. Routes use :meth:`fields`.
 
         Raises:
             InvalidField: The body is not a JSON object or exceeds the limits of ``request_bounds``.

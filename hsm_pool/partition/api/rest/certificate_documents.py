@@ -33,13 +33,13 @@ _PENDING_MERGE_DETAILS: Final = "Pending certificate created. Please Perform Mer
 
 def parse_request(body: JsonFields) -> Wanted:
     """Parse the policy, attributes and tags of a create, import or merge request."""
-    attributes = body.members("attributes")
-    policy = body.members("policy").value
+    attributes = body.nested("attributes")
+    policy = body.nested("policy").value
     return Wanted(
         policy=policy or None,
         enabled=attributes.flag("enabled"),
-        tags=values.tags(body.texts_by_name("tags") or {}, ObjectKind.CERTIFICATE),
-        empty_tags=body.texts_by_name("tags") == {},
+        tags=values.tags(body.string_map("tags") or {}, ObjectKind.CERTIFICATE),
+        empty_tags=body.string_map("tags") == {},
         keep_order=body.flag("preserveCertOrder") or False,
         validity=ValidityLimit.parse(attributes),
     )
@@ -47,11 +47,11 @@ def parse_request(body: JsonFields) -> Wanted:
 
 def update(body: JsonFields) -> CertificateUpdate:
     """Return the changes of an update request."""
-    attributes, tags = body.members("attributes"), body.texts_by_name("tags")
+    attributes, tags = body.nested("attributes"), body.string_map("tags")
     return CertificateUpdate(
         enabled=attributes.flag("enabled"),
         tags=None if tags is None else values.tags(tags, ObjectKind.CERTIFICATE),
-        policy=body.members("policy").value or None,
+        policy=body.nested("policy").value or None,
         validity=ValidityLimit.parse(attributes),
     )
 

@@ -73,7 +73,7 @@ class CertificateRoutes(ObjectRoutes):
         self, request: RestCall, found: VersionReply | DeletedKeyReply, *, with_version: bool
     ) -> Document | None:
         certificate = self._certificates.listed(found)
-        pending = not with_version and request.text("includePending").lower() == "true"
+        pending = not with_version and request.parameter("includePending").lower() == "true"
         if not (certificate.chain or pending):
             return None
         return documents.item(request, certificate, with_version=with_version)
@@ -92,7 +92,7 @@ class CertificateRoutes(ObjectRoutes):
         def render(reply: Reply) -> Document:
             return documents.accepted_operation(request, self._certificates.opened(reply))
 
-        wanted = documents.parse_request(request.members(schemas.CERTIFICATE))
+        wanted = documents.parse_request(request.fields(schemas.CERTIFICATE))
         operation = self._certificates.create(
             request.call, self._named(request), wanted, request.mutation(render)
         )
@@ -102,8 +102,8 @@ class CertificateRoutes(ObjectRoutes):
         return Response(operation, 202, {"Location": location, **_POLL})
 
     def _import(self, request: RestCall) -> Response:
-        body = request.members(schemas.CERTIFICATE)
-        value, password = body.text("value"), body.text("pwd")
+        body = request.fields(schemas.CERTIFICATE)
+        value, password = body.string("value"), body.string("pwd")
         if not value:
             raise InvalidField("value is missing", field="value")
         mutation = self._mutation(request)
@@ -114,8 +114,8 @@ class CertificateRoutes(ObjectRoutes):
         return Response(found)
 
     def _merge(self, request: RestCall) -> Response:
-        body = request.members(schemas.MERGE)
-        x5c = body.texts("x5c") or []
+        body = request.fields(schemas.MERGE)
+        x5c = body.strings("x5c") or []
         if not x5c:
             raise InvalidField("x5c is missing", field="x5c")
         merged = self._certificates.merge(
@@ -124,12 +124,14 @@ class CertificateRoutes(ObjectRoutes):
         return Response(merged, 201, {"Location": str(merged["id"])})
 
     def _operation(self, request: RestCall) -> Response:
-        found = self._certificates.operation(request.call, self._named(request), request.text("request_id"))
+        found = self._certificates.operation(
+            request.call, self._named(request), request.parameter("request_id")
+        )
         document = documents.operation(request, found)
         return Response(document, 200, _POLL if document["status"] == "inProgress" else {})
 
     def _cancel(self, request: RestCall) -> Response:
-        if not request.members().flag("cancellation_requested"):
+        if not request.fields().flag("cancellation_requested"):
             raise InvalidField("cancellation_requested must be true", field="cancellation_requested")
         mutation = request.mutation(self._operation_renderer(request))
         return Response(self._certificates.change_operation(request.call, self._named(request), mutation))
@@ -143,7 +145,7 @@ class CertificateRoutes(ObjectRoutes):
     # -- updating ------------------------------------------------------------------------
 
     def _update(self, request: RestCall) -> Response:
-        certificate, change = self._named(request), documents.update(request.members(schemas.CERTIFICATE))
+        certificate, change = self._named(request), documents.update(request.fields(schemas.CERTIFICATE))
         return Response(self._certificates.update(request.call, certificate, change, self._mutation(request)))
 
     def _update_policy(self, request: RestCall) -> Response:
@@ -154,7 +156,7 @@ class CertificateRoutes(ObjectRoutes):
             self._certificates.update_policy(
                 request.call,
                 self._named(request),
-                request.members(schemas.POLICY).value,
+                request.fields(schemas.POLICY).value,
                 request.mutation(render),
             )
         )
@@ -165,7 +167,7 @@ class CertificateRoutes(ObjectRoutes):
         return Response(_contacts_document(request, self._certificates.vault(request.call)))
 
     def _set_contacts(self, request: RestCall) -> Response:
-        given = certificate_issuers.given_contacts(request.members())
+        given = certificate_issuers.given_contacts(request.fields())
         change = UpdateVault(request.call.vault, contacts=given)
         mutation = request.mutation(lambda _: documents.contacts(request, given))
         return Response(self._certificates.change_vault(request.call, change, mutation))
@@ -196,7 +198,7 @@ class CertificateRoutes(ObjectRoutes):
             return documents.issuer(request, reply.vault, name)
 
         now_ms, vault = self._certificates.now_ms(), request.call.vault
-        fields = request.members(schemas.ISSUER).value
+        fields = request.fields(schemas.ISSUER).value
         change = SetIssuer(now_ms, vault, name, fields, must_exist=not replace, replace=replace)
         return Response(self._certificates.change_vault(request.call, change, request.mutation(render)))
 

@@ -50,21 +50,21 @@ class CryptoRoutes:
         )
 
     def _sign(self, request: RestCall) -> Response:
-        body = request.members()
-        outcome = self._crypto.sign(request.call, _use(request, body), [body.octets("value")])
+        body = request.fields()
+        outcome = self._crypto.sign(request.call, _use(request, body), [body.base64url("value")])
         return _result_response(request, body, outcome.version, outcome.results[0])
 
     def _verify(self, request: RestCall) -> Response:
-        body = request.members()
-        item = body.octets("digest"), body.octets("value")
+        body = request.fields()
+        item = body.base64url("digest"), body.base64url("value")
         outcome = self._crypto.verify(request.call, _use(request, body), [item])
         if request.call.vault:
             return Response({"value": outcome.results[0]})
         return Response({**_document(request, body, outcome.version, ""), "value": outcome.results[0]})
 
     def _encrypt(self, request: RestCall) -> Response:
-        body = request.members(restrictions.ENCRYPTION)
-        item = Plaintext(body.octets("value"), _additional_data(body), body.octets("iv"))
+        body = request.fields(restrictions.ENCRYPTION)
+        item = Plaintext(body.base64url("value"), _additional_data(body), body.base64url("iv"))
         outcome = self._crypto.encrypt(request.call, _use(request, body), [item])
         (encrypted,) = outcome.results
         more = {
@@ -75,39 +75,39 @@ class CryptoRoutes:
         return _result_response(request, body, outcome.version, encrypted.ciphertext, **more)
 
     def _decrypt(self, request: RestCall) -> Response:
-        body = request.members(restrictions.ENCRYPTION)
-        data = EncryptedData(body.octets("value"), body.octets("iv"), body.octets("tag"))
+        body = request.fields(restrictions.ENCRYPTION)
+        data = EncryptedData(body.base64url("value"), body.base64url("iv"), body.base64url("tag"))
         item = Ciphertext(data, _additional_data(body))
         outcome = self._crypto.decrypt(request.call, _use(request, body), [item])
         return _result_response(request, body, outcome.version, outcome.results[0])
 
     def _wrap_key(self, request: RestCall) -> Response:
-        body = request.members(restrictions.ENCRYPTION)
+        body = request.fields(restrictions.ENCRYPTION)
         _reject_additional_data(body)
-        outcome = self._crypto.wrap_key(request.call, _use(request, body), [body.octets("value")])
+        outcome = self._crypto.wrap_key(request.call, _use(request, body), [body.base64url("value")])
         return _result_response(request, body, outcome.version, outcome.results[0])
 
     def _unwrap_key(self, request: RestCall) -> Response:
-        body = request.members(restrictions.ENCRYPTION)
+        body = request.fields(restrictions.ENCRYPTION)
         _reject_additional_data(body)
-        outcome = self._crypto.unwrap_key(request.call, _use(request, body), [body.octets("value")])
+        outcome = self._crypto.unwrap_key(request.call, _use(request, body), [body.base64url("value")])
         return _result_response(request, body, outcome.version, outcome.results[0])
 
     def _secure_wrap_key(self, request: RestCall) -> Response:
-        body = request.members()
+        body = request.fields()
         version, wrapped = self._secure_wraps.wrap(request.call, _use(request, body))
         return _result_response(request, body, version, wrapped)
 
     def _secure_unwrap_key(self, request: RestCall) -> Response:
-        body = request.members()
+        body = request.fields()
         dialect = Dialect(request.api_version, lambda version: documents.key_url(request, version))
         version, signed = self._secure_wraps.unwrap(
-            request.call, _use(request, body), body.octets("value"), body.text("target"), dialect
+            request.call, _use(request, body), body.base64url("value"), body.string("target"), dialect
         )
         return Response(_document(request, body, version, signed))
 
     def _random_bytes(self, request: RestCall) -> Response:
-        data = self._crypto.random_bytes(request.call, request.members().number("count"))
+        data = self._crypto.random_bytes(request.call, request.fields().number("count"))
         return Response({"value": documents.encode_bytes(data)})
 
 
@@ -119,22 +119,22 @@ def _additional_data(body: JsonFields) -> bytes:
     Raises:
         InvalidField: The algorithm would not authenticate it.
     """
-    algorithm = body.text("alg")
+    algorithm = body.string("alg")
     if algorithm.endswith("GCM"):
-        return body.octets("aad")
+        return body.base64url("aad")
     if "CBC" not in algorithm:
         _reject_additional_data(body)
     return b""
 
 
 def _reject_additional_data(body: JsonFields) -> None:
-    if body.text("aad"):
-        raise body.refused("must not be set: only encryption with AES-GCM authenticates it", "aad")
+    if body.string("aad"):
+        raise body.field_error("must not be set: only encryption with AES-GCM authenticates it", "aad")
 
 
 def _use(request: RestCall, body: JsonFields) -> Use:
     request.resource("/")  # reject an invalid Host header before the key is used
-    return Use(request.key(), body.text("alg"))
+    return Use(request.key(), body.string("alg"))
 
 
 def _result_response(
@@ -148,4 +148,4 @@ def _result_response(
 
 
 def _document(request: RestCall, body: JsonFields, version: ObjectVersion, value: str) -> dict[str, str]:
-    return {"alg": body.text("alg"), "kid": documents.key_url(request, version), "value": value}
+    return {"alg": body.string("alg"), "kid": documents.key_url(request, version), "value": value}

@@ -43,7 +43,7 @@ class ExternalEndpointRoutes:
 
     def _create(self, request: RestCall) -> Response:
         request.url(_JOBS)  # reject an invalid Host header before the change is committed
-        service = request.members().text("privateLinkServiceId")
+        service = request.fields().string("privateLinkServiceId")
         change = self._endpoints.create(request.call, request.names["endpoint"], service)
         return _accepted(request, change)
 

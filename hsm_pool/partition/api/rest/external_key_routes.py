@@ -44,12 +44,12 @@ class ExternalKeyRoutes:
         return Response(_document(self._external_keys.connection(request.call)))
 
     def _create(self, request: RestCall) -> Response:
-        connection = _connection(request.members(restrictions.EKM_CONNECTION))
+        connection = _connection(request.fields(restrictions.EKM_CONNECTION))
         return Response(_document(self._external_keys.connect(request.call, connection)))
 
     def _update(self, request: RestCall) -> Response:
         """Change the fields that the request has; an empty string removes an optional one."""
-        given = request.members(restrictions.EKM_CONNECTION)
+        given = request.fields(restrictions.EKM_CONNECTION)
         _connection(given)  # a malformed request is rejected before any state is read
 
         def merge(stored: ExternalKeyManagerRecord) -> Connection:
@@ -72,15 +72,15 @@ class ExternalKeyRoutes:
 
 
 def _connection(body: JsonFields) -> Connection:
-    mode = body.text("connectivity_mode")
+    mode = body.string("connectivity_mode")
     if mode not in {"", _PUBLIC, _PRIVATE}:
         raise InvalidField(f"connectivity_mode must be {_PUBLIC} or {_PRIVATE}", field="connectivity_mode")
-    certificates = body.texts("server_ca_certificates") or []
+    certificates = body.strings("server_ca_certificates") or []
     return Connection(
-        body.text("host"),
+        body.string("host"),
         [_decode_certificate(text) for text in certificates],
-        body.text("path_prefix"),
-        body.text("server_subject_common_name"),
+        body.string("path_prefix"),
+        body.string("server_subject_common_name"),
         mode == _PRIVATE,
     )
 

@@ -44,23 +44,23 @@ _NOTIFY_BEFORE_EXPIRY: Final = "P30D"
 
 def key_type(body: JsonFields) -> KeyType:
     """Parse ``kty``. The -HSM suffix is ignored here, because the HSM holds every key."""
-    return _parse_choice(_KEY_TYPES, body.text("kty").upper().removesuffix(_HSM), body, "kty")
+    return _parse_choice(_KEY_TYPES, body.string("kty").upper().removesuffix(_HSM), body, "kty")
 
 
 def curve(body: JsonFields, key_type: KeyType) -> Curve:
     """Return the curve of a new key: P-256 by default for an EC key, none for other types."""
-    named = _parse_choice(_CURVES, body.text("crv") or Curve.P256.azure_name, body, "crv")
+    named = _parse_choice(_CURVES, body.string("crv") or Curve.P256.azure_name, body, "crv")
     if key_type is KeyType.EC:
         return named
     if named is not Curve.P256:  # templates send the default with every key type
-        raise body.refused("must not be set unless kty is EC or EC-HSM", "crv")
+        raise body.field_error("must not be set unless kty is EC or EC-HSM", "crv")
     return Curve.NONE
 
 
 def size_bits(body: JsonFields, key_type: KeyType) -> int:
     """Return the size of the key to create. An AKP key's size is determined by its algorithm."""
-    if key_type is KeyType.AKP and body.text("alg"):
-        return azure_fields.akp_size_bits(body.text("alg"))
+    if key_type is KeyType.AKP and body.string("alg"):
+        return azure_fields.akp_size_bits(body.string("alg"))
     size = body.number("key_size")
     if key_type is KeyType.EC and size == _SIZES_BITS[KeyType.RSA]:
         return 0  # cosign and templates send the RSA default with every key type
@@ -69,13 +69,13 @@ def size_bits(body: JsonFields, key_type: KeyType) -> int:
 
 def key_operations(body: JsonFields) -> tuple[KeyOperation, ...]:
     """Parse ``key_ops``, keeping the request's order. Return an empty tuple if it is absent."""
-    names = body.texts("key_ops") or ()
+    names = body.strings("key_ops") or ()
     return tuple(dict.fromkeys(_parse_choice(_OPERATIONS, name, body, "key_ops") for name in names))
 
 
 def new_version(key: KeyReference, body: JsonFields, operations: tuple[KeyOperation, ...]) -> NewVersion:
     """Parse the attributes, tags and release policy of the key version to create or import."""
-    attributes = body.members("attributes")
+    attributes = body.nested("attributes")
     enabled = attributes.flag("enabled")
     return NewVersion(
         key=key,
@@ -84,8 +84,8 @@ def new_version(key: KeyReference, body: JsonFields, operations: tuple[KeyOperat
         not_before_ms=time_ms(attributes, "nbf") or 0,
         expires_ms=time_ms(attributes, "exp") or 0,
         exportable=attributes.flag("exportable") or False,
-        tags=values.tags(body.texts_by_name("tags") or {}),
-        empty_tags=bool(key.object_id.vault) and body.texts_by_name("tags") == {},
+        tags=values.tags(body.string_map("tags") or {}),
+        empty_tags=bool(key.object_id.vault) and body.string_map("tags") == {},
         release_policy=release_policy(body),
         external_key_id=external_key_id(body),
         software=bool(key.object_id.vault) and not _requests_hsm_key(body),
@@ -94,10 +94,10 @@ def new_version(key: KeyReference, body: JsonFields, operations: tuple[KeyOperat
 
 def external_key_id(body: JsonFields) -> str:
     """Return the new key's ID at the external key manager, or "" if it is not an external key."""
-    external = body.members("attributes").members("external_key")
+    external = body.nested("attributes").nested("external_key")
     if not external.value:
         return ""
-    if not external.text("id"):
+    if not external.string("id"):
         raise InvalidField("attributes.external_key.id must not be empty", field="attributes.external_key.id")
     named = [name for name in ("kty", "crv", "alg", "key_size", "public_exponent") if name in body.value]
     if named:
@@ -105,12 +105,12 @@ def external_key_id(body: JsonFields) -> str:
             f"{named[0]} must not be set for an external key: the external key manager determines it",
             field=named[0],
         )
-    return external.text("id")
+    return external.string("id")
 
 
-def refuse_external_key(body: JsonFields) -> None:
+def reject_external_key(body: JsonFields) -> None:
     """Reject ``attributes.external_key`` in a request other than key creation."""
-    if body.members("attributes").value.get("external_key") is not None:
+    if body.nested("attributes").value.get("external_key") is not None:
         raise InvalidField(
             "attributes.external_key must not be set except when creating a key",
             field="attributes.external_key",
@@ -119,7 +119,7 @@ def refuse_external_key(body: JsonFields) -> None:
 
 def _requests_hsm_key(body: JsonFields) -> bool:
     """Return whether a request asks for an HSM-protected vault key rather than a software key."""
-    kind = body.text("kty") or body.members("key").text("kty")
+    kind = body.string("kty") or body.nested("key").string("kty")
     return kind.upper().endswith(_HSM) or bool(body.flag("Hsm"))
 
 
@@ -131,15 +131,15 @@ def time_ms(attributes: JsonFields, name: str) -> int | None:
 
 def release_policy(body: JsonFields) -> KeyReleasePolicy | None:
     """Return the release policy of a request, None when it has none. The core checks its grammar."""
-    policy = body.members("release_policy")
+    policy = body.nested("release_policy")
     if not policy.value:
         return None
-    if policy.text("contentType") not in {"", azure_fields.RELEASE_POLICY_CONTENT_TYPE}:
+    if policy.string("contentType") not in {"", azure_fields.RELEASE_POLICY_CONTENT_TYPE}:
         expected = azure_fields.RELEASE_POLICY_CONTENT_TYPE
         raise InvalidField(
             f"release_policy.contentType must be {expected}", field="release_policy.contentType"
         )
-    return KeyReleasePolicy(policy.octets("data"), policy.flag("immutable") or False)
+    return KeyReleasePolicy(policy.base64url("data"), policy.flag("immutable") or False)
 
 
 def key_url(request: RestCall, version: ObjectVersion) -> str:
@@ -184,19 +184,19 @@ def item(request: RestCall, found: VersionReply | DeletedKeyReply, *, with_versi
 
 def rotation_policy(body: JsonFields, *, in_vault: bool) -> RotationPolicy:
     """Return the rotation policy of a request; the core checks its durations."""
-    policy = RotationPolicy(expiry_time=values.duration(body.members("attributes").text("expiryTime")))
+    policy = RotationPolicy(expiry_time=values.duration(body.nested("attributes").string("expiryTime")))
     if in_vault:
         policy = replace(policy, notify_before_expiry=_NOTIFY_BEFORE_EXPIRY)
     actions = {
-        entry.members("action").text("type").upper(): entry for entry in body.objects("lifetimeActions")
+        entry.nested("action").string("type").upper(): entry for entry in body.objects("lifetimeActions")
     }
     if len(actions) < len(body.objects("lifetimeActions")):
         raise InvalidField(
             "lifetimeActions must contain at most one action of each type", field="lifetimeActions"
         )
     for name, action in actions.items():
-        trigger = action.members("trigger")
-        after, before = trigger.text("timeAfterCreate"), trigger.text("timeBeforeExpiry")
+        trigger = action.nested("trigger")
+        after, before = trigger.string("timeAfterCreate"), trigger.string("timeBeforeExpiry")
         if bool(after) == bool(before):
             raise InvalidField(
                 "each trigger in lifetimeActions must set exactly one of timeAfterCreate and "
@@ -255,7 +255,7 @@ def _attributes(found: VersionReply | DeletedKeyReply) -> dict[str, Any]:
     return attributes
 
 
-def _parse_choice(known: Mapping[str, K], name: str, body: JsonFields, member: str) -> K:
+def _parse_choice(known: Mapping[str, K], name: str, body: JsonFields, field_name: str) -> K:
     if name not in known:
-        raise InvalidField(f"{member} must be one of {', '.join(known)}", field=body.field(member))
+        raise InvalidField(f"{field_name} must be one of {', '.join(known)}", field=body.field(field_name))
     return known[name]

@@ -92,7 +92,7 @@ class KeyRoutes(ObjectRoutes):
     # -- creating ------------------------------------------------------------------------
 
     def _create(self, request: RestCall) -> Response:
-        body = request.members(restrictions.CREATE_KEY)
+        body = request.fields(restrictions.CREATE_KEY)
         if documents.external_key_id(body):
             new = documents.new_version(request.key(), body, documents.key_operations(body))
             return Response(self._external_keys.create(request.call, new, self._mutation(request)))
@@ -104,12 +104,12 @@ class KeyRoutes(ObjectRoutes):
         return Response(self._creation.create(request.call, new, kind, self._mutation(request)))
 
     def _import(self, request: RestCall) -> Response:
-        body = request.members(restrictions.IMPORT_KEY)
-        documents.refuse_external_key(body)
-        key = body.members("key")
+        body = request.fields(restrictions.IMPORT_KEY)
+        documents.reject_external_key(body)
+        key = body.nested("key")
         if not key.value:
             raise InvalidField("key is missing", field="key")
-        blob = key.octets("key_hsm")
+        blob = key.base64url("key_hsm")
         form, material = (
             (key_creation.Form.KEY_TRANSFER_BLOB, blob) if blob else key_creation.material_of_jwk(key.value)
         )
@@ -122,9 +122,9 @@ class KeyRoutes(ObjectRoutes):
     # -- updating ------------------------------------------------------------------------
 
     def _update(self, request: RestCall) -> Response:
-        body = request.members(restrictions.UPDATE_KEY)
-        documents.refuse_external_key(body)
-        attributes, tags = body.members("attributes"), body.texts_by_name("tags")
+        body = request.fields(restrictions.UPDATE_KEY)
+        documents.reject_external_key(body)
+        attributes, tags = body.nested("attributes"), body.string_map("tags")
         change = KeyChange(
             enabled=attributes.flag("enabled"),
             not_before_ms=documents.time_ms(attributes, "nbf"),
@@ -137,7 +137,7 @@ class KeyRoutes(ObjectRoutes):
         if exportable is not None:
             version = self._keys.get(request.call, key).version
             if version.key.exportable != exportable:
-                raise attributes.refused("cannot be changed after a key version is created", "exportable")
+                raise attributes.field_error("cannot be changed after a key version is created", "exportable")
             key = key._replace(version_id=version.version_id)
         return Response(self._keys.update(request.call, key, change, self._mutation(request)))
 
@@ -147,20 +147,20 @@ class KeyRoutes(ObjectRoutes):
             return documents.rotation_policy_document(request, reply.key.object_id, reply.key.rotation_policy)
 
         policy = documents.rotation_policy(
-            request.members(restrictions.ROTATION_POLICY), in_vault=bool(request.call.vault)
+            request.fields(restrictions.ROTATION_POLICY), in_vault=bool(request.call.vault)
         )
         key, mutation = request.key(), request.mutation(render)
         return Response(self._keys.update_rotation_policy(request.call, key, policy, mutation))
 
     def _release(self, request: RestCall) -> Response:
-        body = request.members(restrictions.RELEASE_KEY)
+        body = request.fields(restrictions.RELEASE_KEY)
         dialect = Dialect(request.api_version, lambda version: documents.key_url(request, version))
         signed = self._releases.release(
             request.call,
             request.key(),
-            body.text("target"),
+            body.string("target"),
             dialect,
-            encryption_algorithm=body.text("enc"),
-            nonce=body.text("nonce"),
+            encryption_algorithm=body.string("enc"),
+            nonce=body.string("nonce"),
         )
         return Response({"value": signed})

@@ -124,7 +124,7 @@ class ObjectRoutes(ABC):
         return Response({"value": encode(self._backups.backup_key(request.call, self._named(request)))})
 
     def _restore(self, request: RestCall) -> Response:
-        backup = request.members().octets("value")
+        backup = request.fields().base64url("value")
         return Response(self._keys.restore(request.call, backup, self._mutation(request), self._kind))
 
 

@@ -43,9 +43,9 @@ def policies(properties: JsonFields) -> list[AccessPolicy]:
     """Return the access policies, in the client's order and spelling."""
     found = []
     for policy in properties.objects("accessPolicies"):
-        permissions = policy.members("permissions")
-        names = (f"{kind}/{name}" for kind in _KINDS for name in permissions.texts(kind) or ())
-        found.append(AccessPolicy(values.principal_id(policy.text("objectId")), _distinct(names)))
+        permissions = policy.nested("permissions")
+        names = (f"{kind}/{name}" for kind in _KINDS for name in permissions.strings(kind) or ())
+        found.append(AccessPolicy(values.principal_id(policy.string("objectId")), _distinct(names)))
     return found
 
 
@@ -82,25 +82,25 @@ def _distinct(permissions: Iterable[str]) -> tuple[str, ...]:
 
 def addresses(properties: JsonFields) -> tuple[str, ...] | None:
     """Return the networks allowed to access the vault, or None if all are allowed."""
-    rules = properties.members("networkAcls")
-    if properties.text("publicNetworkAccess").lower() == "disabled":
+    rules = properties.nested("networkAcls")
+    if properties.string("publicNetworkAccess").lower() == "disabled":
         return ()
-    if rules.text("defaultAction").lower() != "deny":
+    if rules.string("defaultAction").lower() != "deny":
         return None
-    return tuple(rule.text("value") for rule in rules.objects("ipRules"))
+    return tuple(rule.string("value") for rule in rules.objects("ipRules"))
 
 
 def resource(request: RestCall, body: JsonFields) -> str:
     """Serialize a vault's Resource Manager data: subscription, group, location, tags and properties."""
-    properties = body.members("properties")
+    properties = body.nested("properties")
     names = ("tenantId", "sku", "networkAcls", "publicNetworkAccess", "enabledForDeployment")
     more = ("enabledForDiskEncryption", "enabledForTemplateDeployment")
     return json.dumps(
         {
             "subscription": request.names["subscription"],
             "group": request.names["group"],
-            "location": body.text("location") or LOCATION,
-            "tags": body.texts_by_name("tags") or {},
+            "location": body.string("location") or LOCATION,
+            "tags": body.string_map("tags") or {},
             "properties": {
                 name: value for name in (*names, *more) if (value := properties.value.get(name)) is not None
             },
@@ -114,7 +114,7 @@ def patched(before: Mapping[str, Any], body: JsonFields) -> JsonFields:
     ``properties`` and the objects in it are merged field by field. Lists and ``tags`` are replaced whole, as
     in Azure.
     """
-    properties = _merged(before["properties"], body.members("properties").value)
+    properties = _merged(before["properties"], body.nested("properties").value)
     return JsonFields({**before, **body.value, "properties": properties})
 
 

@@ -74,7 +74,7 @@ class ResourceRoleRoutes:
 
     def _list(self, request: RestCall) -> Response:
         """List the assignments at, above and below a scope; ``atScope()`` omits those below it."""
-        query, subscription = request.text("$filter"), request.names["subscription"]
+        query, subscription = request.parameter("$filter"), request.names["subscription"]
         named = _PRINCIPAL_FILTER.search(query)
         principal = values.principal_id(named[1]) if named else ""
         includes_below = "atscope()" not in query.lower()
@@ -106,12 +106,12 @@ class ResourceRoleRoutes:
         return Response(_document(request, found, _url_scope(request)))
 
     def _put(self, request: RestCall) -> Response:
-        properties = request.members(restrictions.ROLE_ASSIGNMENT).members("properties")
-        description = properties.text("description")
+        properties = request.fields(restrictions.ROLE_ASSIGNMENT).nested("properties")
+        description = properties.string("description")
         if len(description) > limits.ROLE_ASSIGNMENT_DESCRIPTION_LENGTH_MAX:
             maximum = limits.ROLE_ASSIGNMENT_DESCRIPTION_LENGTH_MAX
-            raise properties.refused(f"must have at most {maximum} characters", "description")
-        has_type = bool(properties.text("principalType"))
+            raise properties.field_error(f"must have at most {maximum} characters", "description")
+        has_type = bool(properties.string("principalType"))
         new = replace(
             new_assignment(request, _scope(request), _url_scope(request)),
             description=description,

@@ -109,7 +109,7 @@ class ResourceRoutes:
                 return found
 
     def _resources(self, request: RestCall) -> Response:
-        query = request.text("$filter")
+        query = request.parameter("$filter")
         if documents.TYPE.lower() not in query.lower():
             return request.page("", [], "")
         named = _NAMED.search(query)
@@ -130,7 +130,7 @@ class ResourceRoutes:
         return request.page("", [documents.deleted(request, entry) for entry in found], "")
 
     def _check_name(self, request: RestCall) -> Response:
-        name = request.members().text("name").lower()
+        name = request.fields().string("name").lower()
         taken = [entry.name for deleted in (False, True) for entry in self._all(request, deleted=deleted)]
         if name not in taken:
             return Response({"nameAvailable": True})
@@ -148,12 +148,12 @@ class ResourceRoutes:
 
     def _put(self, request: RestCall) -> Response:
         """Create or recover a vault, or replace the settings of an existing one."""
-        body, name = request.members(restrictions.VAULT), request.names["name"]
-        mutation, properties = self._mutation(request), body.members("properties")
+        body, name = request.fields(restrictions.VAULT), request.names["name"]
+        mutation, properties = self._mutation(request), body.nested("properties")
         vault_restrictions.check_request(properties, properties)
 
         def decide(stored: VaultRecord | None) -> NewVault | VaultChange | Recovery:
-            if properties.text("createMode").lower() == "recover":
+            if properties.string("createMode").lower() == "recover":
                 vault_restrictions.check_recovery(properties, _require(request, stored, deleted=True))
                 return Recovery()
             change = _replacement(request, body)
@@ -178,18 +178,18 @@ class ResourceRoutes:
 
     def _patch(self, request: RestCall) -> Response:
         """Update only the fields that the request contains."""
-        body = request.members(restrictions.VAULT)
+        body = request.fields(restrictions.VAULT)
 
         def change(vault: VaultRecord) -> VaultChange:
             merged = documents.patched(self._document(request, vault), body)
-            vault_restrictions.check_request(body.members("properties"), merged.members("properties"))
-            vault_restrictions.check_update(body.members("properties"), vault)
+            vault_restrictions.check_request(body.nested("properties"), merged.nested("properties"))
+            vault_restrictions.check_update(body.nested("properties"), vault)
             return _replacement(request, merged)
 
         return self._change(request, change)
 
     def _set_policies(self, request: RestCall) -> Response:
-        properties = request.members(restrictions.ACCESS_POLICIES).members("properties")
+        properties = request.fields(restrictions.ACCESS_POLICIES).nested("properties")
         given = documents.policies(properties)
         operation = request.names["operation"].lower()
         if operation not in {"add", "replace", "remove"}:
@@ -243,7 +243,7 @@ def _require(request: RestCall, stored: VaultRecord | None, *, deleted: bool = F
 
 def _replacement(request: RestCall, body: JsonFields) -> VaultChange:
     """Build the change that replaces a vault's settings with those in the request body."""
-    properties = body.members("properties")
+    properties = body.nested("properties")
     return VaultChange(
         # The default applies only to new vaults. An existing vault keeps its setting.
         properties.flag("enableRbacAuthorization"),

@@ -78,15 +78,15 @@ class RoleRoutes:
         return Response(_definition(self._roles.definition(request.call, definition_id(request))))
 
     def _define(self, request: RestCall) -> Response:
-        properties = request.members(restrictions.ROLE_DEFINITION).members("properties")
-        scopes = properties.texts("assignableScopes")
+        properties = request.fields(restrictions.ROLE_DEFINITION).nested("properties")
+        scopes = properties.strings("assignableScopes")
         if scopes and scopes != [core_roles.WHOLE_POOL]:
             raise InvalidField(
                 "properties.assignableScopes must contain only the root scope /",
                 field="properties.assignableScopes",
             )
         permissions = properties.objects("permissions")
-        if any(entry.texts(name) for entry in permissions for name in ("actions", "notActions")):
+        if any(entry.strings(name) for entry in permissions for name in ("actions", "notActions")):
             raise InvalidField(
                 "properties.permissions must not contain actions or notActions: only data actions are "
                 "supported",
@@ -94,8 +94,8 @@ class RoleRoutes:
             )
         new = NewDefinition(
             request.names["id"],
-            properties.text("roleName"),
-            properties.text("description"),
+            properties.string("roleName"),
+            properties.string("description"),
             _actions(permissions, "dataActions"),
             _actions(permissions, "notDataActions"),
         )
@@ -130,7 +130,7 @@ class RoleRoutes:
 
 def vault_definitions(request: RestCall) -> Response:
     """List the built-in roles of vaults as Resource Manager does."""
-    named = _ROLE_NAME_FILTER.fullmatch(request.text("$filter"))
+    named = _ROLE_NAME_FILTER.fullmatch(request.parameter("$filter"))
     found = [
         resource_documents.role_definition(request, role)
         for role in VAULT_ROLES.values()
@@ -181,12 +181,12 @@ def new_assignment(request: RestCall, scope: str, url_scope: str) -> NewAssignme
     Raises:
         InvalidField: The body has a condition, or its scope differs from the URL's.
     """
-    properties = request.members(restrictions.ROLE_ASSIGNMENT).members("properties")
-    given = properties.text("scope")
+    properties = request.fields(restrictions.ROLE_ASSIGNMENT).nested("properties")
+    given = properties.string("scope")
     if given and given.strip("/").lower() != url_scope.strip("/").lower():
-        raise properties.refused("must be the scope in the request's URL", "scope")
-    role = properties.text("roleDefinitionId").rpartition("/")[2]
-    return NewAssignment(request.names["id"], scope, properties.text("principalId"), role, upsert=True)
+        raise properties.field_error("must be the scope in the request's URL", "scope")
+    role = properties.string("roleDefinitionId").rpartition("/")[2]
+    return NewAssignment(request.names["id"], scope, properties.string("principalId"), role, upsert=True)
 
 
 def _scope(request: RestCall) -> str:
@@ -201,7 +201,7 @@ def _path(request: RestCall, path: str) -> str:
 
 def _principal(request: RestCall) -> str:
     """Return the principal ID that ``$filter`` selects, or "" for all principals."""
-    query = request.text("$filter")
+    query = request.parameter("$filter")
     if not query or query.strip().lower() == _AT_SCOPE:
         return ""
     found = _PRINCIPAL_FILTER.fullmatch(query)
@@ -211,7 +211,7 @@ def _principal(request: RestCall) -> str:
 
 
 def _actions(permissions: Sequence[JsonFields], name: str) -> list[str]:
-    return [action for entry in permissions for action in entry.texts(name) or ()]
+    return [action for entry in permissions for action in entry.strings(name) or ()]
 
 
 def _mutation() -> Request[Document]:

@@ -21,29 +21,29 @@ from hsm_pool.partition.services.pipeline.call import KeyReference
 
 def new_version(secret: KeyReference, body: JsonFields) -> NewVersion:
     """Parse the attributes, tags and content type of a new secret version."""
-    attributes = body.members("attributes")
+    attributes = body.nested("attributes")
     enabled = attributes.flag("enabled")
     return NewVersion(
         secret,
         enabled=True if enabled is None else enabled,
         not_before_ms=time_ms(attributes, "nbf") or 0,
         expires_ms=time_ms(attributes, "exp") or 0,
-        tags=values.tags(body.texts_by_name("tags") or {}, ObjectKind.SECRET),
-        empty_tags=body.texts_by_name("tags") == {},
-        content_type=values.content_type(body.text("contentType")),
+        tags=values.tags(body.string_map("tags") or {}, ObjectKind.SECRET),
+        empty_tags=body.string_map("tags") == {},
+        content_type=values.content_type(body.string("contentType")),
     )
 
 
 def change(body: JsonFields) -> KeyChange:
     """Parse the changes in a secret update request."""
-    attributes, tags = body.members("attributes"), body.texts_by_name("tags")
+    attributes, tags = body.nested("attributes"), body.string_map("tags")
     given = body.value.get("contentType") is not None
     return KeyChange(
         enabled=attributes.flag("enabled"),
         not_before_ms=time_ms(attributes, "nbf"),
         expires_ms=time_ms(attributes, "exp"),
         tags=None if tags is None else values.tags(tags, ObjectKind.SECRET),
-        content_type=values.content_type(body.text("contentType")) if given else None,
+        content_type=values.content_type(body.string("contentType")) if given else None,
     )
 
 

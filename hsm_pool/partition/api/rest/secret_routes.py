@@ -53,7 +53,7 @@ class SecretRoutes(ObjectRoutes):
     def _get(self, request: RestCall) -> Response:
         found, value = self._secrets.get(request.call, self._named(request))
         document = documents.bundle(request, found)
-        requested = request.text("outContentType").lower()
+        requested = request.parameter("outContentType").lower()
         stored = found.version.secret.content_type if found.managed else ""
         if requested and requested != stored:
             if (requested, stored) != (PEM, PKCS12):
@@ -68,10 +68,10 @@ class SecretRoutes(ObjectRoutes):
         return Response({"value": value.reveal().decode(), **document})
 
     def _set(self, request: RestCall) -> Response:
-        body = request.members(restrictions.SECRET)
+        body = request.fields(restrictions.SECRET)
         if body.value.get("value") is None:
             raise InvalidField("value is missing", field="value")
-        value = body.text("value")
+        value = body.string("value")
         new = documents.new_version(self._named(request), body)
 
         def render(reply: Reply) -> Document:
@@ -80,7 +80,7 @@ class SecretRoutes(ObjectRoutes):
         return Response(self._secrets.set(request.call, new, value.encode(), request.mutation(render)))
 
     def _update(self, request: RestCall) -> Response:
-        change = documents.change(request.members(restrictions.SECRET))
+        change = documents.change(request.fields(restrictions.SECRET))
         return Response(
             self._keys.update(request.call, self._named(request), change, self._mutation(request))
         )

@@ -62,7 +62,7 @@ class SecurityDomainRoutes:
         return origin + url[len(origin) :] if url.startswith(origin.lower()) else url
 
     def _download(self, request: RestCall) -> Response:
-        body = request.members(restrictions.SECURITY_DOMAIN_DOWNLOAD).value
+        body = request.fields(restrictions.SECURITY_DOMAIN_DOWNLOAD).value
         certificates, required = _certificates(body.get("certificates")), body.get("required")
         if required is None:
             required = _REQUIRED_DEFAULT
@@ -94,7 +94,7 @@ class SecurityDomainRoutes:
         return Response({"key_format": "jwk", "transfer_key": recovery.transfer_key})
 
     def _upload(self, request: RestCall) -> Response:
-        blob = request.members().value.get("value")
+        blob = request.fields().value.get("value")
         if not isinstance(blob, str):
             raise InvalidField("value must be a string that contains the restore blob", field="value")
         try:

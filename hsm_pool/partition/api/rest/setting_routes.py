@@ -35,7 +35,7 @@ class SettingRoutes:
         return Response(_document(self._settings.get(request.call, request.names["setting"])))
 
     def _update(self, request: RestCall) -> Response:
-        value = _VALUES.get(request.members().text("value").lower())
+        value = _VALUES.get(request.fields().string("value").lower())
         if value is None:
             raise InvalidField("value must be the string 'true' or 'false'", field="value")
         return Response(_document(self._settings.update(request.call, request.names["setting"], value=value)))

@@ -27,14 +27,14 @@ def check_request(given: JsonFields, result: JsonFields) -> None:
     Raises:
         InvalidField: A network setting would leave the vault open, or a policy is for another tenant.
     """
-    rules = given.members("networkAcls")
+    rules = given.nested("networkAcls")
     _check_choice(given, "publicNetworkAccess", "Enabled", "Disabled")
     _check_choice(rules, "defaultAction", "Allow", "Deny")
     has_rules = rules.objects("ipRules") or rules.objects("virtualNetworkRules")
-    if has_rules and not result.members("networkAcls").text("defaultAction"):
-        raise rules.refused("must be set: network rules restrict access only with Deny", "defaultAction")
+    if has_rules and not result.nested("networkAcls").string("defaultAction"):
+        raise rules.field_error("must be set: network rules restrict access only with Deny", "defaultAction")
     if given.objects("accessPolicies"):
-        check_tenants(given, result.text("tenantId"))
+        check_tenants(given, result.string("tenantId"))
 
 
 def check_tenants(given: JsonFields, tenant_id: str) -> None:
@@ -44,8 +44,8 @@ def check_tenants(given: JsonFields, tenant_id: str) -> None:
         InvalidField: A policy is for another tenant and would grant access to the same object ID in this one.
     """
     for policy in given.objects("accessPolicies"):
-        if tenant_id and policy.text("tenantId").lower() not in {"", tenant_id.lower()}:
-            raise policy.refused("must be the vault's tenantId", "tenantId")
+        if tenant_id and policy.string("tenantId").lower() not in {"", tenant_id.lower()}:
+            raise policy.field_error("must be the vault's tenantId", "tenantId")
 
 
 def check_update(given: JsonFields, vault: VaultRecord) -> None:
@@ -55,7 +55,7 @@ def check_update(given: JsonFields, vault: VaultRecord) -> None:
         InvalidField: The request changes the retention period.
     """
     if given.number(_RETENTION) not in {0, vault.recoverable_days}:
-        raise given.refused("cannot be changed after a vault is created", _RETENTION)
+        raise given.field_error("cannot be changed after a vault is created", _RETENTION)
 
 
 def check_recovery(given: JsonFields, vault: VaultRecord) -> None:
@@ -67,7 +67,7 @@ def check_recovery(given: JsonFields, vault: VaultRecord) -> None:
         InvalidField: The request asks for a restriction that the deleted vault does not have.
     """
     networks = checked_networks(documents.addresses(given))
-    closed = given.text("publicNetworkAccess").lower() == "disabled"
+    closed = given.string("publicNetworkAccess").lower() == "disabled"
     policies = documents.policies(given)
     requested = {
         policy.principal_id: policy.permissions for policy in checked_policies(effective_policies(policies))
@@ -88,9 +88,11 @@ def check_recovery(given: JsonFields, vault: VaultRecord) -> None:
     }
     for name, would_be_dropped in dropped.items():
         if would_be_dropped:
-            raise given.refused("cannot be changed by a recovery: recover the vault, then update it", name)
+            raise given.field_error(
+                "cannot be changed by a recovery: recover the vault, then update it", name
+            )
 
 
 def _check_choice(fields: JsonFields, name: str, *choices: str) -> None:
-    if fields.text(name).lower() not in {"", *map(str.lower, choices)}:
-        raise fields.refused(f"must be {' or '.join(choices)}", name)
+    if fields.string(name).lower() not in {"", *map(str.lower, choices)}:
+        raise fields.field_error(f"must be {' or '.join(choices)}", name)

@@ -33,7 +33,7 @@ def apply(command: SetIssuer, view: View) -> tuple[VaultReply, Changes]:
     if command.must_exist and not stored:
         raise CertificateNotFound("Issuer not found", what="CertificateIssuer")
     before, fields = "" if command.replace else stored, dict(command.fields)
-    if not before and not JsonFields(fields).text("provider"):
+    if not before and not JsonFields(fields).string("provider"):
         fields["provider"] = command.default_provider
     issuer = given_issuer(JsonFields(fields), command.name, command.time_ms // 1000, before)
     _check_size(issuer, "issuer")
@@ -48,7 +48,7 @@ def _check_size(text: str, field: str) -> None:
 def given_contacts(body: JsonFields) -> str:
     """Return the contacts of a request as the JSON string to store."""
     found = [
-        {name: text for name in ("email", "name", "phone") if (text := contact.text(name))}
+        {name: text for name in ("email", "name", "phone") if (text := contact.string(name))}
         for contact in body.objects("contacts")
     ]
     contacts = json.dumps(found)
@@ -61,27 +61,27 @@ def given_issuer(body: JsonFields, name: str, now: int, before: str = "") -> str
     known: dict[str, Any] = {"name": name, "provider": "", "attributes": {"created": now}}
     if before:
         known = json.loads(before)
-    enabled = body.members("attributes").flag("enabled")
+    enabled = body.nested("attributes").flag("enabled")
     attributes = {**known["attributes"], "updated": now}
     attributes["enabled"] = attributes.get("enabled", True) if enabled is None else enabled
-    found = {**known, "attributes": attributes, "provider": body.text("provider") or known["provider"]}
-    if account := body.members("credentials").text("account_id"):
+    found = {**known, "attributes": attributes, "provider": body.string("provider") or known["provider"]}
+    if account := body.nested("credentials").string("account_id"):
         found["credentials"] = {"account_id": account}  # only an external CA would need the password
     elif "credentials" in body:
         found.setdefault("credentials", {})
-    details = body.members("org_details")
+    details = body.nested("org_details")
     if details.value:
         admins = [
             {
-                part: admin.text(part)
+                part: admin.string(part)
                 for part in ("first_name", "last_name", "email", "phone")
-                if admin.text(part)
+                if admin.string(part)
             }
             for admin in details.objects("admin_details")
         ]
         organization = {"zip": 0, "admin_details": [], **known.get("org_details", {})}
-        if details.text("id"):
-            organization["id"] = details.text("id")
+        if details.string("id"):
+            organization["id"] = details.string("id")
         if "admin_details" in details:
             organization["admin_details"] = admins
         found["org_details"] = organization

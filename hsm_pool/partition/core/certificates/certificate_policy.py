@@ -172,21 +172,23 @@ def of_document(document: Mapping[str, Any]) -> CertificatePolicy:
     Raises:
         InvalidField: A field is invalid. ``field`` holds its path, such as ``policy.key_props.kty``.
     """
-    fields = JsonFields({"policy": document}).members("policy")
-    platform = fields.members("platformManaged")
+    fields = JsonFields({"policy": document}).nested("policy")
+    platform = fields.nested("platformManaged")
     platform_managed = _without_nulls(platform.value) or None
     if platform_managed and len(json.dumps(platform_managed)) > _METADATA_LENGTH_MAX:
-        raise fields.refused(f"must not exceed {_METADATA_LENGTH_MAX} characters of JSON", "platformManaged")
-    given = fields.members("issuer")
+        raise fields.field_error(
+            f"must not exceed {_METADATA_LENGTH_MAX} characters of JSON", "platformManaged"
+        )
+    given = fields.nested("issuer")
     issuer = Issuer(
-        given.bounded_text("name", limits.KEY_ID_LENGTH_MAX) or (PLATFORM if platform_managed else UNKNOWN),
-        given.bounded_text("cty", limits.KEY_ID_LENGTH_MAX),
+        given.bounded_string("name", limits.KEY_ID_LENGTH_MAX) or (PLATFORM if platform_managed else UNKNOWN),
+        given.bounded_string("cty", limits.KEY_ID_LENGTH_MAX),
         given.flag("cert_transparency"),
     )
-    x509_props = _x509_props(fields.members("x509_props"), platform if platform_managed else None)
+    x509_props = _x509_props(fields.nested("x509_props"), platform if platform_managed else None)
     return CertificatePolicy(
-        _key_props(fields.members("key_props")),
-        fields.members("secret_props").choice("contentType", {PKCS12: PKCS12, PEM: PEM}, PKCS12),
+        _key_props(fields.nested("key_props")),
+        fields.nested("secret_props").choice("contentType", {PKCS12: PKCS12, PEM: PEM}, PKCS12),
         x509_props,
         issuer,
         _lifetime_actions(fields, issuer.name, x509_props.validity_months),
@@ -239,7 +241,7 @@ def changed(policy: CertificatePolicy, document: Mapping[str, Any]) -> Certifica
     """
     base = as_document(policy)
     base["key_props"] = _remaining_key_props(
-        policy.key_props, JsonFields(document, "policy").members("key_props")
+        policy.key_props, JsonFields(document, "policy").nested("key_props")
     )
     return of_document(merged(base, document))
 
@@ -308,7 +310,7 @@ def _key_props(given: JsonFields) -> KeyProperties:
     key_type, hsm = given.choice("kty", _KINDS, (default, False))
     exportable = given.flag("exportable")
     if hsm and exportable:
-        raise given.refused("must be false for an HSM key", "exportable")
+        raise given.field_error("must be false for an HSM key", "exportable")
     size_bits = given.bounded_number("key_size", 1, 4096)
     curve = given.choice("crv", _CURVES, Curve.NONE)
     if key_type is KeyType.EC:
@@ -316,12 +318,12 @@ def _key_props(given: JsonFields) -> KeyProperties:
             (candidate for candidate in Curve if candidate.size_bits == (size_bits or 256)), curve
         )
         if not curve or size_bits not in {None, curve.size_bits}:
-            raise given.refused("must match the curve of an EC key: 256, 384 or 521", "key_size")
+            raise given.field_error("must match the curve of an EC key: 256, 384 or 521", "key_size")
         size_bits = curve.size_bits
     elif curve:
-        raise given.refused("must be set only for an EC key", "crv")
+        raise given.field_error("must be set only for an EC key", "crv")
     elif size_bits not in {None, 2048, 3072, 4096}:
-        raise given.refused(f"must be 2048, 3072 or 4096 for an RSA key, got {size_bits}", "key_size")
+        raise given.field_error(f"must be 2048, 3072 or 4096 for an RSA key, got {size_bits}", "key_size")
     return KeyProperties(
         key_type,
         hsm,
@@ -333,28 +335,28 @@ def _key_props(given: JsonFields) -> KeyProperties:
 
 
 def _x509_props(given: JsonFields, platform: JsonFields | None) -> X509Properties:
-    subject = given.bounded_text("subject", _NAME_LENGTH_MAX)
+    subject = given.bounded_string("subject", _NAME_LENGTH_MAX)
     sans = _sans(given)
     if platform and not subject and not sans:
-        sans = _sans(platform.members("metadata"))
+        sans = _sans(platform.nested("metadata"))
         if sans and sans.dns_names:
             subject = distinguished_names.text_of([(Attribute("2.5.4.3", sans.dns_names[0]),)])
     distinguished_names.parse(subject, "policy.x509_props.subject")
     if not subject.strip() and not sans:
-        raise given.refused("must be set if there is no subject alternative name", "subject")
-    ekus = given.bounded_texts("ekus", _NAME_LENGTH_MAX)
+        raise given.field_error("must be set if there is no subject alternative name", "subject")
+    ekus = given.bounded_strings("ekus", _NAME_LENGTH_MAX)
     if not all(_OID.fullmatch(eku) for eku in ekus or ()):
-        raise given.refused("must contain only OIDs, such as 1.3.6.1.5.5.7.3.1", "ekus")
+        raise given.field_error("must contain only OIDs, such as 1.3.6.1.5.5.7.3.1", "ekus")
     default_usages = (
         ("keyEncipherment", "digitalSignature") if platform else ("digitalSignature", "keyEncipherment")
     )
     usages = given.choices("key_usage", {name: name for name in KEY_USAGES})
     default_ekus = (SERVER_AUTHENTICATION,) if platform else (SERVER_AUTHENTICATION, CLIENT_AUTHENTICATION)
-    constraints = given.members("basic_constraints")
+    constraints = given.nested("basic_constraints")
     ca = bool(constraints.flag("ca"))
     path_length = constraints.bounded_number("path_len_constraint", 0, _PATH_LENGTH_MAX)
     if path_length is not None and not ca:
-        raise constraints.refused("ca must be true to limit the path length", "path_len_constraint")
+        raise constraints.field_error("ca must be true to limit the path length", "path_len_constraint")
     return X509Properties(
         subject if subject.strip() else "",
         sans,
@@ -369,18 +371,18 @@ def _x509_props(given: JsonFields, platform: JsonFields | None) -> X509Propertie
 def _sans(given: JsonFields) -> AlternativeNames | None:
     if "sans" not in given:
         return None
-    sans = given.members("sans")
-    found = AlternativeNames(*(sans.bounded_texts(name, _NAME_LENGTH_MAX) for name in _SANS.values()))
+    sans = given.nested("sans")
+    found = AlternativeNames(*(sans.bounded_strings(name, _NAME_LENGTH_MAX) for name in _SANS.values()))
     for member in ("dns_names", "emails", "uris"):
         if not all(item.isascii() and item.isprintable() for item in getattr(found, member) or ()):
-            raise sans.refused(
+            raise sans.field_error(
                 "must be printable ASCII; encode other characters (a domain as xn--...)", member
             )
     for address in found.ip_addresses or ():
         try:
             ipaddress.ip_address(address)
         except ValueError:
-            raise sans.refused("must contain only IPv4 or IPv6 addresses", "ipAddresses") from None
+            raise sans.field_error("must contain only IPv4 or IPv6 addresses", "ipAddresses") from None
     return found
 
 
@@ -395,22 +397,24 @@ def _lifetime_actions(fields: JsonFields, issuer: str, validity_months: int) -> 
         return (LifetimeAction(action, lifetime_percentage=50 if issuer == PLATFORM else 80),)
     actions = fields.objects("lifetime_actions")
     if len(actions) > _ACTIONS_MAX:
-        raise fields.refused(
+        raise fields.field_error(
             f"must have at most {_ACTIONS_MAX} actions, got {len(actions)}", "lifetime_actions"
         )
     return tuple(_lifetime_action(item, validity_months) for item in actions)
 
 
 def _lifetime_action(given: JsonFields, validity_months: int) -> LifetimeAction:
-    trigger = given.members("trigger")
+    trigger = given.nested("trigger")
     percentage = trigger.bounded_number("lifetime_percentage", 1, 99)
     days = trigger.bounded_number("days_before_expiry", 1, TRIGGER_DAYS_PER_MONTH * validity_months)
     if (percentage is None) == (days is None):
-        raise given.refused("must have exactly one of lifetime_percentage and days_before_expiry", "trigger")
+        raise given.field_error(
+            "must have exactly one of lifetime_percentage and days_before_expiry", "trigger"
+        )
     actions = {item.value: item for item in ActionType}
-    action = given.members("action").choice("action_type", actions, None)
+    action = given.nested("action").choice("action_type", actions, None)
     if action is None:
-        raise given.refused("must be AutoRenew or EmailContacts", "action.action_type")
+        raise given.field_error("must be AutoRenew or EmailContacts", "action.action_type")
     return LifetimeAction(action, percentage or 0, days or 0)
 
 

@@ -68,7 +68,7 @@ class ValidityLimit:
 
 def policy_attributes(document: Mapping[str, Any] | None) -> JsonFields:
     """Return the ``attributes`` of a policy. The JavaScript SDK repeats the version's attributes there."""
-    return JsonFields(document or {}, "policy").members("attributes")
+    return JsonFields(document or {}, "policy").nested("attributes")
 
 
 def new_policy(document: Mapping[str, Any], stored: CertificatePolicy | None = None) -> CertificatePolicy:
@@ -90,7 +90,9 @@ def updated_policy(stored: CertificatePolicy, document: Mapping[str, Any], now_m
     _check_document(document)
     attributes = policy_attributes(document)
     if attributes.flag("enabled") is False:
-        raise attributes.refused("a policy cannot be disabled; disable the certificate instead", "enabled")
+        raise attributes.field_error(
+            "a policy cannot be disabled; disable the certificate instead", "enabled"
+        )
     ValidityLimit.parse(attributes).check(now_ms)
     return _with_checked_names(certificate_policy.changed(stored, document), stored)
 
@@ -121,7 +123,7 @@ def imported_policy(
     if days > certificate_policy.TRIGGER_DAYS_PER_MONTH * x509_props.validity_months:
         # With the certificate's own validity, each renewed version would be due again at once.
         x509_props = replace(x509_props, validity_months=requested.x509_props.validity_months)
-    key_props = _imported_key(derived.key_props, requested.key_props, given.members("key_props"), stored)
+    key_props = _imported_key(derived.key_props, requested.key_props, given.nested("key_props"), stored)
     return replace(requested, key_props=key_props, x509_props=x509_props)
 
 
@@ -130,12 +132,14 @@ def _imported_key(
 ) -> KeyProperties:
     if requested.key_type is actual.key_type and requested.size_bits > actual.size_bits:
         name = "crv" if "crv" in given else "key_size"
-        raise given.refused(f"must not exceed the size of the imported key, {actual.size_bits} bits", name)
+        raise given.field_error(
+            f"must not exceed the size of the imported key, {actual.size_bits} bits", name
+        )
     before = stored.key_props if stored else actual
     hsm = requested.hsm if "kty" in given else before.hsm
     exportable = requested.exportable if "exportable" in given else before.exportable and not hsm
     if hsm and exportable:
-        raise given.refused("must be false for an HSM key; set kty to change the key type", "exportable")
+        raise given.field_error("must be false for an HSM key; set kty to change the key type", "exportable")
     return replace(actual, hsm=hsm, exportable=exportable, reuse_key=requested.reuse_key)
 
 

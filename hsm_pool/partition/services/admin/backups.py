@@ -407,11 +407,11 @@ class Backups:
 
 
 def _manifest(data: bytes) -> bytes:
-    return values.octets(data, limits.BACKUP_MANIFEST_BYTES_MAX, "manifest", "manifest")
+    return values.bounded_bytes(data, limits.BACKUP_MANIFEST_BYTES_MAX, "manifest", "manifest")
 
 
 def _part(data: bytes) -> bytes:
-    return values.octets(data, limits.BACKUP_PART_BYTES_MAX, "part", "content")
+    return values.bounded_bytes(data, limits.BACKUP_PART_BYTES_MAX, "part", "content")
 
 
 def all_keys(state: State) -> list[StoredKey]:

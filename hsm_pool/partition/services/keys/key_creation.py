@@ -120,7 +120,7 @@ def material_of_jwk(members: Mapping[str, Any]) -> tuple[Form, bytes]:
     return Form.PKCS8_DER, found["pkcs8_der"]
 
 
-class KeyMaking:
+class KeyCreation:
     """Creates, imports and rotates keys on one partition."""
 
     def __init__(self, partition: Partition, queues: CallQueues) -> None:
@@ -140,7 +140,7 @@ class KeyMaking:
         defaults = algorithms.default_key_operations(kind.key_type, kind.size_bits)
         algorithms.check_key_operations(kind.key_type, kind.size_bits, new.key_operations or defaults)
         access = call.access_to_key(new.key)
-        previous = mutations.answered(serving, call, access, request)
+        previous = mutations.stored_response(serving, call, access, request)
         if previous is not None:
             return previous
         with self._generation_slot(call, kind.key_type):
@@ -164,7 +164,7 @@ class KeyMaking:
             MHSMError: The command is rejected.
         """
         serving = self._partition.serving()
-        previous = mutations.answered(serving, call, call.access_to_key(new.key), request)
+        previous = mutations.stored_response(serving, call, call.access_to_key(new.key), request)
         if previous is not None:
             return previous
         material = imported_material(serving, call, form, data)
@@ -186,7 +186,7 @@ class KeyMaking:
             MHSMError: The command is rejected.
         """
         serving, access = self._partition.serving(), call.access_to_key(key)
-        previous = mutations.answered(serving, call, access, request)
+        previous = mutations.stored_response(serving, call, access, request)
         if previous is not None:
             return previous
 

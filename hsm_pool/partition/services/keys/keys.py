@@ -259,7 +259,7 @@ class Keys:
         serving, access = self._partition.serving(), call.access()
         # The object's name is inside the backup, so check the restore permission before decrypting it.
         serving.replica.consult(partial(roles.check, access=access), call.deadline)
-        previous = mutations.answered(serving, call, access, request)
+        previous = mutations.stored_response(serving, call, access, request)
         if previous is not None:
             return previous
         command = self._backups.open_key_backup(backup, call.vault)

@@ -50,29 +50,29 @@ class Request(Generic[A]):
     """
     digest: bytes
     """A hash of the request's content, which distinguishes a retry from a reused request id."""
-    answer: Callable[[Reply], A]
+    render: Callable[[Reply], A]
     """Builds the API response from the core's reply."""
     encode: Callable[[A], bytes]
     decode: Callable[[bytes], A]
     note: Callable[[A, Operation], None] = lambda *_: None
     """Updates the audit record with the object that a stored response refers to."""
 
-    def first_answer(self, record: Operation, stored: bytes) -> A:
+    def replay(self, record: Operation, stored: bytes) -> A:
         """Decode the stored response of a retried request, and audit the object that it refers to."""
         response = self.decode(stored)
         self.note(response, record)
         return response
 
 
-def answered(serving: Serving, call: Call, access: Access, request: Request[A]) -> A | None:
+def stored_response(serving: Serving, call: Call, access: Access, request: Request[A]) -> A | None:
     """Return the stored response if this request is a retry, so that expensive work can be skipped."""
     if request.key() is None:
         return None
     stored = serving.replica.consult(_Write(serving, call, access, request).precheck, call.deadline).value
-    return None if stored is None else request.first_answer(call.record, stored)
+    return None if stored is None else request.replay(call.record, stored)
 
 
-def check_known(serving: Serving, what: str) -> None:
+def require_vault_support(serving: Serving, what: str) -> None:
     """Check that all partitions support vaults and external keys. Older ones stop at such records.
 
     Raises:
@@ -135,7 +135,7 @@ class _Write(Generic[A]):
         """Authorize the caller, and return the stored response if the request is a retry."""
         roles.check(view, self.access)
         key = self.request.key()
-        found = idempotency.answered_before(view, key, self.request.digest) if key else None
+        found = idempotency.find_stored_request(view, key, self.request.digest) if key else None
         return found.reply if found else None
 
     def mutation(self, command: Command) -> Mutation:
@@ -153,12 +153,12 @@ class _Write(Generic[A]):
         """Return the API response. If a retry on another partition committed first, its response is used."""
         if self._rendered and self._rendered[0] == stored:
             return self._rendered[1]
-        return self.request.first_answer(self.call.record, stored)
+        return self.request.replay(self.call.record, stored)
 
     def _encode(self, reply: Reply) -> bytes:
         """Build the response to store. The committer thread calls this again if it retries the command."""
         _note(self.call.record, reply)
-        response = self.request.answer(reply)
+        response = self.request.render(reply)
         self._rendered = self.request.encode(response), response
         return self._rendered[0]
 

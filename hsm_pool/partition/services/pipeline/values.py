@@ -74,10 +74,10 @@ def principal_id(value: str) -> str:
     return value
 
 
-def text(value: str, field: str, shortest: int, longest: int) -> str:
+def text(value: str, field: str, length_min: int, length_max: int) -> str:
     """Validate the length of a display string, and check that it is printable."""
-    if not shortest <= len(value) <= longest or not value.isprintable():
-        raise InvalidField(f"{field} must be {shortest}-{longest} printable characters", field=field)
+    if not length_min <= len(value) <= length_max or not value.isprintable():
+        raise InvalidField(f"{field} must be {length_min}-{length_max} printable characters", field=field)
     return value
 
 
@@ -93,13 +93,13 @@ def content_type(value: str) -> str:
 
 def tags(given: Mapping[str, str], kind: ObjectKind = ObjectKind.KEY) -> dict[str, str]:
     """Validate the number and length of tags, and return a copy."""
-    longest = kind.tag_length_max
+    length_max = kind.tag_length_max
     if len(given) > limits.TAGS_MAX:
         raise InvalidField(f"at most {limits.TAGS_MAX} tags are allowed", field="tags")
     for name, value in given.items():
-        if not 1 <= len(name) <= longest or len(value) > longest:
+        if not 1 <= len(name) <= length_max or len(value) > length_max:
             raise InvalidField(
-                f"a tag's name must not be empty, and its name and value must be at most {longest} "
+                f"a tag's name must not be empty, and its name and value must be at most {length_max} "
                 "characters",
                 field="tags",
             )
@@ -125,8 +125,8 @@ def page_size(value: int) -> int:
     return min(value or limits.PAGE_SIZE_MAX, limits.PAGE_SIZE_MAX)
 
 
-def octets(value: bytes, longest: int, what: str, field: str) -> bytes:
-    """Check that a bytes field is not empty and at most ``longest`` bytes, and return it."""
-    if not value or len(value) > longest:
-        raise InvalidField(f"the {what} must be 1 to {longest} bytes long, got {len(value)}", field=field)
+def bounded_bytes(value: bytes, length_max: int, what: str, field: str) -> bytes:
+    """Check that a bytes field is not empty and at most ``length_max`` bytes, and return it."""
+    if not value or len(value) > length_max:
+        raise InvalidField(f"the {what} must be 1 to {length_max} bytes long, got {len(value)}", field=field)
     return value

@@ -226,7 +226,7 @@ class Certificates:
             MHSMError: The command is rejected.
         """
         serving = self._partition.serving()
-        previous = mutations.answered(serving, call, call.access_to_key(certificate), request)
+        previous = mutations.stored_response(serving, call, call.access_to_key(certificate), request)
         if previous is not None:
             return previous
         found = certificate_files.parse_import(

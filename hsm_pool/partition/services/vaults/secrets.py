@@ -49,7 +49,7 @@ class Secrets:
                 "a secret value must be UTF-8 text: encode binary data as base64", field="value"
             ) from None
         serving = self._partition.serving()
-        previous = mutations.answered(serving, call, call.access_to_key(new.key), request)
+        previous = mutations.stored_response(serving, call, call.access_to_key(new.key), request)
         if previous is not None:
             return previous
         payload = SecretPayload(new.content_type)

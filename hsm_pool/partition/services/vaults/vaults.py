@@ -237,7 +237,7 @@ def _create_command(serving: Serving, name: str, new: NewVault) -> CreateVault:
     policies = [*new.policies]
     if not new.role_based:
         policies += [AccessPolicy(entry, _EVERYTHING) for entry in administrators]
-    mutations.check_known(serving, "vaults")
+    mutations.require_vault_support(serving, "vaults")
     vault = VaultRecord(
         name,
         serving.now_ms(),

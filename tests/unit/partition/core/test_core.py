@@ -312,13 +312,13 @@ def test_request_ids_are_remembered_and_forgotten() -> None:
     state = MutableState()
     first = RequestRecord(b"k1", b"d1", b"reply", 1_000)
     state.apply(idempotency.remember(state, first, room=2))
-    assert idempotency.answered_before(state, b"k1", b"d1") == first
+    assert idempotency.find_stored_request(state, b"k1", b"d1") == first
     with pytest.raises(errors.RequestIdReused):
-        idempotency.answered_before(state, b"k1", b"other")
+        idempotency.find_stored_request(state, b"k1", b"other")
     late = RequestRecord(b"k2", b"d2", b"", 1_001 + limits.REQUEST_RETENTION_MS)
     state.apply(idempotency.remember(state, late, room=2))
-    assert idempotency.answered_before(state, b"k1", b"d1") is None
-    assert idempotency.answered_before(state, b"k2", b"d2") == late
+    assert idempotency.find_stored_request(state, b"k1", b"d1") is None
+    assert idempotency.find_stored_request(state, b"k2", b"d2") == late
 
 
 def test_an_overlay_reads_its_own_changes_and_notes_what_was_read() -> None:

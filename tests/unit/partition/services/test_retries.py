@@ -43,6 +43,6 @@ def test_a_repeat_names_what_was_made_the_first_time(
         lambda _: answer,
     )
     record = Operation("Any", "client/a", key_version="" if role else NEVER_MADE, role=role)
-    assert request.first_answer(record, answer.SerializeToString()) == answer
+    assert request.replay(record, answer.SerializeToString()) == answer
     assert f'"{noted}":"{MADE}"'.encode() in record.record()
     assert NEVER_MADE.encode() not in record.record()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from hsm_pool.common.secret import SecretBytes
-from hsm_pool.partition.core.idempotency import answered_before
+from hsm_pool.partition.core.idempotency import find_stored_request
 from hsm_pool.partition.core.model import (
     POOL,
     Curve,
@@ -92,7 +92,7 @@ def test_a_repeat_gets_the_first_answer_and_only_that_one_is_opened(
     assert opened == []
     assert (state.request_count(), state.get(request_name(b"other"))) == (ANSWERS, None)
     for _ in range(2):
-        assert answered_before(Overlay(state), bytes([7]) * 32, b"d" * 32) == answer(7)
+        assert find_stored_request(Overlay(state), bytes([7]) * 32, b"d" * 32) == answer(7)
     assert opened == [name_of(answer(7))]
     assert state.get(name_of(answer(7))) is state.get(name_of(answer(7)))
     assert state.oldest_requests(9) == [answer(number) for number in range(9)]

@@ -152,7 +152,7 @@ class ExternalKeys:
     def _record(self, connection: Connection) -> ExternalKeyManagerRecord:
         """Validate connection settings and return the record to store."""
         serving = self._partition.serving()
-        mutations.check_known(serving, "external keys")
+        mutations.require_vault_support(serving, "external keys")
         record = ExternalKeyManagerRecord(
             connection.host,
             _path_prefix(connection.path_prefix),

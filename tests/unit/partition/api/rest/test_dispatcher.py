@@ -52,7 +52,9 @@ ROUTES = (
     Route("GET", "/echo", FREE, lambda call: Response({"url": call.url("/x", n=1), "n": call.number("n")})),
     Route("POST", "/echo", FREE, lambda call: Response(call.body(), 202, {"Retry-After": "1"})),
     Route("GET", "/brief", FREE, lambda call: Response({"path": call.path}), inline=True),
-    Route("GET", "/page", FREE, lambda call: call.page("/page", [{"wanted": call.text("$filter")}], "last")),
+    Route(
+        "GET", "/page", FREE, lambda call: call.page("/page", [{"wanted": call.parameter("$filter")}], "last")
+    ),
     Route("GET", "/confirm", FREE, lambda _: Response({}), get_changes_state=True),
     Route("GET", "/typed", FREE, _raise(InvalidField("the field is wrong", field="f"))),
     Route("GET", "/untyped", FREE, _raise(ValueError(SECRET))),

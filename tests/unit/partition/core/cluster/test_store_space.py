@@ -107,7 +107,10 @@ def test_kept_answers_never_weigh_more_than_their_bound(seed: int, monkeypatch: 
                     answer(0, 50_000)
                 ), "what has room is not forgotten"
             for record in left:
-                assert idempotency.answered_before(state, record.request_key, record.request_digest) == record
+                assert (
+                    idempotency.find_stored_request(state, record.request_key, record.request_digest)
+                    == record
+                )
 
 
 def test_kept_answers_are_counted_within_a_batch_too(monkeypatch: pytest.MonkeyPatch) -> None:
