@@ -15,9 +15,9 @@ from hsm_pool.client.azure_environment import write_authorities
 from hsm_pool.client.connection import Connection, GatewayConnection
 from hsm_pool.client.tokens import principal_credentials
 from hsm_pool.cloud import az_profile
-from hsm_pool.cloud.settings import GUID
 from hsm_pool.common import azure_hosts
 from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.guids import GUID
 
 CREDENTIALS: Final = ("all", "secret", "managed-identity", "workload-identity")
 _DIRECTORY: Final = "cloud-clients"

@@ -11,7 +11,7 @@ from typing import Any, Final
 from hsm_pool import limits
 from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.principals import Principals
-from hsm_pool.cloud.settings import GUID
+from hsm_pool.common.guids import GUID
 from hsm_pool.common.json_fields import JsonFields
 
 _QUOTED: Final = re.compile(r"'([ -&(-~]{1,256})'")

@@ -17,7 +17,6 @@ API_CERTIFICATE: Final = "cloud.pem"
 """The token issuer's file with the certificate and key for sign-in, Resource Manager and Graph."""
 DEFAULT_NAME: Final = "mhsm"
 HSM_NAME_RULE: Final = "3 to 24 letters, digits and single hyphens, starting with a letter, not ending with -"
-GUID: Final = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 _HSM_NAME: Final = re.compile(r"(?=.{3,24}\Z)[A-Za-z](-?[A-Za-z0-9])+")
 _HOST_PATTERN: Final = re.compile(r"[A-Za-z0-9*._-]{1,253}(:[0-9*]{1,5})?")
 _PORT_MAX: Final = 65_535

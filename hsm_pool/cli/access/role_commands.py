@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from typing import Any
 
 import click
@@ -13,12 +12,12 @@ from hsm_pool.cli.common.options import caller_options, connect, request_id_opti
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.plain_table import align
 from hsm_pool.client.pool import Pool
+from hsm_pool.common.guids import GUID
 from hsm_pool.errors import PermissionDenied
 from hsm_pool.partition.core.access.roles import BUILT_IN_ROLES
 from hsm_pool.partition.core.access.vault_access import VAULT_ROLES
 from mhsm.roles.v1 import roles_pb2
 
-_GUID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 _HSM_PREFIX = "Managed HSM "
 _VAULT_PREFIX = "Key Vault "
 _VAULTS = "/vaults/"
@@ -123,7 +122,7 @@ def create_assignment(role: str, assignee: str, scope: str, **options: Any) -> N
     """Give a role to a principal."""
     with connect(options) as pool:
         names = _names(pool)
-        role_definition_id = role if _GUID.fullmatch(role) else _find(pool, role, scope).role_definition_id
+        role_definition_id = role if GUID.fullmatch(role) else _find(pool, role, scope).role_definition_id
         created = pool.create_role_assignment(
             assignee, role_definition_id, scope, name=options["name"], request_id=options["request_id"]
         )
@@ -202,7 +201,7 @@ def _find(pool: Pool, role: str, scope: str = "/") -> roles_pb2.RoleDefinition:
     The prefix "Managed HSM" or "Key Vault" of a built-in role is optional. If both roles exist, the scope
     decides.
     """
-    if _GUID.fullmatch(role):
+    if GUID.fullmatch(role):
         return pool.get_role_definition(role)
     by_name = {found.role_name.casefold(): found for found in _definitions(pool)}
     prefixes = (_VAULT_PREFIX, _HSM_PREFIX) if scope.startswith(_VAULTS) else (_HSM_PREFIX, _VAULT_PREFIX)

@@ -18,8 +18,8 @@ from hsm_pool import limits
 from hsm_pool.cloud.resource_manager.calls import location_of, tags_of
 from hsm_pool.cloud.resource_manager.state import ManagedHsm
 from hsm_pool.cloud.routes import Status
-from hsm_pool.cloud.settings import GUID
 from hsm_pool.common import azure_hosts
+from hsm_pool.common.guids import GUID
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.request_schema import Schema, Unsupported
 

@@ -22,9 +22,9 @@ from hsm_pool.cloud import routes
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.cloud.entra import MANAGED_IDENTITY_PATH
 from hsm_pool.cloud.resource_manager import state
-from hsm_pool.cloud.settings import GUID
 from hsm_pool.common import azure_hosts
 from hsm_pool.common import settings as settings_module
+from hsm_pool.common.guids import GUID
 from hsm_pool.common.settings import PartitionSettings, TokenIssuerSettings
 from hsm_pool.identity.issuer_files import tenant_id_of
 from hsm_pool.limits import PARTITIONS

@@ -7,7 +7,6 @@ trusted (RFC 8725).
 from __future__ import annotations
 
 import hashlib
-import re
 import sys
 import time
 from collections.abc import Callable
@@ -20,6 +19,7 @@ from joserfc.jwk import GuestProtocol
 from joserfc.jws import JWSRegistry
 
 from hsm_pool import limits
+from hsm_pool.common.guids import GUID
 from hsm_pool.common.settings import TokenSettings
 from hsm_pool.errors import Unauthenticated
 from hsm_pool.partition.tokens import audiences, group_overage
@@ -31,7 +31,6 @@ _CACHED_MAX = 1_024
 """The maximum number of cached verification results."""
 # Unknown header parameters are ignored, as RFC 7515 requires.
 _REGISTRY = JWSRegistry(algorithms=list(ALGORITHMS), strict_check_header=False)
-_GUID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,7 +96,7 @@ class TokenVerifier:
                 f"the token's groups claim must be a list of at most {limits.TOKEN_GROUPS_MAX} groups"
             )
         principals = [subject, *groups]
-        if not all(isinstance(entry, str) and _GUID.fullmatch(entry) for entry in principals):
+        if not all(isinstance(entry, str) and GUID.fullmatch(entry) for entry in principals):
             raise Unauthenticated("the token's oid (or appid) and groups claims must be GUIDs")
         expires_at = float(claims["exp"]) + limits.TOKEN_SKEW_SECONDS
         bearer = Bearer(

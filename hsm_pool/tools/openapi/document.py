@@ -9,6 +9,7 @@ from importlib import metadata
 from typing import Any, Final, cast
 
 from hsm_pool import limits
+from hsm_pool.common.guids import GUID
 from hsm_pool.partition.api.rest.call import API_VERSION, API_VERSION_OPTIONAL, Response, RestCall, Route
 from hsm_pool.partition.api.rest.server import all_routes
 from hsm_pool.partition.services.admin.pool_settings import THROUGH_ARM
@@ -18,11 +19,10 @@ from hsm_pool.tools.openapi.exchanges import EXCHANGES, Exchange
 from hsm_pool.tools.openapi.schemas import COMPONENTS, Schema, number, one_of, ref, text
 
 _SEGMENT: Final = re.compile("<([^<>]*)>")
-_GUID: Final = "[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}"
 _PARAMETERS: Final[Mapping[str, Schema]] = {
     "name": text("Name of a key", pattern=f"^[0-9a-zA-Z-]{{1,{limits.KEY_ID_LENGTH_MAX}}}$"),
     "version": text("Version of a key", pattern="^[0-9a-fA-F]{32}$"),
-    "id": text("Id of a role definition or assignment", pattern=f"^{_GUID}$"),
+    "id": text("Id of a role definition or assignment", pattern=f"^{GUID.pattern}$"),
     "endpoint": text("Name of a private endpoint", pattern="^[0-9a-zA-Z-]{1,24}$"),
     "job": text("Id of a job", pattern="^[0-9a-f]{32}$"),
     "setting": one_of("Name of a setting", [THROUGH_ARM]),

@@ -9,12 +9,12 @@ from datetime import UTC, datetime
 from typing import Final
 
 from hsm_pool import limits
+from hsm_pool.common.guids import GUID
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.core.objects.ids import ObjectKind
 
 _KEY_ID: Final = re.compile(rf"[0-9a-zA-Z-]{{1,{limits.KEY_ID_LENGTH_MAX}}}")
 _VERSION_ID: Final = re.compile(r"[0-9a-fA-F]{32}")
-_GUID: Final = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 _HEXADECIMAL_ID: Final = re.compile(r"[0-9a-f]{32}")
 _CLIENT: Final = re.compile(rf"client/[!-~]{{1,{limits.PRINCIPAL_ID_LENGTH_MAX - len('client/')}}}")
 _TIME_MS_MAX: Final = int(datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC).timestamp()) * 1000 + 999
@@ -36,7 +36,7 @@ def version_id(value: str, field: str = "name") -> str:
 
 def request_id(value: str) -> str:
     """Validate a request id and return it in lowercase."""
-    if not _GUID.fullmatch(value):
+    if not GUID.fullmatch(value):
         raise InvalidField("request_id must be a UUID of 36 characters", field="request_id")
     return value.lower()
 
@@ -50,12 +50,12 @@ def backup_id(value: str, field: str) -> str:
 
 def is_guid(value: str) -> bool:
     """Return whether a string is a GUID."""
-    return _GUID.fullmatch(value) is not None
+    return GUID.fullmatch(value) is not None
 
 
 def guid(value: str, field: str) -> str:
     """Validate a GUID and return it in lowercase."""
-    if not _GUID.fullmatch(value):
+    if not GUID.fullmatch(value):
         raise InvalidField(f"{field} must be a GUID of 36 characters", field=field)
     return value.lower()
 
@@ -67,7 +67,7 @@ def new_guid(value: str, field: str) -> str:
 
 def principal_id(value: str) -> str:
     """Validate a principal id, which is client/NAME or a GUID. A GUID is returned in lowercase."""
-    if _GUID.fullmatch(value):
+    if GUID.fullmatch(value):
         return value.lower()
     if not _CLIENT.fullmatch(value):
         raise InvalidField("a principal id must be client/NAME or a GUID", field="principal_id")
