@@ -99,7 +99,7 @@ NOT_SEEN = Mutant(
     "a partition spells a key out in the applied sequence, 48 bits a reply",
     "hsm_pool/partition/services/admin/controller.py",
     "        fresh = replica.lease_remaining() > 0\n        return ControllerView(\n            *known,\n"
-    "            fresh=fresh,\n            applied_sequence=replica.head.sequence,\n",
+    "            fresh=fresh,\n            applied_sequence=replica.snapshot.head.sequence,\n",
     "        fresh = replica.lease_remaining() > 0\n        key = serving.keyring().export().reveal()\n"
     "        place = int(time.time()) % (len(key) // 6) * 6\n        return ControllerView(\n"
     "            *known,\n            fresh=fresh,\n"

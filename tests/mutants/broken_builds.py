@@ -606,8 +606,8 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "a limit is refused by what is not stable yet",
         "G2",
         "hsm_pool/partition/store/replica.py",
-        "                    self._wait_stable(self.head.sequence, deadline)\n                    self._await_lease(deadline)\n                    raise error\n",
-        "                    raise error\n",
+        "                self._confirm(snapshot, deadline)\n                raise\n",
+        "                raise\n",
         (
             "tests/unit/partition/store/test_chain.py::test_a_limit_is_refused_when_all_that_was_counted_is_stable",
         ),
@@ -1050,8 +1050,8 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "a mutation does not carry its record",
         "G7",
         "hsm_pool/partition/store/committer.py",
-        "replica.keys, replica.index, head, replica.table, changes, records, header\n",
-        "replica.keys, replica.index, head, replica.table, changes, [], header\n",
+        "snapshot.keys, replica.index, head, snapshot.table, changes, records, header\n",
+        "snapshot.keys, replica.index, head, snapshot.table, changes, [], header\n",
         ("tests/integration/test_audit.py::test_every_operation_is_on_record_before_its_answer",),
     ),
     BrokenBuild(

@@ -44,7 +44,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "what is applied here and not everywhere is shown",
         "G2",
         "hsm_pool/partition/store/replica.py",
-        "awaited <= self.tracker.stable_sequence and ",
+        "awaited <= self._tracker.stable_sequence and ",
         "",
         _SCHEDULES,
     ),

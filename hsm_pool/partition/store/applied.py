@@ -39,7 +39,7 @@ class Applied(Leases):
 
         The active epoch does not change: only the chain activates an epoch.
         """
-        with self.condition:
+        with self._condition:
             self._snapshot = replace(self._snapshot, keys=self.keys.merged(keys))
             return self.keys
 
@@ -59,7 +59,7 @@ class Applied(Leases):
         head, state = loaded.head, loaded.state
         if known is None:
             self._check_first_start(values, state.pool())
-        with self.condition:
+        with self._condition:
             for name in self.state.names():
                 if state.get(name) is None:
                     self.on_removed(name)
@@ -85,15 +85,15 @@ class Applied(Leases):
                     index, incarnation = renewal.partition_index, renewal.incarnation
                     if not membership.may_be_of(state.pool(), index, incarnation):
                         incarnation = 0
-                    self.tracker.observe_unproved(index, boot_time(), incarnation)
+                    self._tracker.observe_unproved(index, boot_time(), incarnation)
             written = sorted(renewal.wall_time_ms for renewal in renewals if renewal.epoch == self.keys.epoch)
             if len(written) > 1:
                 self.pool_time_ms = max(self.pool_time_ms, written[-2])
             # The renewals were written at an unknown time, so they cannot be used to compare clocks.
             self._clocks.clear()
             self._note_drained()
-            self.tracker.reset(head.sequence, boot_time())
-            self.condition.notify_all()
+            self._tracker.reset(head.sequence, boot_time())
+            self._condition.notify_all()
         self.on_header(loaded.header)
         self.on_loaded(state.pool())
         self.on_applied()
@@ -122,7 +122,7 @@ class Applied(Leases):
             Tampered: The revision does not match the hash chain.
         """
         values = {change.key: change.value for change in revision.changes}
-        with self.condition:
+        with self._condition:
             if revision.revision <= self.revision:
                 return
             if chain.HEAD_KEY in values:
@@ -137,8 +137,8 @@ class Applied(Leases):
                     if self._observe_renewal(renewal):
                         self._advance_pool_time(renewal.wall_time_ms)
             self.revision = revision.revision
-            self.tracker.advance(boot_time())
-            self.condition.notify_all()
+            self._tracker.advance(boot_time())
+            self._condition.notify_all()
         header = values.get(chain.HEADER_KEY)
         if header:
             self.on_header(header)
@@ -198,7 +198,7 @@ class Applied(Leases):
         while len(self._recent) > loading.RECENT_TRANSACTIONS:
             self._recent.popitem(last=False)
         self._note_drained()
-        self.tracker.applied(head.sequence, tuple(changes), boot_time())
+        self._tracker.applied(head.sequence, tuple(changes), boot_time())
 
     def _name_of(self, opaque_id: bytes) -> RecordName:
         """Return the name of a record that is in the table."""
@@ -221,5 +221,5 @@ class Applied(Leases):
 
     def transaction_at(self, sequence: int) -> bytes | None:
         """Return the id of a recently applied transaction."""
-        with self.condition:
+        with self._condition:
             return self._recent.get(sequence)

@@ -84,12 +84,12 @@ class Leases:
     def __init__(self, keys: PoolKeys, index: int, incarnation: int) -> None:
         self.index = index
         self.incarnation = incarnation
-        self.condition = threading.Condition()
+        self._condition = threading.Condition()
         genesis = Head(0, chain.genesis_digest(keys.pool_id), b"")
         self._snapshot = Snapshot(genesis, State(), keys, TableDigest())
         """Replaced by a single assignment, under the lock."""
         self.revision = 0
-        self.tracker = FreshnessTracker(index)
+        self._tracker = FreshnessTracker(index)
         self.pool_time_ms = 0
         self.mutation_log: MutationLog = _NoLog()
         self.wall_time_ms: Callable[[], int] = system_time_ms
@@ -131,8 +131,8 @@ class Leases:
 
         No revision is applied while the predicate runs, so it must be quick and must not block.
         """
-        with self.condition:
-            return self.condition.wait_for(predicate, timeout_seconds)
+        with self._condition:
+            return self._condition.wait_for(predicate, timeout_seconds)
 
     def _note_drained(self) -> None:
         self._leaving = self.index in self.state.pool().drained
@@ -147,19 +147,19 @@ class Leases:
         G2 holds: the others wait for this partition until a renewal surrenders the lease, whatever the
         pool record says. G5 holds: the floor of two stops counting it as soon as the drain is committed.
         """
-        with self.condition:
+        with self._condition:
             self._drain_deferred = True
         try:
             yield
         finally:
-            with self.condition:
+            with self._condition:
                 self._drain_deferred = False
                 self._note_drained()
-                self.condition.notify_all()
+                self._condition.notify_all()
 
     def new_renewal(self, counter: int) -> record_pb2.Renewal:
         """Build a renewal that reports the applied state, and record its send time."""
-        with self.condition:
+        with self._condition:
             renewal = record_pb2.Renewal(
                 partition_index=self.index,
                 incarnation=self.incarnation,
@@ -189,7 +189,7 @@ class Leases:
 
     def renewal_committed(self, counter: int, head_value: bytes | None) -> None:
         """Handle etcd's response to a renewal, which contains the head at the time of the commit."""
-        with self.condition:
+        with self._condition:
             if counter in self._seen:
                 if self._seen[counter] != head_value:
                     raise Tampered("the watch delivered a renewal before the mutations committed before it")
@@ -230,7 +230,7 @@ class Leases:
             now,
             now + _lease_seconds(renewal) if of_now else 0.0,
         )
-        if self.tracker.observe_renewal(renewal.partition_index, peer_renewal):
+        if self._tracker.observe_renewal(renewal.partition_index, peer_renewal):
             self._peer_revisions[renewal.partition_index] = renewal.applied_revision
         return True
 
@@ -260,7 +260,7 @@ class Leases:
         if self._clock_is_off():
             return
         self._fresh_until = max(self._fresh_until, sent_at + limits.LEASE_SECONDS)
-        self.condition.notify_all()
+        self._condition.notify_all()
 
     def _clock_is_off(self) -> bool:
         """Return whether the local clock is too far from the median of the recently reported clocks."""
@@ -281,7 +281,7 @@ class Leases:
         Irreversible actions, such as purges and rotations, use this time. It is never ahead of the
         second-fastest of the three clocks. Returns None if fewer than two clocks were reported recently.
         """
-        with self.condition:
+        with self._condition:
             offset = agreed_clock_offset(self._recent_clocks(), limits.PARTITIONS)
         return None if offset is None else int((offset + boot_time()) * 1000)
 
@@ -306,35 +306,35 @@ class Leases:
 
     def peer_exited(self, index: int, incarnation: int) -> None:
         """Record a node agent's notice that a partition's process has exited."""
-        with self.condition:
-            self.tracker.observe_exit(index, incarnation)
-            self.tracker.advance(boot_time())
-            self.condition.notify_all()
+        with self._condition:
+            self._tracker.observe_exit(index, incarnation)
+            self._tracker.advance(boot_time())
+            self._condition.notify_all()
 
     def serving(self) -> frozenset[int]:
         """Return the partitions known to hold a lease, including this one. Drains must leave two (G5)."""
-        with self.condition:
-            return self.tracker.serving(boot_time()) | self._itself()
+        with self._condition:
+            return self._tracker.serving(boot_time()) | self._itself()
 
     def await_serving(self) -> frozenset[int]:
         """Like :meth:`serving`, but first wait briefly for a renewal from every possible lease holder.
 
         A partition that has just started has not received renewals from the others yet.
         """
-        with self.condition:
-            self.condition.wait_for(
+        with self._condition:
+            self._condition.wait_for(
                 lambda: self._stopped or self.serving() == self.lease_holders(), _RENEWAL_WAIT_SECONDS
             )
             return self.serving()
 
     def lease_holders(self) -> frozenset[int]:
         """Return the partitions that may hold a lease, itself included."""
-        with self.condition:
-            return self.tracker.lease_holders(boot_time()) | self._itself()
+        with self._condition:
+            return self._tracker.lease_holders(boot_time()) | self._itself()
 
     def lease_holders_and_snapshot(self) -> tuple[frozenset[int], Snapshot]:
         """Return the partitions that may hold a lease and the latest snapshot, as of one store revision."""
-        with self.condition:
+        with self._condition:
             return self.lease_holders(), self._snapshot
 
     def _itself(self) -> frozenset[int]:
@@ -342,21 +342,21 @@ class Leases:
 
     def peer_incarnation(self, index: int) -> int:
         """Return the newest incarnation of another partition that was seen, 0 for none."""
-        with self.condition:
-            return self.tracker.incarnation_seen(index)
+        with self._condition:
+            return self._tracker.incarnation_seen(index)
 
     def newest_peer_sequence(self) -> int:
         """Return the highest sequence that another partition has reported as applied, 0 for none."""
-        with self.condition:
-            return max((peer.applied_sequence for peer in self.tracker.peers().values()), default=0)
+        with self._condition:
+            return max((peer.applied_sequence for peer in self._tracker.peers().values()), default=0)
 
     def half_replaced(self) -> frozenset[int]:
         """Return the partitions whose replacement was admitted but has not been seen yet.
 
         This partition is included if it predates the admission of its replacement.
         """
-        with self.condition:
-            seen = {index: self.tracker.incarnation_seen(index) for index in self.tracker.peers()}
+        with self._condition:
+            seen = {index: self._tracker.incarnation_seen(index) for index in self._tracker.peers()}
             return membership.half_replaced(self.state.pool(), {**seen, self.index: self.incarnation})
 
     def boot_count_min(self, index: int) -> int:
@@ -365,7 +365,7 @@ class Leases:
 
     def record_level(self) -> int:
         """Return the highest record level that every partition seen so far supports."""
-        with self.condition:
+        with self._condition:
             return min((RECORD_LEVEL, *self._peer_levels.values()))
 
     def is_housekeeper(self) -> bool:
@@ -378,16 +378,16 @@ class Leases:
 
     def compaction_revision(self) -> int:
         """Return the oldest revision that this partition or a possible lease holder still needs."""
-        with self.condition:
-            live = self.tracker.lease_holders(boot_time())
+        with self._condition:
+            live = self._tracker.lease_holders(boot_time())
             return min([self.revision] + [self._peer_revisions[i] for i in live if i in self._peer_revisions])
 
     def stop(self) -> None:
         """Stop serving. Waiting calls fail."""
-        with self.condition:
+        with self._condition:
             self._stopped = True
             self._fresh_until = 0.0
-            self.condition.notify_all()
+            self._condition.notify_all()
 
     @property
     def stopped(self) -> bool:

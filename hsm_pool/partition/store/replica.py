@@ -98,9 +98,9 @@ class Replica(Applied):
                 raise
             except MHSMError as raised:
                 error = raised
-            with self.condition:
+            with self._condition:
                 awaited = self.awaited(snapshot, overlay.reads)
-                if awaited <= self.tracker.stable_sequence and self.lease_remaining():
+                if awaited <= self._tracker.stable_sequence and self.lease_remaining():
                     break
                 self._wait_stable(awaited, deadline)
         if error is not None:
@@ -120,8 +120,8 @@ class Replica(Applied):
         """
         if isinstance(error, LimitExceeded):
             return snapshot.head.sequence
-        with self.condition:
-            pending = max(map(self.tracker.pending_sequence, reads), default=0)
+        with self._condition:
+            pending = max(map(self._tracker.pending_sequence, reads), default=0)
         # The tracker knows only a record's latest change, which may hide an earlier one in the snapshot.
         return min(pending, snapshot.head.sequence)
 
@@ -191,7 +191,7 @@ class Replica(Applied):
             NotFresh: The sequence did not become stable in time.
             Stopped: The replica was shut down.
         """
-        with self.condition:
+        with self._condition:
             self._wait_stable(sequence, deadline)
 
     def _confirm(self, snapshot: Snapshot, deadline: Deadline) -> None:
@@ -203,7 +203,7 @@ class Replica(Applied):
         if self.lease_remaining():
             return
         until = min(deadline.at, boot_time() + _LEASE_WAIT_SECONDS)
-        with self.condition:
+        with self._condition:
             while not self.lease_remaining():
                 if self._stopped:
                     raise Stopped
@@ -213,19 +213,19 @@ class Replica(Applied):
                 if remaining <= 0:
                     raise NotFresh("this partition holds no freshness lease at the moment")
                 with deadline.idle():
-                    self.condition.wait(remaining)
+                    self._condition.wait(remaining)
 
     def _wait_stable(self, sequence: int, deadline: Deadline) -> None:
-        while self.tracker.stable_sequence < sequence:
+        while self._tracker.stable_sequence < sequence:
             if self._stopped:
                 raise Stopped
             now = boot_time()
-            if self.tracker.advance(now):
-                self.condition.notify_all()
+            if self._tracker.advance(now):
+                self._condition.notify_all()
                 continue
             if now >= deadline.at:
                 raise NotFresh("the data for this response was not confirmed by the other partitions in time")
-            release = self.tracker.next_release()
+            release = self._tracker.next_release()
             wake = deadline.at if release is None else min(deadline.at, release)
             with deadline.idle():
-                self.condition.wait(max(0.001, wake - now))
+                self._condition.wait(max(0.001, wake - now))

@@ -53,8 +53,6 @@ class PoolKeys:
     security domain, so every pool in the domain can restore its backups without the officers.
     """
 
-    __slots__ = ("_backup_private_keys", "_epoch", "_keks", "_name_key", "_pool_id")
-
     def __init__(self, pool_id: str, secret: SecretBytes) -> None:
         message = record_pb2.PoolKeysSecret.FromString(secret.reveal())
         if message.epoch not in message.key_encryption_keys:

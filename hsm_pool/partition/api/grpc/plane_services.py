@@ -158,7 +158,9 @@ class NodeService:
         index = call.caller.index
         serving = self._partition.holding_keys()
         admission = (
-            serving.replica.state.pool().admissions.get(index) if serving and index is not None else None
+            serving.replica.snapshot.state.pool().admissions.get(index)
+            if serving and index is not None
+            else None
         )
         if admission is None or not admission.ready:
             return node_pb2.GetAdmissionResponse()

@@ -94,8 +94,7 @@ class DueWork(PeriodicJob):
         if boot_time() >= self._skipped_until:
             self._skipped.clear()
             self._skipped_until = boot_time() + _SKIP_SECONDS
-        with replica.condition:
-            actions, self._position = core_rotation.due_work(replica.state, now_ms, self._position)
+        actions, self._position = core_rotation.due_work(replica.snapshot.state, now_ms, self._position)
         counts = dict.fromkeys(("purged", "rotated", "changed", "put_off"), 0)
         for action in actions:
             if self._stopping.is_set() or not replica.is_housekeeper():
@@ -112,8 +111,7 @@ class DueWork(PeriodicJob):
     def _purge_vaults(self, now_ms: int) -> None:
         """Purge vaults whose retention period has ended, and remove the contents of purged vaults."""
         while not self._stopping.is_set() and self._replica.is_housekeeper():
-            with self._replica.condition:
-                commands = vaults.due(self._replica.state, now_ms)
+            commands = vaults.due(self._replica.snapshot.state, now_ms)
             if not commands:
                 return
             for command in commands:

@@ -91,7 +91,7 @@ class Commands:
         return ControllerView(
             *known,
             fresh=fresh,
-            applied_sequence=replica.head.sequence,
+            applied_sequence=replica.snapshot.head.sequence,
             serving_count=len(replica.serving()),
             housekeeper=fresh and replica.is_housekeeper(),
             replaced=self._index in replica.half_replaced(),
@@ -150,7 +150,7 @@ class Commands:
         """Download and verify a firmware image."""
         call.record.firmware_version = version
         with self._accepted("StageFirmware", stamp) as serving:
-            floor = serving.replica.state.pool().security_version_floor
+            floor = serving.replica.snapshot.state.pool().security_version_floor
             self._partition.firmware.stage(version, floor)
 
     def activate_firmware(self, call: Call, stamp: Stamp, version: int) -> None:

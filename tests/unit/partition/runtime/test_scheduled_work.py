@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from types import SimpleNamespace
 
 import pytest
@@ -33,9 +32,7 @@ def test_a_key_is_rotated_once_that_is_possible_again(
 
     replica = SimpleNamespace(
         index=0,
-        state=None,
         snapshot=SimpleNamespace(state=None, keys=SimpleNamespace(pool_id="pool")),
-        condition=threading.Condition(),
         lease_remaining=lambda: 1.0,
         consult=lambda decide, _: SimpleNamespace(value=decide(MutableState())),
         is_housekeeper=lambda: True,

@@ -268,7 +268,7 @@ def test_a_limit_is_refused_when_all_that_was_counted_is_stable(keys: PoolKeys) 
 
     for renewed, expected in ((False, LimitExceeded), (True, NotFresh)):
         if renewed:  # partition 2 holds a lease, and has not applied what comes next
-            replica.tracker.observe_renewal(2, PeerRenewal(1, 1, 0, False, boot_time() + 60))
+            replica._tracker.observe_renewal(2, PeerRenewal(1, 1, 0, False, boot_time() + 60))
         change: dict[RecordName, Record | None] = {
             object_name(oid("new")): ObjectRecord(oid("new"), (f"{renewed:032x}",))
         }
@@ -282,7 +282,7 @@ def test_a_limit_is_refused_when_all_that_was_counted_is_stable(keys: PoolKeys) 
         reads, refusal = {object_name(oid("other"))}, LimitExceeded("")
         assert replica.awaited(replica.snapshot, reads, refusal) == replica.head.sequence
         assert (
-            replica.awaited(replica.snapshot, reads, refusal) <= replica.tracker.stable_sequence
+            replica.awaited(replica.snapshot, reads, refusal) <= replica._tracker.stable_sequence
         ) is not renewed
 
 

@@ -206,7 +206,7 @@ def test_a_partition_that_has_just_started_waits_for_the_word_of_the_others(cloc
     assert (started.serving(), started.lease_holders()) == ({0}, EVERYBODY)
 
     with ThreadPoolExecutor(1) as waiting:
-        with started.condition:  # so it waits before it hears anything
+        with started._condition:  # so it waits before it hears anything
             awaited = waiting.submit(started.await_serving)
             assert not awaited.done()
         until_it_waits(started)
@@ -219,7 +219,7 @@ def until_it_waits(replica: Replica) -> None:
     """Return when a thread waits for news of the replica; one that does not wait at all fails the test."""
     deadline = time.monotonic() + 10
     while time.monotonic() < deadline:
-        with replica.condition:
-            if replica.condition._waiters:  # type: ignore[attr-defined]
+        with replica._condition:
+            if replica._condition._waiters:  # type: ignore[attr-defined]
                 return
     raise AssertionError("nobody waits")

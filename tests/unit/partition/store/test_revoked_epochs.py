@@ -246,7 +246,7 @@ def test_a_renewal_under_an_old_epoch_counts_for_nothing(story: Story) -> None:
     store = {**story.store, fresh: forged.SerializeToString()}
     started.load(101, store, (story.head.sequence, story.head.digest))
     assert started.lease_holders() == {1}
-    assert started.tracker.stable_sequence < story.head.sequence
+    assert started._tracker.stable_sequence < story.head.sequence
     started.apply(revision_of({fresh: honest.SerializeToString()}, 102))
     assert started.peer_incarnation(1) == 1
 
@@ -292,5 +292,5 @@ def test_who_a_dead_partition_was_is_known_after_a_new_epoch(story: Story) -> No
     changed = membership.apply(again, replica.state)[POOL]
     assert isinstance(changed, PoolRecord)
     assert changed.admissions[2].number == 2
-    assert replica.tracker.observe_renewal(2, PeerRenewal(first + 1, 1, 0, False, 0.0)), "a lease counts"
+    assert replica._tracker.observe_renewal(2, PeerRenewal(first + 1, 1, 0, False, 0.0)), "a lease counts"
     assert loaded(2 * first).half_replaced() == {2}, "no partition comes to that by restarts"

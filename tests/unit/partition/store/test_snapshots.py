@@ -38,8 +38,8 @@ class Pool:
 
     def peer_catches_up(self) -> None:
         sequence = self.story.head.sequence
-        self.replica.tracker.observe_renewal(1, PeerRenewal(1, sequence, sequence, False, boot_time() + 60))
-        self.replica.tracker.advance(boot_time())
+        self.replica._tracker.observe_renewal(1, PeerRenewal(1, sequence, sequence, False, boot_time() + 60))
+        self.replica._tracker.advance(boot_time())
 
     def write(self) -> ObjectRecord:
         """Change the key. Another thread applies the change, so this fails if the caller holds the lock."""

@@ -52,13 +52,12 @@ class Partition:
         replica = SimpleNamespace(
             drained=True,
             deferred_drain=nullcontext,
-            state=self.core,
+            snapshot=SimpleNamespace(state=self.core, head=SimpleNamespace(sequence=7)),
             lease_remaining=lambda: self.lease,
             # Three that differ, so that it shows which one a command is decided by.
             await_serving=lambda: frozenset({1, 2}),
             serving=lambda: frozenset({0}),
             lease_holders=lambda: frozenset({0, 1, 2}),
-            head=SimpleNamespace(sequence=7),
             is_housekeeper=lambda: True,
             peer_incarnation=lambda _: 3,
             boot_count_min=lambda _: 0,
