@@ -223,5 +223,5 @@ def main() -> None:
         fail("the journal is locked by a process that is hung", HUNG, EXIT_UNREACHABLE)
     except JournalDamaged as error:  # while the command ran
         fail(str(error), error.hint)
-    except OSError as error:  # of standard output
+    except OSError as error:  # writing to standard output failed
         fail(error.strerror or str(error), "check the destination of standard output")

@@ -36,7 +36,7 @@ def harden(settings: FabricSettings) -> None:
     """Apply all hardening measures. Call this before starting threads, so that they inherit them."""
     global _filtered
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    # Other processes of the same user then read neither memory nor environment, and cannot attach.
+    # Other processes of the same user can then neither read the memory or environment, nor attach.
     _libc.prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0)
     _libc.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
     with contextlib.suppress(FilterUnavailable):

@@ -218,7 +218,7 @@ class Journal:
             found, owner = os.fstat(descriptor), self._directory.stat()
             if found.st_uid not in {owner.st_uid, os.geteuid()}:
                 raise JournalDamaged(f"{self._path} is owned by another user")
-            if os.geteuid() == 0:  # the controller that is to read it may be another user
+            if os.geteuid() == 0:  # the controller may read it as another user
                 os.fchown(descriptor, owner.st_uid, owner.st_gid)
         except BaseException:
             os.close(descriptor)

@@ -230,7 +230,9 @@ class User:
             case ObjectClass.PRIVATE_KEY:
                 return self._import(template, pkcs8_der=key_templates.private_key_der(template))
             case ObjectClass.SECRET_KEY:
-                return self._import(template, octets=key_templates.bytes_attribute(template, Attribute.VALUE))
+                return self._import(
+                    template, key_bytes=key_templates.bytes_attribute(template, Attribute.VALUE)
+                )
             case ObjectClass.CERTIFICATE | ObjectClass.PUBLIC_KEY:
                 return self.kept.add(parse_public_object(template))
             case _:

@@ -57,7 +57,7 @@ class ManagedHSM:
         try:
             _mhsm("up", "--activate", "--data-dir", str(self.directory))
         except _EtcdUnusable:
-            _mhsm("setup")  # fetches it, for this user alone
+            _mhsm("setup")  # installs etcd for this user
             _mhsm("up", "--activate", "--data-dir", str(self.directory))
 
     def __enter__(self) -> Self:

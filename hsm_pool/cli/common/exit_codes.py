@@ -35,7 +35,7 @@ class Failure(click.ClickException):
 
     def __init__(self, message: str, next_steps: str = "", exit_code: int = FAILED) -> None:
         super().__init__(message)
-        self.next_steps = with_pool_options(next_steps)  # while the context of the command is there
+        self.next_steps = with_pool_options(next_steps)  # needs the command's click context
         # click reads it from the instance, although it declares it for the class
         self.exit_code = exit_code  # type: ignore[misc]
 

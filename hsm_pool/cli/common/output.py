@@ -30,5 +30,5 @@ def report(value: dict[str, Any], *, as_json: bool, text: str | Sequence[str], n
     context = click.get_current_context(silent=True)
     taken = context is not None and context.meta.get(OUTPUT_IS_TAKEN, False)
     echo(*([text] if isinstance(text, str) else text), err=taken)
-    if not taken:  # the next command would need the name of the file
+    if not taken:  # a suggested command would need a file name
         print_next_steps(with_pool_options(next_steps))

@@ -24,7 +24,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 def failure_of(error: Exception, request_id: str | None = None, key: str = "NAME") -> Failure:
     """Return the failure, exit code and next step of an error; arguments as in :mod:`failures`."""
-    from hsm_pool.cli.common import failures  # with the client's errors it imports grpc
+    from hsm_pool.cli.common import failures  # slow: it imports grpc
 
     return failures.failure_of(error, request_id, key)
 
@@ -45,7 +45,7 @@ def typed_errors(function: F) -> F:
         try:
             return function(*arguments, **options)
         except BrokenPipeError:
-            raise  # click ends quietly when nobody reads
+            raise  # click exits quietly on a closed pipe
         except (MHSMError, SecurityDomainError, NoConnection, NoClient, OSError) as error:
             raise failure_of(error, options.get("request_id"), options.get("name") or "NAME") from None
         except KeyboardInterrupt:
@@ -103,7 +103,7 @@ def main(group: click.Group) -> NoReturn:
         _show(error)
         sys.exit(error.exit_code)
     except BrokenPipeError:
-        sys.exit(FAILED)  # nobody reads
+        sys.exit(FAILED)  # the pipe is closed
     except (OSError, DirectoryRefused, MHSMError) as error:
         failed = failure_of(error)
         _show(failed)

@@ -26,7 +26,7 @@ OPERATIONS = {operation.azure_name: operation for operation in KeyOperation}
 
 def resource(name: str, vault: str = "") -> str:
     """Return keys/NAME for a plain name, in a vault if one is given; a full resource name stays as it is."""
-    if name.startswith("vaults/") and name.count("/") > 2:  # fewer: a version of a key called vaults
+    if name.startswith("vaults/") and name.count("/") > 2:  # otherwise it is a key named "vaults"
         return name
     key = name if name.startswith("keys/") else f"keys/{name}"
     return f"vaults/{vault}/{key}" if vault else key

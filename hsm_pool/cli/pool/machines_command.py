@@ -79,7 +79,7 @@ def create(
     Each machine gets a data directory with only its own secrets. The operator directory, for users of the
     pool, holds the client certificates. Nothing is started.
     """
-    from hsm_pool.node.provisioning import layout  # with the certificate authorities
+    from hsm_pool.node.provisioning import layout  # slow: it imports the X.509 library
 
     try:
         machines = Machines(addresses, first_port, name)

@@ -91,7 +91,7 @@ class PoolStart:
         self._await_ports()
         with defer_signals():  # otherwise an interruption could leave an untracked process
             self.joined = self._is_supervised()
-            if self.joined:  # another command was first, and the connection file is its supervisor's
+            if self.joined:  # another command's supervisor started first and owns the connection file
                 return
             (self._directory / "connection.json").unlink(missing_ok=True)
             log = os.open(self._directory / "supervisor.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
@@ -176,7 +176,7 @@ class PoolStart:
         if self.joined and not self._is_supervised():
             self.joined = False  # it was shutting down when this command started
             self.begin()
-        # Another one may have been started at the same time, and have been first.
+        # A concurrent command may have started another supervisor first.
         if self._process and self._process.poll() is not None:
             if self._is_supervised():
                 self._process, self.joined = None, True

@@ -99,7 +99,7 @@ def _printable(path: str) -> str:
 def _start_time(process_id: int) -> str:
     """Return when a process was started (proc_pid_stat(5), field 22; proc_stat(5), btime)."""
     try:
-        # The name before it, in brackets, may hold anything.
+        # The process name before it, in parentheses, may contain any character.
         ticks = int(Path(f"/proc/{process_id}/stat").read_text().rpartition(")")[2].split()[19])
     except OSError:
         return "-"

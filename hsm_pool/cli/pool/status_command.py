@@ -185,7 +185,7 @@ def _console() -> Console:
 def _document(
     connection: Connection, rows: list[dict[str, Any]], ceremonies: dict[int, security_domain_pb2.Ceremony]
 ) -> dict[str, Any]:
-    from hsm_pool.cli.security_domain.attempts import to_document  # with all that verifies evidence
+    from hsm_pool.cli.security_domain.attempts import to_document  # slow: it imports the evidence verifier
 
     keys = issuer_key_cache.status(Path(connection.data_directory))
     return {
@@ -362,7 +362,7 @@ def repair_commands(rows: list[dict[str, Any]]) -> Iterator[str]:
         lost = row["state"] == "LOCKED" and row["cause"] == Cause.DISK_IS_EMPTY.name
         needed = row["half_replaced"] or lost or row["state"] == "QUARANTINED" or row["store_disk_lost"]
         if needed and len(serving - {row["index"]}) >= _OTHERS_MIN:
-            if row["index"] in serving:  # by the other members of the store
+            if row["index"] in serving:  # it serves through the other store members
                 yield f"mhsm-fabric drain {row['index']}"
             yield f"mhsm-fabric replace {row['index']}"
 

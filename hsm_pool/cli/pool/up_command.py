@@ -200,7 +200,7 @@ def up(context: click.Context, /, data_dir: Path, as_json: bool, activate: bool,
 
 def _create_pool(directory: Path, options: dict[str, Any]) -> bool:
     """Create the pool. Return False if a concurrent command created it first."""
-    from hsm_pool.node.provisioning import layout  # with the certificate authorities
+    from hsm_pool.node.provisioning import layout  # slow: it imports the X.509 library
 
     new = new_pool(options, set(options))
     if new.rest_port and new.tokens is None:
@@ -249,7 +249,7 @@ def _store_options(directory: Path, options: dict[str, Any], explicit: set[str])
     rest_port = _changed_rest_port(directory, options.get("rest_port"))
     if not explicit:
         return
-    from hsm_pool.node.provisioning import stored_options  # with the certificate authorities
+    from hsm_pool.node.provisioning import stored_options  # slow: it imports the X.509 library
 
     try:
         files = stored_options.changed_files(directory, new_pool(options, explicit), explicit)
@@ -469,7 +469,7 @@ def _token_issuer(value: str) -> layout.ExternalIssuer | Literal["development"] 
     path = Path(value)
     try:
         own = layout.ExternalIssuer(**_with_key_files(path))
-        own.settings("127.0.0.1:1")  # checks them
+        own.settings("127.0.0.1:1")  # validates the fields
     except ValueError as error:
         fail(f"{path} does not describe a token issuer: {error}", "mhsm up --help")
     except (OSError, TypeError, AttributeError):

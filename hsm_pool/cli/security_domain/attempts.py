@@ -109,7 +109,7 @@ def read_attempt(path: Path) -> Attempt:
         content = read_value(path, container.FILE_BYTES_MAX)
         partition = int(content["partition"])
         if not 0 <= partition < PARTITIONS:
-            raise ValueError("no such partition")
+            raise ValueError("the partition index is out of range")
         return Attempt(
             partition,
             str(content["pool_id"]),

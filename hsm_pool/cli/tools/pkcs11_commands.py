@@ -215,7 +215,7 @@ def _write_unless_identical(file: Path, content: str) -> None:
     try:
         write_new(file, content.encode(), 0o644)
     except Failure:
-        if not file.is_file() or file.read_text() != content:  # else another shell was quicker
+        if not file.is_file() or file.read_text() != content:  # otherwise a concurrent command created it
             raise
 
 

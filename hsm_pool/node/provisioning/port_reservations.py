@@ -100,7 +100,7 @@ def _lock(directory: Path, stack: ExitStack) -> None:
     stack.callback(os.close, descriptor)
     status = os.fstat(descriptor)
     if status.st_uid != os.geteuid() or status.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
-        raise PermissionError(f"{directory} is not private")
+        raise PermissionError(f"{directory} must be accessible only to its owner")
     deadline = time.monotonic() + _LOCK_SECONDS
     while True:
         try:

@@ -145,7 +145,7 @@ def _assign(directory: Path, users: Users, nodes: Iterable[int]) -> None:
 
 def _assign_node(node: Path, users: Users) -> None:
     for path in node.iterdir():
-        if path.is_symlink():  # the agent's own: nothing behind it is given away
+        if path.is_symlink():  # owned by the agent; its target keeps its owner
             os.chown(path, users.node_agent, users.node_agent, follow_symlinks=False)
             continue
         match path.name.partition(".")[0]:

@@ -43,7 +43,7 @@ class _Files(FetcherInterface):
             # A hostile repository could contain a pipe or a device, which would block forever.
             descriptor = open_regular_file(path, os.O_RDONLY)
         except FileNotFoundError:
-            raise DownloadHTTPError("no such file", 404) from None
+            raise DownloadHTTPError("the firmware repository has no such file", 404) from None
         return self._chunks(FileIO(descriptor))
 
     @staticmethod

@@ -67,7 +67,7 @@ def run(command: Sequence[str], standard_input: int | None, console: Console, ou
             if not relay.until(time.monotonic() + COMMAND_SECONDS_MAX):
                 raise CommandTimeout(f"the command took more than {COMMAND_SECONDS_MAX:.0f} s")
         finally:
-            # Ctrl-C reached the command too: it may end by itself, but must end.
+            # Ctrl-C reached the command too: let it exit by itself, then terminate it.
             for number in (None, signal.SIGTERM, signal.SIGKILL):
                 if number is not None:
                     child.send_signal(number)

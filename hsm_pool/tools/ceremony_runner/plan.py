@@ -11,8 +11,8 @@ The schema, all texts in one language of the reader's choice::
         action: What this person does, in words
         command: [mhsm, security-domain, status, --data-dir, "{data_directory}"]   # left out: a manual check
         expected: What must be seen afterwards
-        exit_code: 0                   # of the command
-        expected_output: text          # that its standard output must contain
+        exit_code: 0                   # the command's expected exit code
+        expected_output: text          # text that its standard output must contain
         inputs: ["{file}"]             # hashed before the step, as evidence
         outputs: ["{file}"]            # hashed after it
 

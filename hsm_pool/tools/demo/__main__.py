@@ -167,7 +167,7 @@ class Demo:
     def _kill_one(self, workload: Workload) -> dict[str, int]:
         """Kill one partition and its store member under load; measure gaps and healing."""
         self._pause.wait(self._seconds / 2)
-        victim = random.Random(self._seed).randrange(3)  # noqa: S311 - a choice, not a secret
+        victim = random.Random(self._seed).randrange(3)  # noqa: S311 - not used for secrets
         before = self._incarnation(victim)
         self._await(lambda: workload.writes_in_flight > 0, "a write in flight")
         workload.crypto.mark()

@@ -162,14 +162,14 @@ class Workload:
         return True
 
     def _sign(self, seed: int) -> None:
-        generator = random.Random(seed)  # noqa: S311 - a load, not a secret
+        generator = random.Random(seed)  # noqa: S311 - not used for secrets
         with self._connect() as pool:
             while not self._stop.is_set():
                 digest = hashlib.sha256(generator.randbytes(16)).digest()
                 self._attempt(self.crypto, partial(pool.sign, self._signing_key, "ES256", digest))
 
     def _write(self, seed: int, number: int) -> None:
-        generator = random.Random(seed)  # noqa: S311 - a load, not a secret
+        generator = random.Random(seed)  # noqa: S311 - not used for secrets
         alive: list[str] = []
         created = 0
         with self._connect() as pool:

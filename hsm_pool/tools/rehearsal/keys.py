@@ -63,7 +63,7 @@ def _run_parallel(
 
 def create(pool: Pool, count: int, seed: int, progress: Callable[[int], None]) -> None:
     """Create the keys. The same seed always produces the same mix."""
-    chosen = random.Random(seed)  # noqa: S311 - a mixture, not a secret
+    chosen = random.Random(seed)  # noqa: S311 - not used for secrets
     plan = [(number, chosen.random(), chosen.random()) for number in range(count)]
 
     def process(entry: tuple[int, float, float]) -> None:
