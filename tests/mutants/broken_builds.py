@@ -665,7 +665,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "links in a node's directory are followed at the start",
         "G3",
         "hsm_pool/node/supervision/users.py",
-        "        if path.is_symlink():  # the agent's own: nothing behind it is given away\n",
+        "        if path.is_symlink():  # owned by the agent; its target keeps its owner\n",
         "        if False:\n",
         ("tests/unit/node/supervision/test_ownership.py",),
     ),
