@@ -172,7 +172,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "an answer leaves although its key changed while it was computed",
         "G2",
         "hsm_pool/partition/store/replica.py",
-        "            if self.unchanged(consulted):\n",
+        "            if self.unchanged(result):\n",
         "            if True:\n",
         (
             "tests/unit/partition/store/test_chain.py::test_an_answer_leaves_only_if_what_it_rests_on_still_holds",
@@ -845,8 +845,8 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "whoever reads the roles of one key lists those of all",
         "G8",
         "hsm_pool/partition/services/admin/roles.py",
-        "consult_all(roles.permitted(access, decide), call.deadline)",
-        "consult_all(decide, call.deadline)",
+        "read_all(roles.permitted(access, decide), call.deadline)",
+        "read_all(decide, call.deadline)",
         ("tests/integration/test_roles.py::test_the_command_manages_roles",),
     ),
     BrokenBuild(
@@ -1879,7 +1879,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "a blob comes in although its exchange key was disabled while it was opened",
         "G2",
         "hsm_pool/partition/services/keys/key_creation.py",
-        "    if not serving.replica.unchanged(consulted):\n",
+        "    if not serving.replica.unchanged(read_result):\n",
         "    if False:\n",
         (f"{_KEY_TRANSFER}::test_what_a_blob_held_comes_in_only_if_its_exchange_key_is_as_it_was",),
     ),

@@ -88,7 +88,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        previous = mutations.answered(serving, call, call.access_to_key(certificate), request)\n"
         "        if previous is not None:\n"
         "            return previous\n"
-        "        command = prepare(serving.replica.consult(read, call.deadline).value)\n"
+        "        command = prepare(serving.replica.read(read, call.deadline).value)\n"
         "        return mutations.commit(serving, call, call.access_to_key(certificate), command, request)\n",
         _SCHEDULES,
         fails_with="the responses for certificate are not linearizable",

@@ -6,6 +6,7 @@ from tests.mutants.broken_build import BrokenBuild
 
 _MEMBERS = "tests/unit/node/etcd/test_starting_members.py"
 _CLIENT = "tests/unit/partition/store/test_etcd_client.py"
+_SNAPSHOTS = "tests/unit/partition/store/test_snapshots.py"
 _UNOPENED = "tests/unit/partition/store/test_unopened.py"
 _UPKEEP = "tests/unit/partition/store/test_upkeep.py"
 _LIFECYCLE = "tests/unit/partition/runtime/test_lifecycle.py"
@@ -117,5 +118,22 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        if self._quarantine:\n",
         "        if False:\n",
         (f"{_LIFECYCLE}::test_a_quarantine_during_adoption_stops_the_new_replica",),
+    ),
+    BrokenBuild(
+        "a write after a snapshot hides a pending write in that snapshot",
+        "G2",
+        "hsm_pool/partition/store/replica.py",
+        "        return min(pending, snapshot.head.sequence)\n",
+        "        return pending if pending <= snapshot.head.sequence else 0\n",
+        (f"{_SNAPSHOTS}::test_a_later_write_does_not_hide_a_pending_write_in_the_snapshot",),
+    ),
+    BrokenBuild(
+        "a lease that started after a snapshot was taken validates a rejection",
+        "G2",
+        "hsm_pool/partition/store/committer.py",
+        "            elif leased and ",
+        "            elif ",
+        (f"{_SNAPSHOTS}::test_a_new_lease_does_not_validate_a_rejection_based_on_older_state",),
+        fails_with="^KeyNotFound",
     ),
 )

@@ -36,12 +36,12 @@ _LEASE_WAIT_SECONDS = 0.5
 
 
 @dataclass(slots=True)
-class Consulted(Generic[T]):
+class ReadResult(Generic[T]):
     """The result of a read, and the records that it depends on."""
 
     value: T
-    basis: Mapping[RecordName, Record | None]
-    seen_at: Head | None = None
+    read_set: Mapping[RecordName, Record | None]
+    checked_at: Head | None = None
     """The chain head at which those records were last confirmed to be unchanged."""
 
 
@@ -54,17 +54,17 @@ class Replica(Applied):
 
     def __init__(self, keys: PoolKeys, index: int, incarnation: int) -> None:
         super().__init__(keys, index, incarnation)
-        self._cache: dict[Hashable, Consulted[Any]] = {}
+        self._cache: dict[Hashable, ReadResult[Any]] = {}
 
-    def consult(
-        self, decide: Callable[[View], T], deadline: Deadline, question: Hashable = None
-    ) -> Consulted[T]:
+    def read(
+        self, decide: Callable[[View], T], deadline: Deadline, cache_key: Hashable = None
+    ) -> ReadResult[T]:
         """Run a read on a snapshot, with a valid lease and no pending changes to the records read.
 
         Args:
             decide: Reads the view, and returns a value or raises an MHSMError.
             deadline: When to give up.
-            question: A cache key that covers every input of ``decide`` other than the state. The result is
+            cache_key: Must cover every input of ``decide`` other than the state. The result is
                 reused while the records that it read are the same objects; a change creates a new object.
                 None disables caching.
 
@@ -73,17 +73,17 @@ class Replica(Applied):
             PartitionDrained: This partition is drained.
             MHSMError: The error that ``decide`` raised, once the records that it read are stable.
         """
-        cached = self._cache.get(question)
+        cached = self._cache.get(cache_key)
         if cached is not None and self.unchanged(cached):
             return cached
-        consulted = self._read_stable(decide, deadline)
-        if question is not None:
+        result = self._read_stable(decide, deadline)
+        if cache_key is not None:
             if len(self._cache) >= _CACHE_ENTRIES_MAX:
                 self._cache.clear()
-            self._cache[question] = consulted
-        return consulted
+            self._cache[cache_key] = result
+        return result
 
-    def _read_stable(self, decide: Callable[[View], T], deadline: Deadline) -> Consulted[T]:
+    def _read_stable(self, decide: Callable[[View], T], deadline: Deadline) -> ReadResult[T]:
         while True:
             self._await_lease(deadline)
             snapshot = self._snapshot
@@ -105,8 +105,8 @@ class Replica(Applied):
                 self._wait_stable(awaited, deadline)
         if error is not None:
             raise error
-        basis = {name: snapshot.state.get(name) for name in overlay.reads}
-        return Consulted(value, basis, snapshot.head)  # type: ignore[arg-type]
+        read_set = {name: snapshot.state.get(name) for name in overlay.reads}
+        return ReadResult(value, read_set, snapshot.head)  # type: ignore[arg-type]
 
     def awaited(
         self, snapshot: Snapshot, reads: Collection[RecordName], error: MHSMError | None = None
@@ -125,45 +125,45 @@ class Replica(Applied):
         # The tracker knows only a record's latest change, which may hide an earlier one in the snapshot.
         return min(pending, snapshot.head.sequence)
 
-    def answer(
+    def respond(
         self,
         decide: Callable[[View], T],
         compute: Callable[[T], R],
         deadline: Deadline,
-        changing: str,
-        question: Hashable = None,
+        conflict_message: str,
+        cache_key: Hashable = None,
     ) -> R:
         """Compute a response from a read, retrying if the records that were read change meanwhile (G2).
 
         Args:
-            decide: See :meth:`consult`.
+            decide: See :meth:`read`.
             compute: Builds the response from the result of ``decide``.
             deadline: When to give up.
-            changing: The error message to use if the records keep changing.
-            question: See :meth:`consult`.
+            conflict_message: The error message to use if the records keep changing.
+            cache_key: See :meth:`read`.
 
         Raises:
             NotFresh: There is no lease, or the records kept changing.
             MHSMError: ``decide`` or ``compute`` raised it.
         """
         for _ in range(_ATTEMPTS_MAX):
-            consulted = self.consult(decide, deadline, question)
-            response = compute(consulted.value)
-            if self.unchanged(consulted):
+            result = self.read(decide, deadline, cache_key)
+            response = compute(result.value)
+            if self.unchanged(result):
                 return response
-        raise NotFresh(changing)
+        raise NotFresh(conflict_message)
 
-    def unchanged(self, consulted: Consulted[T]) -> bool:
+    def unchanged(self, result: ReadResult[T]) -> bool:
         """Return whether the records of a read are unchanged and the lease is still valid (G2)."""
         if not self.lease_remaining():
             return False
         snapshot = self._snapshot
-        if consulted.seen_at is not snapshot.head:
+        if result.checked_at is not snapshot.head:
             find = snapshot.state.get
-            for name, record in consulted.basis.items():
+            for name, record in result.read_set.items():
                 if find(name) is not record:
                     return False
-            consulted.seen_at = snapshot.head
+            result.checked_at = snapshot.head
         return True
 
     def stable_snapshot(self, deadline: Deadline) -> Snapshot:
@@ -178,7 +178,7 @@ class Replica(Applied):
         self._confirm(snapshot, deadline)
         return snapshot
 
-    def consult_all(self, decide: Callable[[State], T], deadline: Deadline) -> T:
+    def read_all(self, decide: Callable[[State], T], deadline: Deadline) -> T:
         """Run a read that depends on the whole state, such as a listing, on a stable snapshot."""
         value = decide(self.stable_snapshot(deadline).state)
         self._await_lease(deadline)

@@ -55,7 +55,7 @@ def transact(
 
     attempts = count(1)
     while True:
-        found = replica.consult(decide, deadline).value
+        found = replica.read(decide, deadline).value
         if isinstance(found, bytes):
             return found
         value, read_set = found

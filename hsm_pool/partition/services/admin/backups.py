@@ -182,7 +182,7 @@ class Backups:
         """
         serving = self._partition.serving()
         opened = self._open(serving, _manifest(manifest))
-        return opened.snapshot.keys, serving.replica.consult_all(
+        return opened.snapshot.keys, serving.replica.read_all(
             roles.permitted(call.access(), State.key_count), call.deadline
         )
 
@@ -273,7 +273,7 @@ class Backups:
             backup_id = self._open(serving, record.manifest).backup_id if record.manifest else ""
             return RestoreStatus(record, left, backup_id)
 
-        return serving.replica.consult_all(roles.permitted(access, decide), call.deadline)
+        return serving.replica.read_all(roles.permitted(access, decide), call.deadline)
 
     # -- single keys ---------------------------------------------------------------------
 
@@ -310,7 +310,7 @@ class Backups:
 
         decision = roles.permitted(call.access_to_key(key), decide)
         conflict_message = f"{key.object_id.label} or the caller's roles kept changing during the backup"
-        return serving.replica.answer(decision, sealed, call.deadline, conflict_message)
+        return serving.replica.respond(decision, sealed, call.deadline, conflict_message)
 
     def open_key_backup(self, backup: bytes, vault: str) -> RestoreKey:
         """Return the command that restores a single object's backup.
@@ -355,7 +355,7 @@ class Backups:
         """
         serving, access = self._partition.serving(), call.access_to_key(key)
         manifest, content = _manifest(manifest), _part(content)
-        serving.replica.consult(lambda view: roles.check(view, access), call.deadline)
+        serving.replica.read(lambda view: roles.check(view, access), call.deadline)
         opened = self._open(serving, manifest)
         part = contents.parse_part(serving.keyring(), bundle.open_part(opened, index, content))
         named = [

@@ -39,7 +39,7 @@ class PoolSettings:
             return lifecycle.pool_record(view).key_management_through_arm
 
         replica = self._partition.serving().replica
-        found = replica.consult(roles.permitted(call.access(), decide), call.deadline)
+        found = replica.read(roles.permitted(call.access(), decide), call.deadline)
         return [Setting(THROUGH_ARM, found.value)]
 
     def get(self, call: Call, name: str) -> Setting:

@@ -102,7 +102,7 @@ class Roles:
             return role_management.definition(view, wanted)
 
         replica = self._partition.serving().replica
-        return replica.consult(roles.permitted(call.access(), decide), call.deadline).value
+        return replica.read(roles.permitted(call.access(), decide), call.deadline).value
 
     def definitions(self, call: Call, size: int, after: str) -> Page[RoleDefinitionRecord]:
         """Return a page of all roles, the built-in ones first."""
@@ -114,7 +114,7 @@ class Roles:
             return _page(found, [record.role_definition_id for record in found], size, after)
 
         replica = self._partition.serving().replica
-        return replica.consult_all(roles.permitted(call.access(), decide), call.deadline)
+        return replica.read_all(roles.permitted(call.access(), decide), call.deadline)
 
     def delete_definition(self, call: Call, role_definition_id: str, request: Request[A]) -> A:
         """Delete a custom role.
@@ -165,7 +165,7 @@ class Roles:
             return role_management.assignment(view, scope, name)
 
         replica = self._partition.serving().replica
-        return replica.consult(roles.permitted(call.access(scope), decide), call.deadline).value
+        return replica.read(roles.permitted(call.access(scope), decide), call.deadline).value
 
     def assignments(
         self, call: Call, scope: str, principal_id: str, size: int, after: str
@@ -195,7 +195,7 @@ class Roles:
 
         access = call.access(scope or roles.WHOLE_POOL)
         replica = self._partition.serving().replica
-        return replica.consult_all(roles.permitted(access, decide), call.deadline)
+        return replica.read_all(roles.permitted(access, decide), call.deadline)
 
     def vault_assignments(
         self, call: Call, scope: str, wanted: Callable[[VaultAssignment], bool], after: str
@@ -227,7 +227,7 @@ class Roles:
             return Page(found, "")
 
         decision = roles.permitted(call.access(roles.parse_scope(scope)), decide)
-        return self._partition.serving().replica.consult_all(decision, call.deadline)
+        return self._partition.serving().replica.read_all(decision, call.deadline)
 
     def delete_assignment(self, call: Call, scope: str, name: str, request: Request[A]) -> A:
         """Delete a role assignment.

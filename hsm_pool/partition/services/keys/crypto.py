@@ -165,7 +165,7 @@ class Crypto:
             raise InvalidField(f"count must be from 1 to {limits.RANDOM_BYTES_MAX}", field="count")
         access = call.access()
         conflict_message = "the caller's roles kept changing"
-        return replica.answer(
+        return replica.respond(
             lambda view: roles.check(view, access),
             lambda _: os.urandom(count),
             call.deadline,
@@ -221,7 +221,7 @@ class Crypto:
             return Done(version, results)
 
         conflict_message = "the key or the caller's roles kept changing while it was used"
-        return replica.answer(decide, compute, call.deadline, conflict_message, cache_key)
+        return replica.respond(decide, compute, call.deadline, conflict_message, cache_key)
 
 
 def _is_short(call: Call, payload: KeyPayload) -> bool:

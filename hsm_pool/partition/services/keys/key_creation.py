@@ -194,7 +194,7 @@ class KeyCreation:
             return lifecycle.rotatable_version(view, key.object_id)
 
         # No read set: the core derives the version from the latest one, and checks its type and size.
-        newest = serving.replica.consult(roles.permitted(access, find), call.deadline).value
+        newest = serving.replica.read(roles.permitted(access, find), call.deadline).value
         with self._generation_slot(call, newest.key.key_type):
             seconds, generator = max(0.1, call.deadline.remaining()), self._partition.key_generator
             command = scheduled_work.rotation(serving.keyring(), generator, newest, serving.now_ms(), seconds)
@@ -295,11 +295,11 @@ def _transferred(serving: Serving, call: Call, document: bytes) -> KeyMaterial:
         return version
 
     decision = roles.permitted(call.access(key_scope(object_id)), decide)
-    consulted = serving.replica.consult(decision, call.deadline)
-    key = serving.load_key(consulted.value)
+    read_result = serving.replica.read(decision, call.deadline)
+    key = serving.load_key(read_result.value)
     assert isinstance(key, RSAKey)
     material = key_transport.unwrap(key.private, blob.ciphertext)
-    if not serving.replica.unchanged(consulted):
+    if not serving.replica.unchanged(read_result):
         raise NotFresh("the key exchange key or the caller's roles changed while it was used")
     is_symmetric = len(material) * 8 in algorithms.OCT_SIZES_BITS
     return import_symmetric(material) if is_symmetric else import_pkcs8(material)

@@ -77,4 +77,4 @@ class KeyReleases:
 
         decision = roles.permitted(call.access_to_key(key), decide)
         conflict_message = "the key or the caller's roles kept changing while it was released"
-        return serving.replica.answer(decision, released, call.deadline, conflict_message)
+        return serving.replica.respond(decision, released, call.deadline, conflict_message)

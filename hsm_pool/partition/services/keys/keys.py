@@ -82,7 +82,7 @@ class Keys:
             return named_keys.version_reply(view, named_keys.active_version(call, view, key))
 
         decision = roles.permitted(call.access_to_key(key), decide)
-        return self._partition.serving().replica.consult(decision, call.deadline).value
+        return self._partition.serving().replica.read(decision, call.deadline).value
 
     def list_versions(self, call: Call, key: KeyReference, size: int, after: str) -> Page[VersionReply]:
         """Return a page of the versions of a key, oldest first.
@@ -104,7 +104,7 @@ class Keys:
             return Page(versions, page[-1] if more else "")
 
         decision = roles.permitted(call.access_to_key(key), decide)
-        return self._partition.serving().replica.consult(decision, call.deadline).value
+        return self._partition.serving().replica.read(decision, call.deadline).value
 
     def list_keys(
         self, call: Call, size: int, after: str, kind: ObjectKind = ObjectKind.KEY
@@ -128,7 +128,7 @@ class Keys:
             return DeletedKeyReply(found, lifecycle.version_of(view, found), retention, managed)
 
         decision = roles.permitted(call.access_to_key(key), decide)
-        return self._partition.serving().replica.consult(decision, call.deadline).value
+        return self._partition.serving().replica.read(decision, call.deadline).value
 
     def list_deleted(
         self, call: Call, size: int, after: str, kind: ObjectKind = ObjectKind.KEY
@@ -150,7 +150,7 @@ class Keys:
             return named_keys.active_key(call, view, key).rotation_policy
 
         decision = roles.permitted(call.access_to_key(key), decide)
-        return self._partition.serving().replica.consult(decision, call.deadline).value
+        return self._partition.serving().replica.read(decision, call.deadline).value
 
     def attestation(self, call: Call, key: KeyReference) -> tuple[VersionReply, KeyAttestation]:
         """Return a key version and its attestation, which proves that it is held in an HSM.
@@ -258,7 +258,7 @@ class Keys:
         """
         serving, access = self._partition.serving(), call.access()
         # The object's name is inside the backup, so check the restore permission before decrypting it.
-        serving.replica.consult(partial(roles.check, access=access), call.deadline)
+        serving.replica.read(partial(roles.check, access=access), call.deadline)
         previous = mutations.stored_response(serving, call, access, request)
         if previous is not None:
             return previous
@@ -297,7 +297,7 @@ class Keys:
             return Page(page)
 
         decision = roles.permitted(call.access(), decide)
-        return self._partition.serving().replica.consult_all(decision, call.deadline)
+        return self._partition.serving().replica.read_all(decision, call.deadline)
 
 
 def _position(after: str) -> str:

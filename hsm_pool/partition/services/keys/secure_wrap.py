@@ -120,4 +120,4 @@ class SecureWraps:
 
         decision = roles.permitted(call.access_to_key(use.key), decide)
         conflict_message = "the key or the caller's roles kept changing while it was used"
-        return replica.answer(decision, run, call.deadline, conflict_message)
+        return replica.respond(decision, run, call.deadline, conflict_message)

@@ -68,7 +68,7 @@ def stored_response(serving: Serving, call: Call, access: Access, request: Reque
     """Return the stored response if this request is a retry, so that expensive work can be skipped."""
     if request.key() is None:
         return None
-    stored = serving.replica.consult(_Write(serving, call, access, request).precheck, call.deadline).value
+    stored = serving.replica.read(_Write(serving, call, access, request).precheck, call.deadline).value
     return None if stored is None else request.replay(call.record, stored)
 
 

@@ -57,7 +57,7 @@ class RoleCheck:
                 roles.check(view, call.access())
 
         address = call.record.address if call.vault else ""
-        serving.replica.consult(decide, call.deadline, (rule.method, caller.principals, call.vault, address))
+        serving.replica.read(decide, call.deadline, (rule.method, caller.principals, call.vault, address))
 
     def _check_without_state(self, caller: Caller, method: str) -> None:
         """Before the partition has keys, allow only ceremonies by the initial administrators."""

@@ -141,7 +141,7 @@ class Certificates:
 
         serving = self._partition.serving()
         decision = roles.permitted(call.access_to_key(certificate), decide)
-        return self.opened(serving.replica.consult(decision, call.deadline).value)
+        return self.opened(serving.replica.read(decision, call.deadline).value)
 
     def opened(self, reply: Reply) -> FoundCertificate:
         """Decrypt the certificate chain of a reply, and return it with the certificate's record."""
@@ -168,7 +168,7 @@ class Certificates:
 
         serving = self._partition.serving()
         decision = roles.permitted(call.access_to_key(certificate), decide)
-        return self.opened(serving.replica.consult(decision, call.deadline).value)
+        return self.opened(serving.replica.read(decision, call.deadline).value)
 
     # -- creating ------------------------------------------------------------------------
 
@@ -366,7 +366,7 @@ class Certificates:
             VaultNotFound: The vault does not exist or is soft-deleted.
         """
         decision = roles.permitted(call.access(), lambda view: vaults.vault(view, call.vault))
-        return self._partition.serving().replica.consult(decision, call.deadline).value
+        return self._partition.serving().replica.read(decision, call.deadline).value
 
     def now_ms(self) -> int:
         """Return the pool time for a command's timestamp, in Unix milliseconds."""

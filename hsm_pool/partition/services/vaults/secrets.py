@@ -81,7 +81,7 @@ class Secrets:
 
         conflict_message = "the secret or the caller's roles kept changing while it was read"
         cache_key = call.rule.method, call.caller.principals, secret, call.record.address
-        return serving.replica.answer(decide, read_value, call.deadline, conflict_message, cache_key)
+        return serving.replica.respond(decide, read_value, call.deadline, conflict_message, cache_key)
 
 
 def as_pem(value: SecretBytes) -> SecretBytes:

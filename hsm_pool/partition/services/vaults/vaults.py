@@ -127,7 +127,7 @@ class Vaults:
             return FoundVault(record, state.key_count(name))
 
         replica = self._partition.serving().replica
-        return replica.consult_all(roles.permitted(call.access(), decide), call.deadline)
+        return replica.read_all(roles.permitted(call.access(), decide), call.deadline)
 
     def list_vaults(self, call: Call, size: int, after: str, *, deleted: bool = False) -> Page[FoundVault]:
         """Return a page of all vaults, or of all soft-deleted ones, by name."""
@@ -141,7 +141,7 @@ class Vaults:
             return Page(page, page[-1].vault.name if len(found) > size else "")
 
         replica = self._partition.serving().replica
-        return replica.consult_all(roles.permitted(call.access(), decide), call.deadline)
+        return replica.read_all(roles.permitted(call.access(), decide), call.deadline)
 
     def update(self, call: Call, name: str, change: VaultChange, request: Request[A]) -> A:
         """Update a vault's access model, policies, networks, purge protection or resource properties.

@@ -34,7 +34,7 @@ def test_a_key_is_rotated_once_that_is_possible_again(
         index=0,
         snapshot=SimpleNamespace(state=None, keys=SimpleNamespace(pool_id="pool")),
         lease_remaining=lambda: 1.0,
-        consult=lambda decide, _: SimpleNamespace(value=decide(MutableState())),
+        read=lambda decide, _: SimpleNamespace(value=decide(MutableState())),
         is_housekeeper=lambda: True,
         agreed_time_ms=lambda: 1,
     )

@@ -248,7 +248,7 @@ def test_an_answer_leaves_only_if_what_it_rests_on_still_holds(keys: PoolKeys) -
             replica._fresh_until = boot_time() + lease_seconds
             return value
 
-        answer = replica.answer(lambda view: view.get(name), compute, Deadline.after(5), "it kept changing")
+        answer = replica.respond(lambda view: view.get(name), compute, Deadline.after(5), "it kept changing")
         return answer, len(made)
 
     for changing in (0, 1, 3):
@@ -278,7 +278,7 @@ def test_a_limit_is_refused_when_all_that_was_counted_is_stable(keys: PoolKeys) 
         replica.apply(revision_of(transaction, 10 + renewed))
         replica._fresh_until = boot_time() + 60
         with pytest.raises(expected):
-            replica.consult(full, Deadline.after(0.2 if renewed else 60))
+            replica.read(full, Deadline.after(0.2 if renewed else 60))
         reads, refusal = {object_name(oid("other"))}, LimitExceeded("")
         assert replica.awaited(replica.snapshot, reads, refusal) == replica.head.sequence
         assert (
@@ -297,7 +297,7 @@ def test_a_cached_read_is_repeated_after_its_record_changes(keys: PoolKeys) -> N
         )
         replica.apply(revision_of(transaction, 10 + number))
         replica._fresh_until = boot_time() + 60
-        assert replica.consult(lambda view: view.get(name), Deadline.after(60), "cache key").value == record
+        assert replica.read(lambda view: view.get(name), Deadline.after(60), "cache key").value == record
 
 
 def test_a_replica_keeps_nothing_of_a_removed_record(keys: PoolKeys) -> None:

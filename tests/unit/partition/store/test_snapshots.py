@@ -90,7 +90,7 @@ def test_a_read_sees_one_snapshot_and_does_not_wait_for_later_writes(pool: Pool)
         pool.write()
         return [first, view.get(NAME)]
 
-    result = pool.replica.consult(read_twice, Deadline.after(0))
+    result = pool.replica.read(read_twice, Deadline.after(0))
     assert result.value == [stable, stable]
     assert not pool.replica.unchanged(result)
 
@@ -103,14 +103,14 @@ def test_a_later_write_does_not_hide_a_pending_write_in_the_snapshot(pool: Pool)
         return view.get(NAME)
 
     with pytest.raises(NotFresh, match="not confirmed"):
-        pool.replica.consult(read, Deadline.after(0))
+        pool.replica.read(read, Deadline.after(0))
 
 
 def test_a_read_fails_if_the_lease_ends_while_it_runs(pool: Pool) -> None:
     def lose_lease(_: View) -> None:
         pool.replica._fresh_until = 0.0
 
-    for read in (pool.replica.consult, pool.replica.consult_all):
+    for read in (pool.replica.read, pool.replica.read_all):
         pool.grant_lease()
         with pytest.raises(NotFresh, match="no freshness lease"):
             read(lose_lease, Deadline.after(0))
@@ -122,16 +122,16 @@ def test_a_listing_is_not_denied_because_of_a_pending_write(pool: Pool) -> None:
 
     pool.write()
     with pytest.raises(NotFresh):
-        pool.replica.consult_all(deny, Deadline.after(0))
+        pool.replica.read_all(deny, Deadline.after(0))
     pool.peer_catches_up()
     with pytest.raises(PermissionDenied):
-        pool.replica.consult_all(deny, Deadline.after(0))
+        pool.replica.read_all(deny, Deadline.after(0))
 
 
 def test_a_new_lease_does_not_validate_a_cached_read_of_older_state(
     pool: Pool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cached = pool.replica.consult(lambda view: view.get(NAME), Deadline.after(0))
+    cached = pool.replica.read(lambda view: view.get(NAME), Deadline.after(0))
 
     def catch_up_and_renew() -> float:
         pool.write()

@@ -31,7 +31,7 @@ class ExternalEndpoints:
             ExternalKeyManagerMissing: No private endpoint has that name.
         """
         decision = roles.permitted(call.access(), lambda view: external_endpoints.endpoint(view, name))
-        return self._partition.serving().replica.consult(decision, call.deadline).value
+        return self._partition.serving().replica.read(decision, call.deadline).value
 
     def change_of(self, call: Call, job_id: str) -> ExternalEndpointChange:
         """Return a recent create or delete operation by its job id.
@@ -71,4 +71,4 @@ class ExternalEndpoints:
 
     def _record(self, call: Call) -> ExternalEndpointsRecord:
         decision = roles.permitted(call.access(), external_endpoints.endpoints)
-        return self._partition.serving().replica.consult(decision, call.deadline).value
+        return self._partition.serving().replica.read(decision, call.deadline).value

@@ -118,7 +118,7 @@ class ExternalKeys:
             ExternalKeyManagerMissing: No connection is configured.
         """
         decision = roles.permitted(call.access(), external_keys.connection)
-        return self._partition.serving().replica.consult(decision, call.deadline).value
+        return self._partition.serving().replica.read(decision, call.deadline).value
 
     def connect(self, call: Call, connection: Connection) -> ExternalKeyManagerRecord:
         """Create the connection.
@@ -181,7 +181,7 @@ class ExternalKeys:
             return record if isinstance(record, ExternalKeyManagerRecord) else None
 
         serving = self._partition.serving()
-        found = serving.replica.consult(roles.permitted(call.access(), decide), call.deadline).value
+        found = serving.replica.read(roles.permitted(call.access(), decide), call.deadline).value
         keys = serving.keyring()
         epoch = found.authority_epoch if found else keys.epoch
         authority = external_key_identity.authority(keys, epoch)
@@ -234,7 +234,7 @@ class ExternalKeys:
             )
         serving = self._partition.serving()
         access = call.access_to_key(new.key)
-        serving.replica.consult(lambda view: roles.check(view, access), call.deadline)
+        serving.replica.read(lambda view: roles.check(view, access), call.deadline)
         with self._reach(call) as proxy:
             response = proxy.ask(f"/{new.external_key_id}/metadata", {"request_context": self._context(call)})
         material, operations = _public_part(response), external_keys.OPERATIONS
@@ -312,18 +312,18 @@ class ExternalKeys:
             connection = external_keys.connection(view)
             return connection, external_endpoints.host_of(view, connection)
 
-        consulted = serving.replica.consult(decide, call.deadline)
-        reason = _unreachable(self._partition.settings, consulted.value[1])
+        read_result = serving.replica.read(decide, call.deadline)
+        reason = _unreachable(self._partition.settings, read_result.value[1])
         if reason:
             raise ExternalKeyManagerMissing(reason)
         if not self._calls.acquire(blocking=False):
             raise Overloaded("too many calls are waiting for the external key manager")
         try:
             with call.deadline.idle():
-                yield self._proxy(serving, *consulted.value)
+                yield self._proxy(serving, *read_result.value)
         finally:
             self._calls.release()
-        if not serving.replica.unchanged(consulted):
+        if not serving.replica.unchanged(read_result):
             raise NotFresh("the connection to the external key manager changed while it was used")
 
     def _proxy(self, serving: Serving, record: ExternalKeyManagerRecord, host: str) -> Proxy:
