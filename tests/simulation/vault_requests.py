@@ -20,7 +20,7 @@ from hsm_pool.partition.core.model import Curve, KeyType
 from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.services.keys.crypto import Crypto, Use
-from hsm_pool.partition.services.keys.key_creation import KeyKind, KeyMaking, NewVersion
+from hsm_pool.partition.services.keys.key_creation import KeyCreation, KeyKind, NewVersion
 from hsm_pool.partition.services.pipeline.authorization import authorize
 from hsm_pool.partition.services.pipeline.call import Call, KeyReference
 from hsm_pool.partition.services.pipeline.mutations import Request
@@ -154,7 +154,7 @@ class VaultServices:
         if operation == ("sign",):
             return [self._sign("key").version.version_id]
         call, queues = self._call("create-key"), None
-        version_id = KeyMaking(self._partition, queues).create(
+        version_id = KeyCreation(self._partition, queues).create(
             call,
             NewVersion(call.key("key")),
             KeyKind(KeyType.EC, Curve.P256),
