@@ -1366,7 +1366,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "calls of one principal that send no request hold every thread",
         "G8",
         "hsm_pool/partition/api/grpc/quotas.py",
-        " or self._held[principal] + amount > self._most_of_principal",
+        " or self._held[principal] + amount > self._principal_limit",
         "",
         (f"{_REQUESTS}::test_whoever_sends_no_requests_keeps_only_himself_from_calling",),
     ),

@@ -10,13 +10,13 @@ class Quotas:
     """Tracks how much of a limited resource each principal holds. Thread-safe.
 
     Args:
-        most: The limit for all principals together.
-        most_of_principal: The limit per principal. It is lower than the total, so that one principal cannot
+        limit: The limit for all principals together.
+        principal_limit: The limit per principal. It is lower than the total, so that one principal cannot
             exhaust the resource.
     """
 
-    def __init__(self, most: int, most_of_principal: int) -> None:
-        self._most, self._most_of_principal = most, most_of_principal
+    def __init__(self, limit: int, principal_limit: int) -> None:
+        self._limit, self._principal_limit = limit, principal_limit
         self._lock = threading.Lock()
         self._held: Counter[str] = Counter()
         self._total = 0
@@ -24,7 +24,7 @@ class Quotas:
     def take(self, principal: str, amount: int) -> bool:
         """Reserve ``amount`` if both limits allow it, and return whether it was reserved."""
         with self._lock:
-            if self._total + amount > self._most or self._held[principal] + amount > self._most_of_principal:
+            if self._total + amount > self._limit or self._held[principal] + amount > self._principal_limit:
                 return False
             self._add(principal, amount)
             return True
@@ -32,7 +32,7 @@ class Quotas:
     def has_room(self, principal: str) -> bool:
         """Return whether both the principal's usage and the total usage are below their limits."""
         with self._lock:
-            return self._total < self._most and self._held[principal] < self._most_of_principal
+            return self._total < self._limit and self._held[principal] < self._principal_limit
 
     def add(self, principal: str, amount: int) -> None:
         """Add to the principal's usage unconditionally, even if that exceeds a limit."""
