@@ -104,7 +104,7 @@ class VaultServices:
         return Request(
             key=lambda: self._request_id,
             digest=hashlib.sha256(repr(operation).encode()).digest(),
-            answer=answer,
+            render=answer,
             encode=lambda response: json.dumps(response).encode(),
             decode=json.loads,
         )
