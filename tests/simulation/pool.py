@@ -40,7 +40,7 @@ PARTITIONS = 3
 KEYS = PoolKeys.generate(POOL_ID, 1, SecretBytes(bytes(32)))
 """The keys of the first epoch."""
 CHECKER = 99
-"""The client that prepares a schedule and makes the final reads. It does not fail over."""
+"""The client that prepares a schedule, probes partitions and makes the final reads. It does not fail over."""
 LEASE_SECONDS_MAX = limits.LEASE_SECONDS * (1 + limits.CLOCK_RATE_ERROR)
 VERBS = ("sign", "get", "update", "create", "delete", "recover", "purge")
 WEIGHTS = (10, 4, 8, 4, 3, 3, 1)
@@ -352,6 +352,8 @@ class Pool:
             self._drain,
             self._fill_disk,
             self._set_clock,
+            self._lose_commit_replies,
+            self._expire_lease,
         ]
 
     def _inject_faults(self) -> None:
@@ -400,6 +402,25 @@ class Pool:
         if partition.link:
             self.say(f"cut partition {partition.index} off the store for {seconds:.3f} s")
             partition.link.cut_until = self.scheduler.now + seconds
+
+    def _lose_commit_replies(self, _: Partition, __: float) -> None:
+        self.say("the next commits of each partition get no response")
+        for partition in self.partitions:
+            if partition.link:
+                partition.link.commit_replies_to_lose = 3
+
+    def _expire_lease(self, partition: Partition, _: float) -> None:
+        """Delay a partition's renewals, cut it off, and keep signing there while its lease runs out."""
+        scheduler, link = self.scheduler, partition.link
+        assert link
+        sign = partial(self._call, CHECKER, scheduler.draw.choice(self._key_ids), ("sign",), partition.index)
+        troubles, link.troubles = link.troubles, Troubles(late=1.0)
+        scheduler.sleep(2 * limits.RENEWAL_SECONDS * scheduler.draw.random())
+        link.troubles = troubles
+        self._cut(partition, limits.LEASE_SECONDS + 1.0)
+        while scheduler.now < link.cut_until:
+            sign()
+            scheduler.sleep(0.3)
 
     def _silence(self, _: Partition, seconds: float) -> None:
         self.say(f"the store has no leader for {seconds:.3f} s")

@@ -112,6 +112,8 @@ class Link:
         self.troubles = troubles
         self._seen_at = 0.0
         self.cut_until = 0.0
+        self.commit_replies_to_lose = 0
+        """How many of the next transactions on the chain get no response."""
         self.stuck = False
         """Whether its watch delivers nothing although the store is well."""
 
@@ -125,9 +127,13 @@ class Link:
     ) -> Committed | Conflict:
         """Commit one transaction, once."""
         puts, deletes = dict(puts), tuple(deletes)
-        return self._call(
+        result = self._call(
             lambda: self._store.transact(compare_key, compare_value, puts, deletes, read_key), CALL_SECONDS
         )
+        if compare_key is not None and self.commit_replies_to_lose:
+            self.commit_replies_to_lose -= 1
+            raise Ambiguous("the connection broke before the response arrived")
+        return result
 
     def get(self, key: str) -> bytes | None:
         """Read one key."""

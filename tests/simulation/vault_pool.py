@@ -149,7 +149,8 @@ class VaultPool(Pool):
             super()._note(process, key_id, operation, invoked_at, result, attempted)
 
     def _faults(self) -> list[Callable[[Any, float], None]]:
-        return [*super()._faults(), self._crash, self._fill_seal_disk]
+        faults = [fault for fault in super()._faults() if fault != self._expire_lease]
+        return [*faults, self._crash, self._fill_seal_disk]
 
     def _fill_seal_disk(self, partition: VaultPartition, seconds: float) -> None:
         self.say(f"partition {partition.index} cannot write its seal for {seconds:.3f} s")
