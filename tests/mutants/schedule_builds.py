@@ -85,11 +85,12 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "hsm_pool/partition/services/vaults/certificates.py",
         "operation=pending, forget=forget)\n\n        read = partial(_read_operation, certificate)\n",
         "operation=pending, forget=forget)\n\n        read = partial(_read_operation, certificate)\n"
-        "        previous = mutations.answered(serving, call, call.access_to_key(certificate), request)\n"
+        "        access = call.access_to_key(certificate)\n"
+        "        previous = mutations.stored_response(serving, call, access, request)\n"
         "        if previous is not None:\n"
         "            return previous\n"
         "        command = prepare(serving.replica.read(read, call.deadline).value)\n"
-        "        return mutations.commit(serving, call, call.access_to_key(certificate), command, request)\n",
+        "        return mutations.commit(serving, call, access, command, request)\n",
         _SCHEDULES,
         fails_with="the responses for certificate are not linearizable",
     ),
