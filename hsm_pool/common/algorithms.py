@@ -270,9 +270,7 @@ def check_public_exponent(key_type: KeyType, public_exponent: int) -> None:
     if public_exponent == 0:
         return
     if key_type is not KeyType.RSA:
-        raise InvalidField(
-            "public_exponent must not be set unless the key type is RSA", field="public_exponent"
-        )
+        raise InvalidField("public_exponent is allowed only for an RSA key", field="public_exponent")
     if public_exponent not in RSA_EXPONENTS:
         allowed = ", ".join(map(str, RSA_EXPONENTS))
         raise InvalidField(

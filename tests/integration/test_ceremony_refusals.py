@@ -106,7 +106,8 @@ def test_a_change_of_officers_refuses_officers_and_quorums(pool: RunningPool, de
                 with pytest.raises(InvalidField) as refused:
                     begin(case.certificates_der, case.required, 1)
                 assert refused.value.metadata["field"] == "officer_certificates_der", (verb, name)
-                expected = case.said if case.certificates_der else "the new officers' certificates"
+                missing = (verb, name) == ("rotate-shares", "no officers")
+                expected = "must contain the new officers' certificates" if missing else case.said
                 assert expected in refused.value.message, (verb, name)
                 assert client.get_ceremony(1) is None
                 assert pool.ceremony_child(1) is None
