@@ -253,7 +253,7 @@ def check_key_size(key_type: KeyType, curve: Curve, size_bits: int) -> None:
             )
         return
     if curve is not Curve.NONE:
-        raise InvalidField("curve must not be set unless the key type is EC", field="curve")
+        raise InvalidField("curve is allowed only for an EC key", field="curve")
     sizes = _SIZES_BITS[key_type]
     if size_bits not in sizes:
         allowed = ", ".join(_size(key_type, size) for size in sizes)
