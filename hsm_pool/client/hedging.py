@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from hsm_pool.common.latency import LatencyEstimate
+from hsm_pool.client.latency import LatencyEstimate
 
 FIRST_SECONDS = 0.5
 """The hedging delay before any latency is measured; it allows for connection setup."""

@@ -143,6 +143,7 @@ _RENAMED: Final = {
     "cloud.certificates": "node.provisioning.cloud_certificates",
     "cloud.hosted_pool": "node.hosted_pool",
     "cloud.supervision": "node.supervision.local_cloud",
+    "common.latency": "client.latency",
     "core.admission": "partition.core.cluster.fair_queue",
     "enclave.admission": "partition.attestation.admission_policy",
     "firmware.repository": "tools.firmware_repository",
@@ -212,7 +213,7 @@ _RENAMED: Final = {
     "tokens.attestation_authority": "identity.attestation_authority",
     "tokens.issuer": "identity.issuer",
     "tools.own_officers": "tools.development_officers",
-    "usual_time": "common.latency",
+    "usual_time": "client.latency",
     "waiting": "partition.deadline",
     "tools.chaos.striker": "tools.chaos.injector",
 }
