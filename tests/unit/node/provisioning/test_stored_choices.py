@@ -109,7 +109,11 @@ def test_what_a_start_reads_is_changed_for_good(
         ("default", {"tokens": None}, "--token-issuer: this pool was created with development"),
         ("default", {"tokens": OWN}, "--token-issuer: this pool was created with development"),
         ("default", {"administrators": ("a",)}, "--administrator: "),
-        ("default", {"external_store": STORE}, "--external-store: this pool was created with its own etcd members"),
+        (
+            "default",
+            {"external_store": STORE},
+            "--external-store: this pool was created with its own etcd members",
+        ),
         (
             "default",
             {"firmware_repository": Path("/")},
