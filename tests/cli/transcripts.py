@@ -49,7 +49,8 @@ import os, signal
 from {module} import main
 
 if "PAUSED" in os.environ:
-    from hsm_pool.cli import key_commands, running
+    from hsm_pool.cli.keys import key_commands
+    from hsm_pool.cli.common import runner
     from hsm_pool.client import pool
     for process_id in os.environ["PAUSED"].split():
         os.kill(int(process_id), signal.SIGSTOP)

@@ -180,8 +180,8 @@ def test_the_controller_reaches_its_own_files_and_the_enclave_interface_only(poo
 
 CONFINED_IN_A_NODE = """
 import json, os, pathlib, socket, subprocess, sys
-from hsm_pool import settings
-from hsm_pool.partition.attestation import confinement
+from hsm_pool.common import settings
+from hsm_pool.partition.sandbox import confinement
 kind, directory, process_id, confine, *numbers = sys.argv[1:]
 enclave_port, own_port, peer_port = map(int, numbers)
 pool = pathlib.Path(directory)

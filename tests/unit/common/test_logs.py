@@ -123,7 +123,7 @@ def test_long_texts_and_lists_are_cut() -> None:
 def test_a_full_disk_ends_no_process_that_logs() -> None:
     """The supervisor would take the whole pool with it."""
     program = (
-        "import structlog\nfrom hsm_pool.partition.observability import logs\n"
+        "import structlog\nfrom hsm_pool.common import logs\n"
         "logs.configure()\nstructlog.get_logger().warning('full')\nprint('goes on')"
     )
     with Path("/dev/full").open("w") as full:

@@ -24,7 +24,9 @@ ProcessIds = dict[str, int | None]
 
 AGENT = """
 import sys
-from hsm_pool.node import __main__, agent, exit_notice
+from hsm_pool.node import __main__
+from hsm_pool.node.supervision import agent
+from hsm_pool.node.supervision import exit_notice
 exit_notice._CALL_SECONDS = 60.0
 _, settings_file, *command = sys.argv
 agent.partition_command = lambda settings: command

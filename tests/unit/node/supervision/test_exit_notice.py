@@ -248,7 +248,7 @@ def test_the_same_children_are_told_of_once_the_lock_is_free(node: Node) -> None
 
 _RACE = f"""
 from pathlib import Path
-from hsm_pool.node import agent
+from hsm_pool.node.supervision import agent
 from hsm_pool.partition.store.state_file import StateDirectory
 look, started = agent.partition_is_dead, []
 def then_another_starts(node):

@@ -26,7 +26,8 @@ pytestmark = pytest.mark.slow
 
 AGENT = """
 import sys
-from hsm_pool.node import __main__, agent
+from hsm_pool.node import __main__
+from hsm_pool.node.supervision import agent
 agent.START_SECONDS, agent._LOOP_SECONDS = float(sys.argv[2]), 0.1
 agent._PARTITION_BACKOFF_SECONDS = 0.05, 0.05
 sys.argv = ["node_agent", "--settings", sys.argv[1]]

@@ -43,7 +43,7 @@ def test_not_root_is_not_separated(tmp_path: Path, monkeypatch: pytest.MonkeyPat
 def test_a_root_that_may_not_change_users_is_not_separated(tmp_path: Path) -> None:
     """As in many containers; with its capabilities the same root gets further: the control."""
     separating = (
-        "import sys, pathlib; from hsm_pool.node import users;"
+        "import sys, pathlib; from hsm_pool.node.supervision import users;"
         "users._assign = lambda *_: None; users.expose_paths = lambda _: None;"
         f"users.separate(pathlib.Path(sys.argv[1]), {FIRST_USER_ID}, '', [])"
     )

@@ -28,7 +28,7 @@ ctypes.CDLL(None).prctl(0x59616D61, ctypes.c_ulong(-1), 0, 0, 0)
 
 _CHILD = """
 import ctypes, json, os, socket, subprocess, sys, threading
-from hsm_pool.partition.attestation import hardening, system_calls
+from hsm_pool.partition.sandbox import hardening, system_calls
 libc = ctypes.CDLL(None, use_errno=True)
 
 def call(name, *arguments):
@@ -196,7 +196,7 @@ def test_where_there_is_no_filter_nothing_fails_and_nothing_is_claimed() -> None
 
 _REACHING = """
 import os, pathlib, socket, sys
-from hsm_pool.partition.attestation import hardening, landlock
+from hsm_pool.partition.sandbox import hardening, landlock
 {restrict}
 lines = [
     lambda: open(sys.argv[1]).read(),
@@ -260,7 +260,7 @@ def test_landlock_leaves_what_was_named(restrict: str, reached: list[int], tmp_p
 _PORTS_AND_PROGRAMS = """
 import os, socket, subprocess, sys
 from pathlib import Path
-from hsm_pool.partition.attestation import confinement, landlock
+from hsm_pool.partition.sandbox import confinement, landlock
 port, directory, restrict = int(sys.argv[1]), sys.argv[2], sys.argv[3] == "yes"
 assert not confinement.in_force()
 if restrict:

@@ -44,7 +44,7 @@ def test_a_kernel_is_told_what_it_knows(abi: int) -> None:
 _FIRST_VERSION = """
 import functools, os, sys
 from pathlib import Path
-from hsm_pool.partition.attestation import landlock
+from hsm_pool.partition.sandbox import landlock
 from hsm_pool.partition.firmware.update import FirmwareSource
 newest = landlock.rules
 landlock.rules = lambda abi, **paths: newest(1, **paths)
@@ -87,7 +87,7 @@ def test_firmware_is_fetched_under_the_first_version_of_landlock(tmp_path: Path)
 
 _AS_USER = """
 import ctypes, os, sys
-from hsm_pool.partition.attestation import landlock
+from hsm_pool.partition.sandbox import landlock
 if sys.argv[1] == "capable":
     ctypes.CDLL(None).prctl(8, 1, 0, 0, 0)  # PR_SET_KEEPCAPS
 if sys.argv[1] != "root":
@@ -128,7 +128,7 @@ def test_a_directory_of_programs_stands_for_each(tmp_path: Path, program: str, e
 
 _WITHOUT_CACHE = """
 from pathlib import Path
-from hsm_pool.partition.attestation import hardening, landlock, system_calls
+from hsm_pool.partition.sandbox import hardening, landlock, system_calls
 landlock.restrict(
     readable=[*landlock.python_directories("hsm_pool", "mhsm", "security_domain"), Path("/proc")],
     executable=map(Path, ("/lib", "/lib64", "/usr/lib")),

@@ -18,9 +18,9 @@ from security_domain.fingerprints import words_of_digest
 
 POOL_ID = "0123456789abcdef0123456789abcdef"
 _MAIN = (
-    "from hsm_pool.cli import running\n"
+    "from hsm_pool.cli.common import runner\n"
     "from hsm_pool.cli.security_domain.ceremony_commands import ceremony_group\n"
-    "running.main(ceremony_group)\n"
+    "runner.main(ceremony_group)\n"
 )
 
 THREE_STEPS = b"""
