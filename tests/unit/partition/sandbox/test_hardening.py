@@ -327,5 +327,5 @@ def test_landlock_is_refused_while_another_thread_runs() -> None:
 
 @pytest.mark.parametrize("module", ["landlock.py", "system_calls.py"])
 def test_modules_that_stand_twice_are_the_same(module: str) -> None:
-    ours = (ROOT / "hsm_pool" / "partition" / "attestation" / module).read_bytes()
+    ours = (ROOT / "hsm_pool" / "partition" / "sandbox" / module).read_bytes()
     assert (ROOT / "fabric_controller" / module).read_bytes() == ours
