@@ -1715,7 +1715,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            if self._attempts.live():\n                # Rotation changes",
         "            if False:\n                # Rotation changes",
         (
-            "tests/unit/partition/core/objects/test_key_rotation_order.py::test_no_key_is_rotated_while_a_ceremony_is_open",
+            "tests/unit/partition/ceremony/test_key_rotation_order.py::test_no_key_is_rotated_while_a_ceremony_is_open",
         ),
     ),
     BrokenBuild(

@@ -135,6 +135,7 @@ def active_header(partition: Partition) -> record_pb2.PoolHeader:
     Raises:
         MHSMError: The pool is not active, or locked; the error says which.
     """
+    partition.lifecycle.await_header()
     status = partition.status
     if status.holding_keys() is None or status.header is None or status.unconfirmed:
         raise status.refusal()

@@ -167,7 +167,7 @@ class Lifecycle:
     def await_header(self) -> None:
         """Wait until the status has the header that the replica has applied.
 
-        A commit can return before the follower has delivered the transaction's header.
+        A commit on any partition can return before the follower has delivered the transaction's header.
 
         Raises:
             CommitUnknown: The header was not published in time.
@@ -178,7 +178,8 @@ class Lifecycle:
             serving = status.holding_keys()
             if serving is None or status.header is None:
                 return True
-            return pool_header.digest(status.header) == serving.replica.snapshot.state.pool().header_digest
+            applied = serving.replica.snapshot.state.pool().header_digest  # empty until the replica is loaded
+            return not applied or applied == pool_header.digest(status.header)
 
         with self._changed:
             if not self._changed.wait_for(is_current, _WAIT_SECONDS):

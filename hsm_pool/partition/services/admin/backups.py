@@ -372,6 +372,7 @@ class Backups:
     # -- shared --------------------------------------------------------------------------
 
     def _domain(self) -> Domain:
+        self._partition.lifecycle.await_header()
         header = self._partition.status.header
         assert header is not None
         domain = container.parse(header.security_domain_file)

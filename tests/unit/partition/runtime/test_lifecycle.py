@@ -208,16 +208,38 @@ def test_the_runtime_can_send_events_while_it_is_started_and_closed(lifecycle, m
     assert (results[1].result(), lifecycle.status.header) == (False, OLD)
 
 
-@pytest.mark.parametrize("overtaken", [False, True])
-def test_a_commit_does_not_return_before_its_header_is_published(lifecycle, monkeypatch, overtaken):
-    """The follower wakes the committer first and delivers the header afterwards."""
-    lifecycle.adopt(KEYS, "activation", OLD)
-    runtime = lifecycle.status.runtime
+def apply_new_header(runtime):
+    """Apply a transaction that installs NEW, without delivering the header to the lifecycle thread."""
     pool = PoolRecord(header_digest=pool_header.digest(NEW))
     first = chain.build_transaction(
         KEYS, 1, runtime.replica.snapshot.head, chain.TableDigest(), {POOL: pool}, [b"audit"]
     )
     runtime.replica.load(1, {**first.puts, chain.HEADER_KEY: pool_header.serialize(NEW)}, None)
+
+
+def test_a_ceremony_does_not_start_from_a_header_that_a_peer_has_replaced(lifecycle, monkeypatch):
+    """The peer's commit is acknowledged once this replica has applied it, which precedes the delivery."""
+
+    def read_header():
+        return epochs.active_header(SimpleNamespace(status=lifecycle.status, lifecycle=lifecycle))
+
+    lifecycle.adopt(KEYS, "activation", OLD)
+    assert read_header() == OLD
+    apply_new_header(lifecycle.status.runtime)
+    with monkeypatch.context() as patch:
+        patch.setattr(lifecycle_module, "_WAIT_SECONDS", 0.01)
+        with pytest.raises(CommitUnknown, match="header"):
+            read_header()
+    assert lifecycle.send(HeaderApplied(NEW))
+    assert read_header() == NEW
+
+
+@pytest.mark.parametrize("overtaken", [False, True])
+def test_a_commit_does_not_return_before_its_header_is_published(lifecycle, monkeypatch, overtaken):
+    """The follower wakes the committer first and delivers the header afterwards."""
+    lifecycle.adopt(KEYS, "activation", OLD)
+    runtime = lifecycle.status.runtime
+    apply_new_header(runtime)
 
     def submit(*_):
         if overtaken:
