@@ -1,4 +1,4 @@
-"""Development officers stored with the pool, so that one command can activate or unlock it.
+"""Security officers for development, stored with the pool so that one command can activate or unlock it.
 
 Their keys are all in the data directory and provide no protection: anyone who can read that directory can
 decrypt the security domain.
@@ -90,7 +90,10 @@ def verify(data_directory: Path, partition: int) -> None:
 
 @contextmanager
 def _lock_officers(directory: Path) -> Iterator[None]:
-    """Allow only one ceremony at a time with these officers. The holder's calls all have timeouts."""
+    """Hold a file lock, so that only one command at a time runs a ceremony with these officers.
+
+    The wait for the lock is bounded, because every call that the lock's holder makes has a timeout.
+    """
     descriptor = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX)
@@ -100,7 +103,10 @@ def _lock_officers(directory: Path) -> Iterator[None]:
 
 
 def _is_done(pool: Pool) -> bool:
-    """Return whether another command already finished the ceremony, and if so wait for all partitions."""
+    """Return whether a partition is serving, which means another command activated or unlocked the pool.
+
+    If so, first wait for the other partitions to serve too.
+    """
     if not any(_serves(pool, index) for index in range(3)):
         return False
     _await_serving(pool)

@@ -1,4 +1,4 @@
-"""The .proto sources of the client-facing contract and of everything that it imports."""
+"""The .proto sources of the public gRPC API and of everything that it imports."""
 
 from __future__ import annotations
 

@@ -68,7 +68,7 @@ class TerminalInteraction:
         return self._choice(REPEAT) == REPEAT
 
     def _choice(self, word: str) -> str:
-        """Return ``word`` or "abort", whichever is typed. End of input counts as "abort"."""
+        """Prompt until the user types ``word`` or "abort", and return it. End of input counts as "abort"."""
         for _ in range(ATTEMPTS_MAX):
             answer = self.line(f"{word} / {ABORT}: ")
             if answer is None:

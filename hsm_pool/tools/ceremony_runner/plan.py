@@ -84,7 +84,10 @@ class Parameter:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One step. Without a command it is a manual check, and exit_code and expected_output mean nothing."""
+    """One step of a ceremony plan.
+
+    A step without a command is a manual check, for which exit_code and expected_output are unused.
+    """
 
     actor: str
     action: str
@@ -118,7 +121,7 @@ class Plan:
 
     @property
     def words(self) -> str:
-        """The plan's digest as eight fingerprint words."""
+        """The plan's digest as eight words, which participants read aloud to compare their copies."""
         return fingerprints.words(self.text.encode())
 
     def fill_steps(self, values: Mapping[str, str]) -> tuple[Step, ...]:

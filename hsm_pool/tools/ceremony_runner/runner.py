@@ -54,7 +54,10 @@ class _StepFailed(Exception):
 
 
 class _Interrupts:
-    """Defers SIGINT, SIGTERM and SIGHUP outside guarded blocks, so that no journal entry is torn."""
+    """Defers SIGINT, SIGTERM and SIGHUP, so that a signal cannot leave a journal entry half-written.
+
+    Only code inside :meth:`guard` can be interrupted.
+    """
 
     def __init__(self) -> None:
         self._arrived = False
@@ -148,7 +151,10 @@ class Runner:
         return Outcome(result, reason, done, transcript)
 
     def _confirm_retry(self, step: Step, reason: str) -> bool:
-        """Show why a step failed and ask whether to retry it, if the transcript's size limits allow."""
+        """Show why a step failed, and ask whether to retry it.
+
+        Return False without asking if another attempt would exceed the transcript's size limits.
+        """
         show(self._console, f"\n  failed: {reason}")
         length = sum(len(text) for text in step.texts())
         if not self._repeats_left or length > self._repeated_length_left:

@@ -1,4 +1,4 @@
-"""Transcripts of ceremonies: a chain of entries, signed by the pool's administrator.
+"""Ceremony transcripts: a hash chain of entries, signed by the pool's administrator.
 
 A transcript is one canonical JSON object. Its entries form a chain: each holds the SHA-256 of the one
 before (the first that of the header, which is everything but entries, end time and signature), and
@@ -159,7 +159,7 @@ class Journal:
         self._write({"under_way": index})
 
     def append(self, fields: Mapping[str, Any]) -> dict[str, Any]:
-        """Add an entry to the chain and return it."""
+        """Append an entry that contains the hash of the previous entry to the journal, and return it."""
         previous = self.entries[-1] if self.entries else self.header
         entry = {
             "index": len(self.entries) + 1,

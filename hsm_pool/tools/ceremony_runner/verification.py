@@ -96,7 +96,10 @@ class Verified:
     certificate_checked: bool
 
     def evidence(self) -> list[tuple[str, dict[str, str]]]:
-        """Return the role and {path, sha256, words} of each file in the transcript. The plan has no path."""
+        """Return a label and the {path, sha256, words} record of each file that the transcript lists.
+
+        A label is "plan" or, for example, "step 2, input". The plan's path is "".
+        """
         plan = self.document["plan"]
         found = [("plan", {"path": "", "sha256": plan["digest"], "words": plan["words"]})]
         number = 1
@@ -164,7 +167,7 @@ def verify(data: bytes, ca_pem: bytes | None = None) -> Verified:
         document = _parse(canonicalize(data), _DOCUMENT, form=FORMAT)
         signature = decode(document["signature"])
     except OtherVersion as other:
-        raise TranscriptRefused(f"the transcript was {other}") from None
+        raise TranscriptRefused(f"unsupported format version: the transcript was {other}") from None
     except SecurityDomainError as error:
         raise TranscriptRefused(f"the file is not a transcript or was changed: {error}") from None
     try:
@@ -198,7 +201,7 @@ def _check_certificate(certificate: x509.Certificate, ca_pem: bytes, times: Sequ
         is_ca, usage = _constraints(certificate)
         certificate.verify_directly_issued_by(authority)
     except UnreadableFile as error:
-        raise TranscriptRefused(f"the CA certificate: {error}") from None
+        raise TranscriptRefused(f"cannot read the CA certificate: {error}") from None
     except (ValueError, TypeError, x509.ExtensionNotFound):
         raise TranscriptRefused("the certificate was not issued by this CA or cannot be parsed") from None
     except InvalidSignature:
@@ -237,15 +240,15 @@ def _plan_of(header: Mapping[str, Any]) -> Plan:
 
 
 def _check_entries(document: Mapping[str, Any], plan: Plan) -> dict[str, Any]:
-    """Check the chain and that each entry is the plan's step; return the end entry."""
+    """Verify the entries' hash chain and that they match the plan's steps. Return the final entry."""
     parameters, entries = document["parameters"], document["entries"]
     names = {parameter.name for parameter in plan.parameters} | {DATA_DIRECTORY}
     if set(parameters) != names or not all(isinstance(value, str) for value in parameters.values()):
         raise TranscriptRefused("the parameters do not match the plan")
     if not document["pool_id"].isprintable():  # it is shown, as part of the signer's name
-        raise TranscriptRefused("the pool's name is not printable")
+        raise TranscriptRefused("the transcript's pool_id is not printable")
     if document["answers"] not in ("terminal", "file"):
-        raise TranscriptRefused("answers must be terminal or file")
+        raise TranscriptRefused("the transcript's answers field must be 'terminal' or 'file'")
     for text in (document["started"], document["ended"]):
         _time(text)
     if not 2 <= len(entries) <= len(plan.steps) + REPEATS_MAX + 1:
@@ -333,7 +336,7 @@ def _check_files(entry: Mapping[str, Any], seen: dict[str, str]) -> None:
 
 
 def _is_evidence(item: Mapping[str, Any]) -> bool:
-    """Return whether the recorded fingerprint words match the digest."""
+    """Return whether the fingerprint words recorded for a file match its recorded SHA-256 digest."""
     digest = item["sha256"]
     return bool(_DIGEST.fullmatch(digest)) and item["words"] == words_of_digest(bytes.fromhex(digest))
 

@@ -59,7 +59,7 @@ class NoHosts(Exception):
 
 @dataclass(frozen=True, slots=True)
 class _Namespaces:
-    """A set of namespaces."""
+    """A set of Linux network, PID and mount namespaces."""
 
     keeper: subprocess.Popen[bytes]
     process_id: int
@@ -114,11 +114,11 @@ class Hosts:
         self._end()
 
     def process_id(self, host: int) -> int:
-        """Return the process whose namespaces are a host's, or the bridge's."""
+        """Return the PID of the process that holds the namespaces of a host or of the bridge."""
         return self._namespaces[host].process_id
 
     def command(self, host: int, arguments: Sequence[str]) -> list[str]:
-        """Return the command line that runs a program on a host, or at the bridge.
+        """Return the command line that runs a program on a simulated host or in the bridge's namespaces.
 
         It sees the machine's files, and the host's processes and network only.
         """
@@ -281,7 +281,7 @@ def _end(started: subprocess.Popen[bytes]) -> None:
 def _run(command: Sequence[str]) -> None:
     done = subprocess.run(command, capture_output=True, text=True, timeout=_SECONDS, check=False)
     if done.returncode:
-        raise NoHosts(f"{' '.join(command)}: {done.stderr.strip()[-200:]}")
+        raise NoHosts(f"{' '.join(command)} failed: {done.stderr.strip()[-200:]}")
 
 
 def _address(host: int) -> str:

@@ -1,4 +1,8 @@
-"""Invariants checked after a run: one hash chain, complete audit logs and no key material in files."""
+"""Invariants checked after a chaos run.
+
+All partitions have the same transaction history, the audit logs are complete, and no file contains key
+material.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +32,11 @@ _SECRET_FILES: Final = (".key",)
 
 
 class Invariants:
-    """Checks the invariants. Create it at the start of a run: it imports a canary key to scan for later."""
+    """Checks a pool's invariants after a chaos run.
+
+    Create it at the start of the run. It imports a key with known bytes, which it later searches for in the
+    pool's files.
+    """
 
     def __init__(self, pool: PoolUnderTest, findings: Findings) -> None:
         self._pool, self._findings = pool, findings
@@ -43,7 +51,10 @@ class Invariants:
         self._check_secrecy(workloads)
 
     def _check_heads(self) -> None:
-        """Wait until all partitions report the same head (G2). The pool may still append its own entries."""
+        """Wait until all partitions report the same latest transaction (guarantee G2, linearizability).
+
+        One comparison is not enough, because an idle pool may still commit transactions of its own.
+        """
         until = time.monotonic() + _CONVERGENCE_SECONDS
         while wrong := differing_heads(self._pool.statuses()):
             if time.monotonic() > until:
@@ -51,7 +62,10 @@ class Invariants:
                 return
 
     def _check_audit(self, workloads: Sequence[Workload]) -> None:
-        """Verify the audit logs: each has every key creation, and its own partition's denials (G7)."""
+        """Verify each partition's audit log (guarantee G7, audit).
+
+        A log must contain every key creation in the pool, and the key reads that its own partition denied.
+        """
         at = ("--data-dir", str(self._pool.directory))
         try:
             mhsm("audit", "verify", *at)
@@ -71,7 +85,7 @@ class Invariants:
                 self._findings.add("broken invariant", text)
 
     def _check_secrecy(self, workloads: Sequence[Workload]) -> None:
-        """Check that no file of the pool, including its logs, contains a canary in any encoding (G3)."""
+        """Check that no file or log contains a test secret in any encoding (guarantee G3, key secrecy)."""
         canaries = {"the known key": self._canary}
         for workload in workloads:
             canaries.update(workload.canaries())

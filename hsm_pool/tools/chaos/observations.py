@@ -30,10 +30,10 @@ _TEXTS_MAX: Final = 20
 
 
 class Findings:
-    """What the checkers found. Thread-safe.
+    """The violations that the checkers found. Thread-safe.
 
     Args:
-        found: Set at the first finding, to stop the load before it obscures the problem.
+        found: An event that is set at the first violation, to stop the load before it obscures the problem.
     """
 
     def __init__(self, found: threading.Event) -> None:
@@ -60,7 +60,7 @@ class Second:
 
 
 class Observations:
-    """Operations by kind and second. Thread-safe."""
+    """Latencies and failures of operations, grouped by kind of operation and by second. Thread-safe."""
 
     def __init__(self) -> None:
         self.began = time.monotonic()
@@ -123,7 +123,9 @@ class Observations:
         return round(1000 * max((b - a for a, b in gaps if b > since and a < until), default=0.0))
 
     def availability(self, kind: Kind) -> dict[int, bool]:
-        """Return whether an operation succeeded in each second under load, starting at the first success.
+        """Map each second of the load to whether an operation of this kind succeeded in that second.
+
+        The map starts at the first success.
 
         The result is empty for a user's program, since one run of it can take any length of time.
         """

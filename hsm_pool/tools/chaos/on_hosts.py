@@ -71,7 +71,7 @@ class PoolOnHosts(PoolUnderTest):
         return process_id if process_id and self._signal(index, process_id, number) else None
 
     def signal_process(self, process_id: int, number: signal.Signals) -> bool:
-        """Signal one of the pool's singleton processes, which run on the first host."""
+        """Signal a process that the pool has only once, such as the fabric controller, on the first host."""
         return self._signal(0, process_id, number)
 
     def _signal(self, index: int, process_id: int, number: signal.Signals) -> bool:

@@ -25,7 +25,10 @@ _MOUNTED_AT: Final = "mounted"
 
 
 class OwnDisk:
-    """A mounted image, ``place/image-N`` at ``place/mounted``; needs root."""
+    """A file system image that is loop-mounted for one pool. Requires root.
+
+    The image file is ``place/image-N`` and the mount point is ``place/mounted``.
+    """
 
     def __init__(self, place: Path) -> None:
         self._place, self.directory = place, place / _MOUNTED_AT
@@ -93,4 +96,4 @@ def own_disk_of(directory: Path) -> OwnDisk | None:
 def _run(*command: str) -> None:
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     if done.returncode:
-        raise RuntimeError(f"{' '.join(command)}: {done.stderr.strip()}")
+        raise RuntimeError(f"{' '.join(command)} failed: {done.stderr.strip()}")

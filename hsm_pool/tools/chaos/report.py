@@ -144,7 +144,7 @@ def _fault_table(result: Result) -> str:
 
 
 def _timeline(result: Result) -> str:
-    """Draw faults over latency, availability and serving partitions, all on one axis of time."""
+    """Draw a timeline of the faults together with latency, availability and serving partitions."""
     seconds = max(1.0, result.observations.now())
     scale = (_WIDTH - _LEFT - _RIGHT) / seconds
 
@@ -217,7 +217,7 @@ def _availability_lane(result: Result, x: Any, top: int) -> list[str]:
 
 
 def _serving_lane(result: Result, x: Any, top: int) -> list[str]:
-    """Draw how many partitions serve."""
+    """Draw the number of serving partitions over time."""
 
     def y(serving: float) -> float:
         return round(top + (_LANE - 30) * (1 - serving / 3), 1)

@@ -253,7 +253,7 @@ class _Run:
         self._stop.wait(until - time.monotonic())
 
     def _wait_for_load(self, enough: int) -> None:
-        """Wait until ``enough`` operations have succeeded. Skipped if the only workload is a program."""
+        """Wait until ``enough`` operations have succeeded. Skipped if only a user's program provides load."""
         if self._plan.workloads == ("program",):
             return
         until = time.monotonic() + _LOAD_SECONDS

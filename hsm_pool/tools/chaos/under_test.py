@@ -55,7 +55,7 @@ class PoolUnderTest:
 
     @property
     def connection(self) -> Connection:
-        """The connection file."""
+        """The current contents of the pool's connection.json."""
         return load_connection(self.directory)
 
     def client(self, name: str = "application", **options: Any) -> Pool:
@@ -63,12 +63,12 @@ class PoolUnderTest:
         return Pool(self.connection, name, **options)
 
     def send_signal(self, index: int, part: str, number: signal.Signals) -> int | None:
-        """Signal a process of a node; return its id, None if it does not run."""
+        """Signal process ``part`` of node ``index``. Return its PID, or None if it is not running."""
         process_id = self.connection.partitions[index].process_ids.get(part)
         return process_id if process_id and self.signal_process(process_id, number) else None
 
     def signal_process(self, process_id: int, number: signal.Signals) -> bool:
-        """Signal a process if it is one of this pool; return whether it was."""
+        """Signal a process only if it belongs to this pool, and return whether the signal was sent."""
         return signal_own(process_id, number, self.connection)
 
     def resume(self, stopped: Sequence[tuple[int, int]]) -> None:
@@ -78,7 +78,7 @@ class PoolUnderTest:
                 os.kill(process_id, signal.SIGCONT)
 
     def fabric(self, *arguments: str) -> subprocess.CompletedProcess[str]:
-        """Run the fabric controller's command, as an operator does."""
+        """Run the fabric controller's command-line tool with these arguments, as an operator would."""
         command = [sys.executable, "-P", "-m", "fabric_controller", *arguments]
         return subprocess.run(
             [*command, "--data-dir", str(self.directory)],
@@ -89,7 +89,7 @@ class PoolUnderTest:
         )
 
     def all_processes_run(self) -> bool:
-        """Return whether no process of the pool is missing."""
+        """Return whether all of the pool's processes are running."""
         try:
             found = [process_id for _, process_id in processes_of(self.connection)]
         except NoConnection:
@@ -97,7 +97,7 @@ class PoolUnderTest:
         return all(process_id is not None and is_running(process_id) for process_id in found)
 
     def processes(self) -> list[int]:
-        """Return the ids of all processes that run."""
+        """Return the PIDs of the pool's running processes."""
         return [process_id for _, process_id in processes_of(self.connection) if process_id]
 
     @property
@@ -116,9 +116,9 @@ class PoolUnderTest:
         os.kill(process_id, signal.SIGKILL)
 
     def store_leader(self) -> int | None:
-        """Return the index of the partition whose store member leads.
+        """Return the index of the partition whose etcd member is the leader.
 
-        None while not all three members answer and name the same leader.
+        Return None unless all three members respond and report the same leader.
         """
         connection = self.connection
         credentials = store_credentials(connection)
@@ -235,7 +235,7 @@ def status_of(client: Pool, index: int) -> pool_pb2.GetPartitionStatusResponse |
 
 
 def serves(status: pool_pb2.GetPartitionStatusResponse | None) -> bool:
-    """Return whether a partition serves, and holds a lease."""
+    """Return whether a partition is in the SERVING state and holds the lease that lets it serve reads."""
     return bool(status and status.fresh and status.state == enclave_pb2.PARTITION_STATE_SERVING)
 
 

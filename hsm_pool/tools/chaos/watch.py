@@ -1,4 +1,4 @@
-"""Monitors the pool during a run: serving partitions, hash chain agreement and resource use."""
+"""Monitors a pool during a run: serving partitions, agreement on transactions, and resource use."""
 
 from __future__ import annotations
 

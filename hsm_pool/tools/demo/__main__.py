@@ -165,7 +165,7 @@ class Demo:
             raise RuntimeError("the decrypted file differs from the original")
 
     def _kill_one(self, workload: Workload) -> dict[str, int]:
-        """Kill one partition and its store member under load; measure gaps and healing."""
+        """Kill a partition and its etcd member under load; measure the outage and the recovery time."""
         self._pause.wait(self._seconds / 2)
         victim = random.Random(self._seed).randrange(3)  # noqa: S311 - not used for secrets
         before = self._incarnation(victim)

@@ -2,7 +2,7 @@
 
 Every operation ends as acknowledged, refused (a definite error: nothing changed) or
 unknown (an indefinite error). The ledger of acknowledged writes is compared with the
-pool afterwards: a write that is missing was lost (G1).
+pool afterwards: a write that is missing was lost (guarantee G1, durability).
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ def _observed(pool: Pool, key_id: str) -> tuple[KeyState | None, bytes]:
 
 @dataclass(slots=True)
 class Tally:
-    """Counts and the longest time without success, since :meth:`mark`."""
+    """Counts of operation outcomes, and the longest time without a success since :meth:`mark`."""
 
     acknowledged: int = 0
     refused: int = 0
@@ -79,7 +79,7 @@ class Tally:
     lock: threading.Lock = field(default_factory=threading.Lock)
 
     def mark(self) -> None:
-        """Reset the gap measurement."""
+        """Restart the measurement of the longest time without a successful operation."""
         with self.lock:
             self.gap_seconds, self.last_success = 0.0, time.monotonic()
 

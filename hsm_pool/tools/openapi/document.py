@@ -110,7 +110,11 @@ def _operation(route: Route, exchange: Exchange, first_path: str) -> dict[str, A
 
 
 def _operation_id(route: Route, first_path: str) -> str:
-    """Return the operation's name, followed by the path segments that its first route does not have."""
+    """Return a unique OpenAPI operationId for a route.
+
+    Several routes can share an operation, so the ID is the operation's name plus the segments of this route's
+    path that are not in ``first_path``, the path of the operation's first route.
+    """
     more = [part for part in route.path.split("/") if part not in first_path.split("/")]
     words = re.findall("[A-Za-z]+", " ".join(more))
     return route.operation.rpartition("/")[2] + "".join(word[0].upper() + word[1:] for word in words)

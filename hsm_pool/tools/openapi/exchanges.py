@@ -1,4 +1,7 @@
-"""The request and response of each route, keyed by its first path. Examples are complete request bodies."""
+"""The request and response schemas of each REST route, keyed by the route's first path.
+
+Examples are complete request bodies.
+"""
 
 from __future__ import annotations
 

@@ -56,7 +56,7 @@ class Rehearsal:
         self.say(f"{what} ({self.seconds[name]:.1f} s)")
 
     def counting(self, what: str) -> Callable[[int], None]:
-        """Return a function that reports progress every other second."""
+        """Return a callback that prints the number of keys processed, at most every two seconds."""
         last = time.monotonic()
 
         def progress(done: int) -> None:
@@ -133,7 +133,7 @@ class Rehearsal:
         return officers, domain_file
 
     def _lock_and_unlock(self, data: Path, officers: list[dict[str, str]], domain_file: Path) -> None:
-        """Kill all partitions and unlock the pool: its keys come back without a backup."""
+        """Kill all partitions, then unlock the pool with officers' shares. The keys need no restore."""
         at, attempt = ("--data-dir", str(data)), self._directory / "unlock.json"
         # Kill all at once, since a survivor would restore the others.
         for entry in load_connection(data).partitions:

@@ -1,4 +1,7 @@
-"""Creates, records and compares a rehearsal's keys, covering types, versions, attributes and deletion."""
+"""Creates test keys for a disaster recovery rehearsal, and compares them before and after the restore.
+
+The keys vary in type, number of versions, attributes and deletion state.
+"""
 
 from __future__ import annotations
 

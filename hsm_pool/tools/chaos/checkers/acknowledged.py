@@ -1,4 +1,4 @@
-"""Checks that every acknowledged write is present on every partition (G1)."""
+"""Checks that every acknowledged write is present on every partition (guarantee G1, durability)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Checks that operations were recorded in the audit log (G7)."""
+"""Checks that operations were recorded in the audit log (guarantee G7, audit)."""
 
 from __future__ import annotations
 

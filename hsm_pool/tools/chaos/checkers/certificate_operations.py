@@ -1,4 +1,6 @@
-"""Reference model of a certificate or an issuer: the responses that a linearizable pool may return (G1, G2).
+"""Reference model of a certificate or an issuer: the responses that a linearizable pool may return.
+
+It checks guarantees G1 (durability) and G2 (linearizability).
 
 ``key`` is the fingerprint of a public key. ``a`` and ``b`` are two independent fields of the certificate's
 policy or of the issuer. A partial update sets one of them, and must leave the other unchanged.
@@ -52,10 +54,10 @@ Outcome = tuple[tuple[str | None, ...], CertificateState]
 
 
 def validate(operation: tuple[Any, ...], result: tuple[Any, ...] | None) -> None:
-    """Check that an operation and its result have a form from the table above.
+    """Check that an operation and its result have a form listed in the module docstring.
 
     Raises:
-        ValueError: They do not.
+        ValueError: The form is not listed.
     """
     match operation:
         case (
@@ -81,7 +83,7 @@ def validate(operation: tuple[Any, ...], result: tuple[Any, ...] | None) -> None
 def step(
     state: CertificateState, operation: tuple[Any, ...], result: tuple[Any, ...] | None
 ) -> list[CertificateState]:
-    """Return the states that may follow when the operation gives the result (None: any result)."""
+    """Return the possible next states if ``operation`` returns ``result``. None matches any result."""
     succeeded = result if result and result[0] == "ok" else None
     if operation[0] == "create":
         expected, after = _create(state, operation, succeeded[1] if succeeded else None)
@@ -104,7 +106,10 @@ def _create(state: CertificateState, operation: tuple[Any, ...], key: str | None
 def _reveal_keys(
     state: CertificateState, operation: tuple[Any, ...], result: tuple[Any, ...] | None
 ) -> CertificateState:
-    """Fill in the key of a create whose response was lost, from the first response that shows it."""
+    """Return the state with an unknown public key filled in, if this result shows the key.
+
+    A certificate's key is unknown if the response to the request that created it was lost.
+    """
     match operation, result:
         case ("get",), (_, key, _, _) if key and state.issued_key is None:
             return state._replace(issued_key=key)

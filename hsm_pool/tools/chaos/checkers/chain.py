@@ -1,4 +1,7 @@
-"""Checks that partitions agree on the digest of each sequence number and never roll back (G1, G6)."""
+"""Checks that partitions agree on the hash chain of committed transactions and never roll it back.
+
+This covers guarantees G1 (durability) and G6 (tamper detection).
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ _SEQUENCES_MAX: Final = 100_000
 
 
 class ChainWatch:
-    """Tracks the chain heads that partitions report. Not thread-safe."""
+    """Tracks the latest transaction (sequence number and digest) of each partition. Not thread-safe."""
 
     def __init__(self) -> None:
         self._digests: OrderedDict[int, tuple[str, int]] = OrderedDict()
@@ -38,6 +41,9 @@ class ChainWatch:
 
 
 def differing_heads(statuses: Sequence[pool_pb2.GetPartitionStatusResponse | None]) -> str:
-    """Return how the heads of a pool at rest differ, "" if they do not."""
+    """Return "" if all partitions report the same latest transaction, or else a message listing them.
+
+    The pool must be idle. A partition that did not respond (None) counts as a difference.
+    """
     heads = [(s.applied_sequence, s.head_digest_prefix) if s else None for s in statuses]
     return "" if len(set(heads)) == 1 and None not in heads else f"the partitions' heads are {heads}"

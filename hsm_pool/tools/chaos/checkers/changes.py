@@ -1,4 +1,6 @@
-"""Checks that no operation ran under a state that an acknowledged change had already replaced (G2).
+"""Checks that no operation ran under a state that an acknowledged change had already replaced.
+
+This is part of guarantee G2 (linearizability).
 
 One client changes a resource sequentially while others use it. The success or denial of each use reveals the
 state that it ran under, and that state must have been in effect at some time during the use. A change takes
@@ -52,7 +54,7 @@ class ChangeLog:
             self._changes[-1].returned_at = time.monotonic()
 
     def explains(self, *, used: bool, invoked_at: float, returned_at: float) -> bool:
-        """Return whether a state that was in force during a use explains its outcome.
+        """Return whether a request's outcome matches a state that the resource may have had while it ran.
 
         Args:
             used: True if the use succeeded, False if it was denied because of the state.

@@ -1,4 +1,7 @@
-"""Searches data for the prime factors of RSA moduli, even for keys that were never exported (G3, G5)."""
+"""Searches data for the prime factors of RSA moduli, even for keys that were never exported.
+
+This checks guarantees G3 (key secrecy) and G5 (the fabric controller cannot see keys).
+"""
 
 from __future__ import annotations
 
@@ -81,7 +84,10 @@ class Factors:
 
 
 def _regions(data: bytes) -> Iterator[tuple[int, int]]:
-    """Yield the bounds of each run of random-looking blocks, extended by a partial block on each side."""
+    """Yield the (start, end) offsets of each sequence of random-looking blocks in ``data``.
+
+    Each range is extended by almost one block on both sides, since a factor need not be block-aligned.
+    """
     overhang, start = _BLOCK_BYTES - 1, -1
     for position in range(0, len(data) + 1, _BLOCK_BYTES):
         block = data[position : position + _BLOCK_BYTES]

@@ -54,10 +54,10 @@ class _Invocation:
 
 
 class History:
-    """Operations of one run with the seed that drives it; safe to use from many threads.
+    """The operations of one chaos run, and the run's random seed. Thread-safe.
 
     A client thread calls :meth:`invoke` right before its call and then exactly one of :meth:`complete`,
-    :meth:`discard` and :meth:`unknown`. What was never ended has an unknown outcome.
+    :meth:`discard` and :meth:`unknown`. A call that gets none of these has an unknown outcome.
     """
 
     def __init__(self, seed: int, replay_command: str, model: str = _DEFAULT_MODEL) -> None:
@@ -189,7 +189,7 @@ def read(stream: BinaryIO) -> RecordedHistory:
     operations: list[Operation] = []
     while line := stream.readline(LINE_BYTES_MAX + 1):
         if len(operations) == OPERATIONS_MAX:
-            raise InvalidHistory(f"it has more than {OPERATIONS_MAX} operations")
+            raise InvalidHistory(f"the history has more than {OPERATIONS_MAX} operations")
         number = len(operations) + 2
         fields = _object(line, number, LINE_BYTES_MAX)
         try:

@@ -1,17 +1,17 @@
-"""Reference model of a key's life cycle: the responses that a linearizable pool may return (G2).
+"""Reference model of a key's life cycle, for checking guarantee G2 (linearizability).
 
-Every operation addresses the key by name, so use and update mean its newest version. ``KeyState`` is
-the state: ``absent``, ``active`` or ``deleted`` (soft-deleted), with the versions of the key, oldest
+Every operation addresses the key by name, so get, sign and update apply to its newest version. ``KeyState``
+is the state: ``absent``, ``active`` or ``deleted`` (soft-deleted), with the versions of the key, oldest
 first. An operation and its result are tuples of plain values:
 
 =============================  =======================  ==================================================
 operation                      result of success        refused with ("error", reason)
 =============================  =======================  ==================================================
 ("create", must_not_exist)     ("ok", version)          deleted, or active and must_not_exist: KEY_EXISTS
-("update", enabled)            ("ok", version)          as use: absent KEY_NOT_FOUND,
-("get",)                       ("ok", version, enabled) deleted KEY_SOFT_DELETED
-("sign",)                      ("ok", version)          as use; disabled: KEY_NOT_USABLE
-("delete",)                    ("ok",)                  as use
+("update", enabled)            ("ok", version)          absent: KEY_NOT_FOUND; deleted: KEY_SOFT_DELETED
+("get",)                       ("ok", version, enabled) as for update
+("sign",)                      ("ok", version)          as for update; disabled: KEY_NOT_USABLE
+("delete",)                    ("ok",)                  as for update
 ("recover",), ("purge",)       ("ok",)                  absent or active: DELETED_KEY_NOT_FOUND
 ("list",)                      ("present", version,     never; ("absent",) for a key that is not active
                                enabled), ("absent",)
@@ -21,13 +21,13 @@ A create of an active key adds a version, enabled. Deleting and recovering keep 
 whether each is enabled; purging leaves nothing.
 
 Versions are names that the pool chooses. A create whose reply was lost adds a version whose name is
-not known (None); the first operation that shows a new name settles it.
+not known (None); the first response that shows a new name supplies it.
 
-Which outcome goes into a history: a result above as it is; any other refusal that is sure to have
-changed nothing (NOT_FRESH, PARTITION_DRAINED, OVERLOADED, ...) is discarded; everything else
-(COMMIT_UNKNOWN, INTERNAL, deadline, lost connection) is an unknown outcome. A repeat with the same
-request_id belongs to the first call: one operation from the first invocation to the last return.
-Retention and the limit on versions are outside the model: histories stay below both.
+A result from the table is recorded in the history unchanged. Any other error that is certain to have changed
+nothing (NOT_FRESH, PARTITION_DRAINED, OVERLOADED, ...) is discarded. Everything else (COMMIT_UNKNOWN,
+INTERNAL, deadline, lost connection) is recorded as an unknown outcome. A retry with the same request_id
+belongs to the first call: one operation from the first invocation to the last return. Retention and the limit
+on versions are outside the model: histories stay below both.
 """
 
 from __future__ import annotations
@@ -47,14 +47,14 @@ VERBS = frozenset({"create", "update", "get", "sign", "delete", "recover", "purg
 
 
 class Version(NamedTuple):
-    """A version of the key; the name is None while no reply has shown it."""
+    """A version of the key. ``name`` is None until a response reveals the version's ID."""
 
     name: str | None
     enabled: bool
 
 
 class KeyState(NamedTuple):
-    """State of one key; versions oldest first, none exactly when the key is absent."""
+    """The state of one key. ``versions`` is ordered oldest first, and is empty only if the key is absent."""
 
     phase: Literal["absent", "active", "deleted"]
     versions: tuple[Version, ...] = ()
@@ -64,10 +64,10 @@ ABSENT = KeyState("absent")
 
 
 def validate(operation: tuple[Any, ...], result: tuple[Any, ...] | None) -> None:
-    """Check that an operation and its result have a form from the table above.
+    """Check that an operation and its result have a form listed in the module docstring.
 
     Raises:
-        ValueError: They do not, so :func:`step` cannot judge them.
+        ValueError: The form is not listed, so :func:`step` cannot judge them.
     """
     match operation:
         case ("create" | "update", bool()) | ("get" | "sign" | "delete" | "recover" | "purge" | "list",):
@@ -108,7 +108,7 @@ def refusal(state: KeyState, operation: tuple[Any, ...]) -> str | None:
 
 
 def step(state: KeyState, operation: tuple[Any, ...], result: tuple[Hashable, ...] | None) -> list[KeyState]:
-    """Return the states that may follow when the operation gives the result (None: any result).
+    """Return the possible next states if ``operation`` returns ``result``. None matches any result.
 
     Raises:
         ValueError: The operation or the error reason is not part of the model.

@@ -1,4 +1,4 @@
-"""Checks whether a history of concurrent operations is linearizable (G2).
+"""Checks whether a history of concurrent operations is linearizable (guarantee G2).
 
 Uses the search of Wing and Gong (Testing and Verifying Concurrent Objects, 1993) with Lowe's memoization of
 configurations (Testing for Linearizability, 2017). Each key is checked separately, since a history is
@@ -24,7 +24,7 @@ _CONFIGURATION_BYTES: Final = 200
 
 
 class Verdict(Enum):
-    """What is known about a history."""
+    """The result of a linearizability check: valid, invalid or unknown."""
 
     VALID = "valid"
     INVALID = "invalid"
@@ -54,11 +54,11 @@ class Operation:
 
 
 class Model(NamedTuple):
-    """A sequential object: its state at first, and what an operation may do to a state.
+    """The sequential specification of an object: its initial state and its transition function.
 
-    ``step(state, operation, result)`` returns all next states in which the operation gives the result;
-    none if it cannot. With the result None (unknown) it returns the next states of every result.
-    States are hashable.
+    ``step(state, operation, result)`` returns every state that can follow if the operation returns that
+    result, and no states if the result is impossible. A result of None (unknown) matches any result. States
+    are hashable.
     """
 
     initial: Any
@@ -69,10 +69,13 @@ class Model(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Witness:
-    """Why one key's history is invalid: the longest order found, and what could not follow it.
+    """A counterexample that shows why one key's history is not linearizable.
 
-    The history was first cut at the earliest return that makes it invalid; operations that had not
-    returned by then count as unknown.
+    It holds the longest valid order of operations that was found, and the operations that could not come
+    next.
+
+    The history is first truncated at the earliest response that makes it invalid. Operations that had not
+    returned by then count as having an unknown outcome.
     """
 
     key: str
@@ -83,7 +86,10 @@ class Witness:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """Verdict of a history; INVALID comes with a witness, VALID with an order for each key as its proof."""
+    """The result of checking a history for linearizability.
+
+    An INVALID verdict includes a counterexample. A VALID one includes a valid order of each key's operations.
+    """
 
     verdict: Verdict
     witness: Witness | None = None
@@ -154,7 +160,10 @@ def _order(path: Any) -> tuple[Operation, ...]:
 
 
 def _candidates(operations: Sequence[Operation], done: int, twins: Sequence[int]) -> list[int]:
-    """Return the operations that may take effect next. The last one returns earliest and is tried first."""
+    """Return the indexes of the operations that may be linearized next.
+
+    They are sorted by descending return time, because the search tries the last entry first.
+    """
     earliest_return = math.inf
     found = []
     # Start at the first operation that did not take effect: the lowest bit that is not set.
@@ -190,7 +199,10 @@ def _twins(operations: Sequence[Operation]) -> list[int]:
 
 
 def _shortest(operations: Sequence[Operation], model: Model, deadline: float, report: Report) -> Report:
-    """Cut the history at the earliest return that makes it invalid; keep the report if time runs out."""
+    """Return the report for the shortest prefix of an invalid history that is still invalid.
+
+    If ``deadline`` passes during the binary search, return the shortest one found so far.
+    """
     returns = sorted({operation.returned_at for operation in operations if operation.returned_at is not None})
     low, high = 0, len(returns) - 1
     while low < high:

@@ -1,4 +1,6 @@
-"""Reference model of a vault secret: the responses that a linearizable pool may return (G1, G2).
+"""Reference model of a vault secret: the responses that a linearizable pool may return.
+
+It checks guarantees G1 (durability) and G2 (linearizability).
 
 Every set writes a unique value. A history identifies the value by a label and never contains the value.
 
@@ -42,10 +44,10 @@ class SecretState(NamedTuple):
 
 
 def validate(operation: tuple[Any, ...], result: tuple[Any, ...] | None) -> None:
-    """Check that an operation and its result have a form from the table above.
+    """Check that an operation and its result have a form listed in the module docstring.
 
     Raises:
-        ValueError: They do not.
+        ValueError: The form is not listed.
     """
     match operation:
         case ("set" | "get-version", str()) | ("update", bool()) | ("get" | "delete" | "recover" | "purge",):
@@ -61,7 +63,7 @@ def validate(operation: tuple[Any, ...], result: tuple[Any, ...] | None) -> None
 
 
 def step(state: SecretState, operation: tuple[Any, ...], result: tuple[Any, ...] | None) -> list[SecretState]:
-    """Return the states that may follow when the operation gives the result (None: any result)."""
+    """Return the possible next states if ``operation`` returns ``result``. None matches any result."""
     reason = _error_reason(state, operation)
     expected, after = (("error", reason), state) if reason else _apply(state, operation)
     return [after] if result is None or result == expected else []

@@ -1,4 +1,4 @@
-"""Searches files and process memory for secrets (G3).
+"""Searches files and process memory for secrets (guarantee G3, key secrecy).
 
 Each secret is matched raw, reversed (as OpenSSL stores big numbers), in hexadecimal, in base64 at all three
 alignments, and as mnemonic words. Partial matches count, because a freed buffer is often overwritten only at
@@ -37,7 +37,7 @@ _SEPARATORS = (" ", "\n", ",", '","', '", "', "', '")
 
 @dataclass(frozen=True, slots=True)
 class Needle:
-    """One encoding of one secret; ``run`` successive bytes of it are a hit."""
+    """A search pattern: one encoding of one secret. Any ``run`` consecutive bytes of it count as a match."""
 
     secret: str
     encoding: str
@@ -88,8 +88,8 @@ def mnemonic_encodings(mnemonic: str) -> Iterator[tuple[str, bytes, int]]:
 class Scanner:
     """Finds secrets in binary data.
 
-    Every occurrence of 15 bytes or more covers at least one aligned word of 8 bytes, so one
-    pass over the aligned words decides, however many needles there are.
+    Every occurrence of 15 bytes or more covers at least one aligned word of 8 bytes, so one pass over the
+    aligned words finds all matches, however many secrets there are.
 
     Args:
         secrets: Secret values by name, each at least 16 bytes long.
@@ -124,7 +124,7 @@ class Scanner:
 
     @property
     def names(self) -> set[str]:
-        """Names of everything that is looked for."""
+        """The names of all secrets that the scanner searches for."""
         return {needle.secret for needle in self.needles} | set(self.factors.moduli)
 
     def scan(self, data: bytes) -> Counter[str]:
@@ -176,12 +176,16 @@ class Scanner:
         except PermissionError as error:
             dumpable = Path(f"/proc/{process_id}/mem").stat().st_uid == os.getuid()
             why = "the kernel's ptrace policy" if dumpable else "the process is not dumpable"
-            raise Unreadable(f"{why}: {error.strerror}") from None
+            raise Unreadable(f"cannot read the memory of the process: {why}: {error.strerror}") from None
         return found, size
 
 
 def _run_start(data: bytes, position: int, needle: Needle, offset: int) -> int | None:
-    """Return where the run around a word starts, None when it is too short to be a hit."""
+    """Extend an 8-byte match at ``position`` in both directions, and return where it starts in ``data``.
+
+    ``offset`` is the position of those bytes in the needle's pattern. Return None if the extended match is
+    shorter than the needle requires.
+    """
     pattern = needle.pattern
     left, right = 0, 8
     while left < min(offset, position) and data[position - left - 1] == pattern[offset - left - 1]:

@@ -45,7 +45,7 @@ def _failing_writes(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
 
 
 def _failing_sync(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
-    """Make a store member's next fsync fail. Later calls succeed."""
+    """Make an etcd member's next fsync fail. Later calls succeed."""
     index = rng.choice(PARTITIONS)
     process_id = pool.connection.partitions[index].process_ids["store_member"]
     if process_id is None:
@@ -104,7 +104,10 @@ def _flip_store(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
 
 
 def _replaceable(pool: PoolUnderTest) -> list[int]:
-    """Return the partitions within the replacement rate limit (a small burst, then one per hour)."""
+    """Return the partitions that can be replaced now without exceeding the pool's rate limit.
+
+    The limit allows a small burst of replacements, then one per hour.
+    """
     latest = time.monotonic() + (ADMISSIONS_AT_ONCE - 1) * _ADMISSION_SECONDS
     return [index for index in PARTITIONS if pool.replacement_limit_resets.get(index, 0.0) <= latest]
 

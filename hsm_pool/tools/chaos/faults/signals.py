@@ -78,7 +78,10 @@ def _kill_pool(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
 
 
 def _kill_all_partitions(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
-    """Kill all partitions. No peer can restore the keys, so officers must unlock an attended pool."""
+    """Kill all partitions at once, so that none is left to give the keys to the others.
+
+    When the fault ends, the development officers unlock the pool if it does not unlock itself.
+    """
     for index in PARTITIONS:
         pool.send_signal(index, "partition", signal.SIGKILL)
     return ActiveFault(

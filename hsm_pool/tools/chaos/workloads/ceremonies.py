@@ -28,7 +28,7 @@ class Ceremonies(Workload):
         self._administrator = self.context.pool.client("administrator")
 
     def step(self, _worker: int, rng: random.Random) -> None:
-        """Rotate the key-encryption key, or have a quorum prove its shares."""
+        """Rotate the key-encryption key, or verify that a quorum can decrypt the security domain."""
         client = self._administrator
         assert client
         try:

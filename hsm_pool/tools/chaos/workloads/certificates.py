@@ -1,4 +1,7 @@
-"""Workload that races certificate creation, merge and cancel, and policy and issuer updates (G1, G2, G3)."""
+"""Workload that concurrently creates, merges and cancels certificates, and updates policies and issuers.
+
+It checks guarantees G1 (durability), G2 (linearizability) and G3 (key secrecy).
+"""
 
 from __future__ import annotations
 
@@ -44,17 +47,20 @@ def new_policy(*, external: bool, subject: str, months: str) -> dict[str, Any]:
 
 
 def policy_update(index: int, value: str) -> dict[str, Any]:
-    """Return a partial policy that sets one of the model's two fields."""
+    """Return a partial policy that sets the subject (``index`` 0) or the validity in months (``index`` 1)."""
     return {"x509_props": {"validity_months": int(value)} if index else {"subject": value}}
 
 
 def policy_fields(policy: Mapping[str, Any]) -> tuple[str, str]:
-    """Return the model's two fields of a policy."""
+    """Return a policy's subject and validity in months, the two fields that the reference model tracks."""
     return policy["x509_props"]["subject"], str(policy["x509_props"]["validity_months"])
 
 
 def choose_operation(verb: str, keys: Sequence[str], rng: random.Random) -> tuple[Any, ...]:
-    """Choose the arguments of an operation. ``keys`` are those of the certificate's CSRs, oldest first."""
+    """Return an operation for ``verb`` with random arguments.
+
+    ``keys`` holds the public key fingerprints of the certificate's CSRs, oldest first.
+    """
     values = f"CN=chaos-{rng.randrange(10)}", str(rng.randint(12, 21))
     if verb == "create":
         return (verb, rng.random() < 0.75, *values)
@@ -67,7 +73,7 @@ def choose_operation(verb: str, keys: Sequence[str], rng: random.Random) -> tupl
 
 
 class Certificates(VaultWorkload):
-    """Each round has two certificates and an issuer. The workload is the external CA."""
+    """Workload that operates on two certificates and one issuer at a time, and acts as their external CA."""
 
     name = "certificates"
     description = "create, merge and cancel certificates, and update policies and issuers concurrently"
@@ -78,12 +84,12 @@ class Certificates(VaultWorkload):
         self._private_keys: set[bytes] = set()
 
     def object_names(self, round_number: int) -> list[str]:
-        """Return the resource names of a round's issuer and certificates."""
+        """Return the resource names of the issuer and the two certificates that a round of calls uses."""
         kinds = enumerate(("issuers", "certificates", "certificates"))
         return [f"vaults/{self.vault}/{kind}/round-{round_number}-{number}" for number, kind in kinds]
 
     def call(self, worker: int, client: Pool, current: Round, rng: random.Random) -> None:
-        """Make one call. If it returns an issued certificate, compare that with its key and secret."""
+        """Send one random request, and check any certificate it returns against its key and secret."""
         (verb,) = rng.choices(list(_WEIGHTS), list(_WEIGHTS.values()))
         name = current.names[0] if verb.endswith("issuer") else rng.choice(current.names[1:])
         requests = current.learned[name]
@@ -109,7 +115,10 @@ class Certificates(VaultWorkload):
         requests: list[tuple[str, x509.CertificateSigningRequest]],
         returned: list[Certificate],
     ) -> Response:
-        """Make a call. Append any pending CSR to ``requests``, and any certificate to ``returned``."""
+        """Perform a certificate operation and return its result in the reference model's format.
+
+        Append any pending CSR in the response to ``requests``, and any certificate to ``returned``.
+        """
 
         def pending_key(found: CertificateOperation) -> str:
             if found.status != CertificateOperation.STATUS_IN_PROGRESS:
@@ -176,7 +185,7 @@ class Certificates(VaultWorkload):
         return verify
 
     def canaries(self) -> Mapping[str, bytes]:
-        """Return the private keys of the first few certificates."""
+        """Return the private keys of the first few certificates, which must not appear in any file."""
         return {f"certificate key {number}": key for number, key in enumerate(self._private_keys, 1)}
 
 

@@ -25,7 +25,10 @@ _DIGEST: Final = hashlib.sha256(b"changes").digest()
 
 
 class Changes(Workload):
-    """Worker 0 changes the keys while the others use them. Each use goes to one partition, with no retry."""
+    """Workload in which worker 0 changes the state of keys while the other workers use them.
+
+    Each request that uses a key goes to one partition and is not retried.
+    """
 
     name = "changes"
     description = "keys are disabled, enabled, deleted and recovered while others use them on each partition"

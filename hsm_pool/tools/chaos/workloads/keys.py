@@ -1,4 +1,4 @@
-"""Workload that records key life cycle operations and checks them for linearizability (G2)."""
+"""Workload that records key life cycle operations and checks them for linearizability (guarantee G2)."""
 
 from __future__ import annotations
 
@@ -31,11 +31,11 @@ class Keys(RecordedWorkload):
     workers = 6
 
     def object_names(self, round_number: int) -> list[str]:
-        """Return the IDs of a round's keys."""
+        """Return the IDs of the keys that a round of calls uses."""
         return [f"chaos-life-{self.context.seed}-{round_number}-{key}" for key in range(_KEYS)]
 
     def call(self, worker: int, client: Pool, current: Round, rng: random.Random) -> None:
-        """Make one call to one key, or list all."""
+        """Send one random request for one key, or list the keys."""
         key_id = rng.choice(current.names)
         operation = rng.choices(_OPERATIONS, _WEIGHTS)[0]
         spelling = rng.choice([key_id, key_id, key_id.upper()])  # key names are case-insensitive

@@ -1,4 +1,4 @@
-"""The base class for workloads that record their calls and check them for linearizability (G2).
+"""The base class for workloads that record their calls and check them for linearizability (guarantee G2).
 
 A *round* is a small set of objects and the history of all calls to them. Once a round has enough calls, the
 next one starts. The finished round is checked in a separate process as soon as its last call ends.
@@ -39,7 +39,10 @@ _PENDING_CHECKS_MAX: Final = 50
 
 @dataclass(slots=True, eq=False)
 class Round:
-    """Some objects, and the calls to them. The counters are guarded by the workload's lock."""
+    """A set of objects and the history of calls to them, which is checked for linearizability as a unit.
+
+    The workload's lock guards the counters.
+    """
 
     names: list[str]
     history: History
@@ -54,7 +57,11 @@ def _check_history(operations: list[Operation], model: str) -> Report:
 
 
 class RecordedWorkload(Workload):
-    """Sends each call to one partition, with no retry. ``name`` selects the model. At most six workers."""
+    """A workload that records its calls and checks them for linearizability.
+
+    Each call goes to one partition and is not retried. The class attribute ``name`` selects the reference
+    model. At most six workers are supported.
+    """
 
     def __init__(self, context: WorkloadContext) -> None:
         super().__init__(context)
@@ -74,20 +81,20 @@ class RecordedWorkload(Workload):
         """The histories that are not linearizable."""
 
     def object_names(self, round_number: int) -> list[str]:
-        """Return the names of a round's objects, which must not exist yet."""
+        """Return the names of the objects that a new round of calls will use. They must not exist yet."""
         raise NotImplementedError
 
     def call(self, worker: int, client: Pool, current: Round, rng: random.Random) -> None:
-        """Make one call through :meth:`record`."""
+        """Send one request to the pool, and add it to the history with :meth:`record`."""
         raise NotImplementedError
 
     def cleanup_calls(self, name: str) -> Sequence[Callable[[], object]]:
-        """Return the calls that remove an object of a finished round."""
+        """Return the calls that delete an object once its history is complete."""
         raise NotImplementedError
 
     @property
     def client(self) -> Pool:
-        """A client that fails over and retries, for calls that are not recorded."""
+        """A client that fails over and retries, for calls that are not part of the checked history."""
         assert self._client, "the workload has been prepared"
         return self._client
 
@@ -98,7 +105,7 @@ class RecordedWorkload(Workload):
         return Round(names, history, learned={name: [] for name in names})
 
     def prepare(self) -> None:
-        """Connect to each partition, once for each deadline."""
+        """Create a client for each combination of partition and call timeout, and one that fails over."""
         pool = self.context.pool
         self._pinned = [
             [pool.client(partition=index, timeout_seconds=seconds) for seconds in _CALL_SECONDS]
@@ -107,7 +114,7 @@ class RecordedWorkload(Workload):
         self._client = pool.client()
 
     def step(self, worker: int, rng: random.Random) -> None:
-        """Make one call in the current round."""
+        """Send one request for one of the objects currently under test, and record it."""
         index = rng.choice(PARTITIONS)
         while not self._slots[index].acquire(blocking=False):
             index = (index + 1) % len(PARTITIONS)
@@ -141,7 +148,7 @@ class RecordedWorkload(Workload):
             worker: The number of the calling worker.
             history: The history of the objects' round.
             names: The objects.
-            operation: The operation, as the model spells it.
+            operation: The operation, in the reference model's tuple format.
             perform: Makes the call, and returns the result for each object.
         """
         verb = operation[0]
@@ -166,11 +173,14 @@ class RecordedWorkload(Workload):
             history.complete(token, results[name])
 
     def is_expected(self, error: MHSMError) -> bool:
-        """Return whether a correct pool may return an error that is not a result in the model."""
+        """Return whether a correct pool may return this error, which the reference model does not list."""
         return not is_rejection(error)
 
     def _end(self, ended: Round) -> None:
-        """Submit a round for checking, and delete its objects to keep listings short."""
+        """Submit a finished history to the linearizability checker, and delete its objects.
+
+        Deleting them keeps list responses short.
+        """
         self._waiting.acquire()
         verdict = self._checker.submit(_check_history, ended.history.operations(), self.name)
         verdict.add_done_callback(lambda _: self._waiting.release())
@@ -196,7 +206,7 @@ class RecordedWorkload(Workload):
                 self.context.findings.add("stale operation", explain(report))
 
     def finish(self) -> None:
-        """Submit the last round for checking, and wait for all verdicts."""
+        """Submit the last history to the linearizability checker, and wait for all verdicts."""
         self._end(self._round)
         self._take_verdicts(wait=True)
 
@@ -208,7 +218,7 @@ class RecordedWorkload(Workload):
                 client.close()
 
     def report(self) -> dict[str, object]:
-        """Return how many rounds got which verdict."""
+        """Return the number of checked histories for each linearizability verdict."""
         return {"histories": {verdict.value: self.verdicts[verdict] for verdict in Verdict}}
 
 

@@ -86,7 +86,7 @@ class _Caller:
                 self._token = response["access_token"]
                 self._token_until = time.monotonic() + response["expires_in"] - _RENEWAL_SECONDS
             except (OSError, http.client.HTTPException, ValueError, KeyError) as error:
-                raise _NoAnswer(f"no token: {type(error).__name__}") from None
+                raise _NoAnswer(f"cannot get an access token: {type(error).__name__}") from None
             finally:
                 connection.close()
         return self._token
@@ -99,7 +99,10 @@ class _Caller:
 
 
 class Rest(Workload):
-    """Signatures are checked; keys whose creation was acknowledged must be there at the end."""
+    """Workload that signs and creates keys through the REST API.
+
+    It verifies each signature, and checks at the end that every key whose creation was acknowledged exists.
+    """
 
     name = "rest"
     description = "sign and create keys over the Key Vault REST API, as Azure's SDKs do"

@@ -1,4 +1,7 @@
-"""Workload in which the fabric controller repeatedly drains, restarts and resumes each partition (G5)."""
+"""Workload in which the fabric controller repeatedly drains, restarts and resumes each partition.
+
+The controller must do so without access to keys (guarantee G5, blind controller).
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ class RollOuts(Workload):
         self._ended = {"done": 0, "given_up": 0}
 
     def step(self, _worker: int, _rng: random.Random) -> None:
-        """Run a rolling restart, unless that would prevent a pending recovery check from passing."""
+        """Run a rolling restart, unless the run is waiting for the pool to recover from a fault."""
         if self.context.healing.is_set():
             return
         self._ended["done" if self._restart_all() else "given_up"] += 1

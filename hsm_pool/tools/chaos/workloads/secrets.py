@@ -1,4 +1,7 @@
-"""Workload that sets, reads, disables, deletes, recovers and purges vault secrets (G1, G2, G3)."""
+"""Workload that sets, reads, disables, deletes, recovers and purges vault secrets.
+
+It checks guarantees G1 (durability), G2 (linearizability) and G3 (key secrecy).
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,11 @@ _WEIGHTS: Final = {
 
 
 class Secrets(VaultWorkload):
-    """Each value is a random prefix, which no file may contain, followed by a unique label."""
+    """Workload for vault secrets.
+
+    Each secret value is a random prefix followed by a unique label. After the run, the pool's files are
+    searched for the prefix to detect plaintext leaks.
+    """
 
     name = "secrets"
     description = "set, read, disable, delete, recover and purge vault secrets; no value may reach a file"
@@ -30,7 +37,7 @@ class Secrets(VaultWorkload):
         self._prefix = os.urandom(24).hex().encode()
 
     def object_names(self, round_number: int) -> list[str]:
-        """Return the resource names of a round's secrets."""
+        """Return the resource names of the secrets that a round of calls uses."""
         return [f"vaults/{self.vault}/secrets/round-{round_number}-{number}" for number in range(_SECRETS)]
 
     def call(self, worker: int, client: Pool, current: Round, rng: random.Random) -> None:
@@ -82,7 +89,10 @@ class Secrets(VaultWorkload):
         return partial(self.client.delete_secret, name), partial(self.client.purge_deleted_secret, name)
 
     def write_durable(self, name: str) -> Verify | None:
-        """Set a secret, which must keep exactly this one version."""
+        """Set a secret once, and return a check that it still has exactly that version.
+
+        Return None if the write was not acknowledged.
+        """
         path, value = f"vaults/{self.vault}/secrets/{name}", self._prefix + name.encode()
         written = self.retry_until_resolved(lambda id_: self.client.set_secret(path, value, request_id=id_))
         if written is None:
@@ -97,5 +107,5 @@ class Secrets(VaultWorkload):
         return verify
 
     def canaries(self) -> Mapping[str, bytes]:
-        """Return the prefix of all values."""
+        """Return the random prefix that all secret values share, which must not appear in any file."""
         return {"a secret's value": self._prefix}

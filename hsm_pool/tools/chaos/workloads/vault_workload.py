@@ -1,4 +1,4 @@
-"""The base class for workloads in a vault. They also check that no fault loses a write (G1)."""
+"""The base class for workloads in a vault, which also check for lost writes (guarantee G1, durability)."""
 
 from __future__ import annotations
 
@@ -21,10 +21,11 @@ _DURABLE_MAX: Final = 2_000
 
 
 class VaultWorkload(RecordedWorkload):
-    """Works in a new vault.
+    """A workload that runs in a new vault.
 
-    A round's objects are deleted when the round ends, so a later fault could lose them unnoticed. The workers
-    therefore also write *durable* objects, which are read from every partition at the end of the run.
+    The objects used for the linearizability check are deleted soon after use, so they cannot reveal data loss
+    from a later fault. The workers therefore also write objects that are kept, and read them from every
+    partition at the end of the run.
     """
 
     workers = 4
@@ -35,7 +36,10 @@ class VaultWorkload(RecordedWorkload):
         super().__init__(context)
 
     def write_durable(self, name: str) -> Verify | None:
-        """Create an object with this name. Return its check, or None if the write was not acknowledged."""
+        """Create an object that is kept until the end of the run, to check that no fault loses it.
+
+        Return a function that verifies the object, or None if the write was not acknowledged.
+        """
         raise NotImplementedError
 
     def prepare(self) -> None:
@@ -45,7 +49,10 @@ class VaultWorkload(RecordedWorkload):
             administrator.create_vault(self.vault, administrators=["client/application"])
 
     def step(self, worker: int, rng: random.Random) -> None:
-        """Make a recorded call, or write a durable object. These writes become rarer as the run goes on."""
+        """Send a request for the linearizability check, or create an object for the final durability check.
+
+        Creations become rarer as the run goes on.
+        """
         count = len(self._durable)
         if rng.random() * (count + 1) >= 1 or count >= _DURABLE_MAX:
             super().step(worker, rng)
@@ -55,11 +62,14 @@ class VaultWorkload(RecordedWorkload):
             self._durable.append((name, verify))
 
     def is_expected(self, error: MHSMError) -> bool:
-        """Also accept a write that gave up after repeated conflicts. It changed nothing."""
+        """Return whether a correct pool may return this error, which the reference model does not list.
+
+        This includes KeyChanged: the write gave up after repeated conflicts and changed nothing.
+        """
         return isinstance(error, KeyChanged) or super().is_expected(error)
 
     def finish(self) -> None:
-        """Check the last round, then read every durable object from every partition."""
+        """Check the last history, then verify on every partition each object written to test durability."""
         super().finish()
         pool = self.context.pool
         for index in PARTITIONS:
@@ -75,5 +85,5 @@ class VaultWorkload(RecordedWorkload):
                         self.context.findings.add("lost write", f"{name} at partition {index}: {text}")
 
     def report(self) -> dict[str, object]:
-        """Return the verdicts of the rounds, and the number of durable objects."""
+        """Return the linearizability verdict counts, and the number of objects written to test durability."""
         return {**super().report(), "objects_compared": len(self._durable)}

@@ -40,8 +40,8 @@ class Workload:
     """A group of worker threads that use the pool.
 
     Each worker calls ``step`` in a loop. ``step`` may raise pool errors: availability errors were already
-    counted when observed, and an unexpected rejection becomes a finding. Any other exception is a bug in the
-    harness and ends the run.
+    counted when observed, and an unexpected rejection is reported as a violation. Any other exception is a
+    bug in the harness and ends the run.
     """
 
     name: ClassVar[str]
@@ -62,7 +62,9 @@ class Workload:
         raise NotImplementedError
 
     def retry_until_resolved(self, send: Callable[[str], T], request_id: str = "") -> T | None:
-        """Retry a change with the same request ID until its outcome is known. A rejection is a finding.
+        """Retry a change with the same request ID until its outcome is known.
+
+        A rejection is reported as a failure of the run.
 
         Args:
             send: Performs the change, given the request ID.

@@ -1,4 +1,7 @@
-"""Workload with one writer per key, so each acknowledgement determines the key's exact state (G1)."""
+"""Workload that checks that no acknowledged write is lost (guarantee G1, durability).
+
+Each key has one writer, so each acknowledgement determines the key's exact state.
+"""
 
 from __future__ import annotations
 
@@ -193,7 +196,7 @@ class Writes(Workload):
             )
 
     def _get_missing_key(self, rng: random.Random) -> None:
-        """Request a key that never existed. The partition that rejects it must audit the request (G7)."""
+        """Request a key that never existed, to check later that the denial is in the audit log."""
         index, name = rng.choice(PARTITIONS), f"{self._prefix}-never-{rng.getrandbits(64):x}"
         asked_at = time.monotonic()  # the response may be read only after a power cut
         try:
@@ -228,5 +231,5 @@ class Writes(Workload):
             client.close()
 
     def report(self) -> dict[str, object]:
-        """Return how many writes of each verb were acknowledged."""
+        """Return the number of acknowledged writes for each type of operation."""
         return {"acknowledged": dict(self._outcomes), "keys_compared": len(self.expected())}
