@@ -1,7 +1,9 @@
-"""Readiness probe: ``python -m hsm_pool.node.readiness --data-dir D`` exits with 0 if it serves keys.
+"""Readiness probe: ``python -m hsm_pool.node.readiness --data-dir D``.
 
-An open port does not show that: a partition that is locked, not activated or drained listens too. The probe
-reads the partition's metrics on loopback, which needs no certificate and no gRPC library.
+It exits with 0 if a partition on this machine is serving key operations.
+
+An open port does not prove readiness: a partition that is locked, not activated or drained listens too. The
+probe reads the partition's metrics on loopback, which needs no certificate and no gRPC library.
 """
 
 from __future__ import annotations

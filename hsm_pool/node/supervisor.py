@@ -93,7 +93,9 @@ def parse_agent_report(line: bytes) -> AgentReport:
         raise ValueError("the line must be a JSON object whose event is 'processes'")
     ids, hardening = event.get("process_ids"), event.get("hardening")
     if not isinstance(ids, dict) or not isinstance(hardening, list) or len(hardening) > _MEASURES_MAX:
-        raise ValueError("process_ids must be an object and hardening a short array")
+        raise ValueError(
+            f"process_ids must be an object and hardening an array of at most {_MEASURES_MAX} entries"
+        )
     report = event.get("failures")
     if not isinstance(report, dict):
         raise ValueError("failures must be an object")
@@ -204,7 +206,7 @@ class Supervisor:
             return None, str(why)
 
     def _create_controller(self) -> tuple[Child | None, str]:
-        """Return the controller, and why it runs without a sandbox; "" if it runs in one.
+        """Return the fabric controller's process and the reason why it has no sandbox ("" if it has one).
 
         The controller is None on the second and third machine.
         """

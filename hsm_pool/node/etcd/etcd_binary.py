@@ -27,9 +27,11 @@ def user_binary() -> Path:
 
 
 def find_etcd(configured: str | None) -> str:
-    """Return the path of the etcd binary: configured, on PATH, beside the project, or the user's.
+    """Return the path of the etcd binary.
 
-    An unusable one, such as Ubuntu 22.04's on the PATH, does not hide a usable one further down that list.
+    Use ``configured`` if it is set. Otherwise search PATH, the project's checkout and :func:`user_binary`.
+
+    An unusable binary, such as Ubuntu 22.04's, is skipped if a later location has a usable one.
 
     Raises:
         EtcdUnusable: No binary was found.

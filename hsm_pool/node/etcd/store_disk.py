@@ -1,9 +1,9 @@
-"""Prevents a store member from starting after it has lost its data.
+"""Prevents an etcd member from starting after it has lost its data.
 
 A member that restarts with its old id but no data has forgotten its votes and acknowledgments. Together with
-a lagging member it could form a false majority and roll back acknowledged writes (G1). etcd detects this only
-if it can reach the other members. The agent therefore records, outside the member's directory, that the
-member has had a write-ahead log, and from then on starts it only if the log exists.
+a lagging member it could form a false majority and roll back acknowledged writes (guarantee G1, durability).
+etcd detects this only if it can reach the other members. The agent therefore records, outside the member's
+directory, that the member has had a write-ahead log, and from then on starts it only if the log exists.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ _FILE = "store-member.json"
 
 
 class StoreDisk:
-    """The disk of a node's store member. Not thread-safe; driven by the agent's loop.
+    """Tracks whether a node's etcd member still has its data. Not thread-safe; driven by the agent's loop.
 
     Args:
         settings: The node's settings.
-        admission: The admission number that the member belongs to, 0 for the original member. Each admission
-            creates a member with a new id.
+        admission: The number of the approved replacement that created the member, or 0 for the original
+            member. Each replacement creates a member with a new id.
     """
 
     def __init__(self, settings: NodeSettings, admission: int) -> None:
@@ -50,7 +50,7 @@ class StoreDisk:
 
     @property
     def settled(self) -> bool:
-        """Whether the member's log has been recorded, or the node has no member."""
+        """Whether the etcd member is known to have a write-ahead log. True if the node has no member."""
         return self._had_log or self._settings.store_member is None
 
     def admit(self, number: int) -> None:

@@ -43,7 +43,9 @@ def with_binary(settings: NodeSettings) -> NodeSettings:
 
 
 def has_joined(settings: NodeSettings) -> bool:
-    """Return whether the node's member, if it has one, knows its own id: etcd writes it into its first log.
+    """Return whether the node's etcd member has obtained its member id; True if the node has no member.
+
+    etcd stores the id when it creates its write-ahead log, so this checks that the log exists.
 
     A joining member takes the id that the cluster's member list has for its address at that moment.
     """

@@ -19,7 +19,10 @@ _CA_KEY: Final = "pki/cloud-ca.key"
 
 
 def issue_for_first_pool(directory: Path, hsm_name: str) -> None:
-    """Create the CA if needed, and issue new certificates. The pool must not be running."""
+    """Create the CA for Azure's host names if needed, and issue new server certificates.
+
+    The pool that ``mhsm up`` started, which is in ``directory``, must not be running.
+    """
     if not ((directory / CA_CERTIFICATE).is_file() and (directory / _CA_KEY).is_file()):
         new = Authority(f"pool {tenant_id_of(directory)[:8]} local cloud", domains=azure_hosts.DOMAINS)
         (directory / CA_CERTIFICATE).unlink(missing_ok=True)  # a crash must not leave a mismatched pair
@@ -32,7 +35,7 @@ def issue_for_first_pool(directory: Path, hsm_name: str) -> None:
 
 
 def issue_for_hosted_pool(first_pool: Path, directory: Path, hsm_name: str) -> None:
-    """Issue certificates that are valid for one Managed HSM only. Its pool must not be running."""
+    """Issue server certificates for the host name of one Managed HSM only. Its pool must not be running."""
     _issue_for_partitions(first_pool, directory, hsm_name, [f"{hsm_name.lower()}.{azure_hosts.HSM_DOMAIN}"])
 
 

@@ -102,7 +102,10 @@ def grpc_settings(partitions: Sequence[Mapping[str, Any]], name: str = "") -> di
 
 
 def _target(endpoints: Sequence[Any], name: str) -> str | None:
-    """Return a gRPC target for all endpoints, or None for host names, which a target cannot list."""
+    """Return one gRPC target that covers all endpoints, or None if there is none.
+
+    A target can list IP addresses but not host names, so host names require the shared DNS ``name``.
+    """
     if all(is_address(endpoint.rpartition(":")[0]) for endpoint in endpoints):
         return f"ipv4:{','.join(endpoints)}"
     return f"dns:///{name}:{endpoints[0].rpartition(':')[2]}" if name else None

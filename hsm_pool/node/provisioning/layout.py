@@ -81,7 +81,7 @@ class ExternalIssuer:
     keys_refresh_seconds: int | None = None
 
     def key_source(self) -> KeySource | None:
-        """Return where the keys are fetched for the partitions, or None if they read them directly.
+        """Return the remote source of the issuer's signing keys, or None if partitions read them locally.
 
         Raises:
             ValueError: A field is invalid.
@@ -141,7 +141,7 @@ class NewPool:
 
 
 class _Planes:
-    """One CA for each communication plane, held in memory during provisioning."""
+    """One CA for each kind of mTLS connection in a pool, held in memory during provisioning."""
 
     def __init__(self, pool_id: str) -> None:
         prefix = f"pool {pool_id[:8]}"
@@ -191,7 +191,10 @@ def provision(directory: Path, new: NewPool, machines: Machines | None = None) -
 
 
 class _Builder:
-    """Writes a pool's files into ``building``; the paths inside them refer to ``final``."""
+    """Writes a new pool's files into the temporary directory ``building``.
+
+    Paths stored in those files refer to ``final``, to which the directory is renamed afterwards.
+    """
 
     def __init__(self, building: Path, final: Path, new: NewPool, machines: Machines | None) -> None:
         self._building = building
@@ -525,7 +528,10 @@ class _Builder:
                 return None
 
     def _initial_administrators(self) -> tuple[str, ...]:
-        """Return the initial administrators: a certificate principal, and object ids for token callers."""
+        """Return the principals that initially have the Administrator role.
+
+        They are the administrator's client certificate name, and the object ids of callers that use tokens.
+        """
         found = ["client/administrator", *self._new.administrators]
         if self._new.key_users is not None:
             return tuple(found)

@@ -55,7 +55,10 @@ class Machines:
                 raise ValueError(f"{host!r} must be an IPv4 address or a DNS name")
 
     def ports(self, index: int) -> Ports:
-        """Return a machine's ports. Only metrics differs between machines, so one firewall rule suffices."""
+        """Return a machine's ports.
+
+        All except the metrics port are the same on every machine, so one firewall rule fits all machines.
+        """
         client, peer, enclave, node, store_client, store_peer, tokens, rest = range(
             self.first_port, self.first_port + 8
         )
@@ -65,7 +68,7 @@ class Machines:
 
     @property
     def issuer_port(self) -> int:
-        """Where the token issuer of the first machine listens."""
+        """The port on which the token issuer listens on the first machine."""
         return self.first_port + 8
 
     def names(self, index: int) -> tuple[str, ...]:

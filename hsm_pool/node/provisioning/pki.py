@@ -1,7 +1,7 @@
-"""A pool's certificate authorities (one per communication plane) and the certificates they issue.
+"""A pool's certificate authorities (one per kind of mTLS connection) and the certificates they issue.
 
 Each certificate has exactly one SPIFFE-style URI. CA keys are discarded after provisioning, except those of
-the client plane and the local cloud, which belong to the customer.
+the CA for client connections and the CA for Azure's host names, which belong to the customer.
 """
 
 from __future__ import annotations
@@ -92,10 +92,10 @@ class Authority:
         try:
             certificate.verify_directly_issued_by(self._certificate)
         except (ValueError, TypeError, InvalidSignature):
-            raise ValueError("it was not issued by this pool's client CA") from None
+            raise ValueError("the certificate was not issued by this pool's client CA") from None
         key = certificate.public_key()
         if not isinstance(key, ec.EllipticCurvePublicKey):
-            raise ValueError("its key must be an EC key")
+            raise ValueError("the certificate's key must be an EC key")
         ends = self._certificate.not_valid_after_utc
         if ends <= datetime.now(UTC):
             raise ValueError(f"the pool's client CA expired on {ends:%Y-%m-%d}")

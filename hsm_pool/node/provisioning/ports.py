@@ -47,10 +47,11 @@ class TakenPort:
 
 
 def free_ports(count: int, excluded: Collection[int] = ()) -> list[int]:
-    """Return distinct free ports on 127.0.0.1, below the range of outgoing connections.
+    """Return distinct free ports on 127.0.0.1, below the ephemeral port range.
 
-    A port there stays free for the pool while its processes restart. They are consecutive if possible, so
-    that pools of different users, which do not share reservations, rarely overlap.
+    The kernel never assigns such a port to an outgoing connection, so it stays free while the pool's
+    processes restart. The ports are consecutive if possible, so that pools of different users, which do not
+    share reservations, rarely overlap.
 
     Args:
         count: The number of ports.
@@ -98,10 +99,9 @@ def reserve_new(directory: Path, building: Path, count: int, rest_port: int | No
 
 
 def reserve_stored(directory: Path) -> None:
-    """Reserve the ports of a stored pool, which may have been moved or created by an older version.
+    """Reserve the ports of an existing pool, which may have been moved or created by an older version.
 
-    An older version may also have left it without a usable REST port. It gets one now, and one for its
-    gateway.
+    If the pool has no usable REST port or gateway port, as with older versions, choose and store them now.
     """
     own = own_ports(directory)
     with port_reservations.locked() as reservations:
@@ -119,14 +119,14 @@ def reserve_stored(directory: Path) -> None:
 
 
 def has_shared_port(directory: Path) -> bool:
-    """Return whether the pool has one URL: it runs on one machine and serves REST."""
+    """Return whether the pool's partitions share one REST port: it runs on one machine and serves REST."""
     if data_directory.pool_settings(directory)["format"] != data_directory.POOL_FORMAT:
         return False
     return bool(settings_module.load(PartitionSettings, directory / "nodes/0/partition.json").rest)
 
 
 def rest_port(directory: Path) -> int | None:
-    """Return the stored port of the pool's URL; None if there is none, or it is another port of the pool.
+    """Return the pool's shared REST port, or None if it is unset or clashes with another of its ports.
 
     Raises:
         DirectoryRefused: The file is damaged.

@@ -107,7 +107,7 @@ def _etcd(stored: _Stored, wanted: NewPool) -> None:
 
 
 def _external_store(stored: _Stored, wanted: NewPool) -> None:
-    """Update the endpoints and TLS files of the same external cluster."""
+    """Update the stored endpoints and TLS files of the pool's external etcd cluster."""
     store = wanted.external_store
     assert store
     for agent, partition in zip(stored.agents, stored.partitions, strict=True):
@@ -118,7 +118,7 @@ def _external_store(stored: _Stored, wanted: NewPool) -> None:
 
 
 def _firmware_repository(stored: _Stored, wanted: NewPool) -> None:
-    """Update the repository's path; partitions still verify it against their stored root."""
+    """Update the firmware repository's path. Partitions still verify it against their stored TUF root."""
     assert wanted.firmware_repository
     for settings in (*stored.agents, *stored.partitions):
         if settings["firmware"] is None:
@@ -149,7 +149,10 @@ def _attestation_authorities(stored: _Stored, wanted: NewPool) -> None:
 
 
 def _first_user_id(stored: _Stored, wanted: NewPool) -> None:
-    """Store the first user id; the supervisor updates file ownership at each start."""
+    """Store the first of the Unix user ids that the pool's processes run as.
+
+    The supervisor updates file ownership at each start.
+    """
     stored.pool["first_user_id"] = wanted.first_user_id
 
 

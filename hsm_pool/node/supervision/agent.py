@@ -1,4 +1,4 @@
-"""The node agent: starts and restarts one partition and one store member. It never sees key material.
+"""The node agent: starts and restarts one partition and one etcd member. It never sees key material.
 
 Both children die with the agent. Process ids are printed as JSON lines on standard
 output whenever they change; the supervisor reads them.
@@ -58,7 +58,7 @@ def partition_command(settings: NodeSettings) -> list[str]:
 
 
 def hangs(settings: NodeSettings, partition: Child) -> bool:
-    """Return whether the partition is running but its firmware image has exceeded START_SECONDS."""
+    """Return whether the partition's firmware image has failed to finish starting within START_SECONDS."""
     if not settings.firmware or not partition.process:
         return False
     if time.monotonic() - partition.started_at < START_SECONDS:

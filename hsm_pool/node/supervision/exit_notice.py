@@ -17,7 +17,7 @@ _CALL_SECONDS = 1.0
 
 
 def incarnation(settings: NodeSettings) -> int:
-    """Return the partition's latest incarnation number, or 0 if it has never started."""
+    """Return the partition's latest incarnation number (its start counter), or 0 if it never started."""
     path = Path(settings.incarnation_file)
     return int(path.read_text()) if path.exists() else 0
 
@@ -46,7 +46,10 @@ class ExitNotices:
         self._threads: list[threading.Thread] = []
 
     def send(self, exited: int) -> None:
-        """Notify all peers in parallel that an incarnation has exited. Does not block."""
+        """Tell the other partitions, in parallel, that this partition's run number ``exited`` has ended.
+
+        Does not block.
+        """
         self._threads = [thread for thread in self._threads if thread.is_alive()]
         for endpoint in self._endpoints:
             thread = threading.Thread(target=self._notify, args=(endpoint, exited), daemon=True)

@@ -42,7 +42,7 @@ _log = structlog.get_logger()
 
 
 class _Observer:
-    """Follows a pool from its start until it is active, through its fabric controller's status file."""
+    """Derives a starting pool's provisioning status from its fabric controller's status file."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -85,7 +85,10 @@ class _HostedPool:
         return routes.HsmRoute(status, self._port)
 
     def stop(self) -> bool:
-        """Take the next step towards stopping, without waiting; return whether it has stopped."""
+        """Send SIGTERM, or SIGKILL once the grace period is over; return whether the process has exited.
+
+        It does not block, so call it repeatedly.
+        """
         process = self.child.process
         if process is None or process.poll() is not None:
             return True

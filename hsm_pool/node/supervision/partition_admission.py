@@ -1,9 +1,9 @@
-"""Starts a newly admitted replacement partition with empty data directories.
+"""Restarts a node with empty data directories after the pool has approved replacing its partition.
 
-The agent polls the other partitions to learn whether a new incarnation of its partition was admitted; it
-trusts them for nothing else. It records an admission before acting on it, so that it can resume after kill
--9. The old directories are renamed and left next to the new ones for diagnosis. The two most recent
-generations are retained.
+The agent polls the other partitions to learn of such an approval, called an admission; it trusts them for
+nothing else. It records an admission before acting on it, so that it can resume after kill -9. The old
+directories are renamed and left next to the new ones for diagnosis. The two most recent generations are
+retained.
 """
 
 from __future__ import annotations
@@ -31,7 +31,10 @@ from mhsm.node.v1 import node_pb2, node_pb2_grpc
 
 _log = structlog.get_logger()
 _RETAINED_GENERATIONS = 2
-"""How many generations of replaced directories are retained. A store member's takes 60 MB (G5)."""
+"""How many generations of replaced directories are retained. An etcd member's takes 60 MB.
+
+The limit keeps an untrusted fabric controller from filling the disk (guarantee G5, blind controller).
+"""
 _POLL_SECONDS = 1.0
 _CALL_SECONDS = 1.0
 _FILE = "admission.json"
@@ -39,7 +42,7 @@ _FILE = "admission.json"
 
 @dataclass(frozen=True, slots=True)
 class Admission:
-    """The admission of a replacement for this node's partition; number 0 means no admission."""
+    """The pool's approval to replace this node's partition. ``number`` is 0 if there has been none."""
 
     number: int
     incarnation: int
@@ -47,7 +50,7 @@ class Admission:
 
 
 def read(settings: NodeSettings) -> Admission:
-    """Return the most recently recorded admission."""
+    """Return the latest recorded approval to replace this node's partition (number 0 if there is none)."""
     path = Path(settings.data_directory) / _FILE
     if not path.exists():
         return Admission(0, 0, done=True)
@@ -57,7 +60,8 @@ def read(settings: NodeSettings) -> Admission:
 def apply(settings: NodeSettings, admission: Admission, users: NodeUsers | None = None) -> None:
     """Move the data directories aside and create empty ones. Idempotent; the children must be stopped.
 
-    The incarnation number is preserved, because peers reject lease renewals from a lower incarnation.
+    The partition's start counter (its incarnation number) is preserved, because the other partitions refuse
+    to renew the read lease of a partition whose counter went down.
     """
     _write(settings, admission)
     incarnation_file = Path(settings.incarnation_file)
@@ -111,7 +115,10 @@ def _write(settings: NodeSettings, admission: Admission) -> None:
 
 
 class AdmissionWatch:
-    """Polls the peers for admissions in a background thread. ``reader`` is readable when one arrives."""
+    """Polls the other partitions in a background thread for an approval to replace this node's partition.
+
+    ``reader`` becomes readable when one arrives.
+    """
 
     def __init__(self, settings: NodeSettings, known: int) -> None:
         self._endpoints = settings.peer_node_endpoints
@@ -123,7 +130,7 @@ class AdmissionWatch:
         self._thread.start()
 
     def take(self) -> Admission | None:
-        """Return the newest admission received since the last call, or None."""
+        """Return the newest approval to replace this partition received since the last call, or None."""
         try:
             data = os.read(self.reader, 4096)
         except BlockingIOError:

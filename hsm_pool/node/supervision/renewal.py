@@ -63,7 +63,7 @@ class Renewal:
         return min(longest_seconds, _WAITING_SECONDS) if self.needed(partition) else longest_seconds
 
     def due(self, partition: Child, member: Child | None) -> bool:
-        """Return whether the agent should exit now."""
+        """Return whether the agent should exit now, to be restarted with up-to-date Landlock rules."""
         if not self.needed(partition):
             return False
         if member and member.process and not (self._is_its_turn() and self._other_members_respond()):
@@ -76,7 +76,10 @@ class Renewal:
         return True
 
     def _is_its_turn(self) -> bool:
-        """Return whether this agent's time slot is in its first half; the second half is for stopping."""
+        """Return whether the current time is in the first half of this agent's time slot for restarting.
+
+        The second half is left for its processes to stop before the next agent's slot begins.
+        """
         turns, rest = divmod(self._clock(), _TURN_SECONDS)
         return (
             int(turns) % len(self._members) == self._index % len(self._members) and rest < _TURN_SECONDS / 2

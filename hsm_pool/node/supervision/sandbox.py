@@ -1,4 +1,6 @@
-"""Runs the fabric controller under bubblewrap, if it is installed and permitted (G5).
+"""Runs the fabric controller under bubblewrap, if that is installed and permitted.
+
+This supports guarantee G5 (the fabric controller cannot see keys).
 
 In its own namespaces the controller sees no other process, and no files except Python, its code and its data
 directory. It shares the host's network to reach the enclave interfaces. Source: bwrap(1).

@@ -1,4 +1,6 @@
-"""Runs a pool's processes as separate users when root starts the pool (G3, G5).
+"""Runs a pool's processes as separate users when root starts the pool.
+
+This supports guarantees G3 (key secrecy) and G5 (the fabric controller cannot see keys).
 
 Nothing is added to /etc/passwd: users and groups are consecutive numeric ids. The three partitions share one
 user, as do the agents and the store members, because file permissions would not isolate peers that hold the
