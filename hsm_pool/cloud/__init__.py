@@ -1,6 +1,7 @@
 """The local cloud: lets programs use the pool under Azure's production host names (docs/run.md).
 
-All of it runs outside the HSM boundary. :mod:`hsm_pool.node.supervision.local_cloud` starts its processes.
+It runs outside the partitions and has no access to their keys. :mod:`hsm_pool.node.supervision.local_cloud`
+starts its processes.
 
 ==========================  =========================================================================
 gateway, routes             The CONNECT proxy, and its routing table.

@@ -57,7 +57,7 @@ def prepare(
     """Write the files that a program needs into the data directory, and return its variables.
 
     Args:
-        connection: Of the running pool.
+        connection: The running pool's connection details.
         gateway: The pool's gateway, or one for this program only.
         inherited: The current environment.
         principal: The name to sign in as.

@@ -2,7 +2,8 @@
 
 ``python -m hsm_pool.cloud.gateway --socket FD --routes FILE``
 
-It copies bytes in both directions and holds no TLS key, so it can neither read nor replay a request (G3).
+It copies bytes in both directions and holds no TLS key, so it can neither read nor replay a request
+(guarantee G3, key secrecy).
 """
 
 from __future__ import annotations
@@ -72,7 +73,10 @@ class Gateway:
         return _Request(self)
 
     def begin_reading(self, request: _Request) -> None:
-        """Register a new connection. Past the limit the oldest is closed, so slow ones block nobody."""
+        """Register a connection whose CONNECT request has not been read yet.
+
+        If too many are pending, the oldest is closed, so that slow clients cannot block new ones.
+        """
         self._reading[request] = None
         if len(self._reading) > limits.GATEWAY_PENDING_MAX:
             next(iter(self._reading)).reject(HTTPStatus.REQUEST_TIMEOUT, "the request is incomplete")
@@ -88,7 +92,10 @@ class Gateway:
             connecting.cancel()
 
     def watch(self, client: asyncio.Transport) -> None:
-        """Send one line for each rejected connection from now on. ``mhsm run`` prints them."""
+        """Subscribe a client to rejections: send it one line for each connection rejected from now on.
+
+        ``mhsm run`` prints these lines.
+        """
         if len(self._watchers) >= limits.GATEWAY_WATCHERS_MAX:
             _respond(client, HTTPStatus.SERVICE_UNAVAILABLE, "too many watchers")
             return
@@ -214,7 +221,10 @@ class _Relay(asyncio.Protocol):
         self._on_close = on_close
 
     def connection_made(self, _transport: asyncio.BaseTransport) -> None:
-        """Confirm the tunnel before the server can send anything. Only the server side gets this call."""
+        """Send the client the 200 response to its CONNECT request, before the server can send any data.
+
+        asyncio calls this only for the relay that reads from the server.
+        """
         self.data_received(b"HTTP/1.1 200 Connection established\r\n\r\n")
 
     def data_received(self, data: bytes) -> None:

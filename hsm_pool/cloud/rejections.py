@@ -56,7 +56,10 @@ class _Watcher:
         return stream
 
     def run(self, stream: socket.socket | None, stopped: socket.socket) -> None:
-        """Follow the gateway until ``stopped`` is readable, reconnecting when it restarts."""
+        """Read the gateway's stream of rejected hosts until ``stopped`` is readable.
+
+        Reconnect if the gateway restarts.
+        """
         while True:
             with suppress(OSError, ValueError), closing(stream or self.connect()) as current:
                 self._follow(current, stopped)

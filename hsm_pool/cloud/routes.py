@@ -83,7 +83,7 @@ class Routes:
             if fnmatchcase(f"{host}:{port}" if ":" in pattern else host, pattern.lower()):
                 return host, port
         if host == _AZ_UPDATE_HOST:
-            raise Rejected("az checks for updates there, and works without it")
+            raise Rejected("the Azure CLI only checks for updates at this host, and works without it")
         raise Rejected(f"the host is not simulated; to allow it, add --allow-host {host}")
 
     def _local_port(self, host: str) -> int:

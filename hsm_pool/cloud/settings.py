@@ -71,7 +71,11 @@ def hosted_directory(first_pool: Path, name: str) -> Path:
 
 
 def is_supported(directory: Path) -> bool:
-    """Return whether a pool can have a gateway: one machine, the development issuer, and not hosted."""
+    """Return whether the pool in ``directory`` can run the gateway.
+
+    It must run on one machine, use the development token issuer, and not be one of the additional pools that
+    Resource Manager creates.
+    """
     has_issuer = (directory / "token-issuer" / "token-issuer.json").is_file()
     return has_issuer and pool_settings(directory)["format"] == POOL_FORMAT and not load(directory).hosted
 

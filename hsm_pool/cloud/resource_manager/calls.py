@@ -29,14 +29,14 @@ class Call:
 
     @property
     def subscription(self) -> str:
-        """The resource id of the subscription. Every subscription id names the same one."""
+        """The subscription's resource id. All subscription ids refer to the same subscription."""
         return f"/subscriptions/{quote(self.names['subscription'], safe='')}"
 
     def body(self, schema: request_schema.Schema) -> JsonFields:
         """Return the request's JSON object.
 
         Raises:
-            InvalidField: It is malformed, or has a restriction that would be ignored.
+            InvalidField: It is malformed, or sets an access restriction that the simulator would not enforce.
         """
         return JsonFields(request_schema.checked(self.request.json(), schema))
 

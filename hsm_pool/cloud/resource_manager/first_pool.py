@@ -1,4 +1,7 @@
-"""Forwards requests to the first pool, which stores vaults and role assignments and authorizes the caller."""
+"""Forwards Resource Manager requests to the first pool, the one that ``mhsm up`` started.
+
+That pool stores the vaults and role assignments, and authorizes the caller.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ API_VERSION: Final = "2023-07-01"
 
 
 class FirstPool:
-    """A client of the first pool's REST URL. Thread-safe."""
+    """A REST client for the pool that ``mhsm up`` started, which stores all vaults. Thread-safe."""
 
     def __init__(self, url: str, ca_file: str) -> None:
         self._authority = urlsplit(url).netloc
@@ -70,7 +73,7 @@ class FirstPool:
         """Return the vaults in a subscription or resource group that the caller may see.
 
         Raises:
-            ApiError: The pool cannot tell, for example because it is locked.
+            ApiError: The pool cannot list its vaults, for example because it is locked.
         """
         try:
             response = self.call(caller, "GET", f"{scope}/providers/Microsoft.KeyVault/vaults")

@@ -140,7 +140,7 @@ def _admits_loopback(properties: JsonFields) -> bool:
 
 
 def resource_id(hsm: ManagedHsm, subscription: str) -> str:
-    """Return the id of a Managed HSM in the subscription with this resource id."""
+    """Return a Managed HSM's resource id. ``subscription`` is the subscription's resource id."""
     return f"{subscription}/resourceGroups/{hsm.group}/providers/{TYPE}/{hsm.name}"
 
 

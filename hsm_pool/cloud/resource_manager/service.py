@@ -24,7 +24,10 @@ _PROVIDERS: Final = {
 
 
 class ResourceManager:
-    """Every principal may read resource groups and Managed HSMs; only the owners may change them."""
+    """Serves Azure Resource Manager requests.
+
+    Every principal may read resource groups and Managed HSMs, but only the owners may change them.
+    """
 
     def __init__(self, tenant_id: str, store: Store, hsms: ManagedHsms, first_pool: FirstPool) -> None:
         self._tenant_id = tenant_id
@@ -82,7 +85,10 @@ class ResourceManager:
 
 
 def _check_forwarded(request: Request) -> None:
-    """Reject a request that the first pool does not serve either, with an error that says what is served."""
+    """Reject a request for an unsupported resource type or role scope, instead of forwarding it to the pool.
+
+    The error says what is supported.
+    """
     parts = [part.lower() for part in request.parts]
     if {"microsoft.keyvault", "microsoft.authorization"}.isdisjoint(parts):
         served = "the subscription, resource groups, vaults, Managed HSMs and role assignments"

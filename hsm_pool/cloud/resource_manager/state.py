@@ -61,7 +61,7 @@ class ManagedHsm:
         # The supervisor may run as root, and uses the name as a directory.
         valid = is_hsm_name(self.name) and isinstance(self.instance_id, str)
         if not (valid and type(self.deleted_at) is int and type(self.retention_days) is int):
-            raise ValueError("a Managed HSM is malformed")
+            raise ValueError("a Managed HSM has an invalid name, instance_id, deleted_at or retention_days")
 
     @property
     def purge_at(self) -> int:
@@ -69,7 +69,7 @@ class ManagedHsm:
         return self.deleted_at + self.retention_days * _DAY_SECONDS
 
     def wanted(self, now: float) -> Literal["running", "stopped", "purged"]:
-        """Return the state that its pool should be in."""
+        """Return whether this Managed HSM's pool should be running, stopped or purged at time ``now``."""
         if not self.deleted_at:
             return "running"
         return "purged" if self.purged or now >= self.purge_at else "stopped"
