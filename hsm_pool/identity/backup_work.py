@@ -114,7 +114,10 @@ class _Deadline:
 
 
 def _find_serving_partition(pool: Pool) -> int:
-    """Return the index of the first serving partition; a snapshot exists in only one partition's memory."""
+    """Return the index of the first serving partition, or 0 if none is serving.
+
+    A job must use one partition throughout, because a backup snapshot exists only in that partition's memory.
+    """
     for index in range(PARTITIONS):
         with suppress(MHSMError):
             if pool.partition_status(index).state == enclave_pb2.PARTITION_STATE_SERVING:

@@ -337,7 +337,7 @@ class _Handler(RequestHandler):
             self._send_json(404, {"error": "not_found"})
 
     def _begin_job(self, body: bytes) -> None:
-        """Start a backup job for a partition, which has already authorized its caller."""
+        """Handle a partition's request to start a backup job. The partition has authorized the user."""
         if not self._is_partition():
             self._send_json(403, {"error": "access_denied"})
             return

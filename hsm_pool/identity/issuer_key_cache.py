@@ -69,7 +69,7 @@ class KeySource:
 
     @property
     def first_url(self) -> str:
-        """The URL that each refresh requests first."""
+        """The first URL that a refresh requests: the key set's URL if set, else the OpenID discovery URL."""
         return self.url or self.issuer.rstrip("/") + _DISCOVERY_PATH
 
 
@@ -119,11 +119,11 @@ class KeyCache:
         set_directory_owner(self.directory, 0o755, (user, user))
 
     def store(self, key_set: bytes) -> None:
-        """Replace the copy. Its modification time is the time of the last successful fetch."""
+        """Replace the cached key set. The file's modification time records the last successful fetch."""
         write_atomically(self.keys_file, key_set, _PUBLIC)
 
     def expire(self) -> None:
-        """Delete a copy that is too old to trust: the issuer may have revoked its keys."""
+        """Delete the cached key set if it is too old to trust, since the issuer may have revoked its keys."""
         fetched_at = self._fetched_at()
         if fetched_at is not None and abs(time.time() - fetched_at) > limits.TOKEN_KEYS_SECONDS_MAX:
             self.keys_file.unlink(missing_ok=True)

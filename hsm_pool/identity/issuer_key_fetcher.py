@@ -29,7 +29,10 @@ _log = structlog.get_logger()
 
 
 class FetchFailed(Exception):
-    """The key set could not be fetched. Not an OSError: the socket module would catch it and retry."""
+    """The key set could not be fetched.
+
+    This is not an OSError, because the socket module would catch that and try to connect again.
+    """
 
 
 def refresh(source: KeySource, cache: KeyCache) -> float:
@@ -79,7 +82,7 @@ def _discover(source: KeySource) -> str:
     try:
         return check_url("jwks_uri", keys_url)
     except ValueError as error:
-        raise FetchFailed(f"{url}: {error}") from None
+        raise FetchFailed(f"{url}: invalid OpenID configuration: {error}") from None
 
 
 def _get(url: str, ca_file: str) -> bytes:
@@ -91,9 +94,9 @@ def _get(url: str, ca_file: str) -> bytes:
         error.close()
         raise FetchFailed(f"{url}: HTTP status {error.code}") from None
     except urllib.error.URLError as error:
-        raise FetchFailed(f"{url}: {_quote(error.reason)}") from None
+        raise FetchFailed(f"{url}: the request failed: {_quote(error.reason)}") from None
     except (OSError, ValueError, http.client.HTTPException) as error:
-        raise FetchFailed(f"{url}: {type(error).__name__}: {_quote(error)}") from None
+        raise FetchFailed(f"{url}: the request failed: {type(error).__name__}: {_quote(error)}") from None
     if len(content) > limits.TOKEN_KEYS_BYTES_MAX:
         raise FetchFailed(f"{url}: the response exceeds {limits.TOKEN_KEYS_BYTES_MAX} bytes")
     return content
