@@ -1,1 +1,4 @@
-"""The partition's gRPC and REST APIs. They add no business rules and reject what they cannot represent."""
+"""The partition's gRPC and REST APIs, which translate requests into calls to its services.
+
+They contain no business rules, and reject requests that cannot be expressed as such a call.
+"""

@@ -18,7 +18,10 @@ from hsm_pool.partition.api.grpc.errors import final_status
 
 
 class Backlog(ThreadPoolExecutor, grpc.ServerInterceptor):
-    """The executor of a server and its first interceptor: rejects calls beyond the bound as OVERLOADED."""
+    """A gRPC server's executor and first interceptor, which limits the number of unfinished calls.
+
+    Calls beyond the limit are rejected with the error reason OVERLOADED.
+    """
 
     def __init__(self, threads: int, calls_max: int) -> None:
         super().__init__(threads, thread_name_prefix="call")

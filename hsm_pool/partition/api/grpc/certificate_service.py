@@ -362,12 +362,12 @@ def _issuer_name(call: Call, name: str) -> str:
 
 
 def _empty_mutation(call: Call, request: Message, response: type[R]) -> Request[R]:
-    """Build a mutation request whose response is empty."""
+    """Build an idempotent write request whose response message is empty."""
     return convert.mutation(call, request, response, lambda _: response())
 
 
 def _policy(policy_json: str) -> Mapping[str, Any] | None:
-    """Parse ``policy_json``, or return None if it is empty. The core validates the field values."""
+    """Parse ``policy_json``, or return None if it is empty. Its field values are validated later."""
     if not policy_json:
         return None
     try:

@@ -34,7 +34,7 @@ _FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
 
 
 def contract_errors(service: S) -> S:
-    """Make the unary methods of an adapter raise errors with the contract's field and enum names."""
+    """Wrap a service's unary methods so that their errors use the .proto files' field and enum names."""
     for name, method in list(vars(service).items()):
         if name[0].isupper() and not isgeneratorfunction(method):
             setattr(service, name, _translating(method))

@@ -56,7 +56,7 @@ def key(call: Call, name: str, *, version_allowed: bool = True) -> KeyReference:
 
 
 def enter_vault(call: Call, vault: str) -> None:
-    """Direct the call to the vault named in the request. An empty name selects the Managed HSM."""
+    """Set the vault that the call operates on. An empty ``vault`` selects the Managed HSM instead."""
     if vault:
         call.vault = vault_field(vault)
 
@@ -106,7 +106,7 @@ def mutation(call: Call, request: Message, response: type[R], render: Callable[[
         request: The request message. Its digest identifies a retry and excludes the request ID, which can be
             written in several ways.
         response: The response message type.
-        render: Builds the response from the core's reply.
+        render: Builds the response message from the result of the write.
     """
     content = type(request)()
     content.CopyFrom(request)
@@ -176,12 +176,15 @@ def time_ms(attributes: keys_pb2.KeyAttributes | secrets_pb2.SecretAttributes, f
 def updated_tags(
     given: Mapping[str, str], *, replace_tags: bool, kind: ObjectKind = ObjectKind.KEY
 ) -> dict[str, str] | None:
-    """Return the new tags of an update, None to keep the old ones. Clearing them needs replace_tags."""
+    """Return the validated tags that an update sets, or None to keep the existing tags.
+
+    An empty ``given`` removes all tags only if ``replace_tags`` is set.
+    """
     return values.tags(given, kind) if given or replace_tags else None
 
 
 def release_policy(message: KeysMessage) -> KeyReleasePolicy | None:
-    """Return the release policy of a request; None when it has none. The core checks its grammar."""
+    """Return a request's key release policy, or None if it has none. Its syntax is validated later."""
     if not message.HasField("release_policy"):
         return None
     policy = message.release_policy
@@ -274,7 +277,7 @@ def deleted_key_message(found: DeletedKeyReply) -> keys_pb2.DeletedKey:
 
 
 def rotation_policy(message: keys_pb2.KeyRotationPolicy) -> RotationPolicy:
-    """Return the rotation policy of a message; the core checks its durations."""
+    """Convert a KeyRotationPolicy message to a RotationPolicy. Its durations are validated later."""
     if len(message.lifetime_actions) > 1:
         raise InvalidField(
             "policy.lifetime_actions must contain at most one action", field="policy.lifetime_actions"

@@ -1,4 +1,4 @@
-"""The files of the client-facing contract, as reflection describes them and ``mhsm proto`` exports them."""
+"""Descriptors of the client API's .proto files, for gRPC reflection and the ``mhsm proto`` command."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ CLIENT_SERVICES: Final = tuple(
 
 
 def client_files() -> list[FileDescriptor]:
-    """Return the files of the contract, each after the files that it imports."""
+    """Return the descriptors of the client API's .proto files, each after the files that it imports."""
     ordered: dict[str, FileDescriptor] = {}
 
     def add(file: FileDescriptor) -> None:

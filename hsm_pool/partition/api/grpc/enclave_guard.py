@@ -1,4 +1,7 @@
-"""Strict message validation for the fabric plane: only what the contract declares may pass (G5).
+"""Strict validation of the gRPC messages exchanged with the untrusted fabric controller.
+
+Only what the controller's API (the enclave contract) declares may pass, so that the controller learns nothing
+about keys or clients (guarantee G5, blind controller).
 
 The pipeline interceptor consults :class:`CallFrequency` first, so rate-limited calls are cheap to reject, and
 it reduces every error to a status code. The guard runs after it, and rejects undeclared metadata, oversized
@@ -53,11 +56,11 @@ _STRINGS = frozenset({FieldDescriptor.CPPTYPE_STRING})
 
 
 class OutsideContract(Exception):
-    """A message contains something that the enclave contract does not allow."""
+    """A message has a field or value that is not allowed in the fabric controller's gRPC API."""
 
 
 def check(message: Message) -> None:
-    """Validate a message and its nested messages against the enclave contract.
+    """Check that a message and its nested messages contain only what the fabric controller's API allows.
 
     Raises:
         OutsideContract: The message has an unknown field, an out-of-range enum or integer, or a non-empty
@@ -106,15 +109,15 @@ class TokenBuckets:
             tokens = min(limits.ENCLAVE_CALLS_BURST, tokens + (now - at) * limits.ENCLAVE_CALLS_PER_SECOND)
             self._buckets[identity] = (max(0.0, tokens - 1), now)
         if tokens < 1:
-            raise Overloaded("too many calls per second")
+            raise Overloaded("the caller has exceeded its limit of calls per second")
 
 
 class CallFrequency:
     """Rate-limits calls before their requests are read or audited. Thread-safe.
 
     Rejections are summarized in at most one audit record per second. With one record each, a flood of
-    rejected calls would push all other records out of the log (G7). Status and health calls have separate
-    buckets, so a partition does not appear to be down during a flood of commands.
+    rejected calls would push all other records out of the size-limited audit log. Status and health calls
+    have separate buckets, so a partition does not appear to be down during a flood of commands.
     """
 
     def __init__(self, partition: int, audit_log: AuditLog, clock: Callable[[], float] = boot_time) -> None:
@@ -149,7 +152,10 @@ class CallFrequency:
             self._audit_rejections()
 
     def close(self) -> None:
-        """Audit the remaining rejections. Call this after the last call ends and before the log closes."""
+        """Write an audit record for the rate-limited calls that have not been audited yet.
+
+        Call this after the last call ends and before the audit log closes.
+        """
         self._audit_rejections(at_once=True)
 
     def _audit_rejections(self, *, at_once: bool = False) -> None:
@@ -170,7 +176,7 @@ class CallFrequency:
 
 
 class EnclaveGuard(grpc.ServerInterceptor):
-    """Validates requests and responses between the pipeline and the fabric plane's services."""
+    """A gRPC interceptor that validates the fabric controller's requests and the responses to them."""
 
     def intercept_service(self, continuation: Any, handler_call_details: Any) -> Any:
         """Wrap the handler of a method."""
@@ -191,7 +197,7 @@ class EnclaveGuard(grpc.ServerInterceptor):
 
 
 def _check_metadata(context: grpc.ServicerContext) -> None:
-    """Reject metadata that the contract does not declare.
+    """Reject gRPC metadata that the fabric controller is not allowed to send.
 
     Raises:
         InvalidField: The call has a metadata key that is not in ``METADATA_ALLOWED``.
@@ -202,10 +208,10 @@ def _check_metadata(context: grpc.ServicerContext) -> None:
 
 
 def _parse_strictly(data: bytes, parse: Callable[[bytes], Message]) -> Message:
-    """Parse a request and validate it against the enclave contract.
+    """Parse a request from the fabric controller, and check that it has only allowed fields and values.
 
     Raises:
-        InvalidField: The request is too long, is malformed or violates the contract.
+        InvalidField: The request is too long, is malformed, or has a field or value that is not allowed.
     """
     if len(data) > limits.ENCLAVE_MESSAGE_BYTES_MAX:
         raise InvalidField(f"the message must be at most {limits.ENCLAVE_MESSAGE_BYTES_MAX} bytes", field="")
@@ -213,5 +219,7 @@ def _parse_strictly(data: bytes, parse: Callable[[bytes], Message]) -> Message:
         message = parse(data)
         check(message)
     except Exception:  # noqa: BLE001 - the protobuf parser's own error, or OutsideContract
-        raise InvalidField("the request does not conform to the enclave contract", field="") from None
+        raise InvalidField(
+            "the request is malformed or has a field or value that the enclave API does not allow", field=""
+        ) from None
     return message

@@ -19,7 +19,7 @@ class _Command(Protocol):
 
 
 class EnclaveService:
-    """The enclave interface: numbers, closed enums and booleans only."""
+    """The gRPC service that the fabric controller calls. Its fields are only numbers, enums and booleans."""
 
     def __init__(self, commands: Commands) -> None:
         self._commands = commands

@@ -90,7 +90,7 @@ class HealthWatchers:
             self._remove(watcher)
 
     def announce_drain(self) -> None:
-        """Send the new status now, and give the watchers time to move their calls elsewhere."""
+        """Tell the watchers that this partition is draining, and give them time to switch partitions."""
         with self._changed:
             self._refresh()
         if self._watchers:
@@ -122,7 +122,7 @@ class HealthWatchers:
                 self._changed.wait(_POLL_SECONDS if self._watchers else None)
 
     def _refresh(self) -> None:
-        """Queue all watchers if the status has changed; the caller holds the lock."""
+        """Schedule an update for every watcher if the health status changed. The caller holds the lock."""
         healthy = self._is_healthy()
         if healthy != self._healthy:
             self._healthy = healthy

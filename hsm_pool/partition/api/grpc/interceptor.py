@@ -1,6 +1,7 @@
 """The gRPC interceptor that runs every call through the request pipeline and then its handler.
 
-On the fabric plane, errors carry only a status code (G5).
+Errors sent to the untrusted fabric controller carry only a status code, so that they reveal nothing about
+keys or clients (guarantee G5, blind controller).
 """
 
 from __future__ import annotations
@@ -33,7 +34,10 @@ class GrpcCall(Call):
 
 @dataclass(slots=True)
 class _UnaryCall:
-    """The transport's part of a unary call: reads the request, runs the handler and counts the response."""
+    """The gRPC-specific steps of a unary call.
+
+    It reads the request, runs the handler, and counts the response against the limit on unread bytes.
+    """
 
     reader: RequestReader
     responses: UnreadResponses
@@ -70,7 +74,7 @@ class PipelineInterceptor(grpc.ServerInterceptor):
         identify: Authenticates the caller.
         observer: Records metrics and traces.
         reader: Reads the requests of unary calls.
-        responses: Limits the responses that clients have not read.
+        responses: Limits the memory used by responses that clients have not read yet.
         rate_limit: Gets the caller and the method before the pipeline does, and raises to reject the call.
         bare_errors: Whether errors carry only their status code.
     """
@@ -96,7 +100,7 @@ class PipelineInterceptor(grpc.ServerInterceptor):
         self._wrapped: dict[str, Any] = {}
 
     def intercept_service(self, continuation: Any, handler_call_details: Any) -> Any:
-        """Wrap the handler of a method, once."""
+        """Return a method's handler wrapped in the request pipeline. The wrapper is cached per method."""
         method = handler_call_details.method
         wrapped = self._wrapped.get(method)
         if wrapped is None:

@@ -194,7 +194,7 @@ def _mutation(call: Call, request: Message, response: type[R]) -> Request[R]:
 
 
 def key_response(reply: Reply, response: type[R]) -> R:
-    """Convert the core's reply to a key mutation into a message of type ``response``."""
+    """Convert ``reply``, the result of a write to a key, into a message of type ``response``."""
     fields: dict[str, Message] = {}
     match reply:
         case VersionReply():

@@ -102,7 +102,7 @@ class PeerService:
     ) -> peer_pb2.HealResponse:
         index = call.caller.index
         if index is None or index == self._partition.settings.index:
-            raise PermissionDenied("a partition cannot heal from itself")
+            raise PermissionDenied("a partition cannot request the pool's keys from itself")
         certificate = bytes(next(iter(call.context.auth_context()["x509_pem_cert"])))
         serving = self._require_fresh_runtime()
         response = self._partition.heal_giver.give(
@@ -129,12 +129,16 @@ class PeerService:
         """Return the active runtime. A drained, quarantined or stale partition must not share keys."""
         serving = self._partition.serving_or_unconfirmed()
         if not serving.replica.lease_remaining():
-            raise NotFresh("this partition holds no freshness lease at the moment")
+            raise NotFresh("this partition cannot confirm that its state is current: it holds no read lease")
         return serving
 
 
 class NodeService:
-    """Receives exit notices from node agents and reports admissions, only for the agent's own partition."""
+    """The gRPC service for node agents, each of which supervises one partition's process.
+
+    An agent can report that its partition's process exited, and ask whether the pool has admitted a
+    replacement for that partition. It cannot do either for another partition.
+    """
 
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
@@ -173,7 +177,10 @@ def _health(healthy: bool) -> health_pb2.HealthCheckResponse:
 
 
 class HealthService:
-    """grpc.health.v1: SERVING means that this partition holds the keys and a lease, and is not draining.
+    """The standard gRPC health service (grpc.health.v1).
+
+    SERVING means that this partition has the pool's keys, holds the lease that allows it to serve reads, and
+    is not draining.
 
     All services of a partition share one status, so the service name of a request is ignored.
     """
@@ -227,14 +234,15 @@ class HealthService:
 
 
 class WatchNeedsToken(grpc.ServerInterceptor):
-    """Returns UNIMPLEMENTED for a health Watch that has no token, on the token listener.
+    """Returns UNIMPLEMENTED for a health Watch without a token on the port that uses bearer tokens.
 
-    A client that adds its token to each call has none on the Watch that its library opens. UNIMPLEMENTED
-    makes the library turn health checking off; after any other error it would never use the connection.
+    The gRPC client library opens the Watch stream itself, so the stream lacks the bearer token that the
+    application adds to its own calls. UNIMPLEMENTED makes the library turn health checking off; after any
+    other error it would never use the connection.
     """
 
     def intercept_service(self, continuation: Any, handler_call_details: Any) -> Any:
-        """Return the method's handler, or None for such a Watch."""
+        """Return the method's handler, or None (UNIMPLEMENTED) for a health Watch without a token."""
         if handler_call_details.method == "/grpc.health.v1.Health/Watch" and not any(
             name == "authorization" for name, _ in handler_call_details.invocation_metadata
         ):

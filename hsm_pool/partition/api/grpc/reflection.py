@@ -1,4 +1,4 @@
-"""gRPC server reflection for the client plane. It does not describe the services of other planes."""
+"""gRPC server reflection for the client API. It does not describe the pool's internal services."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _SERVICES = ("grpc.reflection.v1.ServerReflection", reflection.SERVICE_NAME)
 
 
 def _reflection_files() -> list[FileDescriptorProto]:
-    """Return the descriptors of reflection itself.
+    """Return the file descriptors of the gRPC reflection service, versions v1 and v1alpha.
 
     grpcio-reflection ships only v1alpha. Version v1 is the same protocol in another package.
     """
@@ -27,7 +27,7 @@ def _reflection_files() -> list[FileDescriptorProto]:
 
 
 class _Descriptors:
-    """The lookups of a descriptor pool that reflection uses, extended to the names of methods."""
+    """Wraps a protobuf descriptor pool for the reflection service, and also resolves method names."""
 
     def __init__(self, pool: descriptor_pool.DescriptorPool) -> None:
         self._pool = pool
@@ -43,7 +43,7 @@ class _Descriptors:
 
 
 def add_to(server: grpc.Server) -> None:
-    """Serve grpc.reflection.v1 and v1alpha with the descriptors of the client plane alone."""
+    """Serve grpc.reflection.v1 and v1alpha on ``server``, describing only the client API."""
     pool = descriptor_pool.DescriptorPool()
     for file in client_files():
         pool.AddSerializedFile(file.serialized_pb)

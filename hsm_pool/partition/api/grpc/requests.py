@@ -63,7 +63,7 @@ class RequestReader:
         finally:
             self._watch.end(watched)
             self._quotas.release(principal, 1)
-        raise RequestLost("the request did not arrive")
+        raise RequestLost("the request message was not received: the client timed out or disconnected")
 
 
 def parse_request(data: bytes, parse: Callable[[bytes], Any]) -> Any:
@@ -87,7 +87,7 @@ def parse_request(data: bytes, parse: Callable[[bytes], Any]) -> Any:
 
 
 def _decrypts(data: bytes, parse: Callable[[bytes], Any]) -> bool:
-    """Return whether a request is a batch to decrypt, alone or as a message of a stream."""
+    """Return whether ``data`` is a decrypt request, either unary or inside a StreamOperations message."""
     try:
         request = parse(data)
     except Exception:  # noqa: BLE001 - the protobuf parser's own error

@@ -21,7 +21,7 @@ R = TypeVar("R", bound=Message)
 
 @contract_errors
 class RoleService:
-    """Local RBAC."""
+    """The gRPC service for role definitions and role assignments (Managed HSM local RBAC)."""
 
     def __init__(self, roles: Roles) -> None:
         self._roles = roles

@@ -1,7 +1,8 @@
-"""A partition's gRPC listeners: one per plane (client, peer, fabric, node), each with its own CA.
+"""A partition's gRPC listeners: one for each kind of caller, each with its own CA.
 
-If bearer tokens are configured, the client plane has a second listener that does not request client
-certificates, because gRPC cannot make them optional.
+The kinds, called planes, are clients, peer partitions, the fabric controller and node agents. If bearer
+tokens are configured, clients have a second listener that does not request client certificates, because gRPC
+cannot make them optional.
 """
 
 from __future__ import annotations
@@ -107,7 +108,7 @@ _INNER_THREADS = 8
 _INNER_READS = (6, 2)
 """Limits on concurrent request reads: (total, per principal). Two threads stay free for other work."""
 _SOLE_CALLER_READS = (6, 6)
-"""The same limits for the fabric plane, where the controller and operator commands share one identity."""
+"""The same limits for the fabric controller's listener, where it and operator commands share one identity."""
 
 
 class PlaneServers:

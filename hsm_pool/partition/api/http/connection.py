@@ -69,7 +69,7 @@ class Listener(Protocol):
     """The total size of the request bodies that are being received."""
 
     def make_room(self, connection: Connection) -> None:
-        """Close the connection with the oldest unfinished upload, to free memory for this one's body."""
+        """Close the connection with the oldest unfinished upload, to free memory for ``connection``."""
 
     def dispatch(self, connection: Connection, request: HttpRequest) -> None:
         """Dispatch a request. :meth:`Connection.respond` is called with the response after this returns."""
@@ -209,7 +209,7 @@ class Connection(asyncio.Protocol):
             self._transport.write(_CONTINUE)
 
     def on_chunk_header(self) -> None:
-        """Resume line counting, because trailers may follow this chunk header."""
+        """Apply the header size limits again, because trailer fields may follow this chunk header."""
         self._in_head = True
 
     def on_body(self, data: bytes) -> None:
@@ -295,8 +295,8 @@ class Connection(asyncio.Protocol):
     def _ignore_upgrade(self, rest: memoryview) -> None:
         """Continue in HTTP/1.1 after a request that offers another protocol (RFC 9110, 7.8).
 
-        httptools stops after the headers of such a request. A new parser gets the same head without the
-        offer, and then the remaining input, which starts with the body.
+        httptools stops after the headers of such a request. A new parser gets the same request line and
+        headers without the upgrade offer, and then the remaining input, which starts with the body.
         """
         while True:
             method, version = self._parser.get_method(), self._parser.get_http_version()

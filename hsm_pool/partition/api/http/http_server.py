@@ -44,7 +44,10 @@ class Application(Protocol):
         """
 
     def flush_audit(self) -> HttpResponse | None:
-        """Audit the inline requests. Return None, or an error to send instead of their responses."""
+        """Write the audit records of the requests that were handled on the event loop thread.
+
+        Return None on success, or the error response to send instead of each request's response.
+        """
 
 
 class HttpServer:
@@ -158,7 +161,10 @@ class HttpServer:
             connection.respond(failure or response)
 
     def make_room(self, connection: Connection) -> None:
-        """Close the other connection with the oldest unfinished upload, or this one if there is none."""
+        """Free memory for the request body of ``connection`` by closing the oldest other unfinished upload.
+
+        If no other connection has an unfinished upload, ``connection`` itself is closed.
+        """
         sending = [other for other in self.connections if other.sends_body and other is not connection]
         min(sending, key=lambda other: other.until, default=connection).close()
 
@@ -191,7 +197,11 @@ class HttpServer:
     # -- lifecycle -----------------------------------------------------------------------------
 
     def _sweep(self) -> None:
-        """Close timed-out connections, forget slow targets and update the shared listener."""
+        """Run periodic maintenance on the event loop.
+
+        It closes timed-out connections, clears the set of URLs whose requests go straight to a worker thread,
+        and starts or stops listening on the port that all partitions share.
+        """
         self._loop.call_later(_SWEEP_SECONDS, self._sweep)
         self._slow_targets.clear()
         if self._shared:
@@ -226,7 +236,7 @@ def _abort(connection: Connection, error: Exception) -> None:
 
 
 def _log_failure(loop: Any, context: dict[str, Any]) -> None:
-    """Log only the type of a connection error, because its message may contain client data (G3)."""
+    """Log only the type of a connection error, because its message may contain client data."""
     del loop
     error = context.get("exception")
     _log.warning("a connection failed", kind=type(error).__name__ if error else "")

@@ -36,7 +36,7 @@ class HttpRequest(NamedTuple):
 
     @property
     def query(self) -> Mapping[str, str]:
-        """The values of :attr:`parameters`, by names in lower case.
+        """The query parameters, keyed by lowercase name.
 
         Raises:
             InvalidField: The query has too many parameters.
@@ -46,7 +46,7 @@ class HttpRequest(NamedTuple):
 
     @property
     def parameters(self) -> Sequence[tuple[str, str]]:
-        """The query's names and values as sent. Names are case-insensitive, and the first of a name counts.
+        """The query parameters as sent. If a name is repeated, in any letter case, the first value is used.
 
         Raises:
             InvalidField: The query has too many parameters.

@@ -44,7 +44,8 @@ class SharedListener:
         """Start or stop listening, according to whether this partition should accept connections.
 
         The socket may already be listening, with clients queued since this partition's previous process
-        exited. The process that created the socket also stops the listening if this one accepts no clients.
+        exited. The process that created the socket can also stop it from listening, if this partition is not
+        accepting the queued clients.
         """
         if not self._should_accept():
             if self._accepting:

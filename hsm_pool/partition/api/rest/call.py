@@ -185,14 +185,15 @@ class RestCall:
         return Response({"value": items, "nextLink": self.url(path, **more)})
 
     def fields(self, schema: request_schema.Schema | None = None) -> JsonFields:
-        """Return the JSON object of the request, to be read field by field; see :mod:`spelling`.
+        """Parse the request body as a JSON object whose field names are case-insensitive.
 
         Args:
-            schema: The body's known fields; required for a request that can carry a restriction.
+            schema: The body's known fields. Required if the body can contain a security restriction, such as
+                an expiry date or a list of allowed operations.
 
         Raises:
-            InvalidField: The body is not a JSON object, repeats a field or has a restriction that would be
-                ignored.
+            InvalidField: The body is not a JSON object, repeats a field or has a security restriction that
+                would be ignored because it is unsupported, misplaced or misspelled.
         """
         body = self.body()
         return JsonFields(spelling.normalize(request_schema.checked(body, schema) if schema else body))

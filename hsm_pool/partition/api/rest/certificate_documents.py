@@ -46,7 +46,7 @@ def parse_request(body: JsonFields) -> Wanted:
 
 
 def update(body: JsonFields) -> CertificateUpdate:
-    """Return the changes of an update request."""
+    """Parse the body of a certificate update request into the changes to apply."""
     attributes, tags = body.nested("attributes"), body.string_map("tags")
     return CertificateUpdate(
         enabled=attributes.flag("enabled"),

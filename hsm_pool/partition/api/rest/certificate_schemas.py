@@ -13,7 +13,7 @@ _VALUES_MAX: Final = 12_000
 
 
 def _schema(fields: Fields) -> Schema:
-    """Return a schema that also rejects the camelCase and az spellings of the fields."""
+    """Return a schema that accepts ``fields`` and rejects their camelCase and Azure CLI spellings."""
     spellings = {name.replace("_", ""): name for name in fields if "_" in name}
     spellings |= {other: name for other, name in certificate_policy_fields.AZ_NAMES.items() if name in fields}
     nested: dict[str, Schema | Unsupported] = {

@@ -16,15 +16,17 @@ HOST: Final = re.compile(r"([A-Za-z0-9.-]{1,253}|\[[0-9A-Fa-f:.]{2,45}\])(:\d{1,
 class Challenge:
     """Builds a partition's WWW-Authenticate challenges.
 
-    Azure clients send their token only if the server's name is in the domain of the resource named in the
-    challenge. Entra ID has one resource per service. The pool's built-in issuer accepts any resource, so the
-    challenge names the part of the host name after the first dot, and clients need not disable the check.
+    Azure clients send their token only if the server's host name is a subdomain of the challenge's
+    ``resource``. With an external token issuer such as Entra ID, the resource is fixed for each service. The
+    pool's built-in issuer accepts any resource, so the challenge uses the request's host name without its
+    first label. The clients' check then passes and need not be disabled.
 
     Args:
         authority: The URL of the token issuer.
         audience: The token audience, used with an external issuer.
         any_resource: Whether the pool's built-in issuer is used, which accepts any resource.
-        cloud_tenant_id: The tenant to name at Azure's production host names; "" without a local cloud.
+        cloud_tenant_id: The tenant ID for challenges to requests that use Azure's production host names; ""
+            if the simulator does not serve those names.
     """
 
     def __init__(

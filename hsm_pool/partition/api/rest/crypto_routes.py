@@ -112,12 +112,12 @@ class CryptoRoutes:
 
 
 def _additional_data(body: JsonFields) -> bytes:
-    """Return the additional authenticated data.
+    """Return the request's additional authenticated data (``aad``).
 
     Azure's SDKs also send it with AES-CBC, where Azure ignores it.
 
     Raises:
-        InvalidField: The algorithm would not authenticate it.
+        InvalidField: ``aad`` is set for an algorithm that would not authenticate it.
     """
     algorithm = body.string("alg")
     if algorithm.endswith("GCM"):

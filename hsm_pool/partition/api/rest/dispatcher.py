@@ -1,6 +1,7 @@
 """Authenticates and routes REST requests, runs them through the pipeline and converts errors to responses.
 
-Each route names an entry in the operations table, which sets its permissions, load class and audit name.
+Each route names an entry in the operations table, which sets the permissions that it requires, the admission
+queue in which it waits, and its name in the audit log.
 """
 
 from __future__ import annotations
@@ -72,7 +73,7 @@ class RestDispatcher:
             request: The request.
             inline: Handle the request only if it does not block. Inline calls must all use the same thread,
                 and their responses must not be sent before :meth:`flush_audit`.
-            alone: Whether no other request is waiting for that thread.
+            alone: Whether no other request is waiting for the thread that makes the inline calls.
 
         Raises:
             WouldBlock: ``inline`` is set and the request would block. It has had no effect yet.
@@ -124,7 +125,7 @@ class RestDispatcher:
             return self._error_response(request, failure.error, failure.record)
 
     def flush_audit(self) -> HttpResponse | None:
-        """Write the audit records of the inline requests in one batch, which amortizes the cost (G7).
+        """Write the audit records of the requests handled with ``inline=True``, in one batch for speed.
 
         Returns:
             None on success. If the write fails, the error to send instead of each of their responses.

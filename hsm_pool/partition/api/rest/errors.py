@@ -1,4 +1,4 @@
-"""Converts typed errors to Azure-style error responses (G8).
+"""Converts MHSMError exceptions to Azure-style HTTP error responses.
 
 Source: error bodies of the Azure Key Vault REST API, ``{"error": {"code", "message"}}``. The HTTP
 status matches the one in the call's audit record.
@@ -37,7 +37,7 @@ def status_of(error: MHSMError, *, in_vault: bool = False) -> int:
 def body_of(error: MHSMError, correlation_id: str) -> dict[str, object]:
     """Build the JSON error body for a typed error.
 
-    An error for which Azure has no known code uses its reason as the code.
+    If no Azure error code is known for the error, the code is derived from its ``reason``.
     """
     return error_body(code_of_error(error), f"{error.message} (Activity ID: {correlation_id})")
 

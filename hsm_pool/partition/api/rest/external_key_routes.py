@@ -48,7 +48,7 @@ class ExternalKeyRoutes:
         return Response(_document(self._external_keys.connect(request.call, connection)))
 
     def _update(self, request: RestCall) -> Response:
-        """Change the fields that the request has; an empty string removes an optional one."""
+        """Update the connection's fields that the request sets. An empty string clears an optional field."""
         given = request.fields(restrictions.EKM_CONNECTION)
         _connection(given)  # a malformed request is rejected before any state is read
 

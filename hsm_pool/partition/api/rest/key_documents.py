@@ -58,7 +58,7 @@ def curve(body: JsonFields, key_type: KeyType) -> Curve:
 
 
 def size_bits(body: JsonFields, key_type: KeyType) -> int:
-    """Return the size of the key to create. An AKP key's size is determined by its algorithm."""
+    """Return the size of the key to create. For key type AKP (Algorithm Key Pair), ``alg`` sets it."""
     if key_type is KeyType.AKP and body.string("alg"):
         return azure_fields.akp_size_bits(body.string("alg"))
     size = body.number("key_size")
@@ -130,7 +130,7 @@ def time_ms(attributes: JsonFields, name: str) -> int | None:
 
 
 def release_policy(body: JsonFields) -> KeyReleasePolicy | None:
-    """Return the release policy of a request, None when it has none. The core checks its grammar."""
+    """Return a request's key release policy, or None if it has none. Its syntax is validated later."""
     policy = body.nested("release_policy")
     if not policy.value:
         return None
@@ -143,7 +143,7 @@ def release_policy(body: JsonFields) -> KeyReleasePolicy | None:
 
 
 def key_url(request: RestCall, version: ObjectVersion) -> str:
-    """Return the URL of a version, Azure's kid."""
+    """Return the URL of a key version, which Azure calls its key identifier (``kid``)."""
     return request.resource(f"/keys/{version.object_id.name}/{version.version_id}")
 
 
@@ -183,7 +183,7 @@ def item(request: RestCall, found: VersionReply | DeletedKeyReply, *, with_versi
 
 
 def rotation_policy(body: JsonFields, *, in_vault: bool) -> RotationPolicy:
-    """Return the rotation policy of a request; the core checks its durations."""
+    """Parse the key rotation policy in a request body. Its durations are validated later."""
     policy = RotationPolicy(expiry_time=values.duration(body.nested("attributes").string("expiryTime")))
     if in_vault:
         policy = replace(policy, notify_before_expiry=_NOTIFY_BEFORE_EXPIRY)

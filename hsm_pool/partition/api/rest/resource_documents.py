@@ -40,7 +40,7 @@ def role_based(request: RestCall, properties: JsonFields) -> bool:
 
 
 def policies(properties: JsonFields) -> list[AccessPolicy]:
-    """Return the access policies, in the client's order and spelling."""
+    """Parse a vault's access policies, keeping the order and letter case of the request."""
     found = []
     for policy in properties.objects("accessPolicies"):
         permissions = policy.nested("permissions")
@@ -52,7 +52,10 @@ def policies(properties: JsonFields) -> list[AccessPolicy]:
 def changed_policies(
     before: Sequence[AccessPolicy], operation: str, given: Sequence[AccessPolicy]
 ) -> tuple[AccessPolicy, ...]:
-    """Return a vault's policies after an "add", "replace" or "remove". Other principals' do not change."""
+    """Return the access policies ``before`` with an "add", "replace" or "remove" of ``given`` applied.
+
+    The policies of principals that ``given`` does not name are unchanged.
+    """
     known, changed = _by_principal(before), []
     for principal, named in _by_principal(given).items():
         permissions = named
@@ -73,7 +76,7 @@ def _by_principal(given: Iterable[AccessPolicy]) -> dict[str, list[str]]:
 
 
 def _distinct(permissions: Iterable[str]) -> tuple[str, ...]:
-    """Return each permission once, in its first spelling."""
+    """Remove duplicate permissions, ignoring case and keeping the first occurrence of each."""
     found: dict[str, str] = {}
     for name in permissions:
         found.setdefault(name.lower(), name)
@@ -129,12 +132,16 @@ def _merged(before: Mapping[str, Any], patch: Mapping[str, Any]) -> dict[str, An
 
 
 def tenant_id(vault: VaultRecord) -> str:
-    """Return the tenant that a vault was given, "" if it was given none."""
+    """Return the tenant ID stored in a vault's Resource Manager properties, or "" if there is none."""
     return str(json.loads(vault.resource or "{}").get("properties", {}).get("tenantId", ""))
 
 
 def placement(vault: VaultRecord, subscription: str) -> tuple[str, str, str]:
-    """Return (subscription, group, location). A vault created without them is in every subscription."""
+    """Return a vault's subscription, resource group and location.
+
+    A vault that was not created through Resource Manager has none stored. It is reported in the given
+    ``subscription``, with a default resource group and location.
+    """
     stored = json.loads(vault.resource or "{}")
     return (
         stored.get("subscription", subscription),
@@ -247,7 +254,10 @@ def role_definition(request: RestCall, role: VaultRole) -> dict[str, Any]:
 
 
 def _networks(vault: VaultRecord, stored: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return the current network settings if they changed after Resource Manager last stored them."""
+    """Return the network properties that override the ``stored`` Resource Manager properties.
+
+    The result is empty unless the vault's allowed networks were since changed through another API.
+    """
     if checked_networks(addresses(JsonFields(stored))) == vault.addresses:
         return {}
     rules = {

@@ -127,7 +127,10 @@ class ResourceRoleRoutes:
 
 
 def _reject_scope(_: RestCall) -> Response:
-    """Explain the limit at Terraform's first request, which is a GET of the assignment to create."""
+    """Reject a GET of a role assignment whose scope is not a vault or an object in a vault.
+
+    Terraform reads an assignment before creating it, so this is the error that its user sees.
+    """
     raise InvalidField("the scope of a role assignment must be a vault or an object in it", field="scope")
 
 
@@ -140,7 +143,7 @@ def _url_scope(request: RestCall) -> str:
 
 
 def _scope(request: RestCall) -> str:
-    """Return the request's scope in the core's form, such as ``/vaults/kv1/secrets/password``."""
+    """Return the request's scope in the internal format, such as ``/vaults/kv1/secrets/password``."""
     names = request.names
     vault = roles.vault_scope(names["name"])
     return f"{vault}/{names['kind'].lower()}/{names['object']}" if "kind" in names else vault
@@ -155,7 +158,7 @@ def _mutation(request: RestCall) -> Request[Mapping[str, Any]]:
 
 
 def _document(request: RestCall, found: RoleAssignment, scope: str) -> dict[str, Any]:
-    """Return an assignment at a Resource Manager scope; "" is the root scope."""
+    """Build the Resource Manager JSON for a role assignment. An empty ``scope`` is the root scope."""
     return {
         "id": f"{scope}{AUTHORIZATION}/roleAssignments/{found.name}",
         "name": found.name,

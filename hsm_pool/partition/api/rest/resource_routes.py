@@ -233,7 +233,7 @@ class ResourceRoutes:
 
 
 def _require(request: RestCall, stored: VaultRecord | None, *, deleted: bool = False) -> VaultRecord:
-    """Return the request's vault if it exists and is soft-deleted or not, as required."""
+    """Return ``stored``; raise VaultNotFound if it is None or its deletion state is not ``deleted``."""
     if stored is None:
         raise VaultNotFound(f"there is no vault {request.names['name'].lower()}")
     if stored.deleted != deleted:

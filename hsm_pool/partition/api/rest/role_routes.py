@@ -38,7 +38,7 @@ Document = Mapping[str, Any]
 
 
 class RoleRoutes:
-    """Local RBAC."""
+    """Routes for role definitions and role assignments (Managed HSM local RBAC)."""
 
     def __init__(self, services: Services) -> None:
         self._roles = services.roles
@@ -175,7 +175,7 @@ def new_assignment(request: RestCall, scope: str, url_scope: str) -> NewAssignme
 
     Args:
         request: The request.
-        scope: The scope in the core's format.
+        scope: The scope in the format in which role assignments are stored.
         url_scope: The scope as it appears in the request's URL.
 
     Raises:
@@ -190,7 +190,7 @@ def new_assignment(request: RestCall, scope: str, url_scope: str) -> NewAssignme
 
 
 def _scope(request: RestCall) -> str:
-    """Return the scope at the start of the path, in the core's format."""
+    """Return the RBAC scope at the start of the URL path, in the format that role assignments store."""
     return request.path.partition(_PROVIDER)[0] or core_roles.WHOLE_POOL
 
 

@@ -28,8 +28,9 @@ class SecurityDomainRoutes:
     """Routes for security domain download and upload, their status, and the transfer key.
 
     Args:
-        domain: The service.
-        hsm_name: The Managed HSM's name in the local cloud, in its original letter case.
+        domain: The service that runs the security domain operations.
+        hsm_name: The name under which the Managed HSM is served at Azure's production host names, in its
+            original letter case.
     """
 
     def __init__(self, domain: SecurityDomain, hsm_name: str = "") -> None:
@@ -53,10 +54,11 @@ class SecurityDomainRoutes:
         )
 
     def _status_url(self, request: RestCall, path: str, **query: int) -> str:
-        """Return a URL to poll, with the HSM's name as it was created.
+        """Return a URL to poll, with the HSM's name in the letter case that it was created with.
 
-        az sends the Host in lower case but caches the challenge under the name as typed. It would take a
-        lower-case URL for another host, and repeat the original request there.
+        The Azure CLI sends the Host header in lowercase, but caches the authentication challenge under the
+        host name as the user typed it. It would treat a lowercase URL as a different host, and send the
+        original request again to that URL.
         """
         url, origin = request.url(path, **query), self._hsm_origin
         return origin + url[len(origin) :] if url.startswith(origin.lower()) else url
@@ -88,7 +90,10 @@ class SecurityDomainRoutes:
         return _status("InProgress", "The Security Domain is being confirmed.", pending)
 
     def _transfer_key(self, request: RestCall) -> Response:
-        """Return the transfer key, starting a recovery unless one is in progress, so retries are safe."""
+        """Return the public key to which the client encrypts a security domain for upload.
+
+        This starts a recovery ceremony unless one is already in progress, so retries are safe.
+        """
         del request
         recovery = self._domain.uploadable() or self._domain.init_recovery()
         return Response({"key_format": "jwk", "transfer_key": recovery.transfer_key})

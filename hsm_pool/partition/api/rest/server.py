@@ -38,7 +38,7 @@ def rest_server(
     rest: RestSettings,
     tokens: TokenSettings,
 ) -> HttpServer:
-    """Create the REST server without starting it. It uses the client plane's TLS certificate.
+    """Create the REST server without starting it. It shares the client gRPC port's TLS certificate.
 
     Raises:
         OSError: The endpoint is already in use.

@@ -69,7 +69,9 @@ class _Fields(dict[str, Any]):
 
 
 def normalize(body: dict[str, Any]) -> dict[str, Any]:
-    """Return a request body that can be read in the documented spelling; ``request_bounds`` limits its size.
+    """Return a view of a request body in which field names and enum values are case-insensitive.
+
+    The size of ``body`` must already have been checked against ``request_bounds``.
 
     Raises:
         InvalidField: An object has two spellings of one field.

@@ -1,4 +1,4 @@
-"""Rejects vault requests whose restrictions would otherwise be dropped.
+"""Rejects vault create, update and recover requests with security settings that would have no effect.
 
 These checks apply only to the fields of a request, never to a vault's stored settings.
 """
@@ -59,9 +59,10 @@ def check_update(given: JsonFields, vault: VaultRecord) -> None:
 
 
 def check_recovery(given: JsonFields, vault: VaultRecord) -> None:
-    """Check the properties of a request that recovers a vault, which returns exactly as it was deleted.
+    """Check the properties in a request to recover a vault. Recovery changes none of its settings.
 
-    Clients send defaults or their whole configuration with it, so only a further restriction is an error.
+    Clients send default values or their whole configuration with the request, so differing properties are
+    ignored unless they ask for stricter security than the deleted vault has.
 
     Raises:
         InvalidField: The request asks for a restriction that the deleted vault does not have.
