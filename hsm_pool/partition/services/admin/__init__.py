@@ -1,1 +1,1 @@
-"""Administrative operations: roles, backups, audit, security domain, status and fabric commands."""
+"""Administrative operations: roles, backups, audit, security domain, status and controller commands."""

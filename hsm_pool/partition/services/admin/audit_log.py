@@ -1,4 +1,4 @@
-"""Read-only access to one partition's audit log, for administrators (guarantee G7)."""
+"""Read-only access to one partition's audit log, for administrators."""
 
 from __future__ import annotations
 
@@ -145,11 +145,11 @@ class AuditRecords:
         return export.log_page(self._trail.log.directory, page_token)
 
     def export_peers(self, page_token: str) -> ExportPage:
-        """Return one page of an export of what this partition stores about its peers' audit logs."""
+        """Return one page of an export of the other partitions' audit checkpoints that are stored here."""
         return export.peers_page(self._trail.log.directory, page_token)
 
     def _size(self, size: int) -> int:
-        """Return a tree size; 0 stands for the newest checkpoint's."""
+        """Validate a requested Merkle tree size. If it is 0, return the size at the latest checkpoint."""
         if size > self._trail.log.size:
             raise InvalidField(
                 f"size must not exceed the number of records in the audit log, got {size}", field="size"

@@ -1,8 +1,9 @@
 """Full backup and restore jobs that use Azure Blob Storage, as Azure's clients request them.
 
-A partition has no outbound network access. It needs none, because backups are encrypted to the security
-domain. The backup courier, a service in the token issuer's process outside the trust boundary, transfers them
-using the caller's token. The courier tracks all of the pool's jobs, so any partition can report on any job.
+A partition has no outbound network access, so a separate service, the backup courier, transfers backups
+between the pool and Blob Storage using the caller's token. The courier runs in the development token issuer's
+process. It need not be trusted with keys, because backups are encrypted to the security domain. The courier
+tracks all of the pool's jobs, so any partition can report on any job.
 """
 
 from __future__ import annotations
@@ -36,7 +37,10 @@ class Storage:
 
 
 class BackupJobs:
-    """Submits jobs to the backup courier and polls their status. Thread-safe."""
+    """A client of the backup courier, the service that copies backups to and from Blob Storage.
+
+    It submits jobs and polls their status. Thread-safe.
+    """
 
     def __init__(self, settings: PartitionSettings) -> None:
         tokens = settings.tokens
@@ -44,7 +48,7 @@ class BackupJobs:
         self._identity = settings.client_plane
 
     def begin(self, kind: Kind, token: str, storage: Storage, folder: str = "", key: str = "") -> BackupJob:
-        """Submit a job to the backup courier.
+        """Submit a job to the backup courier, the service that copies backups to and from Blob Storage.
 
         Args:
             kind: The type of job.
@@ -62,7 +66,7 @@ class BackupJobs:
         return self._request(self._url, json.dumps(request).encode())
 
     def get(self, job_id: str) -> BackupJob:
-        """Fetch a job's current status from the backup courier.
+        """Fetch a job's status from the backup courier, the service that runs Blob Storage transfers.
 
         Raises:
             BackupJobNotFound: The job id is unknown.
@@ -70,7 +74,7 @@ class BackupJobs:
             CourierUnavailable: The courier is unreachable or rejected the request.
         """
         if not _JOB_ID.fullmatch(job_id):
-            raise BackupJobNotFound("no such job")
+            raise BackupJobNotFound("no backup or restore job has this id")
         return self._request(f"{self._url}/{job_id}", None)
 
     def _request(self, url: str, content: bytes | None) -> BackupJob:
@@ -86,7 +90,9 @@ class BackupJobs:
                 return BackupJob(**fields)
         except urllib.error.HTTPError as error:
             if error.code == 404:
-                raise BackupJobNotFound("no such job: it may have been lost in a pool restart") from None
+                raise BackupJobNotFound(
+                    "no such job: the backup or restore job may have been lost in a pool restart"
+                ) from None
             if error.code == 429:
                 raise Overloaded("the backup courier has reached its job limit") from None
             raise CourierUnavailable(f"the backup courier rejected the request (HTTP {error.code})") from None

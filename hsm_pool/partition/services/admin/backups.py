@@ -1,4 +1,4 @@
-"""Backup and restore. Backups read an in-memory snapshot; restores are committed to the store (G1, G3)."""
+"""Backup and restore. Backups read an in-memory snapshot; restores are committed to the store."""
 
 from __future__ import annotations
 
@@ -145,7 +145,7 @@ class Backups:
         return content
 
     def finish(self, backup_id: str) -> bytes:
-        """Return the manifest; the snapshot may then be replaced by another one.
+        """Finish a backup and return its manifest. A new backup may then replace this one's snapshot.
 
         Raises:
             RestoreState: This partition has no snapshot with that id, or some parts have not been read.
@@ -169,13 +169,13 @@ class Backups:
     def _named(self, backup_id: str) -> _Backup:
         backup_id = values.backup_id(backup_id, "backup_id")
         if self._backup is None or self._backup.sealer.backup_id != backup_id:
-            raise RestoreState("no such backup is being taken from this partition; start one")
+            raise RestoreState("no backup with this id is in progress on this partition; start a new backup")
         return self._backup
 
     # -- restoring -----------------------------------------------------------------------
 
     def check(self, call: Call, manifest: bytes) -> tuple[int, int]:
-        """Return (keys in the backup, keys that a full restore would destroy).
+        """Return the number of keys in the backup, and the number that a full restore would destroy.
 
         Raises:
             BackupRefused: The manifest is invalid or cannot be decrypted by this pool.
@@ -284,9 +284,9 @@ class Backups:
             ManagedByCertificate: The object belongs to a certificate and must be backed up with it.
             KeyNotFound: No such key.
             KeySoftDeleted: The key is soft-deleted.
-            OperationNotPermitted: An external key manager has its material.
+            OperationNotPermitted: The key's material is in an external key manager.
             LimitExceeded: The backup would be too large to restore. Only certificates can be that large.
-            NotFresh: The freshness lease ran out.
+            NotFresh: The lease that allows this partition to serve reads has expired.
         """
         serving = self._partition.serving()
 
@@ -315,8 +315,9 @@ class Backups:
     def open_key_backup(self, backup: bytes, vault: str) -> RestoreKey:
         """Return the command that restores a single object's backup.
 
-        An object of any vault is addressed to ``vault``, if one is given. Nothing moves between the Managed
-        HSM and a vault: the caller must check where the command restores to.
+        If the object came from a vault and ``vault`` is given, the command restores it into ``vault``.
+        Otherwise it restores the object to where it came from. Objects cannot move between the Managed HSM
+        and a vault, so the caller must check that the command's destination is the requested one.
 
         Raises:
             BackupRefused: The backup is invalid, empty or cannot be decrypted by this pool.
@@ -345,9 +346,10 @@ class Backups:
         """Restore one key from a part of a full backup.
 
         Returns:
-            The response. If the part has no key with this exact name, the ids of its keys that differ only in
-            case; the caller, which sees all parts, chooses among them. With ``accept_existing``, a key that
-            already has all the backup's versions is left unchanged.
+            The API response if the key was restored. If the part has no key with exactly this name, returns
+            the ids of the part's keys whose names differ only in case, so that the client can choose among
+            the matches from all parts. With ``accept_existing``, a key that already has all the backup's
+            versions is left unchanged.
 
         Raises:
             BackupRefused: The backup cannot be restored here.

@@ -1,4 +1,7 @@
-"""The commands that the fabric controller may send. The partition validates each one (guarantee G5)."""
+"""The commands that the fabric controller may send. The controller is untrusted.
+
+The partition therefore validates each command itself (guarantee G5, blind controller).
+"""
 
 from __future__ import annotations
 
@@ -100,8 +103,8 @@ class Commands:
     def drain(self, call: Call, stamp: Stamp) -> None:
         """Take the partition out of service.
 
-        Clients are told only after the pool has accepted the drain. Otherwise rejected drains could make
-        all partitions report NOT_SERVING at once (G5).
+        Clients are told only after the pool has accepted the drain. Otherwise the untrusted fabric controller
+        could make all partitions report NOT_SERVING at once, by sending drains that the pool rejects.
         """
         with self._accepted("Drain", stamp) as serving:
             if not serving.replica.drained:
@@ -121,7 +124,7 @@ class Commands:
                 _commit(serving, ResumePartition(self._index, incarnation), call)
 
     def relinquish(self, call: Call, stamp: Stamp) -> None:
-        """Hand the housekeeping role to the next partition."""
+        """Hand over leadership of the pool's background maintenance tasks to the next partition."""
         with self._accepted("Relinquish", stamp) as serving:
             _commit(serving, RelinquishHousekeeping(self._index, serving.replica.await_serving()), call)
 
@@ -164,7 +167,9 @@ class Commands:
 
     @contextmanager
     def _accepted(self, verb: str, stamp: Stamp) -> Iterator[Serving]:
-        """Consume a command's counter, take the command lock and yield the runtime, even if drained.
+        """Check a command against replay, and hold the command lock while it runs.
+
+        Yields the partition's runtime, even if the partition is drained.
 
         Raises:
             CommandStale: The command is a replay, is out of order or has expired.

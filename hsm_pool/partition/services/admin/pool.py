@@ -25,7 +25,7 @@ class ServingStatus:
     lease_remaining_ms: int
     applied_sequence: int
     audit_notes: int
-    """The number of transactions on the chain that only record an audit checkpoint."""
+    """The number of committed transactions that only record an audit checkpoint."""
     head_digest_prefix: str
     secret_memory: str
     key_count: int
@@ -70,7 +70,8 @@ class PoolStatus:
     def answers_for_pool(self) -> bool:
         """Return whether this partition should accept requests addressed to the pool as a whole.
 
-        Serving partitions do. While none can serve, partition 0 does, so a ceremony stays on one partition.
+        Every serving partition accepts them. While no partition can serve, only partition 0 accepts them, so
+        that all requests of a security domain ceremony reach the same partition.
         """
         status = self._partition.status
         if status.runtime and status.state is PartitionState.SERVING:
@@ -138,7 +139,7 @@ class PoolStatus:
         return self._partition.attester.attest(nonce, client_report_data(nonce))
 
     def is_healthy(self) -> bool:
-        """Return whether this partition holds the keys and a lease, and is not about to drain."""
+        """Return whether this partition has the pool's keys, holds its read lease and is not draining."""
         serving = self._partition.holding_keys()
         if serving is None or self._partition.state is not PartitionState.SERVING:
             return False

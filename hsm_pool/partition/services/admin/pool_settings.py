@@ -69,4 +69,4 @@ class PoolSettings:
 
 def _check(name: str) -> None:
     if name.lower() != THROUGH_ARM.lower():
-        raise InvalidField(f"the only setting is {THROUGH_ARM}", field="name")
+        raise InvalidField(f"unknown setting name: the only setting is {THROUGH_ARM}", field="name")

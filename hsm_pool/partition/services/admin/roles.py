@@ -204,7 +204,7 @@ class Roles:
 
         Args:
             call: The request context.
-            scope: Where the caller must be allowed to read role assignments.
+            scope: The scope at which the caller needs permission to read role assignments.
             wanted: Selects the assignments.
             after: Where the page begins. It stays valid if assignments are deleted between pages.
         """
@@ -242,7 +242,10 @@ class Roles:
 
 
 def _listed_at(state: State, assigned: str, listed: str) -> bool:
-    """Azure lists the assignments of the whole pool together, and not those of keys."""
+    """Return whether an assignment at scope ``assigned`` appears in the list for scope ``listed``.
+
+    As in Azure, all pool-wide scopes share one list, which omits assignments on individual keys.
+    """
     if listed == _ALL_SCOPES or (roles.is_whole_pool(assigned) and roles.is_whole_pool(listed)):
         return True
     return roles.same_scope(state, assigned, listed)

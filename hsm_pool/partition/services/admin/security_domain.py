@@ -46,7 +46,10 @@ class SecurityDomain:
         )
 
     def rotate_shares(self, certificates: Iterable[bytes], required: int) -> Ceremony:
-        """Start splitting the secret among new officers; see :meth:`Ceremonies.rotate_shares`."""
+        """Start splitting the security domain's secret into shares for new officers.
+
+        See :meth:`Ceremonies.rotate_shares`.
+        """
         return self._ceremonies.rotate_shares(officer_certificates(certificates), required)
 
     def new_generation(self, certificates: Iterable[bytes], required: int) -> Ceremony:
@@ -69,7 +72,10 @@ class SecurityDomain:
     def upload_restore_blob(
         self, call: Call, attempt_id: bytes, restore_blob: bytes, field: str = "restore_blob"
     ) -> Ceremony:
-        """Submit a restore blob instead of shares; see :meth:`Ceremonies.upload_restore_blob`."""
+        """Recover the pool from an Azure-format security domain upload instead of officers' shares.
+
+        See :meth:`Ceremonies.upload_restore_blob`.
+        """
         if len(restore_blob) > DOCUMENT_BYTES_MAX:
             raise InvalidField(
                 f"the restore blob is too large: it must be at most {DOCUMENT_BYTES_MAX} bytes", field=field
@@ -79,7 +85,10 @@ class SecurityDomain:
     # -- Azure-compatible download and upload --------------------------------------------
 
     def download_at_once(self, call: Call, certificates: Iterable[bytes], required: int) -> Downloaded:
-        """Create the security domain without proofs of shares; see :class:`UnprovedDownload`."""
+        """Create the security domain in one step, as Azure's clients expect; see :class:`UnprovedDownload`.
+
+        The officers do not have to prove that they can decrypt their shares.
+        """
         officers = officer_certificates(certificates)
         header = self._at_once.download(officers, required, call.requester(), call.deadline)
         return Downloaded(header.azure_security_domain_file, header.generation)
@@ -89,7 +98,7 @@ class SecurityDomain:
         return self._at_once.confirm(generation, call.requester(), call.deadline)
 
     def uploadable(self) -> Ceremony | None:
-        """Return the recovery in progress on this partition if it accepts a restore blob, otherwise None."""
+        """Return this partition's recovery ceremony if it accepts a security domain upload, else None."""
         found = self._ceremonies.current()
         return found if found and found.purpose is Purpose.RECOVERY and found.transfer_key else None
 
@@ -97,14 +106,15 @@ class SecurityDomain:
         """Return whether the partition has the pool's keys.
 
         Raises:
-            CeremonyState: The partition has no keys, and no upload, startup or healing is in progress.
+            CeremonyState: The partition has no keys, and is not obtaining them from a security domain upload,
+                at startup or from another partition.
         """
         state = self._partition.state
         if state in {PartitionState.SERVING, PartitionState.DRAINED}:
             return True
         if state in {PartitionState.STARTING, PartitionState.HEALING} or self.uploadable():
             return False
-        raise CeremonyState("no upload is in progress at this partition")
+        raise CeremonyState("no security domain upload is in progress at this partition")
 
 
 def officer_certificates(certificates: Iterable[bytes]) -> list[bytes]:

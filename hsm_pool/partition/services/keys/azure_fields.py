@@ -58,7 +58,7 @@ def release_policy(policy: KeyReleasePolicy) -> dict[str, Any]:
 
 
 def public_key(version: ObjectVersion) -> dict[str, str]:
-    """Return the key's public fields as a JWK (RFC 7518; AKP as in Azure's preview)."""
+    """Return the key's public fields as a JWK (RFC 7518; key type AKP follows Azure's preview API)."""
     payload = version.key
     if not payload.public_key_der:
         return {"kty": payload.key_type.azure_name}
@@ -80,7 +80,7 @@ def public_key(version: ObjectVersion) -> dict[str, str]:
 
 
 def akp_size_bits(name: str) -> int:
-    """Return the key size for an AKP algorithm. Each AKP key works with exactly one algorithm.
+    """Return the key size for the algorithm of an AKP (Algorithm Key Pair) key, which has only one.
 
     Raises:
         InvalidField: The name is not an AKP algorithm.

@@ -1,4 +1,8 @@
-"""Batched cryptographic operations. Results are returned only if key and roles are still current (G2)."""
+"""Batched cryptographic operations: sign, verify, encrypt, decrypt, wrap and unwrap.
+
+Results are returned only if the key and the caller's roles did not change during the operation (guarantee G2,
+linearizability).
+"""
 
 from __future__ import annotations
 
@@ -147,11 +151,11 @@ class Crypto:
         return self._run(call, use, KeyOperation.DECRYPT, items, decrypt)
 
     def wrap_key(self, call: Call, use: Use, keys: Batch[bytes]) -> Done[bytes]:
-        """Wrap other keys."""
+        """Wrap (encrypt) each of ``keys`` with the key that ``use`` names."""
         return self._run(call, use, KeyOperation.WRAP_KEY, keys, operations.wrap_key)
 
     def unwrap_key(self, call: Call, use: Use, wrapped_keys: Batch[bytes]) -> Done[bytes]:
-        """Unwrap other keys."""
+        """Unwrap (decrypt) each of ``wrapped_keys`` with the key that ``use`` names."""
         return self._run(call, use, KeyOperation.UNWRAP_KEY, wrapped_keys, operations.unwrap_key)
 
     def random_bytes(self, call: Call, count: int) -> bytes:
@@ -180,7 +184,7 @@ class Crypto:
         items: Batch[I],
         operate: Callable[[LoadedKey, Algorithm, I], O],
     ) -> Done[O]:
-        """Authorize and run a batch. Return results only if the key and roles have not changed (G2)."""
+        """Authorize and run a batch. Return results only if the key and caller's roles are unchanged."""
         serving = self._partition.serving()
         replica = serving.replica
         if not items:
@@ -216,7 +220,9 @@ class Crypto:
             for item in items:
                 # A batch can outlast the lease under which it was authorized, so check between items.
                 if results and not (call.deadline.remaining() and replica.lease_remaining()):
-                    raise NotFresh("the freshness lease or the deadline ran out within the batch")
+                    raise NotFresh(
+                        "the call's deadline or this partition's read lease expired during the batch"
+                    )
                 results.append(operate(key, algorithm, item))
             return Done(version, results)
 

@@ -173,7 +173,7 @@ class KeyCreation:
         algorithms.check_key_operations(*kind, operations)
         if not _GENERATED_KEYS_ONLY.isdisjoint(operations):
             raise InvalidField(
-                "a key for import or secure wrap must be generated in the pool, not imported",
+                "a key with the import or secure wrap operations must be generated in the pool, not imported",
                 field="key_operations",
             )
         payload = new.key_payload(material, operations, KeyOrigin.IMPORTED)
@@ -219,11 +219,10 @@ def commit(
     material: SecretBytes,
     request: Request[A],
 ) -> A:
-    """Seal the material, commit the new version and return the response.
+    """Encrypt the key material for storage, commit the new version and return the response.
 
     The material is bound to the key's stored name, which may differ in case from the requested name. If
-    another request creates the key concurrently, the core reports a conflict and the material is sealed
-    again.
+    another request creates the key concurrently, the commit conflicts and the material is encrypted again.
     """
     version_id = os.urandom(16).hex()
     call.record.key_version = version_id
@@ -300,6 +299,6 @@ def _transferred(serving: Serving, call: Call, document: bytes) -> KeyMaterial:
     assert isinstance(key, RSAKey)
     material = key_transport.unwrap(key.private, blob.ciphertext)
     if not serving.replica.unchanged(read_result):
-        raise NotFresh("the key exchange key or the caller's roles changed while it was used")
+        raise NotFresh("the key exchange key or the caller's roles changed during the import")
     is_symmetric = len(material) * 8 in algorithms.OCT_SIZES_BITS
     return import_symmetric(material) if is_symmetric else import_pkcs8(material)

@@ -1,4 +1,8 @@
-"""Secure key release: exports a key, encrypted to an environment that meets its release policy (G2, G3)."""
+"""Secure key release: exports a key, encrypted to an environment that meets its release policy.
+
+The key never leaves in plaintext (guarantee G3, key secrecy), and is released only if it and the caller's
+roles are still current (guarantee G2, linearizability).
+"""
 
 from __future__ import annotations
 
@@ -35,14 +39,14 @@ class KeyReleases:
         encryption_algorithm: str = "",
         nonce: str = "",
     ) -> str:
-        """Return a version, encrypted to the attested environment, as a JWS.
+        """Return a JWS that contains a key version, encrypted to the attested environment's public key.
 
         Roles and the key are checked first, so an unauthorized caller learns nothing about the policy.
 
         Raises:
             OperationNotPermitted: The version is not exportable.
             KeyReleaseRefused: The attestation is not acceptable, or does not meet the version's policy.
-            NotFresh: The freshness lease ran out.
+            NotFresh: The lease that allows this partition to serve reads has expired.
         """
         serving = self._partition.serving()
         algorithm = encryption_algorithm or key_transport.CKM_RSA_AES_KEY_WRAP

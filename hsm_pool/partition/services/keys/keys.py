@@ -155,7 +155,8 @@ class Keys:
     def attestation(self, call: Call, key: KeyReference) -> tuple[VersionReply, KeyAttestation]:
         """Return a key version and its attestation, which proves that it is held in an HSM.
 
-        The attested properties never change, so signing them needs no further lease check.
+        The attested properties never change, so there is no need to check after signing them that this
+        partition's state is still current.
 
         Raises:
             KeyNotFound: The key or version does not exist.
@@ -178,7 +179,8 @@ class Keys:
     ) -> A:
         """Update a version's attributes, operations, tags or release policy.
 
-        ``exportable`` cannot change: a request may repeat it for a version that is exportable.
+        Exportability cannot be changed: ``exportable=True`` is accepted only if the version is already
+        exportable.
 
         Raises:
             MHSMError: The command is rejected.
@@ -250,7 +252,9 @@ class Keys:
         return mutations.commit(serving, call, call.access_to_key(key), command, request)
 
     def restore(self, call: Call, backup: bytes, request: Request[A], kind: ObjectKind = ObjectKind.KEY) -> A:
-        """Restore one object: a key of the Managed HSM into the HSM, an object of a vault into any vault.
+        """Restore one key, secret or certificate from its backup.
+
+        A Managed HSM key can be restored only into the Managed HSM, and a vault's object into any vault.
 
         Raises:
             BackupRefused: The backup is invalid, cannot be decrypted by this pool, or is of the wrong kind.

@@ -1,4 +1,8 @@
-"""Secure wrap: generates a wrapped key that can be unwrapped only for an attested environment (G2, G3)."""
+"""Secure wrap: generates a wrapped key that can be unwrapped only for an attested environment.
+
+The key never leaves in plaintext (guarantee G3, key secrecy), and a result is returned only if the wrapping
+key and the caller's roles are still current (guarantee G2, linearizability).
+"""
 
 from __future__ import annotations
 
@@ -44,7 +48,7 @@ class SecureWraps:
             OperationNotPermitted: The version does not have the secureWrapKey operation.
             KeyNotUsable: The version is disabled, not yet valid or expired.
             AlgorithmNotSupported: The algorithm does not support secure wrap with this key.
-            NotFresh: The freshness lease ran out.
+            NotFresh: The lease that allows this partition to serve reads has expired.
         """
 
         def wrapped(
@@ -68,7 +72,7 @@ class SecureWraps:
             AlgorithmNotSupported: The algorithm does not support secure wrap with this key.
             KeyReleaseRefused: The attestation is not acceptable, or does not meet the version's policy.
             DecryptionFailed: The key cannot be unwrapped, for any reason.
-            NotFresh: The freshness lease ran out.
+            NotFresh: The lease that allows this partition to serve reads has expired.
         """
 
         def unwrapped(
@@ -102,7 +106,7 @@ class SecureWraps:
         operation: KeyOperation,
         compute: Callable[[LoadedKey, ObjectVersion, Algorithm], T],
     ) -> T:
-        """Authorize and run an operation. Return its result only if key and roles have not changed (G2)."""
+        """Authorize and run an operation. Return its result only if the key and roles are unchanged."""
         serving = self._partition.serving()
         replica = serving.replica
 

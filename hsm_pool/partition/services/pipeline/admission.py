@@ -54,7 +54,7 @@ def _wait_seconds_max(load: Load, in_stream: bool) -> float:
 
 
 class QueueSlot:
-    """A call's running slot. It is held within a ``with`` block and released while the call is blocked."""
+    """A concurrency slot that lets one call run. It is held in a ``with`` block, except while blocked."""
 
     __slots__ = ("_deadline", "_in_stream", "_load", "_principal", "_queue", "_queues", "_ticket")
 
@@ -105,7 +105,7 @@ class QueueSlot:
 
 
 class CallQueues:
-    """The admission queues of one partition, one per load class. Thread-safe."""
+    """The admission queues of one partition, for computation, writes and operator calls. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -122,7 +122,7 @@ class CallQueues:
 
         Args:
             principal: The caller's identity.
-            load: The call's load class.
+            load: The kind of work that the call does, which selects its queue.
 
         Raises:
             Overloaded: The queue has no room for this caller.
@@ -139,7 +139,7 @@ class CallQueues:
 
         Args:
             principal: The caller's identity.
-            load: The call's load class.
+            load: The kind of work that the call does, which selects its queue.
             deadline: Limits the wait for a slot, as does the queue's own maximum wait.
             in_stream: Whether this is a stream message, which is exempt from the queue's length limit.
         """
@@ -169,7 +169,7 @@ class CallQueues:
             raise WouldBlock
 
     def end_inline(self, principal: str, load: Load, seconds: float) -> None:
-        """Charge a principal for the duration of an inline call."""
+        """Add the duration of a call admitted by :meth:`begin_inline` to the principal's fair-share usage."""
         with self._lock:
             self._queues[load].charge(principal, seconds)
 
@@ -189,7 +189,7 @@ class CallQueues:
 
         Args:
             principal: The caller's identity.
-            load: The method's load class: OPERATION or CONTROL.
+            load: The kind of work that the method does: OPERATION (computation) or CONTROL (operator calls).
 
         Raises:
             Overloaded: Too many streams are open.
@@ -207,7 +207,7 @@ class CallQueues:
             self.leave(streams, ticket)
 
     def counts(self, load: Load) -> tuple[int, int, int]:
-        """Return (running, waiting, refused since the start)."""
+        """Return how many calls in a queue are running, are waiting, and were rejected since startup."""
         queue = self._queues[load]
         with self._lock:
             return queue.running, queue.waiting, queue.refused

@@ -1,7 +1,8 @@
 """Identifies callers by their SPIFFE-style names, and checks which methods each kind of caller may use.
 
-Each plane has its own CA, so a certificate from one plane fails the TLS handshake of another. Only clients
-have roles; no other kind of identity can access data.
+Each kind of caller (client, peer partition, fabric controller, node agent) has its own listener and CA, so
+its certificate fails the TLS handshake at the other listeners. Only clients have roles; no other kind of
+identity can access data.
 """
 
 from __future__ import annotations

@@ -59,7 +59,7 @@ class Call:
         return self.identity
 
     def access(self, scope: str = WHOLE_POOL) -> Access:
-        """Return the access that this call needs, to be checked together with the operation."""
+        """Return the RBAC permission that this call needs at ``scope``, for the operation to check."""
         (action,) = self.rule.actions
         return self._access(action, scope)
 
@@ -72,11 +72,14 @@ class Call:
         return Access(self.caller.principals, action, scope, self.record.address, listing)
 
     def requester(self) -> Requester:
-        """Return the access and audit record for a change that affects the whole pool."""
+        """Return the pool-wide RBAC permission that this call needs, paired with its audit record."""
         return Requester(self.access(), self.record)
 
     def access_to_key(self, key: KeyReference, operation: KeyOperation | None = None) -> Access:
-        """Return the access that this call needs on a key. Stream messages pass their own ``operation``."""
+        """Return the RBAC permission that this call needs on a key.
+
+        A stream message passes ``operation``, because the permission depends on the message, not the method.
+        """
         scope = key_scope(key.object_id)
         if operation is None:
             return self.access(scope)

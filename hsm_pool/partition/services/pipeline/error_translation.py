@@ -1,4 +1,4 @@
-"""Converts any exception to a typed error that is safe to send to the caller (G3, G8)."""
+"""Converts any exception to an MHSMError that is safe to send to the caller because it reveals no secrets."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ Translate = Callable[[Exception, str, Operation | None], MHSMError]
 
 
 class ErrorTranslator:
-    """Extends :func:`to_typed_error` to the exceptions that mean that the partition has stopped serving."""
+    """Like :func:`to_typed_error`, but also handles exceptions that make the partition stop serving."""
 
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
 
     def __call__(self, error: Exception, method: str, record: Operation | None) -> MHSMError:
-        """Return the error for the caller. Tampering also quarantines the partition."""
+        """Return the error to send to the caller. If it shows tampering, also quarantine the partition."""
         if isinstance(error, Tampered):
             self._partition.quarantine(str(error))
         if isinstance(error, Tampered | Stopped):

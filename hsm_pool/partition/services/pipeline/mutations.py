@@ -1,4 +1,4 @@
-"""Commits the writes of requests. A retry with the same request id gets the first response."""
+"""Commits write requests idempotently: a retry with the same request id gets the original response."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class Request(Generic[A]):
     digest: bytes
     """A hash of the request's content, which distinguishes a retry from a reused request id."""
     render: Callable[[Reply], A]
-    """Builds the API response from the core's reply."""
+    """Builds the API response from the result of the write."""
     encode: Callable[[A], bytes]
     decode: Callable[[bytes], A]
     note: Callable[[A, Operation], None] = lambda *_: None
@@ -73,19 +73,22 @@ def stored_response(serving: Serving, call: Call, access: Access, request: Reque
 
 
 def require_vault_support(serving: Serving, what: str) -> None:
-    """Check that all partitions support vaults and external keys. Older ones stop at such records.
+    """Check that all partitions run a version that supports vaults and external keys.
+
+    An older version would stop when it read such a record from the shared store.
 
     Raises:
         VersionsDiffer: A partition runs an older version.
     """
     if serving.replica.record_level() < _VAULTS_AND_EXTERNAL_KEYS:
-        raise VersionsDiffer(f"a partition runs a version that does not support {what}: patch it first")
+        raise VersionsDiffer(f"a partition runs a version that does not support {what}: upgrade it first")
 
 
 def stores_client_details(serving: Serving) -> bool:
-    """Return whether all partitions can store the details that only matter when a client reads them back.
+    """Return whether all partitions run a version that can store informational request fields.
 
-    During a rolling upgrade a request succeeds without them, as it does on the older partitions.
+    These fields, such as the original order of access policies, are only echoed back to clients. During a
+    rolling upgrade a request succeeds without storing them, as it does on the older partitions.
     """
     return serving.replica.record_level() >= _CLIENT_DETAILS
 

@@ -1,7 +1,8 @@
 """The operations table: for each method, its allowed callers, required permissions and audit name.
 
 Access is denied by default: a method without a row cannot be called. Rows are named after gRPC methods. Other
-APIs refer to the row of the operation that they offer, and share its permissions, load class and audit name.
+APIs refer to the row of the operation that they offer, and share its permissions, admission queue and name in
+the audit log.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ class Kind(Enum):
 
 
 class Load(Enum):
-    """A call's load class, by the resource it needs most. Each has its own limits and metric label value."""
+    """The kind of work that a call mainly does. Each has its own admission queue and metric label value."""
 
     CONTROL = "control"
     """Health, status, evidence and ceremonies."""
@@ -88,7 +89,7 @@ def _ceremony(method: str, action: DataAction, audit_name: str = "", *, by_reque
 
 
 def _free(method: str, *callers: Kind, polled: bool = False) -> Rule:
-    """Return the row of a call that needs no role."""
+    """Return the operations table entry for a method that requires no RBAC role."""
     return Rule(method, method, Load.CONTROL, callers=frozenset(callers or {Kind.CLIENT}), polled=polled)
 
 
@@ -372,6 +373,6 @@ def audit_name(method: str) -> str:
 
 
 def is_polled(method: str) -> bool:
-    """Return whether a method is polled, and therefore audited only when access is denied."""
+    """Return whether a method is called so often that it is audited only if access is denied."""
     rule = OPERATIONS.get(method)
     return rule is not None and rule.polled

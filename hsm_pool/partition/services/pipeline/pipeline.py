@@ -1,15 +1,17 @@
 """The request pipeline: the steps that every request goes through, whichever API receives it.
 
-An API authenticates the caller (G3) and calls :meth:`RequestPipeline.execute`, which does the rest in order:
+An API authenticates the caller and calls :meth:`RequestPipeline.execute`, which does the rest in order:
 
-1. Check that the audit log is available. While it is not, only polled methods are served (G7).
-2. Look the method up in the operations table, and deny it if this kind of caller has no row.
-3. Wait for a slot (:mod:`~hsm_pool.partition.services.pipeline.admission`).
-4. Check that the caller's roles allow the method, at any scope if the request names one.
+1. Check that the audit log is available. While it is not, only frequently polled methods, such as health
+   checks, are served; they are audited only if access is denied.
+2. Look the method up in the operations table, and deny it if this kind of caller may not call it.
+3. Wait for a concurrency slot (:mod:`~hsm_pool.partition.services.pipeline.admission`).
+4. Check that the caller's roles allow the method. If the request names a scope, such as a key, a role at any
+   scope passes this step.
 5. Call the API's handler, which parses the request and runs the operation. The operation authorizes again,
-   against the same state that it reads (G2).
-6. Convert any exception to a typed error (G8).
-7. Write the audit record, before the API gets the response or the error (G7).
+   against the same state that it reads (guarantee G2, linearizability).
+6. Convert any exception to an MHSMError.
+7. Write the audit record, before the API gets the response or the error (guarantee G7, audit).
 """
 
 from __future__ import annotations
@@ -62,17 +64,20 @@ class UnreadBody(Protocol):
     """A request body that has not been received yet. It is read only if the queue has room for the call."""
 
     def check_capacity(self) -> None:
-        """Raise Overloaded if the transport has no room. Called before the read and after queueing."""
+        """Raise Overloaded if the API cannot take another call from this caller.
+
+        It is called before the body is read, and again after the call has waited in the admission queue.
+        """
 
     def read(self) -> None:
-        """Receive the body. The call holds no slot meanwhile, so a slow client delays no other."""
+        """Receive the body. The call holds no concurrency slot yet, so a slow client delays no other call."""
 
 
 class MessageExecutor(Protocol):
     """Runs the messages of an open stream."""
 
     def __call__(self, deadline: Deadline, handler: Callable[[Call], R]) -> R:
-        """Run and audit one message, as :meth:`RequestPipeline.execute` does a request."""
+        """Run and audit one stream message, like :meth:`RequestPipeline.execute` for a unary request."""
 
 
 class RequestFailed(Exception):
@@ -93,7 +98,8 @@ class RequestPipeline:
         audit_log: The partition's audit log.
         check_roles: Raises if the caller's roles do not allow a call.
         translate: Converts exceptions to typed errors.
-        queues: The admission queues; None on internal planes, whose calls must not wait behind clients.
+        queues: The admission queues; None for the pool's internal listeners, whose calls must not wait behind
+            clients.
     """
 
     def __init__(
@@ -219,11 +225,11 @@ class RequestPipeline:
             return handler(call)
 
     def _run_inline(self, call: Call, handler: Callable[[Call], R], queues: CallQueues) -> R:
-        """Run a non-blocking call. It takes no slot, but one must be available.
+        """Run a non-blocking call on the current thread. A concurrency slot must be free, but is not taken.
 
-        A scoped operation checks the caller's roles itself, so they are normally checked only once. If the
-        request is invalid, they are checked here, so that an unauthorized caller does not see the validation
-        error.
+        An operation on a specific scope, such as a key, checks the caller's roles itself, so this method
+        normally skips that check. If the request is invalid, the roles are checked here, so that an
+        unauthorized caller does not see the validation error.
         """
         principal, rule = call.identity.uri, call.rule
         queues.begin_inline(principal, rule.load)
@@ -242,7 +248,7 @@ class RequestPipeline:
     def _execute_message(
         self, stream: IncomingRequest, rule: Rule, deadline: Deadline, handler: Callable[[Call], R]
     ) -> R:
-        """Run a stream message. Its operation checks the roles, because each message may need another."""
+        """Run a stream message. Its handler checks roles, as messages may need different permissions."""
         record = self._new_record(stream, rule)
         try:
             self._audit_log.check()
@@ -289,5 +295,8 @@ def _queue_deadline(deadline: Deadline) -> Deadline:
 
 
 def _operation_deadline(rule: Rule, deadline: Deadline, admitted: Deadline) -> Deadline:
-    """Return the deadline of an operation that starts now, with the slot that ``admitted`` carries."""
+    """Return the earlier of the caller's ``deadline`` and the method's time limit, counted from now.
+
+    The result refers to the same concurrency slot as ``admitted``.
+    """
     return Deadline(min(deadline.at, boot_time() + rule.seconds_max), admitted.slot, deadline.inline)

@@ -18,10 +18,12 @@ from hsm_pool.partition.services.pipeline.operations import CEREMONY_SERVICE
 
 
 class RoleCheck:
-    """Checks a caller's roles before the request is parsed. Inline calls with a scope check their own.
+    """Checks a caller's roles before the request is parsed.
 
     A pool-wide call is fully authorized here. A call whose request names a scope, or may name a vault, passes
-    if the caller has the data action at any scope; the operation then checks the exact scope.
+    if the caller has the data action at any scope; the operation then checks the exact scope. Non-blocking
+    calls that name a scope and run on the HTTP event loop normally skip this check and rely on the
+    operation's.
     """
 
     def __init__(self, partition: Partition) -> None:
@@ -60,7 +62,7 @@ class RoleCheck:
         serving.replica.read(decide, call.deadline, (rule.method, caller.principals, call.vault, address))
 
     def _check_without_state(self, caller: Caller, method: str) -> None:
-        """Before the partition has keys, allow only ceremonies by the initial administrators."""
+        """Until the partition has the pool's keys, allow only initial administrators to run ceremonies."""
         if not method.startswith(CEREMONY_SERVICE):
             raise self._partition.refusal()
         if not set(caller.principals) & set(self._partition.settings.initial_administrators):

@@ -114,7 +114,7 @@ def time_ms(value: int, field: str) -> int:
 
 
 def duration(value: str) -> str:
-    """Validate the length of a duration string. The core checks its syntax."""
+    """Validate the length of a duration string. Its ISO 8601 syntax is validated later."""
     if len(value) > limits.DURATION_LENGTH_MAX:
         raise InvalidField("a duration must be ISO 8601 in whole days, such as P90D or P2Y", field="policy")
     return value

@@ -84,7 +84,7 @@ class CertificateVersion:
 
 @dataclass(frozen=True, slots=True)
 class FoundCertificate(CertificateVersion):
-    """A version together with the policy and operation that all versions share."""
+    """A certificate version, with the certificate's policy and latest certificate operation."""
 
     key: ObjectRecord
 
@@ -150,15 +150,16 @@ class Certificates:
         return FoundCertificate(found.version, found.retention, found.chain, found.request, reply.key)
 
     def listed(self, reply: VersionReply | CertificateReply | DeletedKeyReply) -> CertificateVersion:
-        """Return an item of a list. It uses only the reply, because the state may have changed since."""
+        """Build a certificate list item from ``reply`` alone, since the stored state may have changed."""
         content = certificate_creation.content_of(self._partition.serving().keyring(), reply.version)
         return CertificateVersion(reply.version, reply.retention, tuple(content.chain), content.request)
 
     def operation(self, call: Call, certificate: KeyReference, request_id: str = "") -> FoundCertificate:
-        """Return a certificate with the version of its latest operation, optionally matching a request id.
+        """Return the certificate version that the latest certificate operation created or is creating.
 
         Raises:
-            CertificateNotFound: The certificate has no operation, or its request id differs.
+            CertificateNotFound: The certificate has no operation, or ``request_id`` is given and is not the
+                operation's.
         """
 
         def decide(view: View) -> CertificateReply:
@@ -183,7 +184,7 @@ class Certificates:
         generated: dict[KeyProperties, KeyMaterial] = {}
 
         def generate(policy: CertificatePolicy) -> KeyMaterial:
-            """Generate a key, or reuse that of an attempt that conflicted: an RSA key can take seconds."""
+            """Generate a key. A retry after a write conflict reuses it: RSA generation can take seconds."""
             if policy.key_props not in generated:
                 generator, seconds = self._partition.key_generator, max(0.1, call.deadline.remaining())
                 generated[policy.key_props] = certificate_creation.new_material(generator, policy, seconds)
@@ -369,11 +370,11 @@ class Certificates:
         return self._partition.serving().replica.read(decision, call.deadline).value
 
     def now_ms(self) -> int:
-        """Return the pool time for a command's timestamp, in Unix milliseconds."""
+        """Return the current time on the pool's clock in Unix milliseconds, to timestamp a write."""
         return self._partition.serving().now_ms()
 
     def change_vault(self, call: Call, change: UpdateVault | SetIssuer, request: Request[A]) -> A:
-        """Change contacts or issuers. The core merges the change with the vault as it is at commit.
+        """Change a vault's contacts or issuers. The change applies to the vault's state at commit time.
 
         Raises:
             MHSMError: The command is rejected.
@@ -383,7 +384,7 @@ class Certificates:
     def modify_vault(
         self, call: Call, prepare: Callable[[VaultRecord], UpdateVault], request: Request[A]
     ) -> A:
-        """Change contacts or issuers in one transaction with reading them.
+        """Read a vault's contacts or issuers and apply the change from ``prepare``, in one transaction.
 
         Raises:
             MHSMError: ``prepare`` raised it, or the command is rejected.
@@ -426,7 +427,10 @@ def _store_command(
     new: NewCertificate,
     operation: PendingCertificate | None,
 ) -> StoreCertificate:
-    """Seal a version under the stored spelling of its name, and check the requested validity."""
+    """Build the command that stores a new certificate version, and check its validity period.
+
+    The version is encrypted under the existing certificate's name, whose case may differ from the request's.
+    """
     now_ms = serving.now_ms()
     versions = certificate_creation.versions(
         serving.keyring(), replace(new, object_id=key.object_id) if key else new, now_ms

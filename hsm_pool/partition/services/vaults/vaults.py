@@ -160,9 +160,10 @@ class Vaults:
         decide: Callable[[VaultRecord | None], NewVault | VaultChange | Recovery],
         request: Request[A],
     ) -> A:
-        """Create, update or recover a vault in one transaction, as ``decide`` chooses from its record.
+        """Create, update or recover a vault in one transaction.
 
-        ``decide`` gets soft-deleted vaults too, and is called again if another request changes the vault.
+        ``decide`` chooses the action from the stored vault, which may be soft-deleted or None. It is called
+        again if another request changes the vault.
 
         Raises:
             MHSMError: ``decide`` raised it, or the command is rejected.
@@ -317,7 +318,7 @@ def checked_policies(given: Iterable[AccessPolicy]) -> tuple[AccessPolicy, ...]:
 
 
 def effective_policies(given: Iterable[AccessPolicy]) -> tuple[AccessPolicy, ...]:
-    """Return what policies allow: one policy for each principal that has access, in lower case."""
+    """Merge access policies into one per principal that has any permission, with lowercase permissions."""
     found: dict[str, dict[str, None]] = {}
     for policy in given:
         for name in map(str.lower, policy.permissions):
@@ -327,7 +328,9 @@ def effective_policies(given: Iterable[AccessPolicy]) -> tuple[AccessPolicy, ...
 
 
 def _verbatim(serving: Serving, given: Sequence[AccessPolicy]) -> tuple[AccessPolicy, ...]:
-    """Return checked policies as they are written, or the effective ones if those cannot be stored.
+    """Validate access policies and return them as the caller wrote them, if they can be stored that way.
+
+    If they are too large, or a partition runs an older version, return one merged policy per principal.
 
     Raises:
         InvalidField: A principal or a permission is not valid, or there are too many policies.

@@ -42,7 +42,9 @@ class ExternalEndpoints:
         for change in self._record(call).changes:
             if change.job_id == job_id:
                 return change
-        raise ExternalKeyManagerMissing("no such operation: only the most recent ones are retained")
+        raise ExternalKeyManagerMissing(
+            "no such private endpoint operation: only the most recent ones are retained"
+        )
 
     def create(self, call: Call, name: str, private_link_service_id: str) -> ExternalEndpointChange:
         """Create a private endpoint.

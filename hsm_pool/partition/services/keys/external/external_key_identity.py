@@ -1,8 +1,9 @@
 """The pool's TLS client identity for an external key manager: one CA and one name for all partitions.
 
 The CA's key is derived from a key-encryption key, so it is never stored and is the same on every partition.
-Anyone who once held the pool's keys could keep impersonating the pool. The CA is therefore derived from the
-epoch in which the connection was created, and a connection created after a key rotation has a new CA.
+If the CA never changed, anyone who once held the pool's keys could impersonate the pool forever. The CA is
+therefore derived from the key-encryption key that was current when the connection was created, so a
+connection created after that key is rotated has a new CA.
 """
 
 from __future__ import annotations

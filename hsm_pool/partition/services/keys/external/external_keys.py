@@ -1,8 +1,8 @@
 """Keys of an external key manager (EKM), and the pool's connection to it.
 
 The key material never enters the pool: wrap and unwrap requests are forwarded to the external key manager.
-Roles, key and connection are checked again before the response is sent (G2), and the call is audited like any
-other (G7).
+The caller's roles, the key and the connection settings are checked again before the response is sent
+(guarantee G2, linearizability), and the call is audited like any other.
 """
 
 from __future__ import annotations
@@ -270,7 +270,7 @@ class ExternalKeys:
         with self._reach(call) as proxy:
             for item in items:
                 if not call.deadline.remaining():
-                    raise NotFresh("the deadline ran out within the batch")
+                    raise NotFresh("the call's deadline expired before all items of the batch were processed")
                 results.append(self._forward_item(call, proxy, version, algorithm, operation, item))
         return results
 
@@ -305,7 +305,10 @@ class ExternalKeys:
 
     @contextmanager
     def _reach(self, call: Call) -> Iterator[Proxy]:
-        """Yield a client while the call's slot is released. Fail if the connection changes during use."""
+        """Yield a client for the external key manager. Fail if the connection settings change during use.
+
+        Meanwhile the call gives up its concurrency slot, so that other calls can run while it waits.
+        """
         serving = self._partition.serving()
 
         def decide(view: View) -> tuple[ExternalKeyManagerRecord, str]:
@@ -343,14 +346,14 @@ class ExternalKeys:
 
 
 def committed(partition: Partition, call: Call, command: Command) -> Reply:
-    """Commit a command that has no request id, as sent by Azure's clients, and return the core's reply."""
+    """Commit a write and return its result. It is not deduplicated: Azure's clients send no request id."""
     replies: list[Reply] = []
     mutations.commit(partition.serving(), call, call.access(), command, _collect(replies))
     return replies[-1]
 
 
 def _collect(replies: list[Reply]) -> Request[None]:
-    """Return a request without an id that appends the core's replies to a list."""
+    """Return a write request that has no idempotency key and appends its result to ``replies``."""
     return Request(lambda: None, b"", replies.append, lambda _: b"", lambda _: None)
 
 
