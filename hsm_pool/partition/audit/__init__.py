@@ -1,1 +1,1 @@
-"""The audit log: every authenticated operation, stored in a tamper-evident Merkle tree (G7)."""
+"""The audit log: every authenticated operation, stored in a tamper-evident Merkle tree."""

@@ -1,9 +1,9 @@
 """Checkpoints of an audit log: signed notes (C2SP tlog-checkpoint) with cosignatures (C2SP tlog-cosignature).
 
 Each incarnation (process start) of a partition generates an Ed25519 signing key (RFC 8032) and never stores
-it. The partition's owner-certified key certifies that key, so the owner's root certificate is enough to
-verify a checkpoint of any age. Checkpoints are numbered and each contains the digest of the previous one, so
-a dropped checkpoint is detected.
+it. That key is certified by the partition's own key, which the pool's owner has certified, so the owner's
+root certificate is enough to verify a checkpoint of any age. Checkpoints are numbered and each contains the
+digest of the previous one, so a dropped checkpoint is detected.
 """
 
 from __future__ import annotations
@@ -214,7 +214,7 @@ class SignerKey:
 
     @property
     def partition(self) -> int:
-        """Index of the partition in the name, which :meth:`check` must have accepted."""
+        """The partition index in the signer's name. It is valid only after :meth:`check` has succeeded."""
         return int(self.name.split("/")[2])
 
     def check(self, root: x509.Certificate, pool_id: str) -> int:
@@ -289,7 +289,7 @@ class SignerKey:
 
 
 class Signer:
-    """Signs checkpoints of one incarnation; the private key exists in its memory only."""
+    """Signs audit log checkpoints with a key that exists only in the memory of this partition process."""
 
     def __init__(self, attester: Attester, pool_id: str, partition: int, incarnation: int) -> None:
         self._key = Ed25519PrivateKey.generate()

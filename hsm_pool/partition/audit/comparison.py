@@ -1,6 +1,7 @@
-"""Compares the records of a log with the checkpoints that others hold.
+"""Compares an audit log's records with its checkpoints, as stored by other partitions or in backups.
 
-A changed record changes every later root hash, so only the first mismatch is reported for each holder.
+A changed record changes every later root hash, so only the first mismatch is reported for each place that
+stores checkpoints.
 """
 
 from __future__ import annotations
@@ -18,14 +19,17 @@ class Comparison:
         self._beyond: dict[str, str] = {}
 
     def compare(self, anchor: Anchor, root: bytes) -> None:
-        """Compare a checkpoint with the root hash that was computed from the records at its size."""
+        """Compare the root hash in ``anchor``'s checkpoint with ``root``, and record any mismatch.
+
+        ``root`` is the Merkle root recomputed from the log records that the checkpoint covers.
+        """
         if anchor.checkpoint.root != root:
             self._differing.setdefault(anchor.source, []).append(anchor.checkpoint)
         elif anchor.source not in self._differing:
             self._agreed[anchor.source] = anchor.checkpoint.size
 
     def beyond(self, anchor: Anchor, size: int) -> None:
-        """Record a checkpoint that covers more records than the log contains."""
+        """Record a truncation: the log has ``size`` records, but ``anchor``'s checkpoint covers more."""
         self._beyond[anchor.source] = (
             f"the log was truncated: it has {size} records, but a checkpoint that {anchor.source} holds "
             f"covers {anchor.checkpoint.size}"
@@ -37,7 +41,7 @@ class Comparison:
         return [*differing, *self._beyond.values()]
 
     def sources_beyond(self) -> set[str]:
-        """Return the holders of checkpoints that cover more records than the log contains."""
+        """Return the sources, such as peers or backups, whose checkpoints show the log was truncated."""
         return set(self._beyond)
 
     def _differs(self, source: str, checkpoints: list[Checkpoint]) -> str:

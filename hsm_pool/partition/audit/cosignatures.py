@@ -1,7 +1,8 @@
-"""Checks that each witness still stores the checkpoints that it cosigned (G7).
+"""Checks that each partition still stores the audit log checkpoints that it cosigned.
 
-A witness writes a checkpoint to disk before cosigning it. A cosignature in another partition's log therefore
-reveals a witness whose disk was rolled back or erased, before an attacker can exploit that.
+Each partition is a witness of the other partitions' logs. A witness writes a checkpoint to disk before
+cosigning it. A cosignature in another partition's log therefore reveals a witness whose disk was rolled back
+or erased, before an attacker can exploit that.
 """
 
 from __future__ import annotations
@@ -30,8 +31,9 @@ class Cosignatures:
     def forgotten(self, witness: int, known: Iterable[Checkpoint]) -> list[str]:
         """Return a finding for each log whose newest cosigned checkpoint the witness no longer stores.
 
-        Only keys that also signed the witness's current log count. Other keys belong to a lost disk, whose
-        log is lost too.
+        A cosignature is considered only if its key also signed the witness's current audit log. Other keys
+        were used before the witness's disk was replaced, and the checkpoints stored then were lost with that
+        disk.
 
         Args:
             witness: The partition index of the witness.

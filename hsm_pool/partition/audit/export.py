@@ -30,7 +30,10 @@ def peers_page(directory: Path, token: str) -> ExportPage:
 
 
 def log_page(directory: Path, token: str) -> ExportPage:
-    """Return a page of the log: checkpoints first, so that no checkpoint is ahead of the records."""
+    """Return a page of an export of the audit log's files.
+
+    Checkpoint files come first, so that no exported checkpoint covers records that the export lacks.
+    """
     # List the checkpoints last, so that they cover the removal of any record file missing from the list.
     records = files.list_files(directory, files.RECORDS)
     return _page([*files.list_files(directory, files.CHECKPOINTS), *records], token)

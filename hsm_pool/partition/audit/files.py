@@ -66,7 +66,8 @@ class Header:
             value = parse_json(line)
             if value["format"] != FORMAT:
                 raise Unreadable(
-                    f"{name} was {other_version(value['format'], FORMAT) or 'made in another format'}"
+                    f"unsupported audit log format: {name} was "
+                    f"{other_version(value['format'], FORMAT) or 'made in another format'}"
                 )
             frontier = tuple(bytes.fromhex(root) for root in value["frontier"])
             first, sequence = parse_index(value["first"]), parse_index(value["sequence"])
@@ -146,7 +147,10 @@ def read_lines(path: Path, *, skip_header: bool = False) -> Iterator[bytes]:
 
 
 def sequence_of(record: bytes) -> tuple[int, int]:
-    """Return a record's chain sequence and its transaction's record count, or (0, 0) if it has none."""
+    """Return the sequence number of a record's transaction and that transaction's record count.
+
+    The result is (0, 0) for a record that does not belong to a committed transaction.
+    """
     # Most records have no sequence, so avoid parsing them.
     if b'"sequence":' not in record:
         return 0, 0

@@ -1,6 +1,6 @@
 """Stores the numbered, hash-chained checkpoints of one partition's log on its disk.
 
-A checkpoint is synced before any peer sees it, so a number is never used twice.
+A checkpoint is synced to disk before any peer sees it, so a checkpoint number is never used twice.
 """
 
 from __future__ import annotations
@@ -58,7 +58,8 @@ class CheckpointHistory:
     def newest_and_signers(self) -> tuple[Note | None, list[SignerKey]]:
         """Return the newest checkpoint with the keys that signed it.
 
-        A key can be missing if it is in the previous file and the current file has no checkpoint yet.
+        A signer's key can be missing from the result if the checkpoint file has just been rotated: the key is
+        in the previous file, and the current file has no checkpoint yet.
         """
         with self._lock:
             if self.newest is None:

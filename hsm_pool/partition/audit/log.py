@@ -1,11 +1,11 @@
-"""The append-only audit log on a partition's disk (G7).
+"""The append-only audit log on a partition's disk (guarantee G7, audit).
 
 ``append`` returns once the kernel has the record, so records survive kill -9. A background thread syncs the
 file within 100 ms. Checkpoints cover only synced records, so a log that is shorter than its checkpoint was
 truncated; a crash cannot cause that.
 
-If a record cannot be written, operations fail (``stop``) or the record is counted as lost (``continue``). A
-failed write leaves no partial record in the file.
+If a record cannot be written, the failure policy decides: with ``stop`` operations fail, and with
+``continue`` the record is counted as lost. A failed write leaves no partial record in the file.
 """
 
 from __future__ import annotations
@@ -148,7 +148,7 @@ class AuditLog:
                 records = [gap, *records]
             self._append(records, sequence)
             self.sequence = sequence
-            # Committing a checkpoint to the chain is a mutation too. It must not trigger another one.
+            # Committing a checkpoint to the store is a mutation too. It must not trigger another one.
             if not all(_NOTE in record for record in records):
                 self.noteworthy_size = self._tree.size
 
@@ -392,8 +392,8 @@ class AuditLog:
 def _whole_records(path: Path) -> list[bytes]:
     """Return the records of a file, without those of an incomplete last transaction.
 
-    A transaction's records are written together. If a crash interrupted the write, the transaction was not
-    applied here and is read from the chain again.
+    A transaction's records are written together. If a crash interrupted the write, this partition has not
+    applied the transaction, and will read it again from the shared store.
     """
     records = list(files.read_lines(path, skip_header=True))
     last, count = 0, 0

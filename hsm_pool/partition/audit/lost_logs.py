@@ -1,7 +1,8 @@
-"""Detects logs that no longer exist although a checkpoint of them does (G7).
+"""Detects lost audit logs: those that no longer exist although one of their checkpoints does.
 
 A partition that is replaced on an empty disk starts a log with a new id. The old log is lost with its disk,
-but its last checkpoint survives at both peers, in the chain, in backups and in ceremony records.
+but its last checkpoint survives at both peers, in the pool's shared store, in backups and in ceremony
+records.
 """
 
 from __future__ import annotations

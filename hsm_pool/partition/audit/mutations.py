@@ -1,4 +1,4 @@
-"""Checks that every committed mutation has complete, identical audit records at all partitions (G7)."""
+"""Checks that every committed mutation has complete, identical audit records at all partitions."""
 
 from __future__ import annotations
 
@@ -42,7 +42,8 @@ class Mutations:
 
         Args:
             partition: The partition that owns the log.
-            before: The newest sequence before the first record that will be read.
+            before: The sequence number of the last transaction audited before the first record that will be
+                read.
         """
         return LogMutations(self._find, self._known, partition, before)
 
@@ -50,7 +51,7 @@ class Mutations:
         """Report mutations that have no record in any log.
 
         Args:
-            spans: First and last sequence of each log that has any.
+            spans: The first and last transaction sequence number in each log that contains mutations.
         """
         known = [span for span in spans if span[0]]
         if not known:
@@ -73,7 +74,7 @@ class LogMutations:
 
     @property
     def span(self) -> tuple[int, int]:
-        """The first and last audited sequence. The first is 0 if there is none."""
+        """The first and last transaction sequence number in this log. The first is 0 if there is none."""
         return self._first, self._last
 
     def add_record(self, record: bytes, size: int) -> int:
@@ -84,7 +85,7 @@ class LogMutations:
             size: The log size including this record.
 
         Returns:
-            The record's chain sequence, or 0 if it has none.
+            The sequence number of the record's transaction, or 0 if the record is not a mutation.
         """
         sequence, expected = files.sequence_of(record)
         if not sequence:
@@ -105,7 +106,8 @@ class LogMutations:
         """Finish checking the log.
 
         Args:
-            covered: The number of records that its checkpoints cover. Later ones may still be incomplete.
+            covered: The number of records that the log's checkpoints cover. A transaction after that point
+                may still be incomplete.
         """
         if self._open and not self._open.whole and self._open.size > covered:
             self._last = self._open.sequence - 1

@@ -1,4 +1,4 @@
-"""Standalone proof files for an audit log, verifiable with only the owner's root certificate (G7).
+"""Standalone proof files for an audit log, verifiable with only the owner's root certificate.
 
 An inclusion proof shows that a record is in a checkpoint's tree. A consistency proof shows that the tree
 extends an older one (RFC 6962 section 2.1, RFC 9162 sections 2.1.3 and 2.1.4). The file also contains the
@@ -114,7 +114,7 @@ class Proof:
                 raise ValueError
             value = files.parse_json(data)
             if other := other_version(value["format"], FORMAT):
-                raise ProofRefused(f"the proof was {other}")
+                raise ProofRefused(f"unsupported format version: the proof was {other}")
             shown: Inclusion | Consistency
             if _INCLUSION in value:
                 shown = Inclusion.from_document(value[_INCLUSION])

@@ -90,7 +90,10 @@ def records_from(directory: Path, start: int) -> Iterator[tuple[int, bytes]]:
 
 
 def page(directory: Path, start: int, end: int, size: int, wanted: Filter) -> Page:
-    """Return a page of matching records from ``start`` up to ``end``, scanning a bounded number."""
+    """Return a page of matching records with indexes from ``start`` up to ``end``.
+
+    Only a limited number of records is scanned for each page.
+    """
     found: list[tuple[int, bytes]] = []
     page_bytes, next_index = 0, start
     for examined, (index, record) in enumerate(records_from(directory, start)):

@@ -126,7 +126,7 @@ class Operation:
         """Return the record as one line of canonical JSON, without a newline.
 
         Args:
-            sequence: The sequence of the transaction that commits this operation; 0 for none.
+            sequence: The sequence number of the transaction that commits this operation; 0 for none.
             transaction_records: How many records that transaction carries.
         """
         # A committed operation succeeded, even if its caller timed out just before.

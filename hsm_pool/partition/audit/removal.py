@@ -1,8 +1,8 @@
-"""Removes the oldest files of a partition's log when it exceeds its retention size (G7).
+"""Removes the oldest files of a partition's log when it exceeds its retention size.
 
-A removal is first committed to the chain, and another partition must have audited it; see
-:mod:`hsm_pool.partition.audit.retention` for the reason. The files must form a contiguous sequence, so an
-attacker with disk access cannot trigger a removal by adding a large file.
+Before files are removed, the removal is committed to the pool's shared store and must appear in another
+partition's audit log; see :mod:`hsm_pool.partition.audit.retention` for the reason. The files must form a
+contiguous sequence, so an attacker with disk access cannot trigger a removal by adding a large file.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _FILES_MIN = 2
 
 @dataclass(frozen=True, slots=True)
 class _Removal:
-    """A removal that is committed to the chain but not yet carried out."""
+    """A removal of old audit files that is committed to the shared store but not yet carried out."""
 
     kept: RetentionBoundary
     sequence: int
@@ -54,15 +54,18 @@ class Removals:
     def step(
         self, noted: RetentionBoundary | None, sequence: int, elsewhere: int
     ) -> RetentionBoundary | None:
-        """Carry out a committed removal, or return a new retention boundary to commit to the chain.
+        """Remove old audit files whose removal is committed, or return a new removal to commit.
 
-        It is called every :data:`limits.AUDIT_NOTE_SECONDS`, so a record at another partition is covered by
-        that partition's checkpoint by the next call. An interrupted removal resumes after a restart.
+        A removal is expressed as a retention boundary: the oldest record and checkpoint to keep. This method
+        is called every :data:`limits.AUDIT_NOTE_SECONDS`, which gives another partition time to sign a
+        checkpoint over its audit record of the removal before the next call. An interrupted removal resumes
+        after a restart.
 
         Args:
-            noted: This log's retention boundary in the chain; None if everything is retained.
-            sequence: The sequence of the state that ``noted`` was read from.
-            elsewhere: The newest sequence that another partition has applied, and therefore audited.
+            noted: This log's retention boundary in the shared store; None if everything is retained.
+            sequence: The transaction sequence number of the state that ``noted`` was read from.
+            elsewhere: The sequence number of the newest transaction that another partition has applied, and
+                therefore audited.
         """
         try:
             if self._noted and self._is_audited(self._noted, elsewhere):
@@ -112,7 +115,7 @@ class Removals:
         )
 
     def _check_contiguous(self, path: Path, size: int, following: Path, *, hashed: bool) -> None:
-        """Check that the next file continues this one: by hash if ``hashed``, otherwise by record count.
+        """Check that the file ``following`` continues ``path``: by hash if ``hashed``, else by record count.
 
         Raises:
             Unreadable: The files are not contiguous.

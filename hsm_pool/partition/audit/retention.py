@@ -1,9 +1,10 @@
-"""Retention boundaries: which old records of a log may legitimately be missing (G7).
+"""Tracks which old records of an audit log may legitimately be missing because of its size limit.
 
-A log cannot vouch for its own boundary: an attacker with disk access can append a line, which the partition
-signs when it resumes. The running partition therefore commits the boundary to the chain, so that all
-partitions audit it before anything is removed. Each such record lists the boundaries of all logs, so removing
-one log's old records never removes the last statement about another log.
+A retention boundary names the oldest record and checkpoint that a log must still contain. A log cannot vouch
+for its own boundary: an attacker with disk access can append a line, which the partition signs when it
+resumes. The running partition therefore commits the boundary to the pool's shared store, so that every
+partition writes an audit record of it before anything is removed. Each such record lists the boundaries of
+all logs, so removing one log's old records never removes the last statement about another log.
 """
 
 from __future__ import annotations
@@ -34,11 +35,13 @@ class RetentionBoundary:
 def boundaries_to_commit(
     known: Iterable[RetentionBoundary], removal: RetentionBoundary | None
 ) -> tuple[RetentionBoundary, ...]:
-    """Return the boundaries to commit: one for each log whose oldest records may have been removed.
+    """Return the retention boundaries to commit. Each names an audit log's oldest retained record.
+
+    There is one for each log whose oldest records may have been removed.
 
     Args:
-        known: The boundaries that are already in the chain.
-        removal: A new boundary to add, if any.
+        known: The retention boundaries that are already committed to the shared store.
+        removal: The boundary of a new removal of old records, if any.
     """
     boundaries = {log.log_id: log for log in known if log.first_record}
     if removal:
@@ -47,7 +50,10 @@ def boundaries_to_commit(
 
 
 def boundaries_in(record: bytes) -> list[RetentionBoundary]:
-    """Return the retention boundaries in a NoteCheckpoint record, or [] for any other record."""
+    """Return the retention boundaries (each log's oldest retained record) that an audit record states.
+
+    Only the record of a NoteCheckpoint operation states them; the result is [] for any other record.
+    """
     if b'"keptFrom":' not in record:
         return []
     try:
@@ -67,19 +73,19 @@ def boundaries_in(record: bytes) -> list[RetentionBoundary]:
 
 
 class Claims:
-    """Collects the retention boundaries stated in all logs of a pool."""
+    """Collects what a pool's audit logs state about the oldest record that each log must retain."""
 
     def __init__(self) -> None:
         self._claims: list[tuple[int, int, int, RetentionBoundary]] = []
         self._covered: dict[int, tuple[int, int]] = {}
 
     def add_record(self, partition: int, record: bytes, sequence: int, size: int) -> None:
-        """Collect the boundaries in the audit record of a mutation.
+        """Collect any retention boundaries (each log's oldest retained record) in a mutation's audit record.
 
         Args:
             partition: The partition whose log contains the record.
             record: The record.
-            sequence: The sequence of the record's transaction.
+            sequence: The sequence number of the record's transaction.
             size: The size of that log including this record.
         """
         self._claims.extend((partition, sequence, size, boundary) for boundary in boundaries_in(record))
@@ -90,16 +96,17 @@ class Claims:
         Args:
             partition: The partition that owns the log.
             size: The number of records that the checkpoints cover.
-            sequence: The newest chain sequence among those records.
+            sequence: The highest transaction sequence number among those records.
         """
         self._covered[partition] = (size, sequence)
 
     def kept_from(self, partition: int, log_id: str) -> RetentionBoundary:
-        """Return the trusted retention boundary of a log. Call it after all logs were read.
+        """Return the oldest record and checkpoint that a log must contain. Call it after reading all logs.
 
-        A boundary in another partition's log is trusted. A boundary in the log itself is trusted only if no
-        other log has reached its sequence, as when an export read the others first. The next mutation would
-        expose a forged one.
+        A retention boundary stated in another partition's log is trusted. One stated only in the log itself
+        could be forged, so it is trusted only if its transaction is newer than all those in the other logs,
+        as when an export read the other logs first. A forgery is exposed once the other logs record the real
+        transaction with that sequence number.
 
         Args:
             partition: The partition that owns the log.

@@ -1,4 +1,4 @@
-"""The keys that sign the checkpoints of a pool's audit logs, certified under the root of its owner."""
+"""The keys that sign a pool's audit log checkpoints. Their certificates chain to the owner's root CA."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class Signers:
         return {name: len(keys) for name, keys in self._keys.items() if len(keys) > 1}
 
     def check_note(self, note: Note, partition: int) -> dict[int, int]:
-        """Check the signature of a partition's log and all cosignatures.
+        """Verify the signature of ``partition`` on a signed checkpoint, and all its cosignatures.
 
         Returns:
             The timestamp of each cosignature in seconds since 1970, by partition.

@@ -1,4 +1,4 @@
-"""One partition's audit trail: its log, its checkpoints, and its witness for the other logs.
+"""One partition's audit trail: its log, its checkpoints, and its cosigning of other partitions' logs.
 
 While there are new records, a background thread creates a checkpoint every second and asks the peers to
 cosign it.
@@ -35,7 +35,7 @@ _PENDING_MAX = 64
 
 
 class AuditTrail:
-    """The audit trail of one incarnation. Thread-safe; :meth:`close` ends its threads.
+    """The audit log and checkpoints of one partition process. Thread-safe; :meth:`close` ends its threads.
 
     Args:
         settings: The partition's settings.
@@ -106,15 +106,15 @@ class AuditTrail:
         return "; ".join(f"partition {index}: {text}" for index, text in sorted(self._refusals.items()))
 
     def newest_checkpoints(self) -> Sequence[str]:
-        """Return the newest cosigned note of every log that this partition knows, its own included."""
+        """Return the newest cosigned checkpoint that this partition has of each log, including its own."""
         own = self.history.newest_cosigned or self.history.newest
         return sorted([*([own.text] if own else []), *self.witness.newest()])
 
     def checkpoint_to_commit(self, noted_size: int) -> Note | None:
-        """Return the newest cosigned checkpoint if it should be committed to the chain.
+        """Return the newest cosigned checkpoint if it should be committed to the pool's shared store.
 
         Args:
-            noted_size: The size of this log's last checkpoint in the chain.
+            noted_size: The number of records covered by this log's last committed checkpoint.
         """
         newest = self.history.newest_cosigned
         worth = newest is not None and noted_size < min(self.log.noteworthy_size, newest.checkpoint.size)
@@ -177,7 +177,7 @@ class AuditTrail:
                 return True
             return False
         except Forgotten:
-            # The peer soon learns the retention boundary from the chain, so ask for its size again.
+            # The peer soon learns the retention boundary from the store, so ask for its size again.
             self._known_sizes.pop(index, None)
             _log.warning(
                 "no cosignature",

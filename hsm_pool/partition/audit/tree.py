@@ -168,7 +168,7 @@ class Tree:
 
 
 def _first_remembered(size: int, level: int) -> int:
-    """Return the index of the first subtree at a level that a tree of this size must keep."""
+    """Return the index of the first subtree at height ``level`` that a tree of ``size`` leaves must keep."""
     return (size >> level) - (size >> level & 1)
 
 

@@ -1,8 +1,9 @@
-"""Offline verification of audit logs, on a partition's disk or in an export (G7).
+"""Offline verification of audit logs, on a partition's disk or in an export (guarantee G7, audit).
 
-The records of each log are hashed once, in order, and every checkpoint must match the root hash at its size.
-This covers the log's own checkpoints, those that other partitions witnessed, and external anchors (backups,
-ceremony records). It is equivalent to a consistency proof between all checkpoints.
+The records of each log are hashed once, in order, and each checkpoint's root hash must match the Merkle root
+of the records it covers. This applies to the log's own checkpoints, those that other partitions
+cosigned, and those saved in backups and ceremony records (anchors). It is equivalent to a consistency proof
+between all checkpoints.
 """
 
 from __future__ import annotations
@@ -121,11 +122,12 @@ class Verifier:
         kept: Iterable[tuple[str, str]] = (),
         known_lost: Collection[str] = (),
     ) -> Report:
-        """Verify logs against themselves, each other and anchors.
+        """Verify each audit log against its own checkpoints, the other logs and checkpoints saved elsewhere.
 
         Args:
             directories: The log directory of each partition. A missing one is a finding.
-            kept: External anchors, as (checkpoint note, where it was stored).
+            kept: Checkpoints saved elsewhere, such as in backups, as (signed checkpoint, where it was
+                stored).
             known_lost: Ids of logs whose loss the operator has acknowledged; these are not findings.
         """
         for partition, directory in sorted(directories.items()):
@@ -252,7 +254,7 @@ class Verifier:
         self._report.beyond |= comparison.sources_beyond()
 
     def _checkpoints(self, report: LogReport, directory: Path, name: str) -> list[Checkpoint]:
-        """Check the chain of checkpoints and return them."""
+        """Return a log's checkpoints after checking that each is signed and follows the previous one."""
         found: list[Checkpoint] = []
         cosigned: set[int] = set()
         for path in files.list_files(directory, files.CHECKPOINTS):
@@ -325,7 +327,7 @@ class Verifier:
     def _verify_records(
         self, report: LogReport, paths: list[Path], roots: list[Anchor], comparison: Comparison
     ) -> None:
-        """Hash all records, and compare the root hash at the size of each checkpoint."""
+        """Hash all records, and compare each checkpoint with the Merkle root of the records it covers."""
         partition = report.partition
         first = files.read_header(paths[0])
         tree = Tree(first.first, first.frontier)
@@ -370,7 +372,7 @@ class Verifier:
         self._claims.cover(partition, report.covered, covered_sequence)
 
     def _check_removals(self) -> None:
-        """Report removals that no retention boundary authorizes. Call it after all logs were read."""
+        """Report old records that are missing without a committed removal. Call it after reading all logs."""
         for log in self._report.logs:
             boundary = self._claims.kept_from(log.partition, log.log_id)
             if log.first_record > boundary.first_record:
@@ -382,7 +384,10 @@ class Verifier:
 
 
 def _compare(tree: Tree, pending: list[Anchor], position: int, comparison: Comparison) -> int:
-    """Compare the pending checkpoints of the current tree size; return the new position in the list."""
+    """Compare the root of ``tree`` with the checkpoints in ``pending`` that have the same tree size.
+
+    Start at index ``position``, and return the index of the first checkpoint that is left to compare.
+    """
     while position < len(pending) and pending[position].checkpoint.size == tree.size:
         comparison.compare(pending[position], tree.root())
         position += 1
@@ -390,5 +395,5 @@ def _compare(tree: Tree, pending: list[Anchor], position: int, comparison: Compa
 
 
 def _count_external(anchors: list[Anchor]) -> int:
-    """Count the anchors that are stored outside the log itself."""
+    """Count the checkpoints in ``anchors`` that come from outside the log, such as from peers or backups."""
     return sum(anchor.source != _OWN for anchor in anchors)

@@ -1,7 +1,7 @@
-"""The witness that cosigns other partitions' checkpoints if they extend what it saw before (G7).
+"""Cosigns another partition's audit log checkpoint if it extends the last one seen for that log.
 
-It stores the newest checkpoint of each log on its own disk, so truncating, forking or deleting a log is
-detected.
+In this role a partition is called a witness. It stores the newest checkpoint of each log on its own disk, so
+truncating, forking or deleting a log is detected.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class Witness:
                 self._seen[entry["checkpoint"].partition("\n")[0]] = entry
 
     def newest(self) -> list[str]:
-        """Return the newest note of every log, cosigned by this partition."""
+        """Return the newest checkpoint of each other partition's log, with this partition's cosignature."""
         with self._lock:
             return [entry["checkpoint"] for entry in self._seen.values()]
 
@@ -57,7 +57,7 @@ class Witness:
         Args:
             request: The other partition's request.
             partition: The other partition's index, from its TLS certificate.
-            noted: The chain's checkpoint record for that partition's log.
+            noted: The last checkpoint of that partition's log that was committed to the pool's shared store.
 
         Raises:
             CheckpointRefused: The checkpoint is not signed by that partition, or does not extend the last
@@ -121,7 +121,8 @@ def _proof_base(known: Checkpoint, noted: CheckpointRecord | None) -> Checkpoint
     """Return the checkpoint that the next one must extend, normally the newest one witnessed here.
 
     If this partition was offline for so long that the records after that checkpoint were removed, no
-    consistency proof exists. The checkpoint in the chain, which another partition cosigned, is used instead.
+    consistency proof exists. The checkpoint committed to the pool's shared store (``noted``), which another
+    partition cosigned, is used instead.
     """
     if noted is None or noted.first_record <= known.size:
         return known
@@ -156,12 +157,12 @@ def read_peers(path: Path) -> list[dict[str, Any]]:
         with path.open("rb") as stream:
             document = files.parse_json(stream.read(limits.AUDIT_PEERS_BYTES_MAX))
         if other := other_version(document["format"], files.FORMAT):
-            raise files.Unreadable(f"{path.name} was {other}")
+            raise files.Unreadable(f"unsupported format version: {path.name} was {other}")
         entries = list(document["logs"])
         if document["format"] != files.FORMAT or not all(isinstance(e["checkpoint"], str) for e in entries):
             raise ValueError
     except (ValueError, KeyError, TypeError):
-        raise files.Unreadable(f"{path.name} is not readable") from None
+        raise files.Unreadable(f"the file of cosigned checkpoints, {path.name}, is malformed") from None
     return entries
 
 

@@ -63,7 +63,7 @@ class Snapshot:
     head_digest: bytes
     keys: int
     audit_checkpoints: tuple[str, ...] = ()
-    """Newest checkpoints of all partitions' audit logs: anchors for ``mhsm audit verify`` (G7)."""
+    """The newest checkpoint of each partition's audit log; ``mhsm audit verify`` checks logs against them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,7 +160,7 @@ def open_manifest(manifest: bytes, pool_id: str, key_of: KeyOf, form: str = FORM
         fields = parse_object(manifest, BACKUP_MANIFEST_BYTES_MAX, _FIELDS, form=form)
         return _verify_manifest(fields, pool_id, key_of, form)
     except OtherVersion as other:
-        raise BackupRefused(f"the backup was {other}") from None
+        raise BackupRefused(f"unsupported format version: the backup was {other}") from None
     except InvalidFile:
         raise BackupRefused(_REFUSED) from None
 
@@ -236,7 +236,7 @@ def open_key_backup(backup: bytes, pool_id: str, key_of: KeyOf) -> SecretBytes:
         content = decode(fields.pop("content"))
         manifest = _verify_manifest(fields, pool_id, key_of, KEY_FORMAT)
     except OtherVersion as other:
-        raise BackupRefused(f"the backup was {other}") from None
+        raise BackupRefused(f"unsupported format version: the backup was {other}") from None
     except InvalidFile:
         raise BackupRefused(_REFUSED) from None
     return open_part(manifest, 0, content)

@@ -29,7 +29,7 @@ PART_BYTES = 512 * 1024
 
 @dataclass(frozen=True, slots=True)
 class StoredKey:
-    """A key and its versions, oldest first, with key material sealed by the pool that stores it."""
+    """A key and its versions, oldest first, with key material encrypted under the pool's storage keys."""
 
     key: ObjectRecord
     versions: tuple[ObjectVersion, ...]
@@ -49,13 +49,13 @@ class StoredKey:
 
 @dataclass(frozen=True, slots=True)
 class StoredAccess:
-    """A principal with its role assignments, a custom role or a vault."""
+    """A backup entry other than a key: a principal's role assignments, a custom role, or a vault."""
 
     record: AccessRecord
 
     @property
     def records(self) -> tuple[AccessRecord]:
-        """The key's record, followed by the records of its versions."""
+        """The entry's only record, as a tuple."""
         return (self.record,)
 
     @property
@@ -140,7 +140,7 @@ def serialize_part(keys: PoolKeys, part: Sequence[Stored]) -> SecretBytes:
 
 
 def parse_part(keys: PoolKeys, plaintext: SecretBytes) -> list[Stored]:
-    """Parse a part into its keys and roles, and seal the key material for this pool.
+    """Parse a part into its keys and roles, and encrypt the key material for this pool's store.
 
     Raises:
         BackupRefused: The plaintext is not a valid part as created by :func:`serialize_part`.
@@ -164,7 +164,7 @@ def parse_part(keys: PoolKeys, plaintext: SecretBytes) -> list[Stored]:
 
 
 def move_to_vault(keys: PoolKeys, stored: StoredKey, vault: str) -> StoredKey:
-    """Move an object to another vault under the same name, resealing its material for that vault."""
+    """Move an object to another vault under the same name, re-encrypting its material for that vault."""
     source = stored.key.object_id
     object_id = source._replace(vault=vault)
     if object_id == source:

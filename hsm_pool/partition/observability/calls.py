@@ -13,14 +13,14 @@ HTTP: Final = "http"
 
 
 class Durations(Protocol):
-    """Counts calls: :class:`hsm_pool.partition.observability.metrics.CallMetrics`."""
+    """The interface for call metrics; see :class:`hsm_pool.partition.observability.metrics.CallMetrics`."""
 
     def observe(self, method: str, code: str, seconds: float, system: str) -> None:
         """Record a finished call's status code and duration."""
 
 
 class Spans(Protocol):
-    """Traces calls: :class:`hsm_pool.partition.observability.traces.Tracing`."""
+    """The interface for call tracing; see :class:`hsm_pool.partition.observability.traces.Tracing`."""
 
     def begin(self, method: str, metadata: Any, system: str) -> Any:
         """Start a call's span, using the trace context in its metadata."""

@@ -247,7 +247,7 @@ class _Handler(RequestHandler):
         return "GET", "HEAD", "OPTIONS"
 
     def serve(self, body: bytes) -> None:
-        """Let the Prometheus client choose the format and the compression."""
+        """Respond to a scrape. The prometheus_client library chooses the format and the compression."""
         del body
         if self.command == "OPTIONS":
             self.respond(HTTPStatus.OK, b"", [("Allow", ", ".join(self.allowed_methods()))])
@@ -263,7 +263,7 @@ class _Handler(RequestHandler):
         headers: list[tuple[str, str]] = []
         try:
             content = b"".join(self.server.application(environment, lambda _, found: headers.extend(found)))
-        except Exception as error:  # noqa: BLE001 - the scraper gets a status, and the log only a type (G3)
+        except Exception as error:  # noqa: BLE001 - log only the type: the message could contain secrets
             _log.error("metrics scrape failed", kind=type(error).__name__)
             self.reject(HTTPStatus.INTERNAL_SERVER_ERROR)
             return
@@ -278,7 +278,7 @@ class _Server(HTTPServer):
         super().__init__(address, _Handler)
 
     def handle_error(self, request: Any, client_address: Any) -> None:
-        """Ignore the error: the scraper disconnected, and exception text must not be logged (G3)."""
+        """Ignore the error: the scraper disconnected, and exception text could contain secrets."""
 
 
 class MetricsListener:
