@@ -74,7 +74,7 @@ def holds_certificates(block: pem.Block) -> bool:
 
 
 def check(data: bytes, number: int) -> None:
-    """Check the structure of a certificate that is new input.
+    """Check the ASN.1 structure and size limits of a certificate that a user supplied.
 
     Args:
         data: DER.
@@ -99,12 +99,16 @@ def check(data: bytes, number: int) -> None:
 
 
 def too_many() -> UnreadableFile:
-    """Return the error for a chain that exceeds the limit."""
+    """Return the error for a file or chain with more than CERTIFICATES_MAX certificates."""
     return UnreadableFile(f"a chain must have at most {CERTIFICATES_MAX} certificates")
 
 
 def _add(found: list[bytes], data: bytes, name: str, *, has_trailer: bool = False) -> None:
-    """Append the certificates in DER data. The data decides: certutil labels PKCS #7 as CERTIFICATE."""
+    """Append the certificates in ``data`` (DER certificates or a PKCS #7 bundle) to ``found``.
+
+    The format is detected from the content, not the PEM label, because certutil labels PKCS #7 as
+    CERTIFICATE.
+    """
     if not data:
         raise _damaged(name)
     try:

@@ -79,7 +79,7 @@ class SecurityDomainFile:
     payload: bytes
 
     def header(self) -> bytes:
-        """Return what the payload authenticates: everything but the payload itself."""
+        """Return the payload's AES-GCM additional data: all fields of the file except the payload."""
         return canonical({name: value for name, value in self._fields().items() if name != "payload"})
 
     def serialise(self) -> bytes:

@@ -56,7 +56,7 @@ class Core:
             raise InvalidFile("the key-check value does not match: the file was changed")
 
     def wipe(self) -> None:
-        """Overwrite both secrets."""
+        """Overwrite the root secret and the owner key with zeros."""
         self.root.wipe()
         self.owner_key.wipe()
 
@@ -76,11 +76,11 @@ class NewDomain:
 def create(
     pool_id: str, generation: int, officer_certificates_der: Sequence[bytes], required: int
 ) -> NewDomain:
-    """Create a security domain that any ``required`` of the officers can decrypt (G4).
+    """Create a security domain that any ``required`` of the officers can decrypt (guarantee G4, quorum).
 
     Args:
-        pool_id: Pool, 1-64 characters.
-        generation: From 1.
+        pool_id: The ID of the pool, 1-64 characters.
+        generation: The generation number of the security domain, starting at 1.
         officer_certificates_der: 3-10 certificates of distinct RSA keys of 2048 bits or more.
         required: Quorum, 2 to the number of officers.
 
@@ -107,7 +107,7 @@ def create(
 def split_among_officers(
     core: Core, sharing: int, officer_certificates_der: Sequence[bytes], required: int
 ) -> bytes:
-    """Wrap a domain's core under a fresh one-time key and share that key among officers.
+    """Encrypt a domain's secrets (``core``) under a new one-time key, and split that key among officers.
 
     To rotate shares, call this again with the next ``sharing``. Rotation revokes nothing: an earlier file and
     its quorum still decrypt the same core.

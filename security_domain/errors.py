@@ -6,7 +6,7 @@ from enum import StrEnum
 
 
 class WhyRefused(StrEnum):
-    """Rejection reasons that callers handle specially, because submitting again would not help."""
+    """Reasons for rejecting an officer's share that callers handle specially, because a retry cannot help."""
 
     SUBMITTED_BEFORE = "this officer's share was submitted before"
     NO_OFFICER = "the submission is not from an officer of this security domain"

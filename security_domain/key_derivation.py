@@ -2,7 +2,7 @@
 
 A file states its own iteration counts, so the cost of opening it is charged to a :class:`Budget` before any
 key is derived. No function here holds the GIL for long: hashlib releases it during PBKDF2 and scrypt, and the
-loops are paced.
+Python loops release it at short intervals.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ _REENCRYPT: Final = "export it again with the default settings of your tool"
 
 
 class Budget:
-    """The iterations that one file may still use."""
+    """The number of key derivation iterations that may still be spent on decrypting one file."""
 
     def __init__(self) -> None:
         self._left = ITERATIONS_MAX
 
     def charge(self, iterations: int) -> None:
-        """Reserve iterations.
+        """Deduct ``iterations`` from the key derivation iterations that the file may still use.
 
         Raises:
             UnreadableFile: The file needs more than the limit.
@@ -62,21 +62,24 @@ class Derivation:
 
 
 def pbkdf1(name: str, salt: bytes, iterations: int) -> Derivation:
-    """Return PBKDF1 with 16 bytes of output (RFC 8018, 5.1)."""
+    """Return a PBKDF1 key derivation with 16 bytes of output (RFC 8018, 5.1)."""
     _check(salt, iterations, 16)
     new = hash_function(name)
     return Derivation(iterations, lambda password: _iterate(new, password + salt, iterations)[:16])
 
 
 def pbkdf2(name: str, salt: bytes, iterations: int, length: int) -> Derivation:
-    """Return PBKDF2 (RFC 8018, 5.2)."""
+    """Return a PBKDF2 key derivation with these parameters (RFC 8018, 5.2)."""
     _check(salt, iterations, length)
     cost = iterations * _blocks(length, hash_function(name)().digest_size)
     return Derivation(cost, lambda password: hashlib.pbkdf2_hmac(name, password, salt, iterations, length))
 
 
 def scrypt(salt: bytes, n: int, r: int, p: int, length: int) -> Derivation:
-    """Return scrypt (RFC 7914). One unit of N * r * p takes about as long as one hash iteration."""
+    """Return an scrypt key derivation with these parameters (RFC 7914).
+
+    Its cost counts as N * r * p iterations, because one such unit takes about as long as one hash iteration.
+    """
     _check(salt, min(n, r, p), length)
     if max(r, p) > _SCRYPT_FACTOR_MAX or 128 * n * r > SCRYPT_BYTES_MAX:
         raise UnreadableFile(
@@ -92,7 +95,7 @@ def scrypt(salt: bytes, n: int, r: int, p: int, length: int) -> Derivation:
 
 
 def pkcs12(name: str, purpose: int, salt: bytes, iterations: int, length: int) -> Derivation:
-    """Return the derivation of PKCS #12 (RFC 7292, B.2)."""
+    """Return a PKCS #12 key derivation with these parameters (RFC 7292, B.2)."""
     _check(salt, iterations, length)
     new = hash_function(name)
     size = new().block_size

@@ -75,7 +75,7 @@ def unvalidated_private_key(content: bytes, ask_passphrase: Callable[[], bytes] 
 
 
 def is_private_key(data: bytes) -> bool:
-    """Return whether DER has the outline of a private key, encrypted or not."""
+    """Return whether DER data has the top-level ASN.1 structure of a private key, encrypted or not."""
     tags = _first_tags(data)
     return tags.startswith(_INTEGER) or tags in _ENCRYPTED_PKCS8
 
@@ -89,7 +89,10 @@ def _first_tags(data: bytes) -> bytes:
 
 
 def _decryption(block: pem.Block, data: bytes) -> Callable[[bytes], PrivateKeyTypes] | None:
-    """Return the function that decrypts and loads an encrypted key, after checking its cost; else None."""
+    """Return a function that decrypts and loads the key, or None if the key is not encrypted.
+
+    The cost of the key derivation is checked against its limit first.
+    """
     budget = key_derivation.Budget()
     if block.label == _OPENSSH:
         rounds = _bcrypt_rounds(data)

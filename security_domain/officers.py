@@ -87,7 +87,7 @@ def check_officers(certificates_der: Sequence[bytes], required: int) -> list[Off
 
 
 def make_officer(common_name: str) -> tuple[bytes, rsa.RSAPrivateKey]:
-    """Generate an officer's RSA-3072 key and self-signed certificate (PEM), for rehearsals."""
+    """Generate an officer's RSA-3072 key and self-signed certificate (PEM), for practice ceremonies."""
     key = rsa.generate_private_key(65537, RSA_BITS_GENERATED)
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
     now = datetime.now(UTC)

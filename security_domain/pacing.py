@@ -23,7 +23,8 @@ def paced(count: int, step: int) -> Iterator[range]:
 class Cooldown:
     """Spaces out library calls that hold the GIL, so that they use at most half of the time.
 
-    Back to back, a few such calls would keep a partition from renewing its lease.
+    Back to back, a few such calls would keep a partition from renewing the lease that allows it to serve
+    requests.
     """
 
     def __init__(self) -> None:
@@ -32,7 +33,7 @@ class Cooldown:
 
     @contextmanager
     def turn(self) -> Iterator[None]:
-        """Run a block alone, after a pause as long as the previous block took."""
+        """Run the ``with`` block in one thread at a time, after a pause as long as the previous block."""
         with self._lock:
             time.sleep(max(0.0, self._ready_at - time.monotonic()))
             started = time.monotonic()

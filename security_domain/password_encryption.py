@@ -50,7 +50,7 @@ class _ScryptParameters(core.Sequence):  # type: ignore[misc]
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Password:
-    """A password in the two encodings that the standards use."""
+    """A password in two encodings: bytes for PKCS #5, and UTF-16 (BMPString) for PKCS #12."""
 
     pkcs5: bytes
     pkcs12: bytes
@@ -78,7 +78,8 @@ class Scheme:
 
     Args:
         algorithm: An EncryptionAlgorithm of asn1crypto.
-        budget: Is charged for one encryption or decryption.
+        budget: The file's remaining key derivation iterations. The cost of one encryption or decryption is
+            deducted.
 
     Raises:
         UnreadableFile: The scheme is unsupported or too expensive.
@@ -130,7 +131,7 @@ class Mac:
 
     Args:
         mac_data: A MacData of asn1crypto; its digest is ignored.
-        budget: Is charged for one computation.
+        budget: The file's remaining key derivation iterations. The cost of one MAC computation is deducted.
 
     Raises:
         UnreadableFile: The MAC is unsupported or too expensive.

@@ -112,7 +112,7 @@ def from_base64(data: bytes) -> bytes:
 
 
 def der_of(content: bytes) -> bytes:
-    """Return the DER of a file that holds it plain, or as base64 without BEGIN and END; else b""."""
+    """Return the DER in a file that is raw DER, or base64 without PEM BEGIN and END lines; otherwise b""."""
     if content.startswith(_SEQUENCE) and not content.isascii():
         return content
     decoded = from_base64(content)
@@ -129,7 +129,7 @@ def pfx_of(content: bytes) -> bytes:
 
 
 def java_key_store(content: bytes) -> str:
-    """Return the type of a Java key store in words, binary or base64; "" for any other file."""
+    """If ``content`` is a Java key store (binary or base64), describe its type; otherwise return ""."""
     return _JAVA_MAGIC.get(content[:4]) or _JAVA_MAGIC.get(from_base64(content)[:4], "")
 
 

@@ -1,4 +1,7 @@
-"""Recovering the security domain from submissions, in a process that exits afterwards (G4)."""
+"""Recovers a security domain from the shares that a quorum of officers submit (guarantee G4, quorum).
+
+Run it in a process that exits afterwards, so that no secrets remain in memory.
+"""
 
 from __future__ import annotations
 
@@ -67,7 +70,8 @@ class Recovery:
         everyone: Whether to require all officers instead of a quorum. Each then proves that they can decrypt
             their share before anything depends on it.
         purpose: What the shares are for. Shares submitted for another purpose are rejected.
-        detail: The purpose's detail; see :class:`~security_domain.submission.Context`.
+        detail: For a share rotation, the digest of the new officers; see
+            :class:`~security_domain.submission.Context`.
 
     Raises:
         InvalidFile: The file is not a security domain.
@@ -101,7 +105,7 @@ class Recovery:
 
     @property
     def exchange_public_key(self) -> bytes:
-        """The key to which officers encrypt, 32 bytes; new for each attempt."""
+        """The 32-byte X25519 public key to which officers encrypt their shares; new for each attempt."""
         return self._context.exchange_public_key
 
     @property
@@ -115,7 +119,7 @@ class Recovery:
         return list(self._mnemonics)
 
     def accept(self, core: Core) -> None:
-        """Complete the recovery with a core from a restore blob instead of shares.
+        """Complete the recovery without shares, using the domain's secrets (``core``) from a restore blob.
 
         Raises:
             SubmissionRefused: The quorum is complete already.
@@ -207,7 +211,7 @@ class Recovery:
         return self._core
 
     def _open_all(self, mnemonics: list[str]) -> Core:
-        """Decrypt the payload with overlapping quorums, so that every share is tested."""
+        """Decrypt the file's payload with several overlapping quorums, so that every share is tested."""
         required = self._domain.required
         starts = range(len(mnemonics) - required + 1)
         return [self._open(mnemonics[start : start + required]) for start in starts][-1]

@@ -1,8 +1,8 @@
-"""SLIP-39 shares of a one-time wrapping key, with a commitment to each (G4).
+"""Splits a one-time wrapping key into SLIP-39 shares, with a hash commitment to each share.
 
 The reference implementation (shamir-mnemonic) is documented as not hardened against side channels, so shares
-are handled only in a short-lived process. It cannot tell which of exactly t shares is wrong; the commitments
-can.
+are handled only in a short-lived process. Given exactly a quorum of shares, it cannot tell which one is
+wrong; the commitments identify that share.
 """
 
 from __future__ import annotations

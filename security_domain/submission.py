@@ -59,20 +59,21 @@ _PADDING = padding.PSS(padding.MGF1(hashes.SHA256()), hashes.SHA256.digest_size)
 
 @dataclass(frozen=True, slots=True)
 class AttemptContext:
-    """The values that a submission in either format is bound to: the attempt and its purpose."""
+    """The recovery attempt and purpose that a share submission is valid for, in native or Azure format."""
 
     attempt_id: bytes
     exchange_public_key: bytes
     purpose: str = RECOVERY
     """What the officer agrees to: one of :data:`PURPOSES`."""
     detail: bytes = b""
-    """Digest of the new officers, for a purpose that has any; else b""."""
+    """For a share rotation, the digest of the new officers and quorum; otherwise b""."""
 
     def __post_init__(self) -> None:
         """Validate the fields.
 
         Raises:
-            SubmissionRefused: A length is wrong, the purpose is unknown, or the detail does not suit it.
+            SubmissionRefused: A length is wrong, the purpose is unknown, or ``detail`` is not 32 bytes for a
+                share rotation and empty for any other purpose.
         """
         if len(self.attempt_id) != ATTEMPT_ID_BYTES or len(self.exchange_public_key) != EXCHANGE_KEY_BYTES:
             raise SubmissionRefused(
@@ -90,14 +91,18 @@ class AttemptContext:
         return hashlib.sha256(self.exchange_public_key).digest()
 
     def bound(self, label: str, *domain: str | int | bytes, officer: str) -> bytes:
-        """Return the HPKE info for an officer's share. ``domain`` identifies the domain in its format."""
+        """Return the HPKE ``info`` value that binds an officer's encrypted share to this attempt.
+
+        ``domain`` identifies the security domain: by pool ID and generation in the native format, and by the
+        document's digest in Azure's format.
+        """
         bound_values = (self.attempt_id, self.exchange_key_digest, self.purpose, self.detail)
         return bind(label, *domain, *bound_values, officer)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Context(AttemptContext):
-    """The values that a native-format submission is bound to."""
+    """What a native-format share submission is valid for: one attempt, purpose, pool and generation."""
 
     pool_id: str
     generation: int
@@ -142,7 +147,10 @@ def open_own_share(file: SecurityDomainFile, private_key: rsa.RSAPrivateKey) -> 
 
 
 def officers_digest(thumbprints: Sequence[str], required: int) -> bytes:
-    """Return the digest of the new officers and quorum, which is the detail of a share rotation."""
+    """Return a digest of the new officers' thumbprints and the new quorum for a share rotation.
+
+    Each submission includes it as ``detail``, so an officer approves exactly these new officers.
+    """
     return hashlib.sha256(bind("mhsm-sd/new-officers/v1", required, *thumbprints)).digest()
 
 
@@ -162,7 +170,7 @@ def make_submission(
         attempt_id: Identifies the attempt (16 bytes).
         exchange_public_key: X25519, 32 bytes.
         purpose: What the officer approves. A ceremony rejects shares submitted for another purpose.
-        detail: From :func:`officers_digest`, for a purpose that has new officers.
+        detail: For a share rotation, the result of :func:`officers_digest`.
 
     Raises:
         InvalidFile: The file is not a security domain.
@@ -187,7 +195,9 @@ def make_submission(
 
 
 def seal_submission(context: Context, officer: str, private_key: rsa.RSAPrivateKey, mnemonic: str) -> bytes:
-    """Encrypt a mnemonic to the exchange key and sign it. :func:`make_submission` validates it first.
+    """Encrypt a share's mnemonic to the exchange key and sign the result.
+
+    The mnemonic is not validated here; :func:`make_submission` does that before it calls this function.
 
     Raises:
         SubmissionRefused: The exchange key is a low-order point.

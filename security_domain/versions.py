@@ -7,7 +7,7 @@ from __future__ import annotations
 
 
 def other_version(found: object, known: int | str) -> str | None:
-    """Describe how a format's version differs from the supported one; None if it is not another version."""
+    """Return error text if ``found`` is a newer or older version of the format ``known``, otherwise None."""
     name, _, number = str(known).rpartition("/")
     found_name, _, found_number = str(found).rpartition("/")
     if type(found) is not type(known) or found_name != name or not found_number.isdecimal():

@@ -1,4 +1,7 @@
-"""Azure's security-domain document: items encrypted under a master key that is split among officers (G4)."""
+"""Azure's security-domain document: secrets encrypted under a master key that is split among officers.
+
+Only a quorum of the officers can decrypt it (guarantee G4, quorum).
+"""
 
 from __future__ import annotations
 
@@ -74,7 +77,9 @@ class Document:
 
 
 def commitment(thumbprint: str, share: Secret) -> str:
-    """Return a version 8 UUID (RFC 9562) with 122 bits of SHA-256 over a share and its officer.
+    """Return a commitment to a share: a hash of the share and its officer's certificate thumbprint.
+
+    The result is a version 8 UUID (RFC 9562) that holds 122 bits of the SHA-256 digest.
 
     It is stored as the ``kid`` of the share's JWE, which Azure's clients ignore, and lets a reader identify
     the officer whose share is wrong. It reveals nothing about the share, whose values are random.
@@ -199,7 +204,10 @@ def _share(value: object) -> WrappedShare:
 
 
 def _committed(key_id: str) -> str:
-    """Return the key id if it is a commitment, else "". Azure's own key ids are version 4 UUIDs."""
+    """Return a share's JWE ``kid`` if it is a hash of the share (see :func:`commitment`), else "".
+
+    Such a hash is a version 8 UUID. The key IDs that Azure writes are version 4 UUIDs.
+    """
     with contextlib.suppress(ValueError):
         if uuid.UUID(key_id).version == 8 and str(uuid.UUID(key_id)) == key_id:
             return key_id

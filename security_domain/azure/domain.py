@@ -1,7 +1,9 @@
 """Stores the simulator's security domain as the items of an Azure document.
 
-The items are the domain's core secrets and the native security-domain file, split into pieces. A restore blob
-has no information about officers, so it carries the native file for later recoveries.
+An item is one encrypted entry of the document. The items hold the domain's secrets (the root secret and the
+owner key) and, split into pieces, the security-domain file in the simulator's native format. That file is
+included because it lists the officers: later recoveries need them, and Azure's restore blob does not name
+them.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ _CORE_FIELDS: dict[str, type] = {"pool_id": str, "generation": int, "root": str,
 
 
 def make(core: Core, file: bytes, officer_certificates_der: Sequence[bytes], required: int) -> bytes:
-    """Create the Azure document for a domain, with the same officers and quorum as its native file.
+    """Create a security domain's Azure-format document, with the officers and quorum of its native ``file``.
 
     Raises:
         InvalidOfficers: The officers or the quorum are not acceptable.
@@ -47,10 +49,12 @@ def make(core: Core, file: bytes, officer_certificates_der: Sequence[bytes], req
 
 
 def open_core(items: Sequence[Item]) -> tuple[Core, bytes]:
-    """Extract (core, native file) from the items decrypted from a restore blob or by a quorum.
+    """Return the domain's secrets and its native-format file, given the decrypted items.
+
+    The items come from a restore blob, or from a document that a quorum of officers decrypted.
 
     Raises:
-        InvalidFile: The items are not from this simulator, or the core does not match the file.
+        InvalidFile: The items are not from this simulator, or the secrets do not match the file.
     """
     held = {item.tag: item.plaintext for item in items}
     core_item = held.pop(CORE_TAG, None)

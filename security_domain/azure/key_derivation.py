@@ -13,7 +13,10 @@ ITEM_KEY_BYTES = 64
 
 
 def derive(key: bytes, label: bytes, context: bytes, length: int) -> bytes:
-    """Return ``length`` bytes: 32-bit counter before the fixed input, 32-bit length in bits at its end."""
+    """Derive ``length`` bytes from ``key`` with the SP 800-108 counter-mode KDF.
+
+    Each HMAC input starts with a 32-bit counter and ends with the output length in bits, also as 32 bits.
+    """
     return KBKDFHMAC(
         algorithm=hashes.SHA512(),
         mode=Mode.CounterMode,

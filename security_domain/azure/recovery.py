@@ -1,4 +1,4 @@
-"""Recovering the security domain from shares of Azure's format, submitted one by one (G4)."""
+"""Recovers a security domain from Azure-format shares, which a quorum of officers submit one by one."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class AzureRecovery:
         attempt_id: 16 bytes.
         exchange_key: The attempt's private exchange key.
         purpose: What the shares are for. Shares submitted for another purpose are rejected.
-        detail: The digest of the new officers, if the purpose has any.
+        detail: For a share rotation, the digest of the new officers and quorum; otherwise b"".
 
     Raises:
         InvalidFile: The document is not a valid security-domain document.
@@ -54,7 +54,7 @@ class AzureRecovery:
 
     @property
     def exchange_public_key(self) -> bytes:
-        """The key to which officers encrypt, 32 bytes."""
+        """The 32-byte X25519 public key to which officers encrypt their shares."""
         return self._context.exchange_public_key
 
     @property
@@ -91,7 +91,7 @@ class AzureRecovery:
         return Progress(len(accepted), self.needed, complete)
 
     def opened(self) -> tuple[Core, bytes]:
-        """Return the (core, native file) that the quorum decrypted.
+        """Return the domain's secrets and its native-format file, as decrypted with a quorum of shares.
 
         Raises:
             QuorumMissing: The quorum is not complete.

@@ -1,4 +1,4 @@
-"""The restore blob: a document's items, re-encrypted to a pool's exchange certificate.
+"""The restore blob: a security domain's secrets, re-encrypted to the target pool's exchange certificate.
 
 This is the single-workstation flow of Azure's clients: one process holds a quorum of private keys and sees
 the decrypted items.

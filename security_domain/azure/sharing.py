@@ -61,7 +61,7 @@ def make_share(polynomials: Sequence[Sequence[int]], number: int) -> Secret:
 
 
 def parse_share(share: Secret) -> tuple[int, list[int]]:
-    """Return a share's number and its 32 values.
+    """Return a share's number (its x coordinate) and its 32 values, one for each byte of the key.
 
     Raises:
         InvalidShare: The share is not 64 bytes with a single number from 1 to 126 and values up to 256.
@@ -119,7 +119,10 @@ def check_quorum(required: int, total: int) -> None:
 
 
 def _weight(number: int, numbers: Sequence[int]) -> int:
-    """Return the Lagrange weight of one number at 0; the numbers are distinct modulo the field."""
+    """Return the Lagrange coefficient at x = 0 for the share with this ``number``.
+
+    ``numbers`` holds the x values of all shares being combined, which must be distinct modulo 257.
+    """
     weight = 1
     for other in numbers:
         if other != number:

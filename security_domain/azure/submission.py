@@ -1,4 +1,6 @@
-"""An officer's submission of an Azure-format share: like a native submission, but bound to a document.
+"""The signed, encrypted message in which an officer submits a share of an Azure-format security domain.
+
+It is like the message of :mod:`security_domain.submission`, but is bound to the digest of the Azure document.
 
 Azure has no equivalent; its clients need a quorum of private keys on one workstation. Here, officers decrypt
 their shares on their own machines.
@@ -51,7 +53,7 @@ _FIELDS: dict[str, type] = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Context(AttemptContext):
-    """The values that an Azure-format submission is bound to."""
+    """What an Azure-format share submission is valid for: one recovery attempt, purpose and document."""
 
     document_digest: bytes
 
@@ -78,7 +80,7 @@ def make_submission(
         attempt_id: Identifies the attempt (16 bytes).
         exchange_public_key: X25519, 32 bytes.
         purpose: What the officer agrees to.
-        detail: From security_domain.submission.officers_digest, for a purpose that has new officers.
+        detail: For a share rotation, the result of security_domain.submission.officers_digest.
 
     Raises:
         InvalidOfficers: The certificate is invalid, does not match the key, or is not in the document.
@@ -100,7 +102,10 @@ def make_submission(
 def seal_submission(
     context: Context, certificate_der: bytes, private_key: rsa.RSAPrivateKey, share: Secret
 ) -> bytes:
-    """Encrypt a share to the exchange key and sign it. :func:`make_submission` validates it first."""
+    """Encrypt a share to the exchange key and sign the result.
+
+    The share is not validated here; :func:`make_submission` does that before it calls this function.
+    """
     officer = parse_officer(certificate_der).thumbprint
     sealed = seal_to_exchange_key(share.reveal(), context.exchange_public_key, context.info(officer))
     fields = {
@@ -117,7 +122,7 @@ def seal_submission(
 
 
 def is_submission(submission: bytes) -> bool:
-    """Return whether a submission declares this format, without verifying it."""
+    """Return whether a share submission says that it is for an Azure-format document. Nothing is verified."""
     try:
         return bool(parse_object(submission, SUBMISSION_BYTES_MAX, _FIELDS)["format"] == FORMAT)
     except InvalidFile:

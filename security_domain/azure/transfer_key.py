@@ -40,7 +40,10 @@ _FIELDS: dict[str, type] = {
 
 @dataclass(frozen=True, slots=True)
 class ExchangeKey:
-    """The key of one recovery and its self-signed certificate; it must not outlive the recovery."""
+    """The RSA key to which a restore blob is encrypted, and its self-signed certificate.
+
+    The key serves one security-domain recovery and must be discarded when that recovery ends.
+    """
 
     private_key: rsa.RSAPrivateKey
     certificate_der: bytes
@@ -93,7 +96,7 @@ def make_exchange_key(common_name: str, not_before: datetime, not_after: datetim
 
 
 def transfer_key(certificate_der: bytes) -> str:
-    """Return the transfer key of an exchange certificate.
+    """Return an exchange certificate as a JWK, the form that Azure calls the transfer key.
 
     Raises:
         InvalidFile: The data is not a certificate for an RSA key of 2048 to 8192 bits.
