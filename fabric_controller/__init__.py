@@ -1,1 +1,5 @@
-"""The fabric controller. It runs outside the trust boundary and uses only the enclave interface."""
+"""The fabric controller, which monitors, restarts, patches and replaces the pool's partitions.
+
+It runs outside the HSM's trust boundary. It reaches partitions only through the enclave interface, a small
+gRPC API for status and maintenance commands.
+"""

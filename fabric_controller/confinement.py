@@ -1,7 +1,8 @@
-"""Restricts the controller's access to the host (G5).
+"""Restricts the controller's access to the host and its key files (guarantee G5, blind controller).
 
-The controller needs its settings, identity, data directory, Python and the ports of the enclave interfaces.
-Landlock denies everything else, including the partitions' files and other processes.
+The controller needs its settings, identity, data directory, Python and the ports of the partitions'
+maintenance API (the enclave interface). Landlock denies everything else, including the partitions' files and
+other processes.
 """
 
 from __future__ import annotations

@@ -181,7 +181,7 @@ dry_run_option = click.option("--dry-run", is_flag=True, help="Show what would h
 
 
 def open_client(settings: FabricSettings) -> EnclaveClient:
-    """Return a client for the partitions' enclave interface."""
+    """Return a client for the partitions' gRPC maintenance API (the enclave interface)."""
     from fabric_controller.enclave_client import EnclaveClient
 
     try:
@@ -224,7 +224,7 @@ def confirm(prompt: str) -> None:
 
 
 def poll(settings: FabricSettings, client: EnclaveClient, before: PoolSnapshot | None = None) -> PoolSnapshot:
-    """Poll all partitions and return the pool's state. Takes at most two call deadlines.
+    """Poll all partitions and return the pool's state. Takes at most twice the RPC timeout.
 
     The poll is retried once if a partition does not respond. On a busy machine the first connection can
     exceed the deadline, and a partition can reject a status request under concurrent polling.

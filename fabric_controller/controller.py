@@ -60,10 +60,10 @@ class AlreadyRunningError(Exception):
 
 
 def status_document(pool_id: str, snapshot: PoolSnapshot, work: dict[str, Any]) -> dict[str, Any]:
-    """Return the object of status.json and ``status --json``.
+    """Return the JSON object that is written to status.json and printed by ``status --json``.
 
-    It holds format version, pool, time of the round (UTC), the partitions and the work, see
-    :func:`fabric_controller.report.work_document`.
+    It holds the format version, the pool ID, the time of the poll (UTC), each partition's status and the
+    progress of the current maintenance; see :func:`fabric_controller.report.work_document`.
     """
     return {
         "format_version": FORMAT_VERSION,
@@ -183,7 +183,7 @@ def make_logger() -> Any:
 def take_step(
     journal: Journal, client: EnclaveClient, snapshot: PoolSnapshot, counter: int, logger: Any
 ) -> bool:
-    """Take the next step towards the goal, and return whether a step was taken.
+    """Take the next step of the current restart, patch or replacement; return whether one was taken.
 
     The journal stays locked from the decision until the result is recorded, so an operator's command cannot
     interleave. ``counter`` identifies the last command sent before ``snapshot`` was observed. If a newer
@@ -219,7 +219,9 @@ def run(
     stop: threading.Event,
     logger: Any,
 ) -> None:
-    """Poll and work until ``stop`` is set. The current round finishes first, within one call deadline.
+    """Poll the partitions and carry out the requested maintenance until ``stop`` is set.
+
+    The current polling round finishes first, which takes at most one RPC timeout.
 
     A failure to write the status file is logged once and retried in the next round.
 

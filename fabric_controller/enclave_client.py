@@ -1,4 +1,6 @@
-"""Client for the enclave interface, and the only module that uses its messages (G5).
+"""Client for the enclave interface, the gRPC API through which the controller manages partitions.
+
+No other module of the controller uses that API's messages (guarantee G5, blind controller).
 
 The controller and the partitions do not trust each other. Responses are limited in size, unknown fields are
 dropped, and an out-of-range value invalidates the whole response. Only the status code of an error is

@@ -14,7 +14,7 @@ STEPS_MAX: Final = 100
 
 
 def forecast(snapshot: PoolSnapshot, goal: Goal, drained: frozenset[int]) -> tuple[tuple[Act, ...], Decision]:
-    """Return the commands that a goal would send, and the final decision (Done, Wait or Halt).
+    """Simulate a restart, patch or replacement; return its commands and outcome (Done, Wait or Halt).
 
     Args:
         snapshot: The pool's current state.

@@ -1,4 +1,4 @@
-"""Commands that set a goal: restart, patch and replace.
+"""The ``restart``, ``patch`` and ``replace`` commands, which give the controller a maintenance goal.
 
 Each command writes the goal to the journal and reports progress while the running controller executes it.
 """
@@ -181,7 +181,7 @@ def _ask_before_replacing(settings: FabricSettings, view: PartitionView, *, dry_
 
 
 def _last_incarnation(settings: FabricSettings, view: PartitionView) -> int:
-    """Return a partition's incarnation. If it is unreachable, return the last one seen, or 0."""
+    """Return a partition's incarnation (start count). If it is unreachable, use the last one seen, or 0."""
     from fabric_controller.controller import read_status_file
     from fabric_controller.work import INCARNATION_MAX
 
@@ -374,7 +374,7 @@ def _follow(settings: FabricSettings, entries_seen: int) -> None:
 
 
 def _reason(settings: FabricSettings) -> str:
-    """Return what the controller was waiting for in its last polling round, or "" if nothing."""
+    """Return what the controller was waiting for in its last polling round, or "" if it was not waiting."""
     from fabric_controller.controller import read_status_file
 
     work = read_status_file(Path(settings.data_directory)).get("work")

@@ -1,4 +1,6 @@
-"""Process hardening: protects the controller from other processes and limits its privileges (G3, G5).
+"""Process hardening: protects the controller from other processes and limits its privileges.
+
+This supports guarantees G3 (key secrecy) and G5 (blind controller).
 
 Measures that the kernel or machine does not support are skipped. :func:`in_force` asks the kernel which ones
 are active. Sources: prctl(2), getrlimit(2), seccomp(2), landlock(7).

@@ -24,8 +24,9 @@ def issue(
 ) -> State:
     """Send a command in a crash-safe way. The caller must hold the journal lock.
 
-    The counter is stored before it is sent, so it is never reused. It is at least the current time, so
-    partitions still accept commands from a controller that lost its journal.
+    Each command carries a counter, and partitions accept only increasing counters. The counter is written to
+    the journal before the command is sent, so it is never reused. Its value is never below the current Unix
+    time in milliseconds, so it keeps increasing even if the controller loses its journal.
 
     Raises:
         EnclaveError: The partition rejected the command or did not respond. The journal records this.

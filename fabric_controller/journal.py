@@ -1,9 +1,9 @@
-"""The controller's write-ahead journal of goals and commands.
+"""The controller's write-ahead journal of goals (restart, patch, replace) and the commands sent for them.
 
 The journal is an append-only file of ``<CRC-32 in hex> <JSON>`` lines, synced on every append. The controller
 and operator commands share it. A writer holds the file lock until its command completes, so commands are sent
-in counter order. A torn last line was never acted on and is truncated. Damage to an earlier line stops the
-controller with an error.
+in the order of their sequence numbers (counters). A torn last line was never acted on and is truncated.
+Damage to an earlier line stops the controller with an error.
 """
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ def read_entries(content: bytes) -> tuple[list[dict[str, Any]], int]:
 def _check_version(entries: list[dict[str, Any]]) -> None:
     other = next(filter(None, map(newer_format_error, entries)), None)
     if other:
-        raise JournalVersionMismatch(f"the journal was {other}")
+        raise JournalVersionMismatch(f"unsupported journal format version: the journal was {other}")
 
 
 class Journal:
@@ -108,7 +108,7 @@ class Journal:
     """
 
     def __init__(self, data_directory: Path, pool: Collection[int]) -> None:
-        """Open the journal of a pool with these partitions, and read it."""
+        """Open and read the journal in ``data_directory``. ``pool`` holds the indexes of the partitions."""
         self._pool = frozenset(pool)
         data_directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._directory = data_directory
@@ -182,7 +182,10 @@ class Journal:
         return self.refresh()
 
     def rotate_if_large(self) -> None:
-        """Atomically rotate the journal if it is large and has no open goal. Call this at startup."""
+        """Atomically rotate the journal if it is large and no maintenance is unfinished.
+
+        Call this at startup.
+        """
         with self.exclusive() as work:
             if self._offset < JOURNAL_BYTES_MAX or work.goal is not None:
                 return

@@ -9,8 +9,9 @@ allowed, with one exception: ABI 1 never allows moving or linking a file into an
 A rule applies to the file or directory that is at its path now, not to a later replacement. Prefer rules for
 directories that contain no secrets, so that files replaced inside them stay accessible.
 
-Identical copies of this file are in hsm_pool.partition.attestation and in fabric_controller: the controller
-does not import hsm_pool, and the partitions' measurement does not cover the controller.
+Identical copies of this file are in hsm_pool.partition.sandbox and in fabric_controller. Neither can import
+the other's copy: the controller must not import hsm_pool, and a partition must not run the controller's code,
+which its attested code hash does not cover.
 """
 
 from __future__ import annotations
@@ -93,7 +94,7 @@ def rules(
     connect_ports: Iterable[int] = (),
     bind_ports: Iterable[int] = (),
 ) -> Rules:
-    """Return the rules of :func:`restrict` for a kernel of this ABI."""
+    """Return the rules that :func:`restrict` applies on a kernel with this Landlock ABI version."""
     files = _FILE_RIGHTS.get(abi, _FILE_RIGHTS_NEWEST)
     rights = (
         (readable, _READ_FILE | _READ_DIRECTORY),

@@ -70,7 +70,7 @@ class PartitionView:
 
     @property
     def serving(self) -> bool:
-        """Whether the partition was serving, healthy and held a lease in the last polling round."""
+        """Whether the last poll found the partition SERVING, healthy and holding its lease to serve."""
         return (
             self.failure is None
             and self.status is not None
@@ -168,8 +168,9 @@ def observe(
         observations: One observation for each partition that was asked; the others stay as they were.
 
     Returns:
-        The new snapshot, and what changed: by partition, then the pool's serving_count. The applied
-        sequence moves all the time and is no change.
+        The new snapshot, and the list of changes: each partition's first, then any change of the pool's
+        serving_count. A partition's applied sequence number advances constantly, so it is not reported as a
+        change.
 
     Raises:
         ValueError: An observed partition is not part of the snapshot.
@@ -195,7 +196,7 @@ def observe(
 
 
 def as_document(snapshot: PoolSnapshot) -> dict[str, Any]:
-    """Return the snapshot as the JSON-ready object of status.json and ``status --json``."""
+    """Return the snapshot as a JSON-serializable object, for status.json and ``status --json``."""
     return {
         "serving_count": snapshot.serving_count,
         "partitions": [

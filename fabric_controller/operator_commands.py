@@ -87,8 +87,8 @@ def drain(settings: FabricSettings, *, partition: int, dry_run: bool, as_json: b
 
     check_partition(settings, partition)
     with open_client(settings) as client:
-        # Check first to give a useful error: a partition rejects without a reason (G5). The partition still
-        # makes the final decision.
+        # Check first to give a useful error: a partition rejects without giving a reason. The partition
+        # still makes the final decision.
         snapshot = poll_or_exit(settings, client)
         _check_answering(snapshot.view(partition))
         blocker = drain_blocker(snapshot, partition)

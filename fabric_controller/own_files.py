@@ -1,4 +1,4 @@
-"""Safely opens files in the controller's directory, which another user may own while the caller is root.
+"""Opens files in the controller's directory safely, even when root opens files that another user controls.
 
 Symbolic links are not followed and FIFOs do not block (CWE-59). This mirrors
 :mod:`hsm_pool.common.regular_files`, which the controller may not import.

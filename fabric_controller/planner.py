@@ -1,7 +1,8 @@
 """Chooses the next action from the observed and desired state. Does no I/O and reads no clock.
 
 The planner relies on the observed state of the pool, so a restarted controller continues where the previous
-one stopped. Two rules uphold G5, which the partitions also enforce independently:
+one stopped. Two rules keep at least two partitions serving (part of guarantee G5, blind controller). The
+partitions also enforce this minimum independently:
 
 * A partition is drained only while two *others* are serving.
 * A drained partition is resumed if fewer than two others are serving.
@@ -44,7 +45,10 @@ INCARNATIONS_PER_ADMISSION: Final = 2**20
 
 @dataclass(frozen=True, slots=True)
 class Act:
-    """Send a command. ``argument`` is the dead partition for HEAL, or the version for firmware commands."""
+    """The planner's decision to send a command to a partition.
+
+    ``argument`` is the index of the partition to replace for HEAL, or the version for firmware commands.
+    """
 
     verb: Verb
     partition: int
@@ -60,30 +64,30 @@ class Wait:
 
 @dataclass(frozen=True, slots=True)
 class Halt:
-    """Stop until an operator resumes the work."""
+    """The planner's decision to stop the current maintenance until an operator resumes it."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
 class Done:
-    """The goal is reached."""
+    """The planner's decision that the restart, patch or replacement is complete."""
 
 
 @dataclass(frozen=True, slots=True)
 class Idle:
-    """There is no goal, or the work is halted."""
+    """The planner's decision to do nothing, because no maintenance is requested or it is halted."""
 
 
 Decision = Act | Wait | Halt | Done | Idle
 
 
 def plan(snapshot: PoolSnapshot, work: Work, now_ms: int) -> Decision:
-    """Return the next step towards the goal.
+    """Decide the next step of the current restart, patch or replacement.
 
     Args:
         snapshot: The pool as observed just now.
-        work: What the journal says.
+        work: The goal and its progress, as recorded in the journal.
         now_ms: Unix milliseconds, as in the journal.
     """
     if work.goal is None:
@@ -124,7 +128,10 @@ def _plan_roll_out(goal: RollOut, snapshot: PoolSnapshot, work: Work, now_ms: in
 
 
 def _restore_capacity(goal: Goal, snapshot: PoolSnapshot, work: Work, now_ms: int) -> Decision:
-    """Resume a drained partition during a halt if capacity is low, unless an operator halted the work."""
+    """While a rollout is halted, resume a partition that it drained if fewer than two others are serving.
+
+    Nothing is resumed if an operator halted the rollout or drained that partition.
+    """
     if isinstance(goal, RollOut) and work.halted_by is not Issuer.OPERATOR:
         for view in snapshot.partitions:
             out = view.index in goal.partitions and view.state_name == State.DRAINED
@@ -187,10 +194,11 @@ def _plan_replacement(goal: Replacement, snapshot: PoolSnapshot, work: Work, now
 
 
 def is_admitted(view: PartitionView, goal: Replacement) -> bool:
-    """Return whether the partition's last reported incarnation belongs to the replacement.
+    """Return whether the partition has been replaced, judging by its last reported incarnation (start count).
 
     This uses the observed state, not the journal. The controller may have crashed before recording a
-    successful HEAL, and a second HEAL would discard the new partition.
+    successful HEAL (the command that replaces a partition), and a second HEAL would discard the new
+    partition.
     """
     return (
         view.status is not None
@@ -286,7 +294,10 @@ def _wait_for_obstacle(snapshot: PoolSnapshot, target: PartitionView, work: Work
 def _attempt(
     verb: Verb, view: PartitionView, work: Work, now_ms: int, argument: int | None = None
 ) -> Decision:
-    """Return Act for a command, Wait during its backoff, or Halt if it was rejected or is out of retries."""
+    """Decide whether to send a command (Act), back off before a retry (Wait) or give up (Halt).
+
+    It gives up if the command was rejected or has no retries left.
+    """
     partition = view.index
     earlier = [attempt for attempt in work.attempts if (attempt.verb, attempt.partition) == (verb, partition)]
     if not earlier:
@@ -315,7 +326,10 @@ def _firmware_refused(verb: Verb, view: PartitionView, version: int | None) -> s
 
 
 def _wait(reason: str, work: Work, now_ms: int, waits: str = "") -> Decision:
-    """Return Wait (with ``waits`` as its message, if given) until the timeout, then Halt with ``reason``."""
+    """Return a Wait decision, or Halt with ``reason`` if there was no progress for STALL_TIMEOUT_MS.
+
+    The message of the Wait is ``waits``, or ``reason`` if ``waits`` is empty.
+    """
     if abs(now_ms - work.progress_ms) > STALL_TIMEOUT_MS:
         return Halt(reason)
     return Wait(waits or reason)

@@ -1,4 +1,4 @@
-"""Formats the controller's current work, obstacles and suggested next steps as text and JSON. No I/O."""
+"""Formats the current maintenance, what blocks it and suggested next steps as text and JSON. No I/O."""
 
 from __future__ import annotations
 
@@ -51,12 +51,12 @@ def format_goal(goal: Goal) -> str:
 
 
 def work_document(snapshot: PoolSnapshot, work: Work, now_ms: int) -> dict[str, Any]:
-    """Return the work as the JSON-ready object of status.json and ``status --json``.
+    """Describe the current maintenance as a JSON-serializable object, for status.json and ``status --json``.
 
-    ``state`` is idle, running or halted; ``goal`` is patch, restart or replace (null: none), with
-    ``version`` of a patch, ``partitions`` and those of them that are ``done``; ``step`` is the next
-    command, and ``reason`` explains a wait or halt. ``half_replaced`` lists partitions whose
-    replacement was or may have been admitted but has not responded yet.
+    ``state`` is idle, running or halted; ``goal`` is patch, restart, replace or null. ``version`` is a
+    patch's firmware version, ``partitions`` lists the affected partitions and ``done`` the finished ones.
+    ``step`` is the next command, and ``reason`` explains a wait or halt. ``half_replaced`` lists partitions
+    whose replacement may already have joined the pool but has not responded yet.
     """
     decision = plan(snapshot, work, now_ms)
     return {
@@ -99,7 +99,7 @@ def _done(snapshot: PoolSnapshot, work: Work) -> list[int]:
 
 
 def half_replaced(view: PartitionView, work: Work) -> bool:
-    """Return whether a replacement for this partition may have been admitted but has not responded yet.
+    """Return whether this partition's replacement may have joined the pool but has not responded yet.
 
     In that state the old partition cannot be resumed, and the replacement must be completed.
     """

@@ -40,7 +40,7 @@ class SettingsError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Partition:
-    """A partition of the pool; the endpoint is host:port of its enclave interface."""
+    """A partition's index and the host:port of its gRPC maintenance API (the enclave interface)."""
 
     index: int
     enclave_endpoint: str
@@ -125,7 +125,7 @@ def parse(text: str) -> FabricSettings:
     except (ValueError, RecursionError):
         raise SettingsError("the file is not JSON") from None
     if other := newer_format_error(value):
-        raise SettingsError(f"the file was {other}")
+        raise SettingsError(f"unsupported settings format version: the file was {other}")
     fields = _fields(value, {"pool_id", "partitions", "identity", "data_directory"}, "settings")
     entries = fields["partitions"]
     if not isinstance(entries, list) or not 1 <= len(entries) <= PARTITIONS_MAX:

@@ -1,7 +1,8 @@
 """The controller's goal and progress, rebuilt by replaying its journal. No I/O.
 
-The journal holds goals, commands (written before they are sent) and results. That is all a new process needs
-after kill -9: the counter, the goal, the attempts so far, and the partitions that an operator drained.
+The journal holds goals (restart, patch or replace), commands (written before they are sent) and results. From
+these, a new process recovers its state after kill -9: the last command's sequence number (counter), the goal,
+the attempts so far, and the partitions that an operator drained.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ REFUSED = "PERMISSION_DENIED"
 
 
 class Verb(StrEnum):
-    """Commands of the enclave interface."""
+    """The maintenance commands that the controller can send to a partition."""
 
     DRAIN = "DRAIN"
     RESUME = "RESUME"
@@ -55,7 +56,7 @@ class Verb(StrEnum):
 
 
 class Issuer(StrEnum):
-    """The source of a command."""
+    """Who issued a command: an operator, or the controller itself."""
 
     OPERATOR = "operator"
     CONTROLLER = "controller"
@@ -65,7 +66,8 @@ class Issuer(StrEnum):
 class RollOut:
     """Goal: restart partitions one at a time, optionally with a new firmware version.
 
-    ``incarnations`` holds the values at the start. A partition with a higher value has been restarted.
+    ``incarnations`` holds each partition's start count from when the goal was set. A partition that now
+    reports a higher count has been restarted.
     """
 
     partitions: tuple[int, ...]
@@ -76,7 +78,7 @@ class RollOut:
 
 @dataclass(frozen=True, slots=True)
 class Replacement:
-    """Goal: replace a dead partition. ``incarnation`` is its last incarnation, or 0 if unknown."""
+    """Goal: replace a dead partition. ``incarnation`` is its last start count, or 0 if unknown."""
 
     partition: int
     incarnation: int
@@ -87,7 +89,7 @@ Goal = RollOut | Replacement
 
 @dataclass(frozen=True, slots=True)
 class Attempt:
-    """A command that was sent for the goal; ``code`` is None while its result is not known."""
+    """A command that was sent to a partition. ``code`` is its gRPC status, or None while that is unknown."""
 
     counter: int
     verb: Verb
@@ -286,7 +288,7 @@ def replay(entries: Iterable[Entry], pool: Collection[int]) -> Work:
 
 
 def checkpoint_entry(work: Work) -> dict[str, Any]:
-    """Return a checkpoint entry that summarizes a journal with no open goal."""
+    """Return one entry that can replace all entries of a journal in which no maintenance is unfinished."""
     begun = [{"partition": each.partition, "incarnation": each.incarnation} for each in work.begun]
     return {
         "kind": "checkpoint",

@@ -1,1 +1,1 @@
-"""Process isolation with Landlock, seccomp and related Linux features (G3)."""
+"""Process isolation with Landlock, seccomp and related Linux features (guarantee G3, key secrecy)."""

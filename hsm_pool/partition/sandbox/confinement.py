@@ -1,8 +1,8 @@
-"""Landlock sandboxes for a partition and its node agent (G3).
+"""Landlock sandboxes for a partition and its node agent (guarantee G3, key secrecy).
 
-Both start child processes: the agent starts its partition and etcd member, and the partition starts its
-ceremony child. Children inherit the sandbox, so the agent keeps the access that all of them need, and each
-restricts itself further.
+Both start child processes: the agent starts its partition and etcd member, and the partition starts the
+process that handles security-domain ceremonies. Children inherit the sandbox, so the agent keeps the access
+that all of them need, and each restricts itself further.
 
 A rule applies to the file that is at its path when the sandbox is created. Where the system may replace files
 (an upgrade, a new virtual environment), the rule covers the directory if that contains no secrets.
@@ -39,13 +39,13 @@ _PROGRAM_DIRECTORIES: Final = ("bin", "sbin", ".etcd")
 
 
 class HeldFiles:
-    """Remembers which files and directories the rules apply to, in order to detect their replacement."""
+    """Remembers which files and directories the Landlock rules apply to, to detect their replacement."""
 
     def __init__(self, paths: Iterable[Path]) -> None:
         self._held = {path: _identity(path) for path in paths}
 
     def replaced(self) -> list[Path]:
-        """Return the paths whose file was replaced or removed, so that the rules no longer apply to it."""
+        """Return the paths whose file was replaced or removed, so that Landlock rules no longer cover it."""
         return [path for path, held in self._held.items() if _identity(path) != held]
 
 
@@ -54,7 +54,7 @@ _held: HeldFiles | None = None
 
 
 def _identity(path: Path) -> tuple[int, int, bool] | None:
-    """Return a file's unique identity. The kernel does not reuse the inode while a rule refers to it."""
+    """Return a file's unique identity. The kernel does not reuse an inode that a Landlock rule refers to."""
     try:
         found = path.stat()
     except OSError:
@@ -157,7 +157,7 @@ def _confine(
 
 
 def replaced() -> list[Path]:
-    """Return the paths that this process's rules no longer apply to, because the file was replaced."""
+    """Return the paths that this process's Landlock rules no longer cover, because the file was replaced."""
     return _held.replaced() if _held else []
 
 

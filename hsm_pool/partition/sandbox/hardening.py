@@ -1,4 +1,4 @@
-"""Hardening that protects a partition and its ceremony child from other processes (G3).
+"""Protects a partition and its ceremony subprocess from other processes (guarantee G3, key secrecy).
 
 Each measure is optional and is skipped if the kernel or machine lacks it. :func:`in_force` asks the kernel
 which measures are active. Sources: prctl(2), getrlimit(2), seccomp(2), proc_pid_status(5).

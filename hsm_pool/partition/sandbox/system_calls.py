@@ -1,12 +1,14 @@
-"""seccomp(2) system call filters for the pool's processes (G3, G5).
+"""seccomp(2) system call filters for the pool's processes (guarantees G3, key secrecy; G5, blind controller).
 
 The deny lists block calls that read or modify other processes or the kernel, and calls that the process never
 needs. They limit the damage if the process is compromised. A denied call fails with EPERM. A node agent and a
 partition may still start programs. Filters are inherited, so they also apply to the etcd member, the
-partition and the ceremony child; the last two add their own. The filters use libseccomp through pyseccomp.
+partition and the partition's child process for key ceremonies; the last two add their own filters. The
+filters use libseccomp through pyseccomp.
 
-Identical copies of this file are in hsm_pool.partition.attestation and in fabric_controller: the controller
-does not import hsm_pool, and the partitions' measurement does not cover the controller.
+Identical copies of this file are in hsm_pool.partition.sandbox and in fabric_controller. Neither can import
+the other's copy: the controller must not import hsm_pool, and a partition must not run the controller's code,
+which its attested code hash does not cover.
 """
 
 from __future__ import annotations
