@@ -13,8 +13,8 @@ partition/  The code that runs inside the HSM boundary.
 common/     The code that partitions share with other packages.
 ==========  ==========================================================================================
 
-Attestation measures ``partition/``, ``common/`` and the modules in this directory. Start reading at
-:mod:`hsm_pool.partition`.
+The code hash that a partition attests covers ``partition/``, ``common/`` and the modules in this directory.
+Start reading at :mod:`hsm_pool.partition`.
 """
 
 from hsm_pool.common import former_names

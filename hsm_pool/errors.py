@@ -9,10 +9,9 @@
     └── AccessError            identity or permission
 
 ``code`` is the name of a google.rpc.Code and ``reason`` the ErrorInfo reason
-(proto/mhsm/error/v1/reasons.proto); one interceptor maps them to the wire and one
-function of the client maps them back. ``definite`` says whether the caller may be
-sure that nothing was changed (Jepsen's rule); only an indefinite error leaves the
-outcome open.
+(proto/mhsm/error/v1/reasons.proto); a server interceptor converts exceptions to gRPC statuses, and the client
+converts them back. ``definite`` is True if the failed request certainly changed nothing, and False if it may
+have taken effect (Jepsen's distinction between definite and indefinite errors).
 """
 
 from __future__ import annotations
@@ -26,9 +25,9 @@ DOMAIN = "mhsm"
 
 
 class Cause(Enum):
-    """Why a partition is not serving, for causes that determine the remedy. Values are the messages.
+    """Reasons why a partition is not serving that each need a different fix. Each value is an error message.
 
-    The names are those of mhsm.pool.v1.StateCause, and of the metadata ``cause`` of an error.
+    The member names match mhsm.pool.v1.StateCause and appear in the ``cause`` metadata of an error.
     """
 
     DOWNLOADED_OVER_REST = (
@@ -87,7 +86,7 @@ class DigestLength(RequestError):
 
 
 class PayloadTooLarge(RequestError):
-    """The payload or the batch exceeds its bound; metadata names the field, if it is one."""
+    """The payload or the batch is too large. If one field is the cause, metadata names it."""
 
     reason = "PAYLOAD_TOO_LARGE"
 
@@ -108,7 +107,7 @@ class DecryptionFailed(RequestError):
 
 
 class ShareRefused(RequestError):
-    """A share was refused; metadata names the officer."""
+    """An officer's security-domain share was rejected; metadata names the officer."""
 
     reason = "SHARE_REFUSED"
 
@@ -302,7 +301,7 @@ class PoolLocked(StateError):
 
 
 class CeremonyState(StateError):
-    """A ceremony is already in progress, or the request needs one and there is none."""
+    """A security-domain ceremony is already in progress, or the request needs one and none is in progress."""
 
     reason = "CEREMONY_STATE"
 
@@ -321,7 +320,7 @@ class BackupJobNotFound(StateError):
 
 
 class CourierMissing(StateError):
-    """The pool has no courier to copy backups to storage, because it has no development issuer."""
+    """The pool cannot copy backups to storage: that service runs only with the development token issuer."""
 
     reason = "COURIER_MISSING"
 
@@ -347,7 +346,7 @@ class ExternalKeyManagerRefused(StateError):
 
 
 class FloorOfTwo(StateError):
-    """The operation would leave fewer than two partitions serving (G5)."""
+    """The operation would leave fewer than two partitions serving."""
 
     reason = "FLOOR_OF_TWO"
 
@@ -384,7 +383,7 @@ class AvailabilityError(MHSMError):
 
 
 class PartitionStarting(AvailabilityError):
-    """The partition is starting or healing."""
+    """The partition is starting, or is still fetching the pool's keys from its peers."""
 
     reason = "PARTITION_STARTING"
 
@@ -396,19 +395,19 @@ class PartitionDrained(AvailabilityError):
 
 
 class PartitionQuarantined(AvailabilityError):
-    """The partition found its store tampered with and refuses to serve (G6)."""
+    """The partition detected tampering with its etcd data and stopped serving."""
 
     reason = "PARTITION_QUARANTINED"
 
 
 class NotFresh(AvailabilityError):
-    """The partition holds no freshness lease at the moment (G2)."""
+    """The partition's data may be stale: it does not currently hold the lease that allows it to serve."""
 
     reason = "NOT_FRESH"
 
 
 class StoreUnavailable(AvailabilityError):
-    """No store member was reached; nothing was proposed."""
+    """No etcd member could be reached, so nothing was written."""
 
     reason = "STORE_UNAVAILABLE"
 
@@ -432,20 +431,20 @@ class ExternalKeyManagerUnavailable(AvailabilityError):
 
 
 class AuditUnavailable(AvailabilityError):
-    """The operation's audit record cannot be written, so the operation is rejected (G7)."""
+    """The operation's audit record cannot be written, so the operation is rejected."""
 
     reason = "AUDIT_UNAVAILABLE"
 
 
 class CommitUnknown(AvailabilityError):
-    """The mutation was proposed and its outcome is not known; retry with the same request_id."""
+    """The write was sent to etcd, but may or may not have committed; retry with the same request_id."""
 
     reason = "COMMIT_UNKNOWN"
     definite = False
 
 
 class Overloaded(AvailabilityError):
-    """Too many calls are in progress. Nothing was done; retry_seconds travels as google.rpc.RetryInfo."""
+    """Too many calls are in progress. Nothing was done; google.rpc.RetryInfo gives the retry delay."""
 
     code = "RESOURCE_EXHAUSTED"
     reason = "OVERLOADED"
@@ -453,13 +452,13 @@ class Overloaded(AvailabilityError):
     """Suggested delay before a retry at the same partition."""
 
     def retry_after(self, seconds: float) -> Self:
-        """Set retry_seconds, within its bounds."""
+        """Set the suggested retry delay, clamped to RETRY_SECONDS_MIN and RETRY_SECONDS_MAX; return self."""
         self.retry_seconds = min(max(seconds, limits.RETRY_SECONDS_MIN), limits.RETRY_SECONDS_MAX)
         return self
 
 
 class RequestLost(AvailabilityError):
-    """The request was too slow, far too large, or abandoned by the caller. Nothing was done."""
+    """The request did not arrive in full: it was too slow, far too large or cancelled. Nothing was done."""
 
     code = "CANCELLED"
     reason = "REQUEST_LOST"
@@ -485,19 +484,19 @@ class PermissionDenied(AccessError):
 
 
 class EvidenceRefused(AccessError):
-    """The evidence of a peer was refused."""
+    """A partition's attestation evidence failed verification."""
 
     reason = "EVIDENCE_REFUSED"
 
 
 class FirmwareRefused(AccessError):
-    """The firmware is a downgrade, unsigned, modified or not staged, or its metadata expired (G5)."""
+    """The firmware is a downgrade, unsigned, modified or not staged, or its metadata expired."""
 
     reason = "FIRMWARE_REFUSED"
 
 
 class CheckpointRefused(AccessError):
-    """An audit checkpoint does not extend the previously cosigned one (G7)."""
+    """A peer's audit log checkpoint is not a continuation of the last one that this partition cosigned."""
 
     reason = "CHECKPOINT_REFUSED"
 
@@ -512,7 +511,7 @@ class KeyReleaseRefused(AccessError):
 
 
 class InternalError(MHSMError):
-    """Anything else. The message holds a correlation id only."""
+    """An unexpected server error. The message contains only a correlation ID."""
 
     reason = "INTERNAL"
     definite = False

@@ -140,10 +140,10 @@ QUORUM_MIN: Final = 2
 """Minimum quorum of a security domain (Azure Managed HSM)."""
 
 CALLS_IN_FLIGHT_MAX: Final = 64
-"""Concurrent calls at a listener of the peer, fabric or node plane."""
+"""Concurrent calls at a listener for other partitions, the fabric controller or the node agent."""
 
 CLIENT_CALLS_MAX: Final = 512
-"""Concurrent calls that a client-plane listener accepts and passes to admission control."""
+"""Concurrent calls that a listener for clients accepts and passes to admission control."""
 
 CLIENT_CALLS_PENDING_MAX: Final = 3_000
 """Calls queued inside gRPC for a client listener. gRPC cancels any more without a typed error."""
@@ -182,7 +182,7 @@ OPERATIONS_RUNNING_MAX: Final = 4
 """Concurrent operations and reads per partition. Kept low because lease renewal shares the interpreter."""
 
 OPERATIONS_PAUSED_MAX: Final = 16
-"""Operations that gave up their slot while they wait for a lease or a stable record."""
+"""Operations that released their concurrency slot to wait for the serving lease or a pending write."""
 
 OPERATIONS_WAITING_MAX: Final = 32
 """Queued operations and reads. Any more are rejected as OVERLOADED."""
@@ -384,10 +384,13 @@ ENCLAVE_MESSAGE_BYTES_MAX: Final = 64
 """Bytes of one request of the enclave interface; the largest legal one has about 20."""
 
 ENCLAVE_CALLS_PER_SECOND: Final = 50
-"""Fabric-plane rate limit per identity, for commands and queries each. The controller needs about two."""
+"""Rate limit of the maintenance API per identity, for commands and queries each.
+
+The fabric controller needs about two calls per second.
+"""
 
 ENCLAVE_CALLS_BURST: Final = 100
-"""Fabric-plane burst limit per identity, for commands and queries each."""
+"""Burst limit of the maintenance API per identity, for commands and queries each."""
 
 ENCLAVE_REFUSALS_RECORD_SECONDS: Final = 1.0
 """Interval at which rate-limited commands are audited."""
@@ -453,7 +456,7 @@ AUDIT_PROOF_BYTES_MAX: Final = 256 * 1024
 """Bytes of an audit proof file: a record, a checkpoint, three certificates and at most 64 hashes."""
 
 AUDIT_NOTE_SECONDS: Final = 30.0
-"""Interval at which each partition's checkpoint is recorded in the store's chain, if it changed."""
+"""Interval at which each partition's checkpoint is recorded in the etcd transaction log, if it changed."""
 
 AUDIT_LOGS_MAX: Final = 16
 """Audit logs per partition that a peer tracks. A new log starts only when a partition is replaced."""

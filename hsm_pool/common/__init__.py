@@ -1,1 +1,5 @@
-"""Code shared by partitions, nodes and clients. Attestation measures it; it imports none of them."""
+"""Code shared by partitions, nodes and clients.
+
+This package is part of the code hash that a partition attests. It must not import partition, node or client
+code.
+"""

@@ -23,7 +23,7 @@ from hsm_pool.errors import AlgorithmNotSupported, InvalidField
 
 
 class Scheme(Enum):
-    """How an algorithm works; :mod:`hsm_pool.partition.crypto.operations` has one function for each."""
+    """An algorithm's cryptographic scheme, implemented in :mod:`hsm_pool.partition.crypto.operations`."""
 
     RSA_PKCS1V15 = "RSASSA-PKCS1-v1_5 (RFC 8017)"
     RSA_PSS = "RSASSA-PSS (RFC 8017), salt as long as the hash"
@@ -194,7 +194,7 @@ def _contract_kind(key_type: KeyType, curve: Curve, size_bits: int) -> str:
 
 
 def _size(key_type: KeyType, size_bits: int) -> str:
-    """Format a key size. For an AKP key, include the name of the parameter set."""
+    """Format a key size. For an AKP (ML-DSA or ML-KEM) key, include the name of the parameter set."""
     sets = (a.name for a in ALGORITHMS if key_type is KeyType.AKP and a.size_bits == size_bits)
     return " ".join([str(size_bits), *(f"({name})" for name in sets)])
 

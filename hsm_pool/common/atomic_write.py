@@ -1,4 +1,4 @@
-"""Atomic file replacement. Every part of the product uses it, so it imports none of them."""
+"""Atomic file replacement. All other packages use this module, so it must not import any of them."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
 """The pool's tenant and subscription, as Azure Resource Manager describes them.
 
-Both the partitions and the token issuer serve them, because az asks whichever its cloud config names.
+Both the partitions and the token issuer serve these objects, because the Azure CLI may be configured to use
+either one as its Resource Manager endpoint.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from typing import Any
 
 
 def subscription(tenant_id: str) -> dict[str, Any]:
-    """Return the subscription; it has the id of its tenant."""
+    """Return the Resource Manager JSON object for the subscription, whose ID equals ``tenant_id``."""
     return {
         "id": f"/subscriptions/{tenant_id}",
         "subscriptionId": tenant_id,
@@ -22,5 +23,5 @@ def subscription(tenant_id: str) -> dict[str, Any]:
 
 
 def tenant(tenant_id: str) -> dict[str, Any]:
-    """Return the tenant."""
+    """Return the Resource Manager JSON object for the tenant."""
     return {"id": f"/tenants/{tenant_id}", "tenantId": tenant_id}

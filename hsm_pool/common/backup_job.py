@@ -1,4 +1,4 @@
-"""The status of a backup job, as the backup courier reports it to partitions."""
+"""The status of a backup job, as reported to partitions by the courier that copies backups to storage."""
 
 from __future__ import annotations
 

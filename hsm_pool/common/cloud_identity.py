@@ -1,7 +1,8 @@
 """What a partition needs to serve Azure's production host names.
 
-The supervisor writes two files beside the client-plane certificate at each start. They are not part of
-``partition.json``, so that older programs and firmware images still accept that file.
+The supervisor writes two files (settings and a certificate) beside the TLS certificate of the partition's
+client endpoint at each start. They are not part of ``partition.json``, so that older programs and firmware
+images still accept that file.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ CERTIFICATE_FILE: Final = "cloud.pem"
 
 @dataclass(frozen=True, slots=True)
 class CloudIdentity:
-    """The tenant, HSM name and credential files that a partition uses in the local cloud."""
+    """The tenant, HSM name and credential files that a partition uses in the simulated Azure cloud."""
 
     tenant_id: str
     hsm_name: str
@@ -31,13 +32,16 @@ class CloudIdentity:
 
 
 def files(settings: PartitionSettings) -> tuple[Path, Path]:
-    """Return the paths of the settings and of the certificate; they may not exist."""
+    """Return the paths of the settings file and TLS certificate for Azure's host names.
+
+    The files may not exist.
+    """
     directory = Path(settings.client_plane.certificate_file).parent
     return directory / SETTINGS_FILE, directory / CERTIFICATE_FILE
 
 
 def load(settings: PartitionSettings) -> CloudIdentity | None:
-    """Return the identity, or None if the pool is not part of a local cloud."""
+    """Load the partition's CloudIdentity, or return None if the pool is not in a simulated Azure cloud."""
     settings_file, certificate_file = files(settings)
     if not (settings_file.is_file() and certificate_file.is_file()):
         return None

@@ -1,4 +1,4 @@
-"""The names of the development profile's attestation authority in release policies.
+"""The names by which key release policies refer to a pool's built-in development attestation authority.
 
 The authority is part of a pool and listens on one of its ports. A key can outlive the pool, and its release
 policy may be immutable, so the authority has a location-independent name. Every pool with the development

@@ -91,7 +91,7 @@ class _Headers(HTTPMessage):
 
 
 class _ChunkedBody:
-    """Collects the output of httptools."""
+    """Collects the pieces of a chunked request body as the httptools parser decodes them."""
 
     def __init__(self) -> None:
         self.data = bytearray()
@@ -143,7 +143,7 @@ class RequestHandler(BaseHTTPRequestHandler):
             self.wfile.write(body)
 
     def setup(self) -> None:
-        """Put the time limit on the connection's input."""
+        """Set up the connection so that reading a request is subject to a time limit."""
         super().setup()
         self.rfile.close()
         self._reader = _TimedReader(self.connection, self.request_seconds)
@@ -192,7 +192,11 @@ class RequestHandler(BaseHTTPRequestHandler):
         return body
 
     def _read_chunks(self) -> bytes:
-        """Decode a chunked body. It ends with a line, so reading by lines never consumes the next request."""
+        """Read and decode a chunked request body.
+
+        Such a body ends with a line break, so reading it line by line never consumes bytes of the next
+        request.
+        """
         body = _ChunkedBody()
         parser = httptools.HttpRequestParser(body)
         lines = _LimitedLines(self.rfile, _CHUNKED_OVERHEAD * self.body_bytes_max)

@@ -1,7 +1,7 @@
 """gRPC channels between the pool's own processes. They use mutual TLS and bypass HTTP proxies.
 
-gRPC takes the proxy of http_proxy, https_proxy or grpc_proxy for every host that no_proxy does not name,
-loopback included.
+By default, gRPC would use the proxy in http_proxy, https_proxy or grpc_proxy for every host that is not
+listed in no_proxy, even for loopback.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ DIRECT = ("grpc.enable_http_proxy", 0)
 
 
 def credentials(identity: Identity) -> grpc.ChannelCredentials:
-    """Return the credentials of a process.
+    """Return gRPC mutual TLS credentials built from the certificate and key files in ``identity``.
 
     Raises:
         OSError: A certificate or key file cannot be read.
@@ -35,5 +35,5 @@ def credentials(identity: Identity) -> grpc.ChannelCredentials:
 def open_channel(
     endpoint: str, shown: grpc.ChannelCredentials, options: Sequence[tuple[str, int]] = ()
 ) -> grpc.Channel:
-    """Return a channel to another process of the pool, or to its store."""
+    """Return a channel to another process of the pool, or to its etcd store."""
     return grpc.secure_channel(endpoint, shown, options=(*options, DIRECT))

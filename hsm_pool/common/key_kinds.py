@@ -73,12 +73,18 @@ _CONTRACT_NAME = re.compile(rf"\b(?:{'|'.join(_AZURE_NAMES)})\b")
 
 
 def with_azure_names(text: str) -> str:
-    """Replace .proto enum names in a text with Azure's. Key names have no underscore, so never match."""
+    """Replace protobuf enum names in ``text`` with Azure's names, such as CURVE_P256 with P-256.
+
+    The name of a key is never replaced by mistake: enum names contain an underscore, and key names cannot.
+    """
     return _CONTRACT_NAME.sub(lambda found: _AZURE_NAMES[found[0]], text)
 
 
 class EnumMessage(str):
-    """An error message with Azure's names of enum values; gRPC sends ``contract`` instead."""
+    """An error message that uses Azure's names for enum values, such as P-256.
+
+    ``contract`` holds the same message with the protobuf names (CURVE_P256), which gRPC responses use.
+    """
 
     __slots__ = ("contract",)
     contract: str

@@ -1,4 +1,4 @@
-"""Structured logging: one JSON line per event, redacted before it is written (G3).
+"""Structured logging: one JSON line per event, redacted before it is written (guarantee G3, key secrecy).
 
 The code never logs secrets, so redaction is a second line of defense. If something is logged by mistake, only
 simple values under non-sensitive field names are written.

@@ -1,4 +1,4 @@
-"""Limits on the structure of a request (G8).
+"""Limits on the structure of a request (guarantee G8, bounded input).
 
 A size limit alone is not enough: two megabytes hold 700,000 empty objects, and code that looks at each of
 them before it counts them needs seconds. These limits apply first, and exceed what any operation accepts.

@@ -1,4 +1,4 @@
-"""Makes sure that a restriction in a request body is enforced or rejected, never dropped.
+"""Ensures that a request field that restricts access is either enforced or rejected, never ignored.
 
 Unknown fields are ignored, so that newer clients keep working. That must not apply to a field that narrows
 access or strengthens a key. Before a route reads a body, :func:`checked` compares it with the route's schema:
@@ -24,7 +24,10 @@ _NAME_LENGTH_MAX: Final = 64
 
 @dataclass(frozen=True, slots=True)
 class Unsupported:
-    """A restriction that is not enforced. Only an empty value or its ``default`` is accepted."""
+    """Marks a request field that asks for a restriction which the simulator cannot enforce.
+
+    The request is rejected unless the field is empty or equals ``default``.
+    """
 
     reason: str
     default: str = ""
@@ -82,10 +85,11 @@ _HARMLESS: Final = {
 
 
 def checked(body: dict[str, Any], schema: Schema) -> dict[str, Any]:
-    """Return a request body with the schema's spelling of known fields, and without those that are null.
+    """Validate ``body``; return it with known fields spelled as in ``schema`` and null fields removed.
 
     Raises:
-        InvalidField: The body has a restriction that would be ignored, or is too large or too deeply nested.
+        InvalidField: The body has an access-restricting field that would be ignored, or is too large or too
+            deeply nested.
     """
     if body.keys() <= schema.plain and set(map(type, body.values())) == {str}:
         return body  # the usual cryptographic request
@@ -130,8 +134,10 @@ class _Walk:
                     raise InvalidField(f"{field} must not be set: {rule.reason}", field=field)
                 continue
             if rule is _UNKNOWN and _restricts(given, value):
-                problem = "would be ignored here: check its spelling and its position in the request"
-                raise InvalidField(f"{field} {problem}", field=field)
+                raise InvalidField(
+                    f"{field} would be ignored here: check its spelling and its position in the request",
+                    field=field,
+                )
             result[name] = self.value(value, rule, field, depth)
         return result
 

@@ -74,9 +74,10 @@ class Router(Generic[R]):
     def find(self, method: str, parts: Sequence[str]) -> tuple[R, dict[str, str]]:
         """Return the matching route and the values of its path parameters.
 
-        Literal segments match in any case. If several routes match path and method, a literal in the route's
-        own spelling wins, then a named segment, then a literal in another case. So ``/certificates/issuers``
-        lists issuers, and ``/certificates/Issuers`` is the certificate of that name.
+        Literal segments match case-insensitively. If several routes match the path and method, an exact-case
+        literal has priority, then a path parameter, then a literal that differs in case. So
+        ``/certificates/issuers`` lists issuers, and ``/certificates/Issuers`` is the certificate of that
+        name.
 
         Raises:
             NoSuchPath: No route matches the path.

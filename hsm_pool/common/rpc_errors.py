@@ -25,13 +25,13 @@ if TYPE_CHECKING:
 
 
 class ClientError(MHSMError):
-    """Base of errors that are raised by the client and have no reason from the pool."""
+    """Base class of errors that the client raises itself, without an ErrorInfo reason from the pool."""
 
     reason = ""
 
 
 class CallIndefinite(ClientError):
-    """The call was sent and its outcome is not known: deadline, broken connection."""
+    """The request was sent, but its outcome is unknown because it timed out or the connection broke."""
 
     code = "UNAVAILABLE"
     definite = False
@@ -44,7 +44,7 @@ class PoolUnreachable(ClientError):
 
 
 class PoolClosed(ClientError):
-    """The client was closed before the call; nothing was sent by it."""
+    """The client was already closed, so the request was not sent."""
 
     code = "FAILED_PRECONDITION"
 
@@ -53,7 +53,7 @@ class PoolClosed(ClientError):
 
 
 class CallRefused(ClientError):
-    """The transport or the server refused the call without a typed reason."""
+    """gRPC or the server rejected the request with a plain status code and no ErrorInfo reason."""
 
     code = "UNKNOWN"
 
@@ -101,7 +101,7 @@ def from_rpc(error: grpc.RpcError) -> MHSMError:
 
 
 def _metadata(sent: Mapping[str, str]) -> dict[str, str]:
-    """Return the metadata of an error. The client's argument for the field policy_json is ``policy``."""
+    """Copy an error's metadata, renaming the protobuf field ``policy_json`` to the Python name ``policy``."""
     metadata = dict(sent)
     if metadata.get("field", "").startswith("policy_json."):
         metadata["field"] = metadata["field"].replace("policy_json", "policy", 1)
@@ -121,7 +121,7 @@ def _retry_seconds(status: status_pb2.Status) -> float:
 
 
 def rebuild(reason: str, message: str, metadata: dict[str, str]) -> MHSMError:
-    """Return the typed error of an ErrorInfo."""
+    """Build the matching MHSMError from the reason, message and metadata of a google.rpc.ErrorInfo."""
     kind = BY_REASON[reason]
     metadata.pop("definite", None)
     error = kind.__new__(kind)

@@ -1,4 +1,7 @@
-"""Secret values that cannot be printed, pickled, compared by accident or logged (G3)."""
+"""Secret values that cannot be printed, pickled, compared by accident or logged.
+
+This supports guarantee G3 (key secrecy).
+"""
 
 from __future__ import annotations
 

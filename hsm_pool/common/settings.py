@@ -78,7 +78,7 @@ class PlatformSettings:
 
 @dataclass(frozen=True, slots=True)
 class OwnerSettings:
-    """The PEM files of a partition's owner-certified key, and of the owner's root certificate."""
+    """PEM files: a partition's signing key, its certificate from the pool owner's CA, and that CA's root."""
 
     certificate_file: str
     key_file: str
@@ -123,7 +123,7 @@ class AttestationAuthority:
 
 @dataclass(frozen=True, slots=True)
 class RestSettings:
-    """The REST endpoint (host:port), and the authority that its authentication challenge names."""
+    """The REST endpoint (host:port), and the OAuth authority URL that it sends in WWW-Authenticate."""
 
     endpoint: str
     authority: str
@@ -138,7 +138,7 @@ class RestSettings:
 
 @dataclass(frozen=True, slots=True)
 class TokenIssuerSettings:
-    """The development issuer's endpoint (host:port) and the claims of its tokens."""
+    """The development token issuer's endpoint (host:port) and the claims of its tokens."""
 
     pool_id: str
     endpoint: str
@@ -230,7 +230,8 @@ class PartitionSettings:
     def has_development_issuer(self) -> bool:
         """Whether Azure's clients get their tokens from the pool's own issuer.
 
-        Only that issuer has an authority URL with a tenant path below the issuer URL.
+        The development issuer is recognized by its OAuth authority URL, which is the issuer URL plus a tenant
+        path. For any other issuer, the two URLs are equal.
         """
         return bool(self.rest and self.tokens and self.rest.authority != self.tokens.issuer)
 
@@ -270,7 +271,7 @@ class PartitionSettings:
 
 @dataclass(frozen=True, slots=True)
 class StoreMemberSettings:
-    """The etcd member that a node agent runs; absent when the store is external."""
+    """Settings of the etcd member that a node agent runs. Not used with an external etcd cluster."""
 
     binary: str
     name: str
@@ -290,7 +291,7 @@ class StoreMemberSettings:
 
 @dataclass(frozen=True, slots=True)
 class NodeSettings:
-    """Everything a node agent needs."""
+    """Settings of a node agent, the process that starts and supervises one partition and its etcd member."""
 
     pool_id: str
     index: int
@@ -310,7 +311,7 @@ class NodeSettings:
 
 
 def is_address(host: str) -> bool:
-    """Return whether a host is named by its IPv4 address."""
+    """Return whether ``host`` is an IPv4 address rather than a DNS name."""
     try:
         ipaddress.IPv4Address(host)
     except ValueError:
@@ -321,7 +322,8 @@ def is_address(host: str) -> bool:
 def listened_on(endpoint: str) -> str:
     """Return the host:port that a server must bind to be reachable at an endpoint.
 
-    A DNS name may resolve to an address that only other machines see, so it binds all interfaces.
+    If the endpoint has a DNS name, the server binds all interfaces, because the name may resolve to an
+    address that only other machines can reach.
     """
     host, _, port = endpoint.rpartition(":")
     return endpoint if host in _LOOPBACK or is_address(host) else f"0.0.0.0:{port}"
