@@ -1,1 +1,1 @@
-"""Creates and verifies evidence about a partition's code and keys."""
+"""Creates and verifies attestation evidence about a partition's code and keys."""

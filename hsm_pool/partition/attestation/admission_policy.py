@@ -1,7 +1,9 @@
-"""The pool's admission policy: conditions on evidence, in the grammar of Azure's key release policies.
+"""The admission policy: the conditions that a partition's attestation evidence must meet to be trusted.
 
-The default policy admits a partition that runs the same distribution as the verifier, or a firmware image
-from the verifier's repository. It requires the same product, at least the pool's minimum security version,
+It is written in the grammar of Azure's key release policies.
+
+The default policy admits a partition that runs the same installed code as the verifier, or an image from the
+verifier's firmware repository. It requires the same product, at least the pool's minimum security version,
 and no debugger.
 """
 

@@ -1,4 +1,4 @@
-"""The claims of evidence: an entity attestation token (EAT, RFC 9711) in deterministic CBOR.
+"""The claims in attestation evidence: an entity attestation token (EAT, RFC 9711) in deterministic CBOR.
 
 Negative labels are private claims (RFC 8392: below -65536); all others are registered claims. This docstring
 and the labels below define the profile that ``eat_profile`` identifies.
@@ -41,7 +41,7 @@ class DebugStatus(IntEnum):
 
     @property
     def text(self) -> str:
-        """The JSON form of the RFC, such as "disabled-since-boot"."""
+        """The value's name in RFC 9711's JSON encoding, such as "disabled-since-boot"."""
         return self.name.lower().replace("_", "-")
 
 
@@ -108,7 +108,7 @@ class Claims:
 
     @staticmethod
     def decode(data: bytes) -> Claims:
-        """Parse the claims of a token that uses this profile.
+        """Parse the CBOR claims of a partition's attestation token.
 
         Raises:
             ValueError: The data is not exactly what :meth:`encode` produces for valid claims.

@@ -1,9 +1,11 @@
-"""Creates a partition's evidence, signed by its simulated platform and by its owner-certified key.
+"""Creates a partition's attestation evidence.
+
+Two keys sign it: the simulated hardware's platform key, and a key that the pool owner's CA certified.
 
 This is the RATS attester (RFC 9334); :mod:`hsm_pool.partition.attestation.verifier` is the verifier. As in
-Managed HSM, both chains must verify: the platform root proves that the partition is an HSM, and the owner
-root proves that it belongs to this pool. The platform is simulated, so the software measures itself; see
-docs/threat-model.md for the consequences.
+Managed HSM, both certificate chains must verify: the platform root proves that the partition is an HSM, and
+the owner root proves that it belongs to this pool. The platform is simulated, so the software measures
+itself; see docs/threat-model.md for the consequences.
 """
 
 from __future__ import annotations
@@ -43,7 +45,11 @@ def measurement() -> bytes:
 
 
 def report_data(role: str, *parts: bytes) -> bytes:
-    """Return the SHA-256 of an unambiguous encoding of the evidence's purpose and the data it binds."""
+    """Return the report data for attestation evidence: a SHA-256 digest of ``role`` and ``parts``.
+
+    ``role`` names the purpose of the evidence, and ``parts`` are the values that it vouches for. They are
+    encoded unambiguously before hashing.
+    """
     digest = hashlib.sha256(b"mhsm/report-data/v1\x00" + role.encode())
     for part in parts:
         digest.update(len(part).to_bytes(4, "big") + part)
@@ -53,7 +59,7 @@ def report_data(role: str, *parts: bytes) -> bytes:
 def exchange_key_report_data(
     attempt_id: bytes, exchange_public_key: bytes, exchange_certificate_der: bytes = b""
 ) -> bytes:
-    """Return the report data that binds evidence to the keys that a ceremony's officers encrypt to.
+    """Return the digest that ties attestation evidence to the public keys that officers encrypt to.
 
     Args:
         attempt_id: Identifies the ceremony attempt.
@@ -64,7 +70,7 @@ def exchange_key_report_data(
 
 
 def client_report_data(nonce: bytes) -> bytes:
-    """Return the report data that marks evidence as a response to a client's request."""
+    """Return the report data (a digest in the evidence) that marks evidence as requested by a client."""
     return report_data("client", nonce)
 
 
@@ -125,7 +131,7 @@ class Signer:
 
 
 class Attester:
-    """Creates evidence about this process."""
+    """Creates signed attestation evidence about this partition process."""
 
     def __init__(
         self,
@@ -160,16 +166,19 @@ class Attester:
         return self._settings.index
 
     def certify(self, statement: bytes) -> bytes:
-        """Sign a statement with the partition's owner-certified key."""
+        """Sign ``statement`` with the partition's key that the pool owner's CA certified."""
         return self._owner.token(statement)
 
     def certify_key(self, claims: bytes) -> bytes:
-        """Sign key claims with the platform key, then the owner-certified key. Both chains must verify."""
+        """Sign key attestation claims with the platform key, then with the owner-certified key.
+
+        A verifier must check the certificate chains of both keys.
+        """
         return self._owner.token(self._platform.token(claims))
 
     @property
     def certificates_pem(self) -> bytes:
-        """The platform certificate and its root, then the owner-certified certificate and its root."""
+        """Both signing keys' certificate chains as PEM: the platform's, then the owner's, each leaf first."""
         chain = (
             self._platform.certificate,
             self._platform_root,
@@ -185,7 +194,7 @@ class Attester:
     def attest(
         self, nonce: bytes, data: bytes, exchange_key: bytes = b"", expires_at: int = 0
     ) -> evidence_pb2.Evidence:
-        """Create evidence.
+        """Create signed attestation evidence for this partition.
 
         Args:
             nonce: The verifier's nonce, 8-64 bytes.
@@ -219,7 +228,10 @@ class Attester:
 
 
 def _signer(settings: PartitionSettings) -> bytes:
-    """Return the digest of the pinned TUF root for images, or b"" if no image is running."""
+    """Identify who signed the running firmware: return the SHA-256 of the pinned TUF root metadata.
+
+    Returns b"" if the partition runs the installed package instead of a firmware image.
+    """
     if settings.firmware is None or not running().version:
         return b""
     return hashlib.sha256(Path(settings.firmware.root_file).read_bytes()).digest()

@@ -95,7 +95,7 @@ def verify(attestation: KeyAttestation, anchors: TrustAnchors, now: datetime) ->
 
     Args:
         attestation: The untrusted attestation.
-        anchors: The pool's two roots.
+        anchors: The platform root and owner root certificates.
         now: The time at which the certificates must be valid.
 
     Raises:

@@ -103,7 +103,7 @@ class KeyClaims:
 
     @staticmethod
     def decode(data: bytes) -> KeyClaims:
-        """Parse the claims of a token that uses this profile.
+        """Parse the CBOR claims of a key attestation token.
 
         Raises:
             ValueError: The data is not exactly what :meth:`encode` produces for valid claims.

@@ -1,4 +1,7 @@
-"""Verifies evidence: both chains and signatures, its purpose, the security version and the policy.
+"""Verifies a partition's attestation evidence.
+
+It checks the platform and owner signatures and their certificate chains, the purpose of the evidence, the
+firmware's security version and the admission policy.
 
 Verification needs only files, not the network or a pool, so both partitions and officers on offline machines
 use it. Every verification failure raises :class:`EvidenceRefused`.
@@ -30,7 +33,7 @@ _COSE_SIGN1 = 18
 
 @dataclass(frozen=True, slots=True)
 class TrustAnchors:
-    """The pool's two root certificates. The verifier obtains them in advance, not with the evidence."""
+    """The platform and owner root certificates. A verifier gets them in advance, not from the evidence."""
 
     platform_root: x509.Certificate
     owner_root: x509.Certificate
@@ -52,7 +55,10 @@ class TrustAnchors:
 
 @dataclass(frozen=True, slots=True)
 class Expected:
-    """The values that evidence must be bound to. An empty pool id, index or TLS key is not checked."""
+    """The values that attestation evidence must contain.
+
+    The pool ID, partition index and TLS key are checked only if they are set.
+    """
 
     nonce: bytes
     report_data: bytes
@@ -67,7 +73,7 @@ class Expected:
 
 
 class Verifier:
-    """Verifies evidence under a pool's two roots and an admission policy. Thread-safe."""
+    """Verifies attestation evidence against the platform and owner root CAs and a policy. Thread-safe."""
 
     def __init__(
         self,
@@ -79,7 +85,7 @@ class Verifier:
         """Configure the verifier.
 
         Args:
-            anchors: The roots.
+            anchors: The platform root and owner root certificates.
             policy: The conditions that the claims must meet.
             now: Returns the current time.
             security_version_floor: Minimum security version, enforced in addition to the policy.

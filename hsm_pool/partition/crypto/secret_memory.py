@@ -1,8 +1,8 @@
-"""Memory for long-lived secrets: memfd_secret if the kernel supports it, otherwise locked pages (G3).
+"""Memory for long-lived secrets: memfd_secret if the kernel supports it, otherwise locked pages.
 
-Linux memfd_secret(2) pages are not reachable through /proc/PID/mem or ptrace, not even
-by root, are never swapped and never in a core file. The fallback is an anonymous
-mapping with mlock(2) and MADV_DONTDUMP; status says which one is in use.
+Linux memfd_secret(2) pages are not reachable through /proc/PID/mem or ptrace, not even by root, are never
+swapped and never in a core file. The fallback is an anonymous mapping with mlock(2) and MADV_DONTDUMP; the
+partition's status reports which of the two is in use. This supports guarantee G3 (key secrecy).
 """
 
 from __future__ import annotations

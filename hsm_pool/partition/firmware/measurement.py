@@ -15,7 +15,7 @@ MANIFEST = "firmware.json"
 
 
 def files_of(package: str, root: Path) -> Iterator[Path]:
-    """Yield the files below a package's directory that belong to a partition, in order."""
+    """Yield, in sorted order, the files under ``root`` that count as a partition's code in ``package``."""
     for path in sorted(root.rglob("*")):
         if package != "hsm_pool" or path.relative_to(root).parts[0] in INSIDE:
             yield path

@@ -1,9 +1,9 @@
 """A node's active and previous firmware images, and the rollback after failed starts.
 
 The partition stages and activates images; the node agent starts the active one. If an image is started three
-times without serving, the node rolls back to the previous image, unless that is below the pool's security
-version. A starting partition reports when it is waiting for others. If it neither serves nor reports that,
-the agent considers it hung and terminates it.
+times without serving, the node rolls back to the previous image, unless that image is below the pool's
+minimum security version. A starting partition records when it is waiting for officers, the controller or
+etcd. If it neither serves nor records that it is waiting, the agent considers it hung and terminates it.
 """
 
 from __future__ import annotations
@@ -27,7 +27,10 @@ INSTALLED = 0
 
 @dataclass(frozen=True, slots=True)
 class Active:
-    """The content of active.json: image versions and the number of unconfirmed starts."""
+    """The content of active.json: the active and previous firmware versions, and a count of starts.
+
+    Starts are counted only until the partition first serves requests with the active version.
+    """
 
     version: int = INSTALLED
     previous: int = INSTALLED
@@ -109,24 +112,33 @@ class Slots:
         self._write(new)
 
     def confirm(self, version: int) -> None:
-        """Record that a version has served. Does nothing if another version was activated meanwhile."""
+        """Record that the partition served requests with this firmware version, so it is not rolled back.
+
+        Does nothing if another version was activated meanwhile.
+        """
         state = self.active()
         if not state.confirmed and state.version == version:
             self._write(replace(state, confirmed=True, starts=0))
 
     def mark_unconfirmed(self) -> None:
-        """Mark the active image as unconfirmed again, because its partition was replaced."""
+        """Allow rollback of the active image again, because a new partition has not yet served with it.
+
+        Called when the node's partition is replaced.
+        """
         state = self.active()
         if state.version != state.previous:
             self._write(replace(state, confirmed=False, starts=0))
 
     def note_waiting(self) -> None:
-        """Record that this start is not hung but is waiting for a quorum, a resume or the store."""
+        """Record that the starting partition is not hung but waiting for officers, etcd or to be resumed."""
         if not self._waiting.exists():
             self._replace(self._waiting, b"")
 
     def hangs(self) -> bool:
-        """Return whether the active image has neither served nor reported waiting. Call after a timeout."""
+        """Return whether a newly activated image seems hung: it has neither served nor reported waiting.
+
+        Call this after the startup timeout has passed.
+        """
         return not self.active().confirmed and not self._waiting.exists()
 
     def starting(self) -> Path | None:
@@ -151,7 +163,7 @@ class Slots:
         return self.path(state.version)
 
     def floor(self) -> int:
-        """Return the minimum security version that this node starts; 0 for no minimum.
+        """Return the lowest firmware security version that this node may run; 0 for no minimum.
 
         Raises:
             FirmwareRefused: The file is not readable.
@@ -168,7 +180,7 @@ class Slots:
     def raise_floor(self, floor: int) -> None:
         """Raise the minimum security version, and stop using older images as rollback targets.
 
-        The partition calls this, because only its user can read the images.
+        The partition calls this, because only the partition's Unix user can read the images.
         """
         if floor <= self.floor():
             return
@@ -188,7 +200,11 @@ class Slots:
             return 0
 
     def _can_roll_back(self, state: Active) -> bool:
-        """Return whether a rollback target meets the floor. The installed version is the agent's own."""
+        """Return whether there is a previous version to roll back to that meets the minimum security version.
+
+        If the previous version is the installed package, its security version is that of the running node
+        agent.
+        """
         if state.previous == INSTALLED:
             return self.floor() <= SECURITY_VERSION
         return state.previous != state.version

@@ -1,4 +1,4 @@
-"""Firmware downloads, which each partition fetches and verifies itself (G5).
+"""Firmware downloads, which each partition fetches and verifies itself (guarantee G5, blind controller).
 
 The partition takes only a version number from the fabric controller. It trusts the repository only as far as
 the TUF metadata chains to the root that was pinned at provisioning. Content that is unsigned, swapped, rolled
@@ -140,7 +140,7 @@ class FirmwareSource:
         return images_of(targets)
 
     def _updater(self) -> Updater:
-        """Return an updater with fresh metadata."""
+        """Return a TUF updater that has just refreshed the repository's metadata."""
         self._state.mkdir(mode=0o700, parents=True, exist_ok=True)
         # The TUF library downloads into temporary files, and Landlock denies access to /tmp.
         tempfile.tempdir = str(self._state)

@@ -131,7 +131,11 @@ def content_of(keys: PoolKeys, version: ObjectVersion) -> record_pb2.Certificate
 
 
 def material_of(keys: PoolKeys, version: ObjectVersion, content: bytes = b"") -> KeyMaterial:
-    """Return a version's key material. For a pending certificate, pass its private key as ``content``."""
+    """Decrypt and return the key material of a key version.
+
+    A pending certificate has no key version yet: pass its certificate version, and its private key as
+    ``content``.
+    """
     material = SecretBytes(content) if content else open_version(keys, version)
     key = version.certificate if content else version.key
     return KeyMaterial(key.key_type, key.curve, key.size_bits, key.public_key_der, material)
@@ -183,7 +187,10 @@ def _includes_private_key(keys: PoolKeys, version: ObjectVersion) -> bool:
 def issued(
     keys: PoolKeys, vault: VaultRecord, policy: CertificatePolicy, material: KeyMaterial, now_ms: int
 ) -> tuple[bytes, ...]:
-    """Issue a certificate from the policy's issuer and return its chain; () if it must be merged later.
+    """Issue a certificate from the policy's issuer and return its chain.
+
+    Returns () if the issuer is "Unknown": an external CA then signs the CSR, and the caller merges the
+    result.
 
     Raises:
         InvalidField: A name in the policy cannot be encoded in a certificate.
@@ -210,7 +217,7 @@ def renewal(
     now_ms: int,
     timeout_seconds: float,
 ) -> StoreCertificate:
-    """Build the command that renews a certificate with a new version.
+    """Build the store write command that renews a certificate with a new version.
 
     Args:
         keys: The pool's encryption keys.

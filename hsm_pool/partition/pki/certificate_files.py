@@ -231,7 +231,7 @@ def _read_pfx(data: bytes, password: str) -> tuple[list[SecretBytes], list[bytes
 
 
 def _check_names(chain: Sequence[bytes]) -> None:
-    """Reject a certificate that could be stored, but not shown in a response."""
+    """Reject a certificate whose subject or dates cannot be parsed, because API responses need them."""
     for number, certificate in enumerate(chain, 1):
         try:
             certificate_reading.facts(certificate)

@@ -147,7 +147,11 @@ def _basic_constraints(extension: Any) -> dict[str, Any]:
 
 
 def _encoded(certificate_der: bytes, field: str) -> bytes:
-    """Return one field as DER. Every read walks the chain, and :func:`facts` would decode each subject."""
+    """Return one field of a certificate's tbsCertificate as DER, without decoding it.
+
+    This is faster than :func:`facts`, which also decodes the subject. That matters because every request that
+    reads a certificate calls this for each certificate in its chain.
+    """
     try:
         return bytes(
             asn1_x509.Certificate.load(certificate_der, strict=True)["tbs_certificate"][field].dump()

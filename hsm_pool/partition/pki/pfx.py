@@ -3,8 +3,8 @@
 That variant is old, but it is the only one that OpenSSL, Java, .NET and Go all open with an empty password.
 
 The reader does not use cryptography's PKCS #12 loader, which takes no iteration limit: a file of 1 KiB could
-keep a partition busy for half an hour. Here all key derivations of a file share one budget, and every count
-that is visible is charged before the first key is derived.
+keep a partition busy for half an hour. Here all key derivations of a file share one iteration limit, and all
+iteration counts that can be read without decrypting are checked against it before the first key is derived.
 """
 
 from __future__ import annotations
@@ -99,7 +99,7 @@ _Item = _Encrypted | SecretBytes | bytes
 
 
 class _Reader:
-    """Reads one PFX within the limits."""
+    """Reads one PFX, enforcing the limits on nesting, number of items and key derivation cost."""
 
     def __init__(self) -> None:
         self._budget = Budget()

@@ -70,8 +70,8 @@ class AttestationVerifier:
     def resolve_authority(self, name: str) -> str:
         """Resolve an authority name in a release policy to the authority that this pool trusts for it.
 
-        The name of any pool's development authority, such as that of the pool a key was restored from,
-        resolves to this pool's, unless another authority is configured under that name.
+        A key restored from another pool may name that pool's built-in development authority. Any such name
+        resolves to this pool's development authority, unless another authority is configured under that name.
         """
         if name.removesuffix("/") in self._configured or not development_authority.is_development_authority(
             name

@@ -1,8 +1,8 @@
 """The audiences of Managed HSM and Key Vault tokens in Azure's public cloud.
 
 Entra ID sets ``aud`` to the resource as the client spelled it (v1.0 tokens) or to the resource's application
-ID (v2.0 tokens). A pool configured with any of these also serves the other service. Any other configured
-audience is compared exactly.
+ID (v2.0 tokens). A pool configured with an audience of either service also accepts the other service's
+tokens, for requests to that service. Any other configured audience is compared exactly.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Final
 
 
 class Service(Enum):
-    """An Azure service; the value is the resource that its challenge names."""
+    """An Azure service; the value is the resource URL in its WWW-Authenticate challenge."""
 
     MANAGED_HSM = "https://managedhsm.azure.net"
     VAULT = "https://vault.azure.net"
@@ -35,15 +35,16 @@ def service_for(vault: str) -> Service:
 
 
 def resource(configured: str, service: Service) -> str:
-    """Return the resource that a service's challenge names, given the pool's configured audience."""
+    """Return the resource URL for a service's WWW-Authenticate challenge, given the pool's token audience."""
     return service.value if configured in _SERVICES else configured
 
 
 def accepted(configured: str, service: Service | None) -> frozenset[str]:
     """Return the audiences that a request may present.
 
-    The configured service's tokens are valid everywhere. The other service's tokens are valid only at that
-    service, so a pool configured for Managed HSM does not let a vault token open the HSM.
+    The ``configured`` audience belongs to Managed HSM or to Key Vault. Tokens for that service are accepted
+    for all requests. Tokens for the other service are accepted only for requests to that other service. So a
+    pool configured for Managed HSM does not accept a Key Vault token for the HSM.
 
     Args:
         configured: The pool's audience.

@@ -24,7 +24,10 @@ def is_indicated(claims: Mapping[str, Any]) -> bool:
 
 
 def explain(error: MHSMError) -> MHSMError:
-    """Return the error for a caller whose token omits groups; only a denial for lack of a role changes."""
+    """If ``error`` is an RBAC denial, return a copy that says the token omitted the caller's groups.
+
+    Any other error is returned unchanged.
+    """
     if not isinstance(error, PermissionDenied) or "address" in error.metadata:  # a vault's firewall
         return error
     # A new error: the original may be a cached decision that other callers get, too.

@@ -1,4 +1,4 @@
-"""Selects the token issuers that a partition trusts: the configured one and the local cloud's tenant."""
+"""Selects the token issuers that a partition trusts: the configured one and the simulated Entra ID tenant."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ from security_domain.errors import InvalidFile
 
 
 class TwoIssuers:
-    """Verifies a token as the local cloud's if it claims to be, otherwise as the configured issuer's.
+    """Verifies tokens from the simulated Entra ID tenant or the configured issuer, chosen by ``iss``.
 
-    The audience of the local cloud's tokens is not checked. Thread-safe.
+    The audience of the simulated tenant's tokens is not checked. Thread-safe.
     """
 
     def __init__(
@@ -34,11 +34,11 @@ class TwoIssuers:
         self._cloud = TokenVerifier(settings, IssuerKeys(cloud.token_keys_file, ""), now, any_audience=True)
 
     def known(self, token: str, service: Service | None = None) -> Bearer | None:
-        """Return the bearer of a token that was verified before and is still valid, otherwise None."""
+        """Return the caller's identity if the token was verified before and is still valid, else None."""
         return self._configured.known(token, service) or self._cloud.known(token, service)
 
     def verify(self, token: str, service: Service | None = None) -> Bearer:
-        """Return the bearer of a token.
+        """Verify a token and return the caller's identity.
 
         Raises:
             Unauthenticated: The token is not valid.
