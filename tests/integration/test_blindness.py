@@ -20,16 +20,16 @@ pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(900)]
 
 @pytest.mark.full
 def test_the_controller_sees_no_secret_in_a_short_run(tmp_path: Path) -> None:
-    """G3, G5: drains, a failover, a restart and kills; broken builds are caught by this test."""
+    """G3, G5: drains, a failover, a restart and kills; mutants are caught by this test."""
     result = Proof(tmp_path / "proof", print).short()
     findings = [*result.problems, *result.described_hits()]
-    # As a text: pytest shortens lists, and the proof reads here what a broken build was caught by.
+    # As a text: pytest shortens lists, and the proof reads here what a mutant was caught by.
     assert not findings, "\n".join(["", *findings])
 
 
 @pytest.mark.full
 def test_the_proof_as_it_is_run_by_hand() -> None:
-    """G3, G5: with its positive control and its five broken builds."""
+    """G3, G5: with its positive control and its five mutants."""
     completed = subprocess.run(
         [sys.executable, "-m", "tests.blindness", "--quick", "--json"],
         cwd=ROOT,

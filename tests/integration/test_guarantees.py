@@ -1,4 +1,4 @@
-"""One sharp test a guarantee, on a real pool. The broken builds of tests/mutants must fail here."""
+"""One sharp test a guarantee, on a real pool. The mutants of tests/mutants must fail here."""
 
 from __future__ import annotations
 

@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.mutants.broken_build import BrokenBuild, all_broken_builds
 from tests.mutants.copied_tree import TESTS_SECONDS, copy_tree, run_tests
+from tests.mutants.mutant import Mutant, all_mutants
 from tests.mutants.verdict import is_expected
 from tests.selection import default_cases
 
 pytestmark = [pytest.mark.mutant, pytest.mark.timeout(TESTS_SECONDS + 100)]
-MUTANTS = all_broken_builds()
+MUTANTS = all_mutants()
 DEFAULT = [
     mutant
     for name in (
@@ -68,7 +68,7 @@ def test_the_named_tests_pass_on_an_unchanged_copy(
 @pytest.mark.parametrize(
     "mutant", default_cases(MUTANTS, *DEFAULT), ids=lambda mutant: f"{mutant.guarantee}-{mutant.name}"
 )
-def test_a_mutant_is_caught(mutant: BrokenBuild, tmp_path: Path, request: pytest.FixtureRequest) -> None:
+def test_a_mutant_is_caught(mutant: Mutant, tmp_path: Path, request: pytest.FixtureRequest) -> None:
     """An error in setup, a crash or a timeout does not count."""
     tree = copy_tree(tmp_path / "tree")
     for name, old, new in mutant.changes:

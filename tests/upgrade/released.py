@@ -18,7 +18,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 HISTORY = Path(os.environ.get("MHSM_HISTORY", ROOT))
-"""Where the history is; a copy of the tree, such as a broken build, is told where it came from."""
+"""Where the history is; a copy of the tree, such as a mutant, is told where it came from."""
 _SECONDS = 500
 _RUNNER = str(Path(__file__).with_name("run_commands.py"))
 

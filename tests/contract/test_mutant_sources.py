@@ -1,4 +1,4 @@
-"""What is broken on purpose is still there to be broken: the long tests that do it run seldom."""
+"""Every mutant still applies to the source. The tests that run the mutants are long, and run rarely."""
 
 from __future__ import annotations
 
@@ -9,33 +9,33 @@ from pathlib import Path
 import pytest
 
 from tests.blindness.mutants import MUTANTS, NOT_SEEN
-from tests.mutants.broken_build import all_broken_builds
+from tests.mutants.mutant import all_mutants
 from tests.support.running_pool import ROOT
 
 CHANGES = [
-    *((build.name, change) for build in all_broken_builds() for change in build.changes),
+    *((mutant.name, change) for mutant in all_mutants() for change in mutant.changes),
     *((mutant.name, (mutant.file, mutant.old, mutant.new)) for mutant in (*MUTANTS, NOT_SEEN)),
 ]
-NAMED = {test for build in all_broken_builds() for test in build.tests} | {
+NAMED = {test for mutant in all_mutants() for test in mutant.tests} | {
     mutant.check[1] for mutant in (*MUTANTS, NOT_SEEN) if mutant.check[0] == "pytest"
 }
 
 
 def stale(file: str, old: str) -> Iterator[str]:
-    """Say why a text cannot be broken."""
+    """Yield the reason why the text cannot be replaced, if any."""
     if not (ROOT / file).is_file():
         yield f"there is no {file}"
     elif (count := (ROOT / file).read_text().count(old)) != 1:
         yield f"{file} holds it {count} times: {old}"
 
 
-def test_each_break_finds_its_text_once() -> None:
+def test_each_mutant_finds_its_text_once() -> None:
     assert len(CHANGES) > 200
     assert [f"{name}: {why}" for name, (file, old, _) in CHANGES for why in stale(file, old)] == []
 
 
-def test_each_break_is_a_program_whose_names_are_defined(tmp_path: Path) -> None:
-    """One with a mistake fails in every test, and would prove nothing of those that it names."""
+def test_each_mutant_compiles_and_uses_only_defined_names(tmp_path: Path) -> None:
+    """An invalid mutant fails every test, which proves nothing about the tests that it names."""
     ruff = pytest.importorskip("ruff").find_ruff_bin()
     named: dict[str, str] = {}
     for index, (name, (file, old, new)) in enumerate(CHANGES):
@@ -58,8 +58,8 @@ def test_each_break_is_a_program_whose_names_are_defined(tmp_path: Path) -> None
     assert told.returncode == 0, told.stderr
 
 
-def test_each_test_that_a_break_names_is_there() -> None:
-    """A break names whole files, or functions in them."""
+def test_each_test_that_a_mutant_names_exists() -> None:
+    """A mutant names whole files, or functions in them."""
     missing = []
     for test in sorted(NAMED):
         file, _, function = test.split("[")[0].partition("::")

@@ -1,14 +1,14 @@
-"""Broken builds that simulated schedules catch: each needs a rare order of events to do harm."""
+"""Mutants that simulated schedules catch: each needs a rare order of events to do harm."""
 
 from __future__ import annotations
 
-from tests.mutants.broken_build import BrokenBuild
+from tests.mutants.mutant import Mutant
 
 _SCHEDULES = ("tests/simulation/test_schedules.py::test_no_schedule_breaks_a_guarantee",)
 _SEALING = "hsm_pool/partition/store/sealing.py"
 
-BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
-    BrokenBuild(
+MUTANTS: tuple[Mutant, ...] = (
+    Mutant(
         "a change is acknowledged before every holder of a lease has applied it",
         "G2",
         "hsm_pool/partition/core/cluster/freshness.py",
@@ -16,7 +16,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            if False:\n",
         _SCHEDULES,
     ),
-    BrokenBuild(
+    Mutant(
         "the lease is not looked at again before an answer leaves",
         "G2",
         "hsm_pool/partition/store/replica.py",
@@ -24,7 +24,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "",
         _SCHEDULES,
     ),
-    BrokenBuild(
+    Mutant(
         "a lease is counted from when the answer to its renewal came",
         "G2",
         "hsm_pool/partition/store/leases.py",
@@ -32,7 +32,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        self._fresh_until = max(self._fresh_until, boot_time() + limits.LEASE_SECONDS)\n",
         _SCHEDULES,
     ),
-    BrokenBuild(
+    Mutant(
         "a change without an answer is sent again at once",
         "G1",
         "hsm_pool/partition/store/committer.py",
@@ -40,7 +40,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            return False\n",
         _SCHEDULES,
     ),
-    BrokenBuild(
+    Mutant(
         "what is applied here and not everywhere is shown",
         "G2",
         "hsm_pool/partition/store/replica.py",
@@ -48,7 +48,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "",
         _SCHEDULES,
     ),
-    BrokenBuild(
+    Mutant(
         "the active epoch changes while material is sealed",
         "G1",
         _SEALING,
@@ -79,7 +79,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         ),
         fails_with="cannot decrypt a version",
     ),
-    BrokenBuild(
+    Mutant(
         "a cancel is committed without validating what it read",
         "G2",
         "hsm_pool/partition/services/vaults/certificates.py",

@@ -1,13 +1,13 @@
-"""Broken builds: what the development profile gives away."""
+"""Mutants: what the development profile gives away."""
 
 from __future__ import annotations
 
-from tests.mutants.broken_build import BrokenBuild
+from tests.mutants.mutant import Mutant
 
 _AUTHORITY = "tests/unit/identity/test_development_authority.py"
 
-BROKEN_BUILDS = (
-    BrokenBuild(
+MUTANTS = (
+    Mutant(
         "the development authority vouches in the place of one that was configured",
         "G3",
         "hsm_pool/partition/tokens/attestation.py",

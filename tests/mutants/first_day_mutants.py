@@ -1,14 +1,14 @@
-"""Broken builds: pools that people copy and move."""
+"""Mutants: pools that people copy and move."""
 
 from __future__ import annotations
 
-from tests.mutants.broken_build import BrokenBuild
+from tests.mutants.mutant import Mutant
 
 _MOVED = "tests/unit/common/test_moved_directory.py"
 _RUNNING = "tests/unit/client/test_running_connection.py"
 
-BROKEN_BUILDS = (
-    BrokenBuild(
+MUTANTS = (
+    Mutant(
         "a copied pool writes into its original",
         "G1",
         "hsm_pool/common/moved_directory.py",
@@ -16,7 +16,7 @@ BROKEN_BUILDS = (
         "or written_for.exists():",
         (f"{_MOVED}::test_settings_lead_to_where_the_directory_lies_now",),
     ),
-    BrokenBuild(
+    Mutant(
         "a command at a copied directory reaches the pool that it was copied from",
         "G8",
         "hsm_pool/client/connection.py",

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from tests.mutants.broken_build import BrokenBuild
+from tests.mutants.mutant import Mutant
 
 _BURSTS = "tests/integration/test_grpc_bursts.py"
 
-BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
-    BrokenBuild(
+MUTANTS: tuple[Mutant, ...] = (
+    Mutant(
         "finished streams count against the limit of a connection",
         "G8",
         "hsm_pool/partition/api/grpc/server.py",
@@ -15,7 +15,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         '("grpc.http.overload_protection", 1)',
         (f"{_BURSTS}::test_a_thousand_calls_on_each_channel_succeed_or_are_overloaded[1]",),
     ),
-    BrokenBuild(
+    Mutant(
         "one principal's health watchers occupy all senders",
         "G8",
         "hsm_pool/partition/api/grpc/health_watchers.py",

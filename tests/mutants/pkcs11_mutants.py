@@ -1,13 +1,13 @@
-"""Broken builds of the tokens of PKCS #11."""
+"""Mutants of the tokens of PKCS #11."""
 
 from __future__ import annotations
 
-from tests.mutants.broken_build import BrokenBuild
+from tests.mutants.mutant import Mutant
 
 _PROGRAMS = "tests/integration/test_pkcs11.py"
 
-BROKEN_BUILDS = (
-    BrokenBuild(
+MUTANTS = (
+    Mutant(
         "a handle of one token is good for another",
         "G2",
         "hsm_pool/pkcs11/application.py",
@@ -15,7 +15,7 @@ BROKEN_BUILDS = (
         "        if found is None:\n",
         (f"{_PROGRAMS}::test_keys_of_vaults_and_of_the_managed_hsm_stay_apart",),
     ),
-    BrokenBuild(
+    Mutant(
         "any PIN lets a program in",
         "G2",
         "hsm_pool/pkcs11/pins.py",
@@ -23,7 +23,7 @@ BROKEN_BUILDS = (
         "        if known:\n",
         (f"{_PROGRAMS}::test_without_the_right_pin_there_is_nothing",),
     ),
-    BrokenBuild(
+    Mutant(
         "a new server deletes the keys of sessions of those that run",
         "G2",
         "hsm_pool/pkcs11/session_keys.py",

@@ -1,11 +1,11 @@
-"""Broken builds of the client: what it does while a partition lets a call wait."""
+"""Mutants of the client: what it does while a partition lets a call wait."""
 
 from __future__ import annotations
 
-from tests.mutants.broken_build import BrokenBuild
+from tests.mutants.mutant import Mutant
 
-BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
-    BrokenBuild(
+MUTANTS: tuple[Mutant, ...] = (
+    Mutant(
         "a refusal counts as definite while another partition may still make the change",
         "G8",
         "hsm_pool/client/hedged_call.py",
@@ -16,7 +16,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         ),
         fails_with="^KeyExists",
     ),
-    BrokenBuild(
+    Mutant(
         "a slow pool gets every call twice",
         "G8",
         "hsm_pool/client/hedging.py",

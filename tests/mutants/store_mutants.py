@@ -1,8 +1,8 @@
-"""Broken builds of what the pool asks of etcd."""
+"""Mutants of what the pool asks of etcd."""
 
 from __future__ import annotations
 
-from tests.mutants.broken_build import BrokenBuild
+from tests.mutants.mutant import Mutant
 
 _MEMBERS = "tests/unit/node/etcd/test_starting_members.py"
 _CLIENT = "tests/unit/partition/store/test_etcd_client.py"
@@ -11,8 +11,8 @@ _UNOPENED = "tests/unit/partition/store/test_unopened.py"
 _UPKEEP = "tests/unit/partition/store/test_upkeep.py"
 _LIFECYCLE = "tests/unit/partition/runtime/test_lifecycle.py"
 
-BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
-    BrokenBuild(
+MUTANTS: tuple[Mutant, ...] = (
+    Mutant(
         "a part of a revision is taken for the whole",
         "G2",
         "hsm_pool/partition/store/etcd_client.py",
@@ -20,7 +20,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        yield from self._flush()\n",
         (f"{_CLIENT}::test_a_watcher_that_catches_up_gets_every_revision_whole",),
     ),
-    BrokenBuild(
+    Mutant(
         "only the housekeeper's own member is checked for a full file",
         "G1",
         "hsm_pool/partition/runtime/jobs/store_maintenance.py",
@@ -28,7 +28,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "",
         (f"{_UPKEEP}::test_the_housekeeper_defragments_another_member_although_its_own_has_room",),
     ),
-    BrokenBuild(
+    Mutant(
         "the alarm for corruption is ended like that of a full store",
         "G1",
         "hsm_pool/partition/store/etcd_client.py",
@@ -43,7 +43,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             ),
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "a member is defragmented while another one still is",
         "G1",
         "hsm_pool/partition/runtime/jobs/store_maintenance.py",
@@ -51,7 +51,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            return status.alarm\n        return True\n",
         (f"{_UPKEEP}::test_nor_while_another_partition_has_one_defragmented",),
     ),
-    BrokenBuild(
+    Mutant(
         "a version that may lose data by it is defragmented",
         "G1",
         "hsm_pool/partition/runtime/jobs/store_maintenance.py",
@@ -59,7 +59,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        if fault and fault.refused:\n",
         (f"{_UPKEEP}::test_versions_that_lose_data_by_it_are_never_defragmented",),
     ),
-    BrokenBuild(
+    Mutant(
         "an etcd that loses data carries a pool once it was put in the place of another",
         "G1",
         "hsm_pool/node/etcd/etcd_binary.py",
@@ -69,7 +69,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/node/etcd/test_store_member.py::test_one_that_must_not_carry_a_pool_says_so_in_the_log",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "a member whose data differs joins the others, which ends all writes",
         "G1",
         "hsm_pool/node/etcd/store_member.py",
@@ -77,7 +77,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    return False\n",
         (f"{_MEMBERS}::test_those_that_start_together_wait_for_nobody_and_one_whose_data_differs_stays_out",),
     ),
-    BrokenBuild(
+    Mutant(
         "a partition that has started again does not know what it answered before",
         "G1",
         "hsm_pool/partition/core/state.py",
@@ -85,7 +85,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        return record\n",
         (f"{_UNOPENED}::test_a_repeat_gets_the_first_answer_and_only_that_one_is_opened",),
     ),
-    BrokenBuild(
+    Mutant(
         "a version that was purged is opened once more",
         "G2",
         "hsm_pool/partition/store/lazy_records.py",
@@ -93,7 +93,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "self._entries, ",
         (f"{_UNOPENED}::test_a_changed_version_is_the_new_one_and_a_purged_one_is_gone",),
     ),
-    BrokenBuild(
+    Mutant(
         "a partition confirms an epoch key that is not in its seal",
         "G1",
         "hsm_pool/partition/runtime/key_search.py",
@@ -103,7 +103,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/integration/test_full_disk_rotation.py::test_a_partition_confirms_a_new_key_only_after_it_is_sealed",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "a key is added although its seal was not written",
         "G1",
         "hsm_pool/partition/runtime/lifecycle.py",
@@ -111,7 +111,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        if failure := None:\n",
         (f"{_LIFECYCLE}::test_a_failed_write_of_the_seal_is_reported_and_retried",),
     ),
-    BrokenBuild(
+    Mutant(
         "a quarantine during adoption leaves the replica running",
         "G6",
         "hsm_pool/partition/runtime/lifecycle.py",
@@ -119,7 +119,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        if False:\n",
         (f"{_LIFECYCLE}::test_a_quarantine_during_adoption_stops_the_new_replica",),
     ),
-    BrokenBuild(
+    Mutant(
         "a write after a snapshot hides a pending write in that snapshot",
         "G2",
         "hsm_pool/partition/store/replica.py",
@@ -127,7 +127,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        return pending if pending <= snapshot.head.sequence else 0\n",
         (f"{_SNAPSHOTS}::test_a_later_write_does_not_hide_a_pending_write_in_the_snapshot",),
     ),
-    BrokenBuild(
+    Mutant(
         "a lease that started after a snapshot was taken validates a rejection",
         "G2",
         "hsm_pool/partition/store/committer.py",

@@ -1,16 +1,16 @@
-"""Broken builds: what happens to a pool when the machine below it changes."""
+"""Mutants: what happens to a pool when the machine below it changes."""
 
 from __future__ import annotations
 
-from tests.mutants.broken_build import BrokenBuild
+from tests.mutants.mutant import Mutant
 
 _RENEWAL = "tests/unit/node/supervision/test_renewal.py"
 _RULES = "tests/unit/partition/sandbox/test_rules.py"
 _CEREMONY_START = "tests/unit/partition/ceremony/test_ceremony_start.py"
 _PASSAGE = "tests/unit/node/supervision/test_bind_mounts.py"
 
-BROKEN_BUILDS = (
-    BrokenBuild(
+MUTANTS = (
+    Mutant(
         "an agent stays whose rules keep its partition from starting",
         "G1",
         "hsm_pool/node/supervision/agent.py",
@@ -19,7 +19,7 @@ BROKEN_BUILDS = (
         (f"{_RENEWAL}::test_a_partition_starts_again_after_its_program_was_installed_anew",),
         fails_with="^TimeoutExpired",
     ),
-    BrokenBuild(
+    Mutant(
         "two agents end at once to be started anew",
         "G1",
         "hsm_pool/node/supervision/renewal.py",
@@ -27,7 +27,7 @@ BROKEN_BUILDS = (
         "not self._other_members_respond()",
         (f"{_RENEWAL}::test_a_member_is_taken_away_at_its_turn_while_all_others_answer",),
     ),
-    BrokenBuild(
+    Mutant(
         "an agent ends for a partition that crashes for reasons of its own",
         "G1",
         "hsm_pool/node/supervision/renewal.py",
@@ -35,7 +35,7 @@ BROKEN_BUILDS = (
         "",
         (f"{_RENEWAL}::test_only_a_partition_that_cannot_start_for_a_replaced_file_ends_its_agent",),
     ),
-    BrokenBuild(
+    Mutant(
         "what is started again is led to a Python that was removed",
         "G1",
         "hsm_pool/node/supervision/bind_mounts.py",
@@ -43,7 +43,7 @@ BROKEN_BUILDS = (
         "",
         (f"{_PASSAGE}::test_a_renewed_passage_leads_to_what_was_put_there_meanwhile",),
     ),
-    BrokenBuild(
+    Mutant(
         "who may become root is given all of /etc",
         "G3",
         "hsm_pool/partition/sandbox/landlock.py",
@@ -51,7 +51,7 @@ BROKEN_BUILDS = (
         "if 0 in os.getresuid() else [etc]",
         (f"{_RULES}::test_only_an_ordinary_user_is_given_the_whole_configuration",),
     ),
-    BrokenBuild(
+    Mutant(
         "firmware is moved between directories",
         "G5",
         "hsm_pool/partition/firmware/update.py",
@@ -59,7 +59,7 @@ BROKEN_BUILDS = (
         "updater = Updater(",
         (f"{_RULES}::test_firmware_is_fetched_under_the_first_version_of_landlock",),
     ),
-    BrokenBuild(
+    Mutant(
         "a partition that has keys ends for a ceremony",
         "G1",
         "hsm_pool/partition/ceremony/ceremony_start.py",

@@ -1,13 +1,13 @@
-"""Broken builds of the names of keys."""
+"""Mutants of the names of keys."""
 
 from __future__ import annotations
 
-from tests.mutants.broken_build import BrokenBuild
+from tests.mutants.mutant import Mutant
 
 _NAMES = "tests/unit/partition/core/test_core_names.py"
 
-BROKEN_BUILDS = (
-    BrokenBuild(
+MUTANTS = (
+    Mutant(
         "a key asked for in another case is another key",
         "G2",
         "hsm_pool/partition/core/objects/ids.py",
@@ -16,7 +16,7 @@ BROKEN_BUILDS = (
         (f"{_NAMES}::test_a_key_is_found_in_every_case_and_keeps_its_name",),
         fails_with="^KeyNotFound",
     ),
-    BrokenBuild(
+    Mutant(
         "material that is sealed for another spelling is committed and never opens",
         "G1",
         "hsm_pool/partition/core/objects/lifecycle.py",
@@ -24,7 +24,7 @@ BROKEN_BUILDS = (
         "    if False:\n",
         (f"{_NAMES}::test_material_that_is_sealed_for_another_spelling_changes_nothing",),
     ),
-    BrokenBuild(
+    Mutant(
         "of two old keys that differ in case only the first is taken",
         "G1",
         "hsm_pool/partition/core/objects/key_names.py",
@@ -33,7 +33,7 @@ BROKEN_BUILDS = (
         (f"{_NAMES}::test_old_keys_that_differ_in_case_only_stay_two",),
         fails_with="^KeyChanged",
     ),
-    BrokenBuild(
+    Mutant(
         "a purge is awaited by those only who ask in the key's own spelling",
         "G2",
         "hsm_pool/partition/core/cluster/freshness.py",
@@ -41,7 +41,7 @@ BROKEN_BUILDS = (
         "    return name\n",
         (f"{_NAMES}::test_that_no_spelling_is_there_waits_for_each_of_them",),
     ),
-    BrokenBuild(
+    Mutant(
         "the role at a purged old key passes to the one that differs in case only",
         "G8",
         "hsm_pool/partition/core/objects/lifecycle.py",

@@ -1,8 +1,8 @@
-"""Broken builds of the pool's guarantees."""
+"""Mutants of the pool's guarantees."""
 
 from __future__ import annotations
 
-from tests.mutants.broken_build import BrokenBuild
+from tests.mutants.mutant import Mutant
 
 _BACKUP = "tests/integration/test_backup.py"
 _RUNNER = "tests/unit/tools/ceremony_runner/test_run.py"
@@ -45,8 +45,8 @@ _REPLACED = f"{_REST}::test_a_download_may_be_repeated_and_replaced_until_its_fi
 _NOT_QUARANTINED = r"not within .*'QUARANTINED'\], now \[.*'SERVING'\]"
 """A partition still serves when the wait for its quarantine ends."""
 
-BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
-    BrokenBuild(
+MUTANTS: tuple[Mutant, ...] = (
+    Mutant(
         "a mutation is acknowledged before it is committed",
         "G1",
         "hsm_pool/partition/store/committer.py",
@@ -57,7 +57,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/integration/test_guarantees.py::test_nothing_is_acknowledged_without_a_majority_of_the_store",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "an ambiguous commit is taken for committed",
         "G1",
         "hsm_pool/partition/store/committer.py",
@@ -65,7 +65,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        committed = True\n",
         ("tests/integration/test_guarantees.py::test_writers_on_all_partitions_lose_nothing_to_each_other",),
     ),
-    BrokenBuild(
+    Mutant(
         "kept answers are counted and not weighed",
         "G8",
         "hsm_pool/partition/core/idempotency.py",
@@ -73,7 +73,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    surplus_bytes = 0\n",
         (f"{_STORE_ROOM}::test_kept_answers_never_weigh_more_than_their_bound",),
     ),
-    BrokenBuild(
+    Mutant(
         "the newest answers are forgotten when there are too many",
         "G1",
         "hsm_pool/partition/core/idempotency.py",
@@ -81,7 +81,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        changes[request_name(record.request_key)] = None\n",
         (f"{_STORE_ROOM}::test_kept_answers_never_weigh_more_than_their_bound",),
     ),
-    BrokenBuild(
+    Mutant(
         "keys are counted and not weighed",
         "G8",
         "hsm_pool/partition/core/objects/pool_limits.py",
@@ -89,7 +89,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    if False:\n",
         (f"{_STORE_ROOM}::test_all_keys_together_have_a_bound_and_what_makes_them_smaller_is_taken",),
     ),
-    BrokenBuild(
+    Mutant(
         "a store that is nearly full takes whatever comes",
         "G8",
         "hsm_pool/partition/store/committer.py",
@@ -97,7 +97,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "",
         (f"{_STORE_ROOM}::test_a_full_store_refuses_what_grows_answers_repeats_and_takes_deletions",),
     ),
-    BrokenBuild(
+    Mutant(
         "a store that met its quota stays full",
         "G1",
         "hsm_pool/partition/runtime/jobs/store_maintenance.py",
@@ -106,7 +106,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         ("tests/integration/test_full_store.py::test_a_restart_heals_a_pool_whose_store_met_its_quota",),
         fails_with="not within .*: the end of the quota alarm",
     ),
-    BrokenBuild(
+    Mutant(
         "no freshness check",
         "G2",
         "hsm_pool/partition/store/leases.py",
@@ -116,7 +116,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/integration/test_guarantees.py::test_a_paused_partition_never_uses_a_key_under_its_old_state",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "whatever lies in a firmware repository vouches for evidence",
         "G5",
         "hsm_pool/cli/security_domain/evidence_files.py",
@@ -125,7 +125,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            return {image.measurement: version for version, image in images.items()}\n",
         ("tests/unit/cli/test_firmware_evidence.py",),
     ),
-    BrokenBuild(
+    Mutant(
         "a process that stays up is called unstable for ever",
         "G8",
         "hsm_pool/node/supervision/processes.py",
@@ -135,7 +135,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/node/supervision/test_processes.py::test_failures_are_forgotten_once_when_a_child_stays_up",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "the old partition of a replacement may be resumed later, it says",
         "G5",
         "hsm_pool/partition/services/admin/controller.py",
@@ -144,7 +144,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         ("tests/unit/partition/store/test_half_replaced.py",),
         fails_with="^NotFresh",
     ),
-    BrokenBuild(
+    Mutant(
         "a half-done replacement does not show",
         "G5",
         "hsm_pool/partition/core/cluster/membership.py",
@@ -152,7 +152,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "if not admission.ready",
         ("tests/unit/partition/store/test_half_replaced.py",),
     ),
-    BrokenBuild(
+    Mutant(
         "a partition whose evidence is refused calls for a quorum",
         "G8",
         "hsm_pool/partition/runtime/key_search.py",
@@ -160,7 +160,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            pass\n",
         ("tests/unit/partition/runtime/test_partition_state.py",),
     ),
-    BrokenBuild(
+    Mutant(
         "mhsm kill signals whatever process has a recorded id",
         "G8",
         "hsm_pool/node/supervision/process_facts.py",
@@ -168,7 +168,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            if supervisor is None:\n",
         ("tests/unit/cli/test_own_processes.py",),
     ),
-    BrokenBuild(
+    Mutant(
         "an answer leaves although its key changed while it was computed",
         "G2",
         "hsm_pool/partition/store/replica.py",
@@ -178,7 +178,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/partition/store/test_chain.py::test_an_answer_leaves_only_if_what_it_rests_on_still_holds",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "acknowledged before it is applied everywhere",
         "G2",
         "hsm_pool/partition/core/cluster/freshness.py",
@@ -188,7 +188,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/integration/test_guarantees.py::test_a_paused_partition_never_uses_a_key_under_its_old_state",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "a share stands plain in the security-domain file",
         "G3",
         "security_domain/domain.py",
@@ -197,7 +197,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        token = mnemonic\n",
         ("tests/unit/security_domain/test_file.py::test_the_file_holds_no_share",),
     ),
-    BrokenBuild(
+    Mutant(
         "a partition gets the security domain's root from its ceremonies and keeps it",
         "G3",
         "hsm_pool/partition/ceremony/child.py",
@@ -214,7 +214,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             ),
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "shares are not compared with their commitments",
         "G4",
         "security_domain/submission.py",
@@ -222,7 +222,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    del committed\n",
         ("tests/integration/test_guarantees.py::test_a_forged_share_is_named",),
     ),
-    BrokenBuild(
+    Mutant(
         "no floor of two serving partitions",
         "G5",
         "hsm_pool/partition/core/cluster/membership.py",
@@ -230,7 +230,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    if len(remaining) < 0:\n",
         ("tests/unit/partition/core/test_core.py::test_two_drains_cannot_both_win",),
     ),
-    BrokenBuild(
+    Mutant(
         "the floor of two counts a partition that renews and holds no lease",
         "G5",
         "hsm_pool/partition/core/cluster/freshness.py",
@@ -238,7 +238,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "index for index in self.lease_holders(now)",
         (f"{_FLOOR}::test_a_partition_whose_clock_is_off_does_not_count_for_the_floor",),
     ),
-    BrokenBuild(
+    Mutant(
         "the floor of two counts a partition by a renewal that may be old",
         "G5",
         "hsm_pool/partition/store/leases.py",
@@ -246,7 +246,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "now + _lease_seconds(renewal)",
         (f"{_FLOOR}::test_a_renewal_of_an_unknown_time_does_not_count_for_the_floor",),
     ),
-    BrokenBuild(
+    Mutant(
         "each call that comes too often is put on record",
         "G7",
         "hsm_pool/partition/api/grpc/enclave_guard.py",
@@ -254,7 +254,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "",
         (f"{_FABRIC_PLANE}::test_refused_calls_are_on_record_once_a_second_with_their_number",),
     ),
-    BrokenBuild(
+    Mutant(
         "commands use up the calls for status",
         "G5",
         "hsm_pool/partition/api/grpc/enclave_guard.py",
@@ -262,7 +262,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "                self._commands.take(caller.uri)\n",
         (f"{_FABRIC_PLANE}::test_commands_do_not_use_up_the_calls_for_status",),
     ),
-    BrokenBuild(
+    Mutant(
         "a partition is replaced as often as the controller likes",
         "G5",
         "hsm_pool/partition/core/cluster/membership.py",
@@ -272,7 +272,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/partition/core/test_core.py::test_a_partition_is_replaced_four_times_at_once_and_then_once_an_hour",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "what replaced partitions left behind is kept for ever",
         "G5",
         "hsm_pool/node/supervision/partition_admission.py",
@@ -280,7 +280,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "",
         (f"{_LEFT_BEHIND}::test_of_what_replaced_partitions_left_behind_the_newest_two_are_kept",),
     ),
-    BrokenBuild(
+    Mutant(
         "a quarantined partition renews as if it held a lease",
         "G5",
         "hsm_pool/partition/store/leases.py",
@@ -288,7 +288,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        return self._drained or self.mutation_log.refuses\n",
         (f"{_FLOOR}::test_a_partition_that_is_quarantined_surrenders_and_counts_no_more",),
     ),
-    BrokenBuild(
+    Mutant(
         "the guard looks at requests only",
         "G5",
         "hsm_pool/partition/api/grpc/enclave_guard.py",
@@ -296,7 +296,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "",
         (f"{_FABRIC_PLANE}::test_a_reply_outside_of_the_contract_does_not_leave",),
     ),
-    BrokenBuild(
+    Mutant(
         "the controller reads why a partition is not available",
         "G5",
         "hsm_pool/partition/api/grpc/interceptor.py",
@@ -305,7 +305,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            context.abort(getattr(grpc.StatusCode, failure.code), text)\n",
         (f"{_FABRIC_PLANE}::test_a_refusal_is_its_code_alone",),
     ),
-    BrokenBuild(
+    Mutant(
         "a partition obeys while it restarts",
         "G5",
         "hsm_pool/partition/services/admin/controller.py",
@@ -313,7 +313,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "",
         (f"{_SERVICES}::test_nothing_is_obeyed_after_a_restart",),
     ),
-    BrokenBuild(
+    Mutant(
         "a partition without a lease gives keys",
         "G3",
         "hsm_pool/partition/api/grpc/plane_services.py",
@@ -321,7 +321,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        if False:\n",
         (f"{_SERVICES}::test_who_holds_no_lease_gives_no_keys",),
     ),
-    BrokenBuild(
+    Mutant(
         "keys leave although the lease ended while evidence was verified",
         "G3",
         "hsm_pool/partition/api/grpc/plane_services.py",
@@ -329,7 +329,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "",
         (f"{_SERVICES}::test_keys_do_not_leave_when_the_lease_ended_meanwhile",),
     ),
-    BrokenBuild(
+    Mutant(
         "a new store member starts before the old one was removed",
         "G1",
         "hsm_pool/partition/api/grpc/plane_services.py",
@@ -337,7 +337,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        if admission is None:\n",
         (f"{_SERVICES}::test_an_agent_hears_of_an_admission_when_the_store_has_changed_its_members",),
     ),
-    BrokenBuild(
+    Mutant(
         "sealed records are not bound to their id",
         "G6",
         "hsm_pool/partition/store/sealing.py",
@@ -346,7 +346,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         '    return _binding("mhsm/record/v1", pool_id, epoch, record_type, sequence, previous_digest)\n',
         ("tests/integration/test_guarantees.py::test_a_sealed_record_opens_under_its_own_id_only",),
     ),
-    BrokenBuild(
+    Mutant(
         "the table is not compared with the chain",
         "G6",
         "hsm_pool/partition/store/loading.py",
@@ -355,7 +355,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         ("tests/integration/test_guarantees.py::test_a_record_put_back_while_the_pool_sleeps_is_noticed",),
         fails_with=_NOT_QUARANTINED,
     ),
-    BrokenBuild(
+    Mutant(
         "a start takes log entries that do not follow each other",
         "G6",
         "hsm_pool/partition/store/loading.py",
@@ -365,7 +365,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/partition/store/test_loading.py::test_slots_of_the_log_are_not_swapped_copied_or_emptied",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "a transaction under the keys of a revoked epoch is taken",
         "G4",
         "hsm_pool/partition/store/chain.py",
@@ -373,7 +373,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    if False:\n",
         (f"{_REVOKED}::test_a_transaction_under_an_old_epoch_is_refused",),
     ),
-    BrokenBuild(
+    Mutant(
         "a record sealed under a revoked epoch is taken",
         "G4",
         "hsm_pool/partition/store/sealing.py",
@@ -381,7 +381,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    if False:\n",
         (f"{_REVOKED}::test_a_record_sealed_under_an_old_epoch_is_refused",),
     ),
-    BrokenBuild(
+    Mutant(
         "a branch from before a new epoch is loaded",
         "G4",
         "hsm_pool/partition/store/loading.py",
@@ -389,7 +389,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    if False:\n",
         (f"{_REVOKED}::test_a_branch_from_before_the_activation_is_refused",),
     ),
-    BrokenBuild(
+    Mutant(
         "a transaction without audit records is applied",
         "G7",
         "hsm_pool/partition/store/chain.py",
@@ -398,7 +398,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    if not entry.sealed_audit:\n        return []\n",
         (f"{_REVOKED}::test_a_transaction_without_its_audit_records_is_refused[missing]",),
     ),
-    BrokenBuild(
+    Mutant(
         "a rolled-back store is accepted",
         "G6",
         "hsm_pool/partition/store/follower.py",
@@ -406,7 +406,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        saved = None\n",
         ("tests/integration/test_guarantees.py::test_a_store_rolled_back_while_the_pool_sleeps_is_noticed",),
     ),
-    BrokenBuild(
+    Mutant(
         "the text of an unhandled exception reaches the client",
         "G8",
         "hsm_pool/partition/services/pipeline/error_translation.py",
@@ -414,7 +414,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         '    return InternalError(f"internal error {error}, correlation id {correlation_id}")\n',
         ("tests/integration/test_guarantees.py::test_an_unhandled_exception_shows_a_correlation_id_only",),
     ),
-    BrokenBuild(
+    Mutant(
         "the pool becomes active before every officer has proved his share",
         "G4",
         "hsm_pool/partition/ceremony/child.py",
@@ -422,7 +422,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "                everyone=False,\n",
         (f"{_CEREMONIES}::test_a_repeated_download_gives_the_same_file_and_another_one_is_refused",),
     ),
-    BrokenBuild(
+    Mutant(
         "a rotation takes effect before its new shares are proved",
         "G4",
         "hsm_pool/partition/ceremony/child.py",
@@ -432,7 +432,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            return result\n",
         (f"{_ROTATION}::test_rotated_shares_open_and_old_ones_do_not_unlock_the_pool",),
     ),
-    BrokenBuild(
+    Mutant(
         "a header that comes outside the chain is taken",
         "G6",
         "hsm_pool/partition/store/applied.py",
@@ -441,7 +441,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         (f"{_ROTATION}::test_a_header_put_back_is_noticed",),
         fails_with=_NOT_QUARANTINED,
     ),
-    BrokenBuild(
+    Mutant(
         "keys are served while the pool is being restored",
         "G2",
         "hsm_pool/partition/core/cluster/restore.py",
@@ -449,7 +449,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    if False:\n",
         ("tests/integration/test_backup.py::test_a_restore_is_all_or_nothing",),
     ),
-    BrokenBuild(
+    Mutant(
         "the MAC of a manifest is not checked",
         "G6",
         "hsm_pool/partition/backup/bundle.py",
@@ -457,7 +457,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    if stated != (form, domain.pool_id, domain.generation):\n",
         ("tests/unit/partition/backup/test_backup_format.py::test_a_changed_manifest_is_refused",),
     ),
-    BrokenBuild(
+    Mutant(
         "a key-encryption key is used before every serving partition holds it",
         "G1",
         "hsm_pool/partition/core/cluster/epochs.py",
@@ -465,7 +465,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            if False:\n",
         (f"{_RESTORE_AND_EPOCHS}::test_an_epoch_needs_every_serving_partition_and_two",),
     ),
-    BrokenBuild(
+    Mutant(
         "a partition that was restarted still counts as holding a proposed key",
         "G1",
         "hsm_pool/partition/core/cluster/membership.py",
@@ -473,7 +473,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            holders = pool.holders\n",
         (f"{_RESTORE_AND_EPOCHS}::test_a_partition_that_was_drained_says_anew_that_it_holds_the_key",),
     ),
-    BrokenBuild(
+    Mutant(
         "an epoch is activated although a partition was resumed since it was asked who serves",
         "G5",
         "hsm_pool/partition/core/cluster/epochs.py",
@@ -481,7 +481,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            if False:\n",
         (f"{_RESTORE_AND_EPOCHS}::test_an_epoch_is_not_activated_over_a_drain_or_a_resumption",),
     ),
-    BrokenBuild(
+    Mutant(
         "a new proposal of an epoch inherits the holders of the one before it",
         "G1",
         "hsm_pool/partition/core/cluster/epochs.py",
@@ -489,7 +489,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            holders = pool.holders | {command.holder}\n",
         (f"{_RESTORE_AND_EPOCHS}::test_a_new_proposal_begins_with_its_proposer_alone",),
     ),
-    BrokenBuild(
+    Mutant(
         "a share is taken for another purpose than its officer agreed to",
         "G4",
         "security_domain/submission.py",
@@ -497,7 +497,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    if False:\n",
         (f"{_ROTATION}::test_a_share_given_for_a_proof_opens_no_rotation",),
     ),
-    BrokenBuild(
+    Mutant(
         "a restart does not keep the floor of two",
         "G5",
         "hsm_pool/partition/core/cluster/membership.py",
@@ -505,7 +505,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            return {}\n",
         ("tests/unit/partition/core/test_core.py::test_a_restart_needs_a_drained_partition_and_two_others",),
     ),
-    BrokenBuild(
+    Mutant(
         "the counter of the controller's commands is not written down",
         "G5",
         "hsm_pool/partition/runtime/command_counter.py",
@@ -515,7 +515,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/partition/runtime/test_command_counter.py::test_repeats_and_older_ones_are_refused_also_after_a_restart",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "unknown fields pass the guard of the fabric plane",
         "G5",
         "hsm_pool/partition/api/grpc/enclave_guard.py",
@@ -523,7 +523,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    if False:\n",
         ("tests/unit/partition/api/grpc/test_enclave_guard.py::test_unknown_fields_are_refused",),
     ),
-    BrokenBuild(
+    Mutant(
         "the planner takes a second partition out",
         "G5",
         "fabric_controller/planner.py",
@@ -531,7 +531,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        others_suffice = True\n",
         ("tests/unit/fabric_controller/test_planner.py::test_g5_no_plan_takes_a_second_partition_out",),
     ),
-    BrokenBuild(
+    Mutant(
         "evidence counts without the owner's signature",
         "G5",
         "hsm_pool/partition/attestation/verifier.py",
@@ -539,7 +539,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         '        owner, owner_uri = platform, platform_uri.replace("platform", "partition")\n',
         ("tests/unit/partition/attestation/test_evidence.py::test_both_roots_must_have_certified",),
     ),
-    BrokenBuild(
+    Mutant(
         "a peer is admitted whatever its evidence says of it",
         "G5",
         "hsm_pool/partition/attestation/verifier.py",
@@ -547,7 +547,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            pass\n",
         ("tests/integration/test_attestation.py::test_a_stolen_peer_identity_alone_is_given_nothing",),
     ),
-    BrokenBuild(
+    Mutant(
         "an officer opens his share for an exchange key without evidence",
         "G4",
         "hsm_pool/cli/security_domain/submit_share_command.py",
@@ -555,7 +555,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "",
         ("tests/integration/test_attestation.py::test_a_share_is_opened_for_an_attested_exchange_key_only",),
     ),
-    BrokenBuild(
+    Mutant(
         "a partition that lost its state file serves all the same",
         "G6",
         "hsm_pool/partition/store/applied.py",
@@ -564,7 +564,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         ("tests/integration/test_replace.py::test_a_partition_that_lost_its_disk_is_replaced",),
         fails_with=_NOT_QUARANTINED,
     ),
-    BrokenBuild(
+    Mutant(
         "a partition that serves is replaced",
         "G5",
         "hsm_pool/partition/core/cluster/membership.py",
@@ -574,7 +574,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/partition/core/test_core.py::test_only_a_dead_partition_is_replaced_and_a_repeat_goes_on_with_it",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "a controller that was killed replaces the healthy new partition again",
         "G5",
         "fabric_controller/planner.py",
@@ -592,7 +592,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             ),
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "a command to a partition that has just started does not wait for the word of the others",
         "G5",
         "hsm_pool/partition/store/leases.py",
@@ -602,7 +602,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/partition/store/test_floor.py::test_a_partition_that_has_just_started_waits_for_the_word_of_the_others",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "a limit is refused by what is not stable yet",
         "G2",
         "hsm_pool/partition/store/replica.py",
@@ -613,7 +613,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         ),
         fails_with="^LimitExceeded",
     ),
-    BrokenBuild(
+    Mutant(
         "the last commands of a flood are on no record",
         "G7",
         "hsm_pool/partition/api/grpc/enclave_guard.py",
@@ -623,7 +623,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/partition/api/grpc/test_fabric_plane.py::test_what_was_refused_last_is_on_record_when_the_partition_ends",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "a drain counts who may hold a lease",
         "G5",
         "hsm_pool/partition/services/admin/controller.py",
@@ -633,7 +633,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/partition/api/grpc/test_plane_services.py::test_the_floor_counts_who_serves_by_his_own_word[Drain]",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "a restart counts everybody",
         "G5",
         "hsm_pool/partition/services/admin/controller.py",
@@ -643,7 +643,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/partition/api/grpc/test_plane_services.py::test_the_floor_counts_who_serves_by_his_own_word[Restart]",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "a replacement counts everybody",
         "G5",
         "hsm_pool/partition/runtime/admissions.py",
@@ -653,7 +653,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/partition/api/grpc/test_plane_services.py::test_the_floor_counts_who_serves_by_his_own_word[Heal]",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "a link at the place of a directory is followed when the directory is given",
         "G3",
         "hsm_pool/common/regular_files.py",
@@ -661,7 +661,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC",
         ("tests/unit/node/supervision/test_ownership.py",),
     ),
-    BrokenBuild(
+    Mutant(
         "links in a node's directory are followed at the start",
         "G3",
         "hsm_pool/node/supervision/users.py",
@@ -669,7 +669,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        if False:\n",
         ("tests/unit/node/supervision/test_ownership.py",),
     ),
-    BrokenBuild(
+    Mutant(
         "keys that the owner has not certified sign logs",
         "G7",
         "hsm_pool/partition/audit/signers.py",
@@ -677,7 +677,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "",
         ("tests/unit/partition/audit/test_verify.py::test_a_root_of_another_owner_is_one_finding",),
     ),
-    BrokenBuild(
+    Mutant(
         "a transaction forgets more answers than the store takes operations",
         "G1",
         "hsm_pool/partition/store/committer.py",
@@ -687,7 +687,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/partition/core/cluster/test_store_space.py::test_a_large_answer_forgets_no_more_than_a_transaction_holds",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "a store member that lost its disk starts without its data",
         "G1",
         "hsm_pool/node/etcd/store_disk.py",
@@ -695,7 +695,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        return True\n",
         ("tests/unit/node/etcd/test_store_disk.py",),
     ),
-    BrokenBuild(
+    Mutant(
         "that a store member had data is forgotten by the next agent",
         "G1",
         "hsm_pool/node/etcd/store_disk.py",
@@ -703,7 +703,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        self._had_log = False\n",
         ("tests/unit/node/etcd/test_store_disk.py",),
     ),
-    BrokenBuild(
+    Mutant(
         "who a dead partition was is forgotten with the keys of then",
         "G5",
         "hsm_pool/partition/core/cluster/freshness.py",
@@ -713,7 +713,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/partition/store/test_revoked_epochs.py::test_who_a_dead_partition_was_is_known_after_a_new_epoch",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "keys of then say who a partition is now, beyond what restarts can come to",
         "G5",
         "hsm_pool/partition/store/applied.py",
@@ -723,7 +723,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/partition/store/test_revoked_epochs.py::test_who_a_dead_partition_was_is_known_after_a_new_epoch",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "the controller does not ask who answers at a partition's place",
         "G5",
         "fabric_controller/enclave_client.py",
@@ -733,7 +733,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/fabric_controller/test_enclave_client.py::test_g5_a_partition_at_the_place_of_another_is_not_heard",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "a command leaves before it is in the journal",
         "G5",
         "fabric_controller/issuing.py",
@@ -743,7 +743,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/fabric_controller/test_enclave_client.py::test_a_command_is_in_the_journal_before_it_arrives",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "work halts and leaves out what it could not change",
         "G5",
         "fabric_controller/planner.py",
@@ -753,7 +753,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/fabric_controller/test_planner.py::test_what_cannot_be_changed_is_put_back_before_the_work_halts",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "the rest of a torn entry stays behind the next one",
         "G5",
         "fabric_controller/journal.py",
@@ -763,7 +763,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/fabric_controller/test_journal.py::test_what_is_longer_than_the_next_entry_is_cut_off_too",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "an operator who is root follows a link that the controller has laid",
         "G5",
         "fabric_controller/own_files.py",
@@ -773,7 +773,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/fabric_controller/test_journal.py::test_root_follows_no_link_that_the_controllers_user_has_laid",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "the journal's entries may name partitions that there are not",
         "G8",
         "fabric_controller/work.py",
@@ -783,7 +783,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/fabric_controller/test_journal.py::test_an_entry_with_a_value_that_cannot_be_is_refused",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "roles are not decided again in the commit",
         "G2",
         "hsm_pool/partition/store/committer.py",
@@ -791,7 +791,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "                if False:\n",
         ("tests/unit/partition/core/access/test_roles.py::test_a_mutation_is_decided_again_in_its_batch",),
     ),
-    BrokenBuild(
+    Mutant(
         "roles are not decided with the key",
         "G2",
         "hsm_pool/partition/services/keys/crypto.py",
@@ -799,7 +799,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "",
         ("tests/integration/test_roles.py::test_a_role_at_a_key_holds_for_that_key_only",),
     ),
-    BrokenBuild(
+    Mutant(
         "a custom role has what it excludes",
         "G8",
         "hsm_pool/partition/core/access/roles.py",
@@ -807,7 +807,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    allowed = set(record.data_actions)\n",
         ("tests/model/test_pool_machine.py::test_a_pool_answers_as_the_reference",),
     ),
-    BrokenBuild(
+    Mutant(
         "a signature that does not verify is called valid on the wire",
         "G8",
         "hsm_pool/partition/services/keys/crypto.py",
@@ -815,7 +815,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            except operations.InvalidSignature:\n                return True\n",
         ("tests/vectors/test_over_grpc.py::test_vectors[ECDSA]",),
     ),
-    BrokenBuild(
+    Mutant(
         "the audience of a token is not checked",
         "G8",
         "hsm_pool/partition/tokens/verification.py",
@@ -823,7 +823,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        if audience is Ellipsis:\n",
         ("tests/unit/partition/tokens/test_tokens.py::test_a_token_with_bad_claims_is_refused",),
     ),
-    BrokenBuild(
+    Mutant(
         "a method is without its data action",
         "G8",
         "hsm_pool/partition/services/pipeline/operations.py",
@@ -831,7 +831,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "",
         ("tests/integration/test_authorization.py::test_the_table_names_every_method_and_no_other",),
     ),
-    BrokenBuild(
+    Mutant(
         "a role at one key holds for all",
         "G8",
         "hsm_pool/partition/core/access/roles.py",
@@ -841,7 +841,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/partition/core/access/test_roles.py::test_no_access_without_its_data_action_at_its_scope",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "whoever reads the roles of one key lists those of all",
         "G8",
         "hsm_pool/partition/services/admin/roles.py",
@@ -849,7 +849,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "read_all(decide, call.deadline)",
         ("tests/integration/test_roles.py::test_the_command_manages_roles",),
     ),
-    BrokenBuild(
+    Mutant(
         "firmware below the pool's security version is activated",
         "G5",
         "hsm_pool/partition/core/cluster/membership.py",
@@ -857,7 +857,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    if False:\n",
         ("tests/unit/partition/core/test_core.py::test_the_security_version_of_a_pool_only_rises",),
     ),
-    BrokenBuild(
+    Mutant(
         "an unpacked image is not compared with its metadata",
         "G5",
         "hsm_pool/partition/firmware/slots.py",
@@ -867,7 +867,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/partition/firmware/test_slots.py::test_staging_is_repeatable_and_checks_what_was_unpacked",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "a firmware repository may hold a pipe",
         "G5",
         "hsm_pool/common/regular_files.py",
@@ -875,7 +875,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    os.set_blocking(descriptor, True)\n    if True:\n",
         (f"{_REPOSITORY}::test_a_pipe_in_the_place_of_a_file_is_refused",),
     ),
-    BrokenBuild(
+    Mutant(
         "a firmware repository that hangs is waited for",
         "G5",
         "hsm_pool/partition/firmware/bounded_reads.py",
@@ -886,7 +886,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             f"{_PARTITION_FIRMWARE}::test_a_repository_that_does_not_answer_holds_up_nobody",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "the floor of the security version is left to the policy",
         "G5",
         "hsm_pool/partition/attestation/verifier.py",
@@ -894,7 +894,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        if False:\n",
         (f"{_PARTITION_FIRMWARE}::test_the_floor_holds_for_peers_under_a_policy_of_the_owner",),
     ),
-    BrokenBuild(
+    Mutant(
         "officers do not know the pool's floor of the security version",
         "G4",
         "hsm_pool/cli/security_domain/evidence_files.py",
@@ -902,7 +902,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "",
         ("tests/unit/cli/test_evidence_files.py::test_firmware_below_the_floor_of_any_node_is_refused",),
     ),
-    BrokenBuild(
+    Mutant(
         "a damaged image is an accident",
         "G8",
         "hsm_pool/partition/firmware/image.py",
@@ -911,7 +911,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         ("tests/unit/partition/firmware/test_image.py::test_what_is_damaged_is_named",),
         fails_with="^error: .* while decompressing",
     ),
-    BrokenBuild(
+    Mutant(
         "an older image of the same security version is staged",
         "G5",
         "hsm_pool/partition/runtime/firmware.py",
@@ -919,7 +919,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            source, slots = self._require_repository()\n            if False:\n",
         (f"{_PARTITION_FIRMWARE}::test_an_older_version_is_neither_staged_nor_activated",),
     ),
-    BrokenBuild(
+    Mutant(
         "a partition below the floor of the security version serves",
         "G5",
         "hsm_pool/partition/runtime/firmware.py",
@@ -929,7 +929,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             f"{_PARTITION_FIRMWARE}::test_a_partition_below_the_floor_does_not_serve_and_peers_below_it_are_refused",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "firmware below the floor serves until somebody looks",
         "G5",
         "hsm_pool/partition/store/applied.py",
@@ -939,7 +939,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/partition/runtime/test_partition_state.py::test_firmware_below_the_floor_never_holds_a_lease",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "a partition on a new disk stays with what is installed",
         "G5",
         "hsm_pool/partition/runtime/firmware.py",
@@ -947,7 +947,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            return\n",
         (f"{_PARTITION_FIRMWARE}::test_a_partition_that_is_refused_runs_what_the_pool_runs",),
     ),
-    BrokenBuild(
+    Mutant(
         "a firmware repository leads out of its directory",
         "G5",
         "hsm_pool/partition/firmware/update.py",
@@ -955,7 +955,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         ":\n",
         (f"{_REPOSITORY}::test_a_repository_that_was_attacked_is_refused",),
     ),
-    BrokenBuild(
+    Mutant(
         "a process with a debugger attests that it has none",
         "G5",
         "hsm_pool/partition/attestation/evidence.py",
@@ -963,7 +963,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "DebugStatus.ENABLED if dumpable else",
         ("tests/unit/partition/attestation/test_evidence.py::test_a_debugger_that_is_attached_shows",),
     ),
-    BrokenBuild(
+    Mutant(
         "an image is kept as soon as it holds a lease",
         "G5",
         "hsm_pool/partition/runtime/firmware.py",
@@ -971,7 +971,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        if True:\n",
         (f"{_PARTITION_FIRMWARE}::test_an_image_is_kept_when_it_has_served_for_a_while",),
     ),
-    BrokenBuild(
+    Mutant(
         "an image that may be given up raises the floor",
         "G5",
         "hsm_pool/partition/runtime/firmware.py",
@@ -979,7 +979,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        if self._slots is None:\n",
         (f"{_PARTITION_FIRMWARE}::test_an_image_is_kept_when_it_has_served_for_a_while",),
     ),
-    BrokenBuild(
+    Mutant(
         "an image that hangs is waited for",
         "G5",
         "hsm_pool/node/supervision/agent.py",
@@ -987,7 +987,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        pass\n",
         ("tests/unit/node/supervision/test_firmware.py::test_an_image_that_does_not_serve_is_given_up",),
     ),
-    BrokenBuild(
+    Mutant(
         "an image is kept because the one before it served",
         "G5",
         "hsm_pool/partition/firmware/slots.py",
@@ -995,7 +995,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        if not state.confirmed:\n",
         (f"{_SLOTS}::test_only_what_served_is_confirmed",),
     ),
-    BrokenBuild(
+    Mutant(
         "a node goes back to an image that never served",
         "G5",
         "hsm_pool/partition/firmware/slots.py",
@@ -1003,7 +1003,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        if True:\n            new",
         (f"{_SLOTS}::test_an_image_that_never_served_is_nothing_to_go_back_to",),
     ),
-    BrokenBuild(
+    Mutant(
         "a node goes back below the security version of the pool",
         "G5",
         "hsm_pool/partition/firmware/slots.py",
@@ -1011,7 +1011,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            pass\n",
         (f"{_SLOTS}::test_the_one_before_is_not_started_below_the_security_version",),
     ),
-    BrokenBuild(
+    Mutant(
         "a new partition keeps the image that its node ran",
         "G5",
         "hsm_pool/node/supervision/partition_admission.py",
@@ -1019,7 +1019,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            pass\n",
         ("tests/unit/node/supervision/test_admission.py::test_a_new_partition_proves_its_image_again",),
     ),
-    BrokenBuild(
+    Mutant(
         "a partition is resumed although a new one was admitted in its place",
         "G5",
         "hsm_pool/partition/core/cluster/membership.py",
@@ -1029,7 +1029,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/partition/core/test_core.py::test_only_a_dead_partition_is_replaced_and_a_repeat_goes_on_with_it",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "a record is written after the answer has left",
         "G7",
         "hsm_pool/partition/services/pipeline/pipeline.py",
@@ -1038,7 +1038,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         '            __import__("threading").Timer(0.3, late).start()\n',
         ("tests/integration/test_audit.py::test_every_operation_is_on_record_before_its_answer",),
     ),
-    BrokenBuild(
+    Mutant(
         "the backup of a key is polled, so it is never on record",
         "G7",
         "hsm_pool/partition/services/pipeline/operations.py",
@@ -1046,7 +1046,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         '        replace(_read("BackupKey", _A.KEYS_BACKUP, "KeyBackup", scoped=True), polled=True),\n',
         (f"{_EVERY_METHOD}::test_a_call_leaves_one_record_of_its_name",),
     ),
-    BrokenBuild(
+    Mutant(
         "a mutation does not carry its record",
         "G7",
         "hsm_pool/partition/store/committer.py",
@@ -1054,7 +1054,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "snapshot.keys, replica.index, head, snapshot.table, changes, [], header\n",
         ("tests/integration/test_audit.py::test_every_operation_is_on_record_before_its_answer",),
     ),
-    BrokenBuild(
+    Mutant(
         "verify does not compare a checkpoint with the records",
         "G7",
         "hsm_pool/partition/audit/comparison.py",
@@ -1062,7 +1062,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        if False:\n",
         ("tests/unit/partition/audit/test_verify.py::test_a_rewritten_record_is_detected",),
     ),
-    BrokenBuild(
+    Mutant(
         "verify does not look for a checkpoint that was dropped",
         "G7",
         "hsm_pool/partition/audit/verify.py",
@@ -1070,7 +1070,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            if False:\n",
         ("tests/unit/partition/audit/test_verify.py::test_a_dropped_checkpoint_is_detected",),
     ),
-    BrokenBuild(
+    Mutant(
         "a log that was begun anew is taken for the one before",
         "G7",
         "hsm_pool/partition/audit/lost_logs.py",
@@ -1078,7 +1078,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        if partition in present:\n",
         ("tests/unit/partition/audit/test_verify.py::test_a_log_that_was_begun_anew_is_detected",),
     ),
-    BrokenBuild(
+    Mutant(
         "one known loss excuses all",
         "G7",
         "hsm_pool/partition/audit/lost_logs.py",
@@ -1086,7 +1086,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "bool(known), partition",
         ("tests/unit/partition/audit/test_verify.py::test_a_log_that_was_begun_anew_is_detected",),
     ),
-    BrokenBuild(
+    Mutant(
         "verify believes a removal that no checkpoint covers",
         "G7",
         "hsm_pool/partition/audit/retention.py",
@@ -1094,7 +1094,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "",
         (f"{_REMOVAL}::test_a_removal_that_no_checkpoint_covers_is_no_retention",),
     ),
-    BrokenBuild(
+    Mutant(
         "an anchor that nobody signed makes records the word of a log",
         "G7",
         "hsm_pool/partition/audit/verify.py",
@@ -1102,7 +1102,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "for own in compared), default=0)",
         (f"{_REMOVAL}::test_a_removal_that_no_checkpoint_covers_is_no_retention",),
     ),
-    BrokenBuild(
+    Mutant(
         "verify believes what a log says of its own removal",
         "G7",
         "hsm_pool/partition/audit/retention.py",
@@ -1110,7 +1110,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "",
         (f"{_REMOVAL}::test_a_removal_that_was_forged_at_a_stopped_partition_is_detected",),
     ),
-    BrokenBuild(
+    Mutant(
         "anchors that nothing is left of are said to agree",
         "G7",
         "hsm_pool/partition/audit/verify.py",
@@ -1118,7 +1118,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        compared = pending[:position]\n",
         (f"{_REMOVAL}::test_only_anchors_that_were_compared_are_counted",),
     ),
-    BrokenBuild(
+    Mutant(
         "old records are removed before a checkpoint covers the record of it",
         "G7",
         "hsm_pool/partition/audit/removal.py",
@@ -1126,7 +1126,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "elsewhere >= removal.sequence",
         (f"{_REMOVAL}::test_the_oldest_files_go_with_the_retention",),
     ),
-    BrokenBuild(
+    Mutant(
         "old records are removed before another partition has it on record",
         "G7",
         "hsm_pool/partition/audit/removal.py",
@@ -1134,7 +1134,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "covered >= removal.size",
         (f"{_REMOVAL}::test_the_oldest_files_go_with_the_retention",),
     ),
-    BrokenBuild(
+    Mutant(
         "a partition removes the last word about another one's log",
         "G7",
         "hsm_pool/partition/audit/retention.py",
@@ -1142,7 +1142,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    boundaries: dict[str, RetentionBoundary] = {}\n",
         (f"{_REMOVAL}::test_retention_keeps_logs_that_verify",),
     ),
-    BrokenBuild(
+    Mutant(
         "a file that lies beside the records makes others go",
         "G7",
         "hsm_pool/partition/audit/removal.py",
@@ -1150,7 +1150,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        if False:\n",
         (f"{_REMOVAL}::test_a_file_that_is_not_the_logs_own_makes_no_record_go",),
     ),
-    BrokenBuild(
+    Mutant(
         "an export says itself which logs there must be",
         "G7",
         "hsm_pool/cli/audit/audit_commands.py",
@@ -1165,7 +1165,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             ),
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "of a group commit verify compares the first record",
         "G7",
         "hsm_pool/partition/audit/mutations.py",
@@ -1173,7 +1173,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        if self._open.count == 1:\n            self._open.digest.update(leaf_hash(record))\n",
         (f"{_VERIFY}::test_each_record_of_a_group_commit_is_compared[1-rewritten]",),
     ),
-    BrokenBuild(
+    Mutant(
         "nobody counts the records of a group commit",
         "G7",
         "hsm_pool/partition/audit/mutations.py",
@@ -1181,7 +1181,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        return True\n",
         (f"{_VERIFY}::test_each_record_of_a_group_commit_is_compared[1-dropped]",),
     ),
-    BrokenBuild(
+    Mutant(
         "nobody misses what a witness has forgotten",
         "G7",
         "hsm_pool/partition/audit/verify.py",
@@ -1189,7 +1189,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            for what in ():\n",
         (f"{_VERIFY}::test_a_witness_that_was_put_back_is_detected",),
     ),
-    BrokenBuild(
+    Mutant(
         "verify takes the first key of a name for the only one",
         "G7",
         "hsm_pool/partition/audit/signers.py",
@@ -1197,7 +1197,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        return known[0]\n",
         (f"{_VERIFY}::test_two_honest_keys_of_one_name_are_no_finding",),
     ),
-    BrokenBuild(
+    Mutant(
         "a query leaves out records of its first second",
         "G7",
         "hsm_pool/partition/audit/query.py",
@@ -1205,7 +1205,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    return text\n",
         ("tests/unit/partition/audit/test_log.py::test_a_time_filters_the_same_in_all_its_forms",),
     ),
-    BrokenBuild(
+    Mutant(
         "a checkpoint may be signed by any partition",
         "G7",
         "hsm_pool/partition/audit/signers.py",
@@ -1213,7 +1213,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        if not note.signatures:\n",
         (f"{_SIGNATURES}::test_a_checkpoint_of_another_signer_is_detected",),
     ),
-    BrokenBuild(
+    Mutant(
         "a witness cosigns what its log has not signed",
         "G7",
         "hsm_pool/partition/audit/witness.py",
@@ -1221,7 +1221,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            pass\n",
         (f"{_SIGNATURES}::test_a_witness_cosigns_what_follows_and_nothing_else",),
     ),
-    BrokenBuild(
+    Mutant(
         "a cosignature is kept without a look at it",
         "G7",
         "hsm_pool/partition/audit/trail.py",
@@ -1229,7 +1229,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            pass\n",
         (f"{_SIGNATURES}::test_a_cosignature_that_does_not_fit_is_not_kept",),
     ),
-    BrokenBuild(
+    Mutant(
         "records are never synced",
         "G7",
         "hsm_pool/partition/audit/log.py",
@@ -1237,7 +1237,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "                pass\n",
         (f"{_SIGNATURES}::test_a_checkpoint_covers_only_what_is_synced",),
     ),
-    BrokenBuild(
+    Mutant(
         "a checkpoint is shown before it is durable",
         "G7",
         "hsm_pool/partition/audit/history.py",
@@ -1245,7 +1245,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "",
         (f"{_SIGNATURES}::test_a_checkpoint_is_durable_before_a_peer_sees_it",),
     ),
-    BrokenBuild(
+    Mutant(
         "verify does not check the cosignatures in a log",
         "G7",
         "hsm_pool/partition/audit/verify.py",
@@ -1253,7 +1253,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "",
         (f"{_EACH_SIGNATURE}::test_verify_checks_each_signature",),
     ),
-    BrokenBuild(
+    Mutant(
         "verify does not check the signature of a log",
         "G7",
         "hsm_pool/partition/audit/signers.py",
@@ -1261,7 +1261,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "",
         (f"{_EACH_SIGNATURE}::test_verify_checks_each_signature",),
     ),
-    BrokenBuild(
+    Mutant(
         "a proof is believed whoever certified its signers",
         "G7",
         "hsm_pool/partition/audit/signers.py",
@@ -1269,7 +1269,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "",
         (f"{_PROOF}::test_a_proof_of_another_pool_is_refused",),
     ),
-    BrokenBuild(
+    Mutant(
         "a proof's record need not be in the tree of its checkpoint",
         "G7",
         "hsm_pool/partition/audit/proof.py",
@@ -1280,7 +1280,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             f"{_PROOF}::test_no_byte_of_a_proof_can_be_changed",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "a proof does without a witness",
         "G7",
         "hsm_pool/partition/audit/proof.py",
@@ -1288,7 +1288,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        if False:\n",
         (f"{_PROOF}::test_a_checkpoint_that_no_other_partition_cosigned_proves_nothing",),
     ),
-    BrokenBuild(
+    Mutant(
         "a proof may say one thing to its reader and another one to verify-proof",
         "G7",
         "hsm_pool/partition/audit/proof.py",
@@ -1296,7 +1296,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            if False:\n",
         (f"{_PROOF}::test_a_proof_has_one_form",),
     ),
-    BrokenBuild(
+    Mutant(
         "a proof of consistency may begin with another checkpoint than the one that was kept",
         "G7",
         "hsm_pool/cli/audit/audit_proof_commands.py",
@@ -1304,7 +1304,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    if False:\n",
         (f"{_PROOF}::test_a_proof_of_consistency_begins_with_the_checkpoint_that_was_kept",),
     ),
-    BrokenBuild(
+    Mutant(
         "a witness cosigns for one partition what another one signed",
         "G7",
         "hsm_pool/partition/audit/witness.py",
@@ -1312,7 +1312,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            if note",
         (f"{_EACH_SIGNATURE}::test_a_witness_cosigns_nothing_that_another_partition_signed_for_this_one",),
     ),
-    BrokenBuild(
+    Mutant(
         "a witness cosigns a log that was rewritten",
         "G7",
         "hsm_pool/partition/audit/witness.py",
@@ -1320,7 +1320,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        del size, root, proof\n",
         ("tests/unit/partition/audit/test_verify.py::test_a_witness_does_not_cosign_another_history",),
     ),
-    BrokenBuild(
+    Mutant(
         "operations go on when their records cannot be written",
         "G7",
         "hsm_pool/partition/audit/log.py",
@@ -1329,7 +1329,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         ("tests/unit/partition/audit/test_log.py::test_a_file_that_cannot_grow_stops_operations",),
         fails_with="^TimeoutExpired",
     ),
-    BrokenBuild(
+    Mutant(
         "shares of Azure's format are not compared with their commitments",
         "G4",
         "security_domain/azure/submission.py",
@@ -1338,7 +1338,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         (f"{_AZURE_SUBMISSION}::test_a_wrong_share_is_named_even_at_exactly_the_quorum",),
         fails_with="^InvalidShare: exactly 2 shares",
     ),
-    BrokenBuild(
+    Mutant(
         "first come, first served: no fairness between principals",
         "G8",
         "hsm_pool/partition/core/cluster/fair_queue.py",
@@ -1346,7 +1346,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            ticket = allowed[0]\n",
         (f"{_ADMISSION}::test_who_used_least_is_next_and_a_batch_counts_as_the_work_it_is",),
     ),
-    BrokenBuild(
+    Mutant(
         "a full queue refuses whoever comes last",
         "G8",
         "hsm_pool/partition/core/cluster/fair_queue.py",
@@ -1354,7 +1354,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        return waiting[-1]\n",
         (f"{_ADMISSION}::test_a_full_queue_refuses_the_newest_of_the_greediest_only",),
     ),
-    BrokenBuild(
+    Mutant(
         "one principal may hold every place",
         "G8",
         "hsm_pool/partition/core/cluster/fair_queue.py",
@@ -1362,7 +1362,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "",
         (f"{_ADMISSION}::test_the_modest_one_runs_at_once_whatever_the_greedy_one_holds",),
     ),
-    BrokenBuild(
+    Mutant(
         "calls of one principal that send no request hold every thread",
         "G8",
         "hsm_pool/partition/api/grpc/quotas.py",
@@ -1370,7 +1370,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "",
         (f"{_REQUESTS}::test_whoever_sends_no_requests_keeps_only_himself_from_calling",),
     ),
-    BrokenBuild(
+    Mutant(
         "a call may take for ever to send its request",
         "G8",
         "hsm_pool/partition/api/grpc/call_watch.py",
@@ -1378,7 +1378,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "                pass\n",
         (f"{_REQUESTS}::test_calls_that_never_send_their_request_end_and_leave_their_threads",),
     ),
-    BrokenBuild(
+    Mutant(
         "a disabled key still decrypts",
         "G2",
         "hsm_pool/partition/core/keys/key_use.py",
@@ -1386,7 +1386,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    if operation not in _EXEMPT_FROM_TIME:\n        check_enabled(version, operation.azure_name)\n",
         ("tests/unit/partition/core/test_core.py::test_use_of_disabled_and_expired_versions",),
     ),
-    BrokenBuild(
+    Mutant(
         "answers that nobody reads are not counted",
         "G8",
         "hsm_pool/partition/api/grpc/responses.py",
@@ -1395,7 +1395,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         (f"{_ANSWERS}::test_who_leaves_his_answers_unread_is_refused_and_nobody_else",),
         fails_with="not within .*: the bound",
     ),
-    BrokenBuild(
+    Mutant(
         "a call that finds no place is read first",
         "G8",
         "hsm_pool/partition/core/cluster/fair_queue.py",
@@ -1403,7 +1403,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        return False\n",
         (f"{_ADMISSION}::test_a_call_that_finds_no_place_is_refused_before_its_request_is_read",),
     ),
-    BrokenBuild(
+    Mutant(
         "the pipeline reads a request that it will reject",
         "G8",
         "hsm_pool/partition/services/pipeline/pipeline.py",
@@ -1411,7 +1411,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "                pass\n",
         ("tests/unit/partition/services/test_pipeline.py::test_steps_run_in_order",),
     ),
-    BrokenBuild(
+    Mutant(
         "halted work resumes what an operator drained",
         "G5",
         "fabric_controller/planner.py",
@@ -1421,7 +1421,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/fabric_controller/test_planner.py::test_halted_work_resumes_nothing_that_an_operator_drained",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "firmware that is given up resumes what an operator drained",
         "G5",
         "fabric_controller/planner.py",
@@ -1431,7 +1431,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/fabric_controller/test_planner.py::test_firmware_that_is_given_up_resumes_nothing_that_an_operator_drained",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "a refusal does not say when to come back",
         "G8",
         "hsm_pool/partition/api/grpc/errors.py",
@@ -1441,7 +1441,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/client/test_client.py::test_the_delay_of_an_overload_crosses_the_wire_within_its_bounds",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "log lines are not redacted",
         "G3",
         "hsm_pool/common/logs.py",
@@ -1449,7 +1449,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "",
         ("tests/unit/common/test_logs.py::test_a_field_of_a_forbidden_name_is_redacted",),
     ),
-    BrokenBuild(
+    Mutant(
         "an object store overwrites",
         "G8",
         "hsm_pool/client/locations.py",
@@ -1457,7 +1457,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "self._filesystem.pipe_file(path, content)",
         ("tests/unit/client/test_locations.py::test_an_object_that_is_not_listed_yet_is_not_overwritten",),
     ),
-    BrokenBuild(
+    Mutant(
         "a broken file of a backup ends a command with a traceback",
         "G8",
         "hsm_pool/client/backups.py",
@@ -1466,7 +1466,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         ("tests/unit/cli/test_exit_codes.py::test_a_broken_file_of_a_backup_is_an_answer",),
         fails_with="^JSONDecodeError",
     ),
-    BrokenBuild(
+    Mutant(
         "parts of two snapshots in one backup",
         "G8",
         "hsm_pool/client/backups.py",
@@ -1474,7 +1474,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        elif False:\n",
         ("tests/integration/test_backup.py::test_a_part_of_another_snapshot_is_never_taken_for_this_one",),
     ),
-    BrokenBuild(
+    Mutant(
         "evidence of an earlier start is taken",
         "G6",
         "hsm_pool/partition/attestation/verifier.py",
@@ -1484,7 +1484,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/partition/attestation/test_evidence.py::test_an_earlier_start_than_was_seen_is_refused",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "an admission does not raise the boot count",
         "G5",
         "hsm_pool/partition/core/cluster/membership.py",
@@ -1492,7 +1492,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    return renewed\n",
         ("tests/unit/partition/core/test_core.py::test_the_boot_count_that_evidence_may_claim_only_rises",),
     ),
-    BrokenBuild(
+    Mutant(
         "all processes of a pool run as root",
         "G3",
         "hsm_pool/node/supervision/users.py",
@@ -1500,7 +1500,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         '    raise NotSeparated("")\n\n\ndef _code',
         ("tests/integration/test_hardening.py::test_users_reach_only_what_is_theirs",),
     ),
-    BrokenBuild(
+    Mutant(
         "a partition's files are readable by other users",
         "G3",
         "hsm_pool/node/supervision/users.py",
@@ -1509,7 +1509,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         '                subprocess.run(["chmod", "-R", "go+rX", path], check=True)\n',
         ("tests/integration/test_hardening.py::test_users_reach_only_what_is_theirs",),
     ),
-    BrokenBuild(
+    Mutant(
         "a partition says that it is confined and is not",
         "G3",
         "hsm_pool/partition/sandbox/confinement.py",
@@ -1517,7 +1517,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    return True\n    try:\n        os.scandir",
         (f"{_HARDENING}::test_a_confined_process_is_found_to_be_so",),
     ),
-    BrokenBuild(
+    Mutant(
         "the controller's sandbox shows the whole machine",
         "G5",
         "hsm_pool/node/supervision/sandbox.py",
@@ -1525,7 +1525,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         'return [*options, "--bind", "/", "/"]',
         ("tests/integration/test_hardening.py::test_the_controller_sees_no_other_process_and_no_other_file",),
     ),
-    BrokenBuild(
+    Mutant(
         "an old partition is restarted until it is taken for the new one",
         "G5",
         "hsm_pool/partition/core/cluster/membership.py",
@@ -1535,7 +1535,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/partition/core/test_core.py::test_only_a_dead_partition_is_replaced_and_a_repeat_goes_on_with_it",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "a download is replaced after its first poll",
         "G4",
         "hsm_pool/partition/ceremony/unverified_download.py",
@@ -1543,7 +1543,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            elif False:\n                raise AlreadyActivated",
         (_REPLACED,),
     ),
-    BrokenBuild(
+    Mutant(
         "the poll of a replaced download confirms its successor",
         "G4",
         "hsm_pool/partition/ceremony/unverified_download.py",
@@ -1551,7 +1551,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        if False:\n",
         (_REPLACED,),
     ),
-    BrokenBuild(
+    Mutant(
         "pool keys that no partition has sealed are taken from the store",
         "G3",
         "hsm_pool/partition/ceremony/child.py",
@@ -1559,7 +1559,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    if False:\n",
         ("tests/unit/partition/ceremony/test_ceremony_child.py",),
     ),
-    BrokenBuild(
+    Mutant(
         "a restore blob of another domain ends an attempt that began with a file",
         "G4",
         "hsm_pool/partition/ceremony/child.py",
@@ -1567,7 +1567,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        if False:\n",
         ("tests/unit/partition/ceremony/test_ceremony_child.py",),
     ),
-    BrokenBuild(
+    Mutant(
         "a download that another one has overtaken answers with that one's file",
         "G4",
         "hsm_pool/partition/ceremony/unverified_download.py",
@@ -1575,7 +1575,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        if current is None:\n",
         ("tests/unit/partition/ceremony/test_unverified_download.py",),
     ),
-    BrokenBuild(
+    Mutant(
         "a pool serves before the first poll of its download",
         "G4",
         "hsm_pool/partition/runtime/status.py",
@@ -1583,7 +1583,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        if False:\n",
         (_REPLACED,),
     ),
-    BrokenBuild(
+    Mutant(
         "the first answer to a download leaves while one partition alone holds the keys",
         "G1",
         "hsm_pool/partition/ceremony/unverified_download.py",
@@ -1591,7 +1591,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "lambda: True",
         (f"{_REST}::test_a_pool_that_dies_before_the_first_poll_is_opened_by_its_officers",),
     ),
-    BrokenBuild(
+    Mutant(
         "an unhandled exception is shown by its text over REST",
         "G8",
         "hsm_pool/partition/api/rest/dispatcher.py",
@@ -1601,7 +1601,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/partition/api/rest/test_dispatcher.py::test_an_unhandled_exception_shows_a_correlation_id_only",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "system calls are denied to one thread only",
         "G3",
         "hsm_pool/partition/sandbox/system_calls.py",
@@ -1609,7 +1609,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "",
         (f"{_HARDENING}::test_denied_system_calls_fail_in_every_thread",),
     ),
-    BrokenBuild(
+    Mutant(
         "Landlock is prepared and not applied",
         "G3",
         "hsm_pool/partition/sandbox/landlock.py",
@@ -1617,7 +1617,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "",
         (f"{_HARDENING}::test_landlock_leaves_what_was_named",),
     ),
-    BrokenBuild(
+    Mutant(
         "the controller is not confined",
         "G5",
         "fabric_controller/hardening.py",
@@ -1627,7 +1627,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/integration/test_hardening.py::test_the_controller_reaches_its_own_files_and_the_enclave_interface_only",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "the controller can be dumped",
         "G5",
         "fabric_controller/hardening.py",
@@ -1635,7 +1635,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "",
         (f"{_CONTROLLER_HARDENING}::test_what_the_controller_says_is_what_the_kernel_has",),
     ),
-    BrokenBuild(
+    Mutant(
         "the controller says that it is hardened whatever the kernel has",
         "G5",
         "fabric_controller/hardening.py",
@@ -1643,7 +1643,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    return list(found)\n",
         (f"{_CONTROLLER_HARDENING}::test_without_libseccomp_nothing_fails_and_no_filter_is_claimed",),
     ),
-    BrokenBuild(
+    Mutant(
         "the controller may take connections",
         "G5",
         "fabric_controller/hardening.py",
@@ -1651,7 +1651,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        system_calls.deny(system_calls.PARTITION)\n",
         (f"{_CONTROLLER_HARDENING}::test_it_starts_no_program_takes_no_connection_and_reads_no_memory",),
     ),
-    BrokenBuild(
+    Mutant(
         "node agents are not hardened",
         "G3",
         "hsm_pool/node/__main__.py",
@@ -1661,7 +1661,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/integration/test_hardening.py::test_controller_and_agents_write_no_core_files_and_are_not_dumpable",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "a ceremony child may open a socket",
         "G3",
         "hsm_pool/partition/sandbox/system_calls.py",
@@ -1669,7 +1669,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "",
         (f"{_HARDENING}::test_denied_system_calls_fail_in_every_thread",),
     ),
-    BrokenBuild(
+    Mutant(
         "a wrong padding is told apart from a wrong length",
         "G3",
         "hsm_pool/partition/crypto/operations.py",
@@ -1681,7 +1681,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         ),
         fails_with="^InvalidField: Invalid padding",
     ),
-    BrokenBuild(
+    Mutant(
         "a new generation seals the pool's keys to the old domain",
         "G4",
         "hsm_pool/partition/ceremony/epochs.py",
@@ -1690,7 +1690,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         (f"{_CEREMONY_KILL}::test_a_quorum_of_the_officers_in_force_unlocks_afterwards",),
         fails_with="^CeremonyState: the pool keys cannot be decrypted",
     ),
-    BrokenBuild(
+    Mutant(
         "a new generation changes the header before the new key is held",
         "G1",
         "hsm_pool/partition/ceremony/ceremony_completion.py",
@@ -1700,7 +1700,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         (f"{_CEREMONY_KILL}::test_the_step_that_changes_the_officers[{_KEY_PROPOSED}]",),
         fails_with="^CeremonyState: the pool keys cannot be decrypted",
     ),
-    BrokenBuild(
+    Mutant(
         "a second ceremony begins at another partition",
         "G8",
         "hsm_pool/cli/security_domain/begin_ceremony_commands.py",
@@ -1708,7 +1708,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        if False:\n            fail(\n",
         (f"{_CEREMONY_REFUSALS}::test_a_ceremony_under_way_at_another_partition_is_named",),
     ),
-    BrokenBuild(
+    Mutant(
         "the key-encryption key is rotated under an open ceremony",
         "G4",
         "hsm_pool/partition/ceremony/ceremonies.py",
@@ -1718,7 +1718,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/partition/ceremony/test_key_rotation_order.py::test_no_key_is_rotated_while_a_ceremony_is_open",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "an officer is not asked before his key is opened",
         "G4",
         "hsm_pool/cli/security_domain/submit_share_command.py",
@@ -1726,7 +1726,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    if False and",
         (f"{_RUNNER}::test_an_officer_who_does_not_agree_is_not_asked_for_his_passphrase",),
     ),
-    BrokenBuild(
+    Mutant(
         "the officers of a change are checked when the old quorum is complete",
         "G8",
         "hsm_pool/partition/ceremony/child.py",
@@ -1734,7 +1734,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            checked = [officers.parse_officer(der) for der in self._new_officers]\n",
         (f"{_CEREMONY_REFUSALS}::test_a_change_of_officers_refuses_officers_and_quorums",),
     ),
-    BrokenBuild(
+    Mutant(
         "any certificate issues the certificate of whoever signs a transcript",
         "G7",
         "hsm_pool/tools/ceremony_runner/verification.py",
@@ -1742,7 +1742,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    if False:\n",
         ("tests/unit/tools/ceremony_runner/test_certificates.py",),
     ),
-    BrokenBuild(
+    Mutant(
         "what was made after the backup outlives the restore",
         "G1",
         "hsm_pool/partition/core/cluster/restore.py",
@@ -1750,7 +1750,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    return {RESTORE: replace(restore, phase=RestorePhase.PLACING)}\n",
         (f"{_BACKUP}::test_a_restore_that_dies_undecided_is_repeated_or_cancelled[repeated]",),
     ),
-    BrokenBuild(
+    Mutant(
         "a restore removes the custom role of whoever restores",
         "G1",
         "hsm_pool/partition/core/cluster/restore.py",
@@ -1760,7 +1760,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/partition/core/access/test_roles.py::test_a_restore_keeps_the_custom_role_that_its_restorer_has",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "a key is released whatever its policy says",
         "G3",
         "hsm_pool/partition/core/keys/key_release.py",
@@ -1768,7 +1768,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        release_policy.parse(policy.data)\n",
         (f"{_RELEASE}::test_the_policy_decides_who_gets_the_key",),
     ),
-    BrokenBuild(
+    Mutant(
         "an immutable release policy is replaced",
         "G3",
         "hsm_pool/partition/core/keys/key_release.py",
@@ -1776,7 +1776,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    if False:\n",
         (f"{_RELEASE}::test_a_policy_is_replaced_until_it_is_immutable",),
     ),
-    BrokenBuild(
+    Mutant(
         "an attestation counts that its authority did not sign",
         "G3",
         "hsm_pool/partition/tokens/attestation.py",
@@ -1784,7 +1784,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            claims = json.loads(jws.extract_compact(token.encode()).payload)\n",
         (f"{_RELEASE}::test_every_bad_token_is_the_same_refusal",),
     ),
-    BrokenBuild(
+    Mutant(
         "a refused attestation says why",
         "G8",
         "hsm_pool/partition/tokens/attestation.py",
@@ -1793,7 +1793,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            refused.message = str(error)\n            raise refused from None\n",
         (f"{_RELEASE}::test_every_bad_token_is_the_same_refusal",),
     ),
-    BrokenBuild(
+    Mutant(
         "what ML-KEM wrapped is not checked when it is unwrapped",
         "G3",
         "hsm_pool/partition/crypto/operations.py",
@@ -1806,7 +1806,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/partition/crypto/test_operations.py::test_every_cause_of_a_failed_decryption_looks_the_same",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "the shared secret of ML-KEM is the wrapping key itself",
         "G3",
         "hsm_pool/partition/crypto/operations.py",
@@ -1817,7 +1817,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         ),
         fails_with="^InvalidUnwrap",
     ),
-    BrokenBuild(
+    Mutant(
         "a key attestation needs no signature of the platform",
         "G5",
         "hsm_pool/partition/attestation/key_attestation.py",
@@ -1827,7 +1827,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         '    platform_uri = owner_uri.replace("partition", "platform")\n',
         (f"{_KEY_ATTESTATION}::test_both_roots_must_have_certified",),
     ),
-    BrokenBuild(
+    Mutant(
         "the two halves of a key attestation are of different keys",
         "G6",
         "hsm_pool/partition/attestation/key_attestation.py",
@@ -1835,7 +1835,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        if False:\n",
         (f"{_KEY_ATTESTATION}::test_what_does_not_belong_together_is_refused",),
     ),
-    BrokenBuild(
+    Mutant(
         "a partition attests a key for another one",
         "G5",
         "hsm_pool/partition/attestation/key_attestation.py",
@@ -1843,7 +1843,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    if False:\n",
         (f"{_KEY_ATTESTATION}::test_both_roots_must_have_certified",),
     ),
-    BrokenBuild(
+    Mutant(
         "a key that wraps securely decrypts, too",
         "G3",
         "hsm_pool/partition/core/keys/secure_wrap.py",
@@ -1851,7 +1851,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    if False:\n",
         (f"{_SECURE_WRAP}::test_a_key_that_wraps_securely_does_nothing_else",),
     ),
-    BrokenBuild(
+    Mutant(
         "a key that decrypts becomes one that wraps securely",
         "G3",
         "hsm_pool/partition/core/keys/secure_wrap.py",
@@ -1859,7 +1859,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    if False:\n",
         (f"{_SECURE_WRAP}::test_no_other_key_becomes_one",),
     ),
-    BrokenBuild(
+    Mutant(
         "a secret of another length is unwrapped securely",
         "G3",
         "hsm_pool/partition/services/keys/secure_wrap.py",
@@ -1867,7 +1867,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            if False:\n",
         (f"{_SECURE_WRAP}::test_nothing_but_a_new_keys_length_comes_back",),
     ),
-    BrokenBuild(
+    Mutant(
         "whoever may import anywhere opens the blobs of every exchange key",
         "G3",
         "hsm_pool/partition/services/keys/key_creation.py",
@@ -1875,7 +1875,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    decision = decide\n",
         (f"{_KEY_TRANSFER}::test_the_right_to_import_is_needed_at_the_exchange_key_too",),
     ),
-    BrokenBuild(
+    Mutant(
         "a blob comes in although its exchange key was disabled while it was opened",
         "G2",
         "hsm_pool/partition/services/keys/key_creation.py",
@@ -1883,7 +1883,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    if False:\n",
         (f"{_KEY_TRANSFER}::test_what_a_blob_held_comes_in_only_if_its_exchange_key_is_as_it_was",),
     ),
-    BrokenBuild(
+    Mutant(
         "a secure unwrap asks for no attestation that meets the policy",
         "G3",
         "hsm_pool/partition/services/keys/secure_wrap.py",
@@ -1893,7 +1893,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "",
         ("tests/integration/test_key_release.py::test_a_secure_unwrap_is_for_whom_the_policy_names",),
     ),
-    BrokenBuild(
+    Mutant(
         "a key exchange key becomes one that decrypts",
         "G3",
         "hsm_pool/partition/core/keys/key_transfer.py",
@@ -1903,7 +1903,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/partition/core/keys/test_key_transfer.py::test_a_key_that_imports_does_nothing_else_for_ever",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "a due rotation is not compared with the key it was found for",
         "G1",
         "hsm_pool/partition/core/objects/rotation.py",
@@ -1911,7 +1911,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "(newest := view.get(version_name(object_id, key.version_ids[-1])))",
         (f"{_DUE}::test_a_rotation_is_due_at_its_date_and_once",),
     ),
-    BrokenBuild(
+    Mutant(
         "a purge that was due is not decided again",
         "G1",
         "hsm_pool/partition/core/objects/lifecycle.py",
@@ -1919,7 +1919,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        if False:\n",
         (f"{_DUE}::test_a_deleted_key_is_purged_at_its_date_and_a_recovered_one_never",),
     ),
-    BrokenBuild(
+    Mutant(
         "purge protection is not asked",
         "G1",
         "hsm_pool/partition/core/objects/lifecycle.py",
@@ -1927,7 +1927,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        if False:\n",
         (f"{_DUE}::test_purge_protection_refuses_a_purge_before_the_date",),
     ),
-    BrokenBuild(
+    Mutant(
         "the own clock alone brings the date of a protected purge",
         "G1",
         "hsm_pool/partition/services/keys/keys.py",
@@ -1935,7 +1935,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "PurgeDeletedKey(serving.now_ms(), key.object_id)",
         (f"{_DUE}::test_a_protected_purge_waits_for_a_time_that_a_majority_agrees_on",),
     ),
-    BrokenBuild(
+    Mutant(
         "the clock that is ahead decides what is due",
         "G1",
         "hsm_pool/partition/core/cluster/freshness.py",
@@ -1943,7 +1943,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    return max(offsets.values())\n",
         (f"{_DUE}::test_one_wrong_clock_never_brings_a_date_forward",),
     ),
-    BrokenBuild(
+    Mutant(
         "a locked partition hands out whatever file the store has",
         "G4",
         "hsm_pool/partition/ceremony/unverified_download.py",
@@ -1951,7 +1951,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "                return header\n            elif",
         (f"{_REST}::test_a_pool_that_dies_before_the_first_poll_is_opened_by_its_officers",),
     ),
-    BrokenBuild(
+    Mutant(
         "a replacement does not look whether the poll was first",
         "G4",
         "hsm_pool/partition/ceremony/unverified_download.py",
@@ -1959,7 +1959,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         '        epochs.rotate(self._partition, requester, b"", new)\n',
         (f"{_REST}::test_a_download_may_be_repeated_and_replaced_until_its_first_poll",),
     ),
-    BrokenBuild(
+    Mutant(
         "a ceremony child may call what a partition may",
         "G3",
         "hsm_pool/partition/ceremony/child.py",
@@ -1967,7 +1967,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    hardening.filter_system_calls(system_calls.PARTITION)\n",
         (f"{_HARDENING}::test_a_ceremony_child_starts_with_its_own_filter",),
     ),
-    BrokenBuild(
+    Mutant(
         "a request over REST may take for ever",
         "G8",
         "hsm_pool/partition/api/http/http_server.py",
@@ -1978,7 +1978,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         ),
         fails_with="not within .*: the end of a slow request",
     ),
-    BrokenBuild(
+    Mutant(
         "a decision is used again although the key has changed",
         "G2",
         "hsm_pool/partition/store/replica.py",
@@ -1988,7 +1988,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/partition/store/test_chain.py::test_a_cached_read_is_repeated_after_its_record_changes",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "a token is believed although its issuer's keys may have changed",
         "G3",
         "hsm_pool/partition/tokens/verification.py",
@@ -1998,7 +1998,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
             "tests/unit/partition/tokens/test_tokens.py::test_a_token_is_verified_again_when_the_keys_may_have_changed",
         ),
     ),
-    BrokenBuild(
+    Mutant(
         "root follows a link in a directory of another user",
         "G3",
         "hsm_pool/common/regular_files.py",
@@ -2006,7 +2006,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "flags | os.O_NONBLOCK",
         ("tests/unit/common/test_regular_files.py::test_nothing_else_is_opened_changed_or_waited_for",),
     ),
-    BrokenBuild(
+    Mutant(
         "root takes a second name of a file for another file",
         "G3",
         "hsm_pool/common/regular_files.py",
@@ -2014,7 +2014,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    if True:\n",
         ("tests/unit/common/test_regular_files.py::test_nothing_else_is_opened_changed_or_waited_for",),
     ),
-    BrokenBuild(
+    Mutant(
         "the supervisor takes any number from a node agent for a process",
         "G5",
         "hsm_pool/node/supervisor.py",
@@ -2022,7 +2022,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "False",
         ("tests/unit/node/supervision/test_supervisor.py::test_anything_else_is_one_error",),
     ),
-    BrokenBuild(
+    Mutant(
         "an agent whose disk is gone ends whoever starts it",
         "G5",
         "hsm_pool/node/supervision/processes.py",
@@ -2031,7 +2031,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         (f"{_PROCESSES}::test_a_child_whose_log_cannot_be_written_is_tried_again",),
         fails_with="^FileNotFoundError.*child.log",
     ),
-    BrokenBuild(
+    Mutant(
         "what a caller passes in a wrong type is an error of protobuf",
         "G8",
         "hsm_pool/client/messages.py",
@@ -2040,7 +2040,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         ("tests/unit/client/test_fields.py::test_what_does_not_fit_is_refused_by_name",),
         fails_with="^TypeError",
     ),
-    BrokenBuild(
+    Mutant(
         "a mutation that close() ends under asyncio looks like a cancelled task",
         "G1",
         "hsm_pool/client/aio.py",

@@ -1,16 +1,16 @@
-"""Broken builds of what separates vaults."""
+"""Mutants of what separates vaults."""
 
 from __future__ import annotations
 
-from tests.mutants.broken_build import BrokenBuild
+from tests.mutants.mutant import Mutant
 
 _VAULTS = "tests/unit/partition/core/objects/test_vaults.py"
 _AUTHORITIES = "tests/unit/partition/pki/test_authorities.py"
 _ROLES = "hsm_pool/partition/core/access/roles.py"
 _TOLD = f"{_VAULTS}::test_no_vault_is_told_from_none_by_who_has_no_access"
 
-BROKEN_BUILDS = (
-    BrokenBuild(
+MUTANTS = (
+    Mutant(
         "all vaults have one key",
         "G6",
         "hsm_pool/partition/store/sealing.py",
@@ -18,7 +18,7 @@ BROKEN_BUILDS = (
         "        if False:\n",
         (f"{_VAULTS}::test_material_of_one_vault_does_not_open_in_another",),
     ),
-    BrokenBuild(
+    Mutant(
         "who may use a vault may use those whose names begin alike",
         "G8",
         _ROLES,
@@ -26,7 +26,7 @@ BROKEN_BUILDS = (
         "folded(wanted).startswith(folded(assigned))",
         (_TOLD,),
     ),
-    BrokenBuild(
+    Mutant(
         "the policies of a vault are for everybody",
         "G8",
         _ROLES,
@@ -34,7 +34,7 @@ BROKEN_BUILDS = (
         "",
         (_TOLD,),
     ),
-    BrokenBuild(
+    Mutant(
         "the addresses of a vault give it away",
         "G8",
         _ROLES,
@@ -43,7 +43,7 @@ BROKEN_BUILDS = (
         "        _check_network(view, vault, access.address)\n    if not _allowed(",
         (_TOLD,),
     ),
-    BrokenBuild(
+    Mutant(
         "the next vault of a name has the authority of the one before",
         "G3",
         "hsm_pool/partition/store/vault_authority.py",
@@ -51,7 +51,7 @@ BROKEN_BUILDS = (
         " {name}",
         ("tests/unit/partition/core/certificates/test_renewal.py::test_an_authority_ends_with_its_vault",),
     ),
-    BrokenBuild(
+    Mutant(
         "certificates have another authority in the pool that takes a lost one's place",
         "G1",
         "hsm_pool/partition/backup/contents.py",
@@ -59,7 +59,7 @@ BROKEN_BUILDS = (
         "if not secret else vault",
         (f"{_AUTHORITIES}::test_it_goes_with_its_vault_into_the_pool_that_takes_a_lost_ones_place",),
     ),
-    BrokenBuild(
+    Mutant(
         "the authority of a new vault follows from the first epoch",
         "G4",
         "hsm_pool/partition/services/vaults/vaults.py",
@@ -67,7 +67,7 @@ BROKEN_BUILDS = (
         "if False:",
         (f"{_AUTHORITIES}::test_who_held_the_keys_of_an_old_epoch_cannot_pose_as_that_of_a_later_vault",),
     ),
-    BrokenBuild(
+    Mutant(
         "other tenants read the contacts and issuers of a vault over gRPC",
         "G8",
         "hsm_pool/partition/services/vaults/certificates.py",
@@ -75,7 +75,7 @@ BROKEN_BUILDS = (
         "(lambda view: vaults.vault(view, call.vault))",
         ("tests/integration/test_vaults.py::test_no_tenant_can_tell_another_ones_vault_from_none_over_grpc",),
     ),
-    BrokenBuild(
+    Mutant(
         "a pending non-exportable key can be made exportable",
         "G3",
         "hsm_pool/partition/core/certificates/certificates.py",
@@ -83,7 +83,7 @@ BROKEN_BUILDS = (
         "",
         ("tests/integration/test_certificate_requests.py::test_a_pending_key_does_not_become_exportable",),
     ),
-    BrokenBuild(
+    Mutant(
         "the committer does not validate the read set",
         "G1",
         "hsm_pool/partition/store/committer.py",

@@ -1,15 +1,15 @@
-"""Broken builds of external keys."""
+"""Mutants of external keys."""
 
 from __future__ import annotations
 
-from tests.mutants.broken_build import BrokenBuild
+from tests.mutants.mutant import Mutant
 
 _KEYS = "tests/unit/partition/services/test_external_keys.py"
 _SERVICE = "hsm_pool/partition/services/keys/external/external_keys.py"
 _PROXY = "hsm_pool/partition/services/keys/external/external_key_proxy.py"
 
-BROKEN_BUILDS = (
-    BrokenBuild(
+MUTANTS = (
+    Mutant(
         "a vault uses the external keys of the Managed HSM",
         "G3",
         _SERVICE,
@@ -18,7 +18,7 @@ BROKEN_BUILDS = (
         (f"{_KEYS}::test_all_else_is_refused_in_words",),
         fails_with="^PermissionDenied",
     ),
-    BrokenBuild(
+    Mutant(
         "an external key is used over a connection that was deleted meanwhile",
         "G2",
         _SERVICE,
@@ -26,7 +26,7 @@ BROKEN_BUILDS = (
         "        if False:\n",
         (f"{_KEYS}::test_nothing_leaves_that_a_change_meanwhile_forbids",),
     ),
-    BrokenBuild(
+    Mutant(
         "whoever sets up the connection sends partitions anywhere",
         "G8",
         _SERVICE,
@@ -34,7 +34,7 @@ BROKEN_BUILDS = (
         "    if False:\n",
         (f"{_KEYS}::test_only_the_host_that_the_operator_named_is_reached",),
     ),
-    BrokenBuild(
+    Mutant(
         "an external key manager that goes on talking is listened to for ever",
         "G8",
         _PROXY,
@@ -42,7 +42,7 @@ BROKEN_BUILDS = (
         "        connection.settimeout(5)\n",
         (f"{_KEYS}::test_who_answers_badly_gives_a_typed_error",),
     ),
-    BrokenBuild(
+    Mutant(
         "calls that wait for an external key manager keep everybody else's places",
         "G8",
         _SERVICE,

@@ -1,4 +1,4 @@
-"""Broken builds that a run of `mhsm chaos` has to see: from outside, by what clients are answered.
+"""Mutants that a run of `mhsm chaos` has to see: from outside, by what clients are answered.
 
 Some are those of other modules, which tests of one part catch as well.
 """
@@ -7,19 +7,21 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from tests.mutants import broken_builds, name_builds
-from tests.mutants.broken_build import BrokenBuild
+from tests.mutants import guarantee_mutants, name_mutants
+from tests.mutants.mutant import Mutant
 
 _RUN = "tests/chaos/test_runs.py::test_the_pool_keeps_its_promises"
 _KILLS, _PAUSES, _OPERATORS = f"{_RUN}[kills]", f"{_RUN}[pauses]", f"{_RUN}[operators]"
-_ELSEWHERE = {build.name: build for module in (broken_builds, name_builds) for build in module.BROKEN_BUILDS}
+_ELSEWHERE = {
+    mutant.name: mutant for module in (guarantee_mutants, name_mutants) for mutant in module.MUTANTS
+}
 
 
-def _seen_by_chaos(name: str, run: str) -> BrokenBuild:
+def _seen_by_chaos(name: str, run: str) -> Mutant:
     return replace(_ELSEWHERE[name], name=f"chaos sees that {name}", tests=(run,), fails_with="")
 
 
-BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
+MUTANTS: tuple[Mutant, ...] = (
     _seen_by_chaos("a mutation is acknowledged before it is committed", _KILLS),
     _seen_by_chaos("an ambiguous commit is taken for committed", _KILLS),
     _seen_by_chaos("a mutation does not carry its record", _KILLS),
@@ -27,7 +29,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
     _seen_by_chaos("a decision is used again although the key has changed", _KILLS),
     _seen_by_chaos("acknowledged before it is applied everywhere", _PAUSES),
     _seen_by_chaos("no freshness check", _PAUSES),
-    BrokenBuild(
+    Mutant(
         "chaos sees that a repeated request is carried out again",
         "G1",
         "hsm_pool/partition/core/idempotency.py",
@@ -35,7 +37,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         '        raise RequestIdReused("request_id was already used for a different request")\n    return None\n',
         (_KILLS,),
     ),
-    BrokenBuild(
+    Mutant(
         "chaos sees that a change was acknowledged and not made",
         "G1",
         "hsm_pool/partition/core/objects/lifecycle.py",
@@ -43,7 +45,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        tags=old.tags,\n",
         (_KILLS,),
     ),
-    BrokenBuild(
+    Mutant(
         "chaos sees that imported octets are in a log",
         "G3",
         "hsm_pool/partition/services/keys/key_creation.py",
@@ -51,7 +53,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "            print(data.hex(), flush=True)\n            return import_symmetric(SecretBytes(data))\n",
         (_KILLS,),
     ),
-    BrokenBuild(
+    Mutant(
         "chaos sees that the pool's URL is dead after a roll-out",
         "G1",
         "hsm_pool/partition/api/http/shared_listener.py",
@@ -59,7 +61,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "        if self._listener:\n            with",
         (_OPERATORS,),
     ),
-    BrokenBuild(
+    Mutant(
         "chaos sees that a disabled key is used",
         "G2",
         "hsm_pool/partition/core/keys/key_use.py",

@@ -1,11 +1,11 @@
-"""Broken builds that do without what people have: their pools, and the programs that they wrote."""
+"""Mutants that do without what people have: their pools, and the programs that they wrote."""
 
 from __future__ import annotations
 
-from tests.mutants.broken_build import BrokenBuild
+from tests.mutants.mutant import Mutant
 
-BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
-    BrokenBuild(
+MUTANTS: tuple[Mutant, ...] = (
+    Mutant(
         "a stored field has another name",
         "upgrade",
         "hsm_pool/node/provisioning/layout.py",
@@ -21,7 +21,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         ),
         fails_with="mhsm up .*KeyError: .*needs_quorum",
     ),
-    BrokenBuild(
+    Mutant(
         "the format of a pool is not looked at",
         "upgrade",
         "hsm_pool/client/data_directory.py",
@@ -29,7 +29,7 @@ BROKEN_BUILDS: tuple[BrokenBuild, ...] = (
         "    if form is None:\n",
         ("tests/upgrade/test_newer_pool.py::test_a_newer_pool_is_refused_by_name",),
     ),
-    BrokenBuild(
+    Mutant(
         "a documented function loses an argument",
         "upgrade",
         "hsm_pool/client/methods.py",

@@ -1,14 +1,14 @@
-"""Broken builds of the readers of people's files: each takes a file for something else, without a word."""
+"""Mutants of the readers of people's files: each takes a file for something else, without a word."""
 
 from __future__ import annotations
 
-from tests.mutants.broken_build import BrokenBuild
+from tests.mutants.mutant import Mutant
 
 _SAVED = "tests/unit/security_domain/test_saved_files.py"
 _MATERIAL = "tests/unit/client/test_key_material.py"
 
-BROKEN_BUILDS = (
-    BrokenBuild(
+MUTANTS = (
+    Mutant(
         "the first certificate of a file is the officer",
         "G4",
         "security_domain/certificates.py",
@@ -16,7 +16,7 @@ BROKEN_BUILDS = (
         "    return load_all(content)[0]\n",
         (f"{_SAVED}::test_an_officers_certificate_is_his_own",),
     ),
-    BrokenBuild(
+    Mutant(
         "of two strangers in a file one becomes the officer",
         "G4",
         "security_domain/certificates.py",
@@ -24,7 +24,7 @@ BROKEN_BUILDS = (
         "    if candidates:\n",
         (f"{_SAVED}::test_of_strangers_none_is_taken",),
     ),
-    BrokenBuild(
+    Mutant(
         "hex text of 32 letters is a key of 256 bits",
         "G8",
         "hsm_pool/client/key_material.py",
@@ -32,7 +32,7 @@ BROKEN_BUILDS = (
         "        if False:\n",
         (f"{_MATERIAL}::test_text_that_could_be_a_key_by_itself_is_not_guessed",),
     ),
-    BrokenBuild(
+    Mutant(
         "key_ops of a JWK are read as none",
         "G8",
         "hsm_pool/common/jwk.py",
@@ -40,7 +40,7 @@ BROKEN_BUILDS = (
         "    return []\n",
         (f"{_MATERIAL}::test_a_jwk_says_what_its_key_is_for",),
     ),
-    BrokenBuild(
+    Mutant(
         "of a member that stands twice in a document the last one counts",
         "G8",
         "security_domain/saved_json.py",
