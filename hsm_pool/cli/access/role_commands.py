@@ -48,7 +48,7 @@ def assignment_group() -> None:
 @definition_group.command("list")
 @_as_administrator
 def list_definitions(**common: Any) -> None:
-    """List all roles, those of vaults last."""
+    """List all role definitions: first the Managed HSM's roles, then the vault roles."""
     with connect(common) as pool:
         found = _definitions(pool)
     report(
@@ -138,7 +138,7 @@ def create_assignment(role: str, assignee: str, scope: str, **options: Any) -> N
 @click.option("--assignee", default="", help="Only the assignments of this principal.")
 @_as_administrator
 def list_assignments(scope: str, assignee: str, **common: Any) -> None:
-    """List the role assignments, at a scope or all."""
+    """List all role assignments, or only those at one scope."""
     with connect(common) as pool:
         found = list(pool.list_role_assignments(scope, assignee))
         names = _names(pool)
@@ -181,7 +181,7 @@ def delete_assignment(name: str, scope: str, request_id: str, **common: Any) -> 
 
 
 def _definitions(pool: Pool) -> list[roles_pb2.RoleDefinition]:
-    """Return the Managed HSM's roles plus the vault roles, which the API omits, as in Azure."""
+    """Return the Managed HSM's roles plus the vault roles, which the list API omits, as in Azure."""
     vault_roles = (
         roles_pb2.RoleDefinition(
             role_definition_id=role.role_definition_id,
@@ -196,10 +196,10 @@ def _definitions(pool: Pool) -> list[roles_pb2.RoleDefinition]:
 
 
 def _find(pool: Pool, role: str, scope: str = "/") -> roles_pb2.RoleDefinition:
-    """Return a role by its GUID or its name.
+    """Return a role definition by its GUID or its name.
 
-    The prefix "Managed HSM" or "Key Vault" of a built-in role is optional. If both roles exist, the scope
-    decides.
+    A built-in role's prefix, "Managed HSM" or "Key Vault", may be omitted. If the short name matches a role
+    with each prefix, a vault ``scope`` selects the Key Vault role, and any other scope the Managed HSM role.
     """
     if GUID.fullmatch(role):
         return pool.get_role_definition(role)

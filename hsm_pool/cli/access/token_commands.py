@@ -1,4 +1,4 @@
-"""mhsm token: tokens of the development profile's issuer."""
+"""mhsm token: get bearer tokens from the pool's built-in development token issuer."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from hsm_pool.client.tokens import NoIssuer, development_token
 @data_directory_option
 @typed_errors
 def token(name: str, groups: tuple[str, ...], output: Path, data_dir: Path, as_json: bool) -> None:
-    """Get a token of the development issuer; needs the administrator's certificate."""
+    """Get a bearer token from the pool's built-in issuer. Requires the administrator's certificate."""
     refuse_existing(output)
     try:
         issued = development_token(load_connection(data_dir), name, groups)

@@ -67,7 +67,7 @@ audit_group.add_command(verify_proof)
 @_partition
 @common_options
 def tail(lines: int, follow: bool, partition: int | None, **common: Any) -> None:
-    """Show the newest records of all partitions; with --json one JSON object a line."""
+    """Show the newest audit records of all partitions; with --json, one JSON object per line."""
     with connect(common, client="administrator") as pool:
         next_steps: dict[int, int] = {}
         found: list[tuple[int, dict[str, Any]]] = []
@@ -181,11 +181,13 @@ def verify(
     known_lost: tuple[str, ...],
     **common: Any,
 ) -> None:
-    """Verify an export, the data directory of a pool, or (without DIRECTORY) the running pool.
+    """Verify the audit logs in an export, a pool's data directory or (without DIRECTORY) the running pool.
 
-    Exit code 6: a log was truncated, rewritten, reordered or deleted, or a checkpoint is missing or forged.
-    Exit code 1: an anchor belongs to another pool, a file is not an anchor or export, or a --known-lost log
-    is not lost.
+    Exit code 6: a log was truncated, rewritten, reordered or deleted, or a signed checkpoint is missing or
+    forged.
+
+    Exit code 1: an --anchor file belongs to another pool or holds no checkpoint, DIRECTORY is neither an
+    export nor a data directory, or a log named with --known-lost is not lost.
     """
     checkpoints = [(text, path.name) for path in anchors for text in read_checkpoints(path)]
     if directory is not None:
@@ -234,9 +236,11 @@ def _verify(
 
 
 def _layout(directory: Path) -> tuple[str, dict[int, Path], Path, list[str]]:
-    """Return (pool id, directory of each partition's log, owner's root, noted checkpoints).
+    """Return (pool id, each partition's log directory, owner's root certificate file, checkpoints).
 
-    The directory is an export, or the data directory of a pool, whose chain is not read.
+    ``directory`` is an audit export or a pool's data directory. The checkpoints are those that the pool
+    recorded in its replicated store. An export includes them; for a data directory the list is empty, because
+    the store is not read.
     """
     try:
         if (directory / EXPORT_FILE).is_file():

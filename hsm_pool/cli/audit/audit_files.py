@@ -39,7 +39,11 @@ def load_root(path: Path) -> x509.Certificate:
 
 
 def read_checkpoints(path: Path) -> list[str]:
-    """Return the checkpoints in a file: a signed note, or JSON with audit_checkpoints at any depth."""
+    """Return the audit checkpoints (signed summaries of a log) that are saved in a file.
+
+    The file is one checkpoint in the signed-note text format, or JSON with an ``audit_checkpoints`` field at
+    any depth.
+    """
     content = read_bounded(path, FILE_BYTES_MAX)
     try:
         texts = _texts(parse_json(content))

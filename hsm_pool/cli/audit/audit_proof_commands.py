@@ -56,10 +56,11 @@ def prove(
     owner_root: Path | None,
     **common: Any,
 ) -> None:
-    """Write a proof, for verify-proof, that record INDEX is in the log (query shows the indexes).
+    """Write a proof that record INDEX is in a partition's audit log, for mhsm audit verify-proof.
 
-    With --old-checkpoint, prove instead that the log extends a saved checkpoint. Exit code 6: the pool's
-    response does not verify, so the log was truncated or rewritten.
+    mhsm audit query shows the indexes. With --old-checkpoint, prove instead that the log has only been
+    appended to since that checkpoint was saved. Exit code 6: the pool's response does not verify, so the log
+    was truncated or rewritten.
     """
     if (record is None) == (old_checkpoint is None):
         raise click.UsageError("give the INDEX of a record, or --old-checkpoint")
@@ -156,7 +157,11 @@ def _consistency(pool: Pool, partition: int, saved: Path) -> Proof:
 
 
 def _await_cosigned(pool: Pool, partition: int, size: int) -> tuple[Note, tuple[SignerKey, ...]]:
-    """Return a checkpoint of at least this size with two cosignatures or, after a timeout, one."""
+    """Wait for a cosigned checkpoint that covers at least ``size`` records; return it and its signers.
+
+    Both other partitions should cosign it. After a short wait one cosignature is accepted, and if there is
+    still none after a longer wait, the command fails.
+    """
     began = time.monotonic()
     found = None
     while True:
@@ -187,7 +192,7 @@ def _parse_note(text: str) -> Note:
 
 
 def _verify_proof(proof: Proof, root: x509.Certificate, next_steps: str = "") -> dict[str, Any]:
-    """Verify a proof and return its statement as a JSON object."""
+    """Verify an audit proof and return what it proves as a JSON object."""
     try:
         cosigned = proof.verify(root)
     except ProofRefused as refused:

@@ -107,7 +107,7 @@ def restore(location: str, yes: bool, **common: Any) -> None:
 
 
 def _fail_if_restoring(pool: Pool, location: str) -> None:
-    """Raise a failure that explains how to continue, if the interrupted command started a restore."""
+    """After an interruption, fail with instructions on how to continue if a restore is in progress."""
     state = restore_progress.active_restore(pool, range(PARTITIONS))
     if state is not None:
         failure = Failure(

@@ -24,7 +24,7 @@ _ENCODING_OVERHEAD: Final = 4
 
 
 def read(path: Path) -> bytes:
-    """Return a file that holds certificates, a key or both."""
+    """Return the content of a file that holds certificates, a private key or both."""
     return read_bounded(path, _ENCODING_OVERHEAD * CERTIFICATE_BYTES_MAX)
 
 
@@ -32,8 +32,8 @@ def read_for_import(files: Sequence[Path], password_file: Path | None) -> tuple[
     """Return the bytes to import and their password.
 
     Files are decrypted here, because a slow key derivation would count against the deadline of the request.
-    One PFX stays a PFX; everything else is put together as one PEM text. The pool reports what is missing or
-    superfluous.
+    A single PFX file is sent as a PFX; any other input is combined into one PEM document. The pool reports
+    missing or extra keys and certificates.
 
     Args:
         files: A PFX; or certificates and their key, in one file or several.
@@ -59,7 +59,11 @@ def read_for_import(files: Sequence[Path], password_file: Path | None) -> tuple[
 
 
 def _as_pfx(data: bytes, ask: Callable[[], bytes]) -> tuple[bytes, str]:
-    """Return the PFX with a cheap key derivation, and its password. Prompt only if one is needed."""
+    """Return a PFX re-encoded with a fast key derivation, and the password to send with it.
+
+    ``ask`` is called for the file's password only if it has one. A PFX that the pool will reject is returned
+    unchanged.
+    """
     password = ""
     try:
         contents = pfx.load(data, password)
@@ -89,7 +93,10 @@ def _is_der_key(data: bytes) -> bool:
 
 
 def read_issued(path: Path) -> bytes:
-    """Return a file of certificates to merge. It is checked here so that an error can name the file."""
+    """Return the content of a file of CA-issued certificates, for ``mhsm certificate merge``.
+
+    The content is validated here, and not only by the pool, so that an error can name the file.
+    """
     content = read(path)
     with errors_for_file(path):
         certificates.load_all_der(content)

@@ -71,7 +71,7 @@ def list_issuers(vault: str, **common: Any) -> None:
 @request_id_option
 @in_vault
 def delete_issuer(name: str, vault: str, request_id: str, **common: Any) -> None:
-    """Remove an issuer; its certificates stay."""
+    """Remove an issuer. The certificates that it issued are unaffected."""
     with connect(common) as pool:
         pool.delete_certificate_issuer(f"vaults/{vault}/issuers/{name}", request_id)
     next_steps = "mhsm certificate issuer list"

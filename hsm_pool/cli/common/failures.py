@@ -74,7 +74,7 @@ POLL = "poll the download: GET /securitydomain/download/pending at any partition
 
 
 def failure_of(error: Exception, request_id: str | None = None, key: str = "NAME") -> Failure:
-    """Return the failure, exit code and next step of an error.
+    """Convert an error to a command failure with a message, an exit code and a suggested next step.
 
     Args:
         error: A pool error, a security-domain error or a local file error.

@@ -45,7 +45,7 @@ def read_json(path: Path, bytes_max: int, next_steps: str = "") -> bytes:
     with errors_for_file(path, next_steps):
         canonical = saved_json.canonicalize(content)
         if len(canonical) > bytes_max:
-            raise UnreadableFile(f"it has more than {bytes_max} bytes")
+            raise UnreadableFile(f"the document has more than {bytes_max} bytes")
         return canonical
 
 
@@ -55,7 +55,7 @@ def read_utf8(path: Path, bytes_max: int, next_steps: str = "") -> bytes:
         content = saved_text.decode(read_bounded(path, _ENCODING_OVERHEAD * bytes_max)).encode()
         saved_json.load(content)
         if len(content) > bytes_max:
-            raise UnreadableFile(f"it has more than {bytes_max} bytes")
+            raise UnreadableFile(f"the document has more than {bytes_max} bytes")
         return content
 
 

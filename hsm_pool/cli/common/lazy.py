@@ -23,7 +23,7 @@ class LazyGroup(click.Group):
         self.deferred = deferred
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """Return all command names: in table order if all are deferred, otherwise sorted."""
+        """Return all command names: in declaration order if all are lazily imported, otherwise sorted."""
         own = super().list_commands(ctx)
         return sorted([*self.deferred, *own]) if own else list(self.deferred)
 

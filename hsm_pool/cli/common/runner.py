@@ -23,14 +23,14 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 def failure_of(error: Exception, request_id: str | None = None, key: str = "NAME") -> Failure:
-    """Return the failure, exit code and next step of an error; arguments as in :mod:`failures`."""
+    """Convert an error to a command failure. Imports :mod:`failures` lazily and takes the same arguments."""
     from hsm_pool.cli.common import failures  # slow: it imports grpc
 
     return failures.failure_of(error, request_id, key)
 
 
 def _change_interrupted(request_id: str) -> Failure:
-    """Return the failure of an interrupted mutation, which is safe to retry only with the same id."""
+    """Return the failure for an interrupted mutation, which is safe to retry only with ``request_id``."""
     next_steps = f"retry with --request-id {request_id}"
     failure = Failure("interrupted: the request may still have taken effect", next_steps, INTERRUPTED)
     failure.definite = False

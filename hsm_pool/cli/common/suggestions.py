@@ -34,7 +34,10 @@ COMMAND = re.compile(r"(?:mhsm|mhsm-fabric|openssl|apt-get) [a-z]")
 
 
 def hint_lines(next_steps: str) -> list[str]:
-    """Split hints at newlines only: other line separators come from input, and are escaped."""
+    """Split ``next_steps`` into its non-empty lines, at newline characters only.
+
+    Other line separators, such as U+2028, can only come from user input. They are escaped when printed.
+    """
     return [line for line in next_steps.split("\n") if line]
 
 
@@ -64,7 +67,7 @@ def _escape_newlines_of_arguments(next_steps: str) -> str:
 def command_line_with(changed: str) -> str:
     """Return the current command line with one option replaced by ``changed`` ("--option value").
 
-    What :func:`with_pool_options` adds, and --json, is left out.
+    --json, --data-dir and --as are omitted. :func:`with_pool_options` adds the last two back.
     """
     context = click.get_current_context()
     words = [context.command_path]
@@ -97,14 +100,18 @@ def _with_pool_options(next_steps: str) -> str:
 
 
 def _is_vault(context: click.Context, name: str) -> bool:
-    """Return whether this is a non-empty --vault, which is passed on even if MHSM_VAULT set it."""
+    """Return whether parameter ``name`` is --vault and has a value.
+
+    Suggested commands repeat --vault even if its value came from the MHSM_VAULT environment variable.
+    """
     return name == "vault" and bool(context.params.get(name))
 
 
 def _accepts_option(context: click.Context, words: list[str], name: str) -> bool:
-    """Return whether a suggested command should get this option.
+    """Return whether the suggested command ``words`` should inherit the current command's option ``name``.
 
-    --as is passed on only within a command group, because a key's user may not manage its roles.
+    --as is inherited only within the same command group, because a client that may use a key, for example,
+    may lack the permission to run ``mhsm role`` commands.
     """
     if words[0] == "mhsm-fabric":
         return name == "data_dir"

@@ -1,4 +1,4 @@
-"""mhsm crypto: using keys on files."""
+"""mhsm crypto: cryptographic operations on files, with keys in the pool."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def _algorithm_option(operation: KeyOperation) -> Callable[[Command], Command]:
 
 @click.group("crypto")
 def crypto() -> None:
-    """Sign, verify, encrypt, decrypt, wrap and unwrap files; random bytes."""
+    """Sign, verify, encrypt, decrypt, wrap and unwrap files, and generate random bytes."""
 
 
 def _digest(pool: Pool, key_name: str, algorithm: str, file: Path) -> bytes:
@@ -85,12 +85,16 @@ def _to_der(signature: bytes) -> bytes:
 
 
 def _width(algorithm: str) -> int:
-    """Return the length in bytes of each of r and s."""
+    """Return the length in bytes of each component (r and s) of an ECDSA signature."""
     return (algorithms.CURVE_BITS[algorithms.named(algorithm).curve] + 7) // 8
 
 
 def _check_raw(signature: bytes, algorithm: str) -> None:
-    """Exit if the bytes cannot be a raw EC signature, because exit code 6 would suggest tampering."""
+    """Exit with a format error unless ``signature`` has the length of a raw ECDSA signature (r and s).
+
+    Otherwise a signature in the wrong format would fail verification with exit code 6, which suggests
+    tampering.
+    """
     if len(signature) == 2 * _width(algorithm):
         return
     try:
@@ -229,7 +233,7 @@ def decrypt(file: Path, output: Path, **common: Any) -> None:
 @click.option("--output", type=_OUT_FILE, required=True)
 @using_keys
 def wrap(name: str, algorithm: str, file: Path, output: Path, **common: Any) -> None:
-    """Wrap a raw key in a file."""
+    """Wrap the raw key bytes that a file contains."""
     refuse_existing(output)
     data = read_bounded(file, PAYLOAD_BYTES_MAX)
     with connect(common) as pool:

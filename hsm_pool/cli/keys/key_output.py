@@ -54,7 +54,7 @@ def _operations(found: keys_pb2.Key) -> list[str]:
 
 
 def _state(attributes: keys_pb2.KeyAttributes) -> str:
-    """Return whether a version can be used now, by this machine's clock."""
+    """Return a key version's state by the local clock: enabled, disabled, not valid yet or expired."""
     if not attributes.enabled:
         return "disabled"
     if attributes.HasField("not_before") and _now() < attributes.not_before.ToDatetime(UTC):

@@ -100,7 +100,7 @@ def new_release_policy(
 def attestation_token(
     claims: dict[str, Any], public_key: Path, output: Path, data_dir: Path, as_json: bool
 ) -> None:
-    """Get an attestation token with any claims from the development authority. It proves nothing."""
+    """Get a test attestation token from the pool's built-in authority, which signs any claims unchecked."""
     refuse_existing(output)
     with errors_for_file(public_key):
         parsed = key_files.public_key(read_bounded(public_key, key_files.FILE_BYTES_MAX))

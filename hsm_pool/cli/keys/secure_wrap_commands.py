@@ -55,7 +55,7 @@ def secure_wrap(name: str, algorithm: str, output: Path, **common: Any) -> None:
 def secure_unwrap(
     name: str, algorithm: str, file: Path, attestation_token: Path, output: Path, **common: Any
 ) -> None:
-    """Unwrap a key from secure-wrap, encrypted to the environment that the token attests."""
+    """Unwrap a key made by secure-wrap, and re-encrypt it to the environment that the token attests."""
     refuse_existing(output)
     wrapped = read_bounded(file, PAYLOAD_BYTES_MAX)
     token = read_token(attestation_token, TOKEN_BYTES_MAX)

@@ -1,4 +1,7 @@
-"""Gateway options and helpers shared by ``mhsm run``, ``mhsm env --proxy`` and ``mhsm up``."""
+"""Options and helpers for the gateway, the proxy that routes Azure's host names to the pool.
+
+They are shared by ``mhsm run``, ``mhsm env --proxy`` and ``mhsm up``.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +47,7 @@ def identity_options(function: F) -> F:
 
 
 def allow_host_option(scope: str) -> Callable[[F], F]:
-    """Return a decorator that adds --allow-host; ``scope`` ends its help text."""
+    """Return a decorator that adds --allow-host; ``scope`` is appended to the option's help text."""
     return click.option(
         "--allow-host",
         "allowed_hosts",
@@ -96,9 +99,9 @@ def running_gateway(data_dir: Path) -> tuple[Connection, GatewayConnection]:
 def prepared_environment(
     connection: Connection, gateway: GatewayConnection, principal: str, credential: str, vault: str
 ) -> environment.Environment:
-    """Return the environment variables that send a program to the gateway, or exit with an error.
+    """Return the environment variables that route a program through the gateway proxy, or exit on error.
 
-    It waits for a token issuer that is starting; ``mhsm up`` waits for the partitions only.
+    Retries while the token issuer is still starting, because ``mhsm up`` waits only for the partitions.
     """
     deadline = time.monotonic() + limits.GATEWAY_CONNECT_SECONDS
     while True:

@@ -25,7 +25,7 @@ _POLL_SECONDS = 0.1
 @data_directory_option
 @json_option
 def down(data_dir: Path, as_json: bool) -> None:
-    """Stop the pool; leaves no process. Nothing is deleted."""
+    """Stop all of the pool's processes. No data is deleted."""
     directory = data_dir.absolute()
     process_id = supervisor_process_id(directory)
     what = _describe_local_processes(directory)

@@ -125,7 +125,8 @@ class PoolStart:
     def await_ready(self) -> list[PartitionState.ValueType]:
         """Wait, with a timeout, until every partition on this machine has reached a stable state.
 
-        The first of three machines to start returns without waiting and sets :attr:`awaited`.
+        In a three-machine pool, the first machine cannot become ready alone. The method then returns without
+        waiting and lists the other machines in :attr:`awaited`.
 
         Raises:
             NotStarted: The wait timed out, or a process failed to start.
@@ -231,7 +232,10 @@ def _states_elsewhere(connection: Connection) -> list[PartitionState.ValueType |
 
 
 def _unreachable_machines(connection: Connection) -> list[str]:
-    """Return the other machines if none of their partitions responds, so the store has no quorum."""
+    """Return the hosts of the pool's other machines if none of them responds; otherwise an empty list.
+
+    Without at least one of them, the etcd cluster has no quorum.
+    """
     if any(_states_elsewhere(connection)):
         return []
     return [entry.endpoint.rpartition(":")[0] for entry in connection.partitions if not entry.is_here]

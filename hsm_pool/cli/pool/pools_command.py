@@ -27,7 +27,7 @@ _UNKNOWN = "UNKNOWN"
 def pools(as_json: bool) -> None:
     """List the running pools on this machine that are visible to you.
 
-    Pools are found by their processes, so the list is never stale.
+    Pools are found by scanning the running processes, so the list is never stale.
     """
     found = sorted(
         (_describe(*entry) for entry in find_running()), key=lambda pool: str(pool["data_directory"])

@@ -106,14 +106,20 @@ def _run(command: Sequence[str], variables: Mapping[str, str], mask: set[signal.
 
 
 def _reached_the_child(received: signal.struct_siginfo) -> bool:
-    """Return whether a terminal sent the signal to the whole process group. A second Ctrl-C means abort."""
+    """Return whether the child got this signal too, because a terminal sent it to the process group.
+
+    Such a signal must not be forwarded: many programs treat a second Ctrl-C as a request to abort at once.
+    """
     from_kernel = received.si_code > 0
     return from_kernel and received.si_signo in {signal.SIGINT, signal.SIGQUIT}
 
 
 @contextmanager
 def _own_gateway(directory: Path, allowed_hosts: tuple[str, ...]) -> Iterator[str]:
-    """Run a gateway for one command and yield its URL, so that other programs stay restricted."""
+    """Run a private gateway proxy that also allows ``allowed_hosts``, and yield its URL.
+
+    The pool's shared gateway is not changed, so other programs still cannot reach those hosts.
+    """
     with socket.create_server(("127.0.0.1", 0), backlog=limits.GATEWAY_TUNNELS_MAX) as listener:
         url = f"http://127.0.0.1:{listener.getsockname()[1]}"
         process = subprocess.Popen(

@@ -62,7 +62,7 @@ def explain_foreign_address(host: str) -> tuple[str, str]:
 
 
 def explain_lost_pool(connection: Connection) -> str | None:
-    """Return a message if most store disks are lost, which is unrecoverable; otherwise None."""
+    """Return an error message if a majority of etcd members lost their data (unrecoverable), else None."""
     lost = [str(entry.index) for entry in connection.partitions if entry.store_disk_lost]
     if 2 * len(lost) <= len(connection.partitions):
         return None

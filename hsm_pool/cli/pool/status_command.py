@@ -51,7 +51,10 @@ _WIDTH_MAX = 1000
 _STATUS_BYTES_MAX = 1024 * 1024
 _SERVING = "SERVING"
 _OTHERS_MIN = 2
-"""The number of partitions that must be serving before another may be replaced (G5)."""
+"""The number of partitions that must be serving before another may be replaced.
+
+The pool rejects a replacement that would leave fewer serving (guarantee G5, blind and bounded controller).
+"""
 _FAILURES_SHOWN = 2
 """Consecutive exits before a process is reported. A single one may be a deliberate kill."""
 _PROCESSES = {
@@ -356,7 +359,10 @@ def crash_loop_lines(row: dict[str, Any]) -> Iterator[str]:
 
 
 def repair_commands(rows: list[dict[str, Any]]) -> Iterator[str]:
-    """Yield the commands that repair partitions that cannot heal, provided two others are serving."""
+    """Yield the ``mhsm-fabric`` commands that replace partitions that cannot recover by themselves.
+
+    A partition is included only if the other two are serving.
+    """
     serving = {row["index"] for row in rows if row["state"] == _SERVING and row["fresh"]}
     for row in rows:
         lost = row["state"] == "LOCKED" and row["cause"] == Cause.DISK_IS_EMPTY.name
@@ -370,7 +376,7 @@ def repair_commands(rows: list[dict[str, Any]]) -> Iterator[str]:
 def annotate_activation(
     rows: list[dict[str, Any]], found: Iterable[security_domain_pb2.Ceremony | str]
 ) -> None:
-    """Show the progress of an activation ceremony as the reason of every unactivated partition."""
+    """If an activation is in progress, set each unactivated row's ``reason`` to the missing share count."""
     for ceremony in found:
         if not isinstance(ceremony, str) and purpose(ceremony) == "activation":
             missing = ceremony.required - ceremony.accepted
@@ -381,7 +387,11 @@ def annotate_activation(
 
 
 def _hardening(rows: list[dict[str, Any]]) -> Iterator[tuple[str, str]]:
-    """Yield (processes, measures): partitions and agents grouped by hardening, then ceremony children."""
+    """Yield (process names, their active hardening measures) for the status output.
+
+    Partitions with the same measures share one entry, and so do node agents. The short-lived processes that
+    combine officers' shares during a ceremony come last.
+    """
     for who, field in (("partition", "hardening"), ("node agent", "node_agent_hardening")):
         alike: dict[str, list[str]] = {}
         for row in rows:

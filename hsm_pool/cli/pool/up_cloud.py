@@ -1,4 +1,4 @@
-"""The gateway options of ``mhsm up``, and waiting for the additional Managed HSMs to start."""
+"""The gateway proxy options of ``mhsm up``, and waiting for Managed HSMs created through the ARM API."""
 
 from __future__ import annotations
 
@@ -58,7 +58,11 @@ def options(function: F) -> F:
 
 
 def refuse_hosted(directory: Path) -> None:
-    """Exit with an error if this pool was created by Resource Manager and is run by another pool."""
+    """Exit with an error if this pool cannot be started or stopped on its own.
+
+    A pool that was created through another pool's simulated Azure Resource Manager API starts and stops with
+    that pool.
+    """
     if cloud_settings.load(directory).hosted:
         first = directory.absolute().parents[1]
         fail(f"this pool starts and stops with the pool in {first}", "run the command with that --data-dir")
@@ -91,7 +95,7 @@ def store_choices(directory: Path, chosen: dict[str, Any]) -> None:
 
 
 def await_hosted_pools(directory: Path, first_pool_name: str) -> None:
-    """Wait for the Managed HSMs that programs created earlier, and warn about those that do not start."""
+    """Wait for the Managed HSMs created through this pool's ARM API; warn about any that do not start."""
     deadline, announced = time.monotonic() + _WAIT_SECONDS, False
     while True:
         hsms = routes.read(directory / routes.FILE).hsms

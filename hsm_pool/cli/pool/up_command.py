@@ -285,7 +285,7 @@ def _changed_rest_port(directory: Path, wanted: int | None) -> int | None:
 
 
 def new_pool(options: dict[str, Any], explicit: set[str]) -> layout.NewPool:
-    """Return the pool settings from the options. Only the options named in the second argument are read."""
+    """Return the settings for a new pool. Options not named in ``explicit`` keep their defaults."""
     from hsm_pool.node.provisioning import layout
 
     chosen = {name: value for name, value in options.items() if name in explicit}
@@ -341,7 +341,7 @@ def _start(directory: Path, *, as_json: bool) -> tuple[pool_start.PoolStart, lis
 def _serve_with_own_officers(
     directory: Path, states: list[PartitionState.ValueType], *, as_json: bool
 ) -> list[PartitionState.ValueType]:
-    """Activate or unlock the pool; return the states afterwards."""
+    """Activate or unlock the pool with generated officer keys, and return the partitions' new states."""
     from hsm_pool.tools import development_officers
 
     is_new = set(states) == {enclave_pb2.PARTITION_STATE_PROVISIONED}
@@ -483,9 +483,9 @@ def _json(path: Path) -> Any:
 
 
 def _with_key_files(path: Path) -> dict[str, Any]:
-    """Read an issuer's description, resolving its file names relative to the description's directory.
+    """Read a token issuer's JSON configuration file, resolving the paths in it relative to that file.
 
-    Exit if a file is missing, because no partition would start.
+    Exit if a referenced file is missing, because no partition would start.
     """
     described = dict(_json(path))
     for name in ("keys", "keys_ca_file"):

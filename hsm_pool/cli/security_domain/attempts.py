@@ -1,4 +1,8 @@
-"""Attempt files, which describe a ceremony to its officers, and helpers for the ceremony commands."""
+"""Attempt files, and helpers for the ceremony commands.
+
+An attempt is one run of a security-domain ceremony. Its file tells the officers (the share holders) what the
+ceremony is for, where to submit their shares and which key to encrypt them to.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +58,7 @@ azure_output_option = click.option(
 
 @dataclass(frozen=True, slots=True)
 class Attempt:
-    """The contents of an attempt file."""
+    """The contents of an attempt file, which describes one run of a ceremony to the share holders."""
 
     partition: int
     pool_id: str
@@ -70,7 +74,10 @@ class Attempt:
 
     @property
     def detail(self) -> bytes:
-        """The digest of the new officers and quorum that a submission is bound to, or b""."""
+        """The digest of the new officers and quorum size, to which each submitted share is bound.
+
+        It is b"" for a ceremony that does not appoint officers.
+        """
         if self.purpose not in submission.WITH_OFFICERS:
             return b""
         return submission.officers_digest(self.new_officers, self.new_required)
@@ -82,8 +89,8 @@ def write_attempt(path: Path, ceremony: security_domain_pb2.Ceremony, data_dir: 
     Args:
         path: The file to create.
         ceremony: The ceremony to describe.
-        data_dir: The pool's data directory. The word fingerprints of its root certificates are included, so
-            that officers can compare them with their own.
+        data_dir: The pool's data directory. The fingerprints of its root certificates are included, spelled
+            as words, so that officers can compare them with their own.
     """
     content = {
         "purpose": purpose(ceremony),
@@ -125,7 +132,9 @@ def read_attempt(path: Path) -> Attempt:
 
 
 def require_evidence(source: Path, attempt: Attempt, anchors: Anchors, receiver: bytes) -> None:
-    """Verify and show which partition holds the exchange key, before a share is decrypted.
+    """Verify the attestation of the exchange key, and print which partition holds that key.
+
+    Officers encrypt their shares to the exchange key, so this check runs before any share is decrypted.
 
     Args:
         source: The attempt file.
@@ -134,8 +143,8 @@ def require_evidence(source: Path, attempt: Attempt, anchors: Anchors, receiver:
         receiver: The exchange public key or the exchange certificate of the attempt.
 
     Raises:
-        EvidenceRefused: The evidence is missing or expired, or does not prove that an admitted partition of
-            the trusted pool holds this key for this attempt.
+        EvidenceRefused: The evidence is missing or expired, or does not prove that the key is held, for
+            this attempt, by a partition of the trusted pool that satisfies the admission policy.
     """
     if not receiver:
         raise EvidenceRefused(
@@ -164,7 +173,7 @@ def require_evidence(source: Path, attempt: Attempt, anchors: Anchors, receiver:
 
 
 def exchange_certificate(ceremony: security_domain_pb2.Ceremony) -> bytes:
-    """Return the exchange certificate (DER) of a ceremony, b"" if it takes no restore blob."""
+    """Return the certificate (DER) that a restore blob is encrypted to; b"" if the ceremony accepts none."""
     return transfer_key.parse_transfer_key(ceremony.transfer_key) if ceremony.transfer_key else b""
 
 

@@ -1,4 +1,8 @@
-"""mhsm attest: verify the partitions' evidence against both roots and the admission policy."""
+"""mhsm attest: verify the partitions' attestation evidence.
+
+The evidence is checked against the platform (hardware vendor) and pool owner root certificates, and against
+the admission policy, which says what code a partition may run.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
 """mhsm security-domain plan, download, init-recovery, verify, rotate-shares, new-generation.
 
-The commands that start a ceremony. All except plan write an attempt file for the officers.
+The commands that start a ceremony. All except plan write an attempt file, which tells the officers where to
+submit their shares.
 """
 
 from __future__ import annotations
@@ -213,7 +214,7 @@ def init_recovery(
 @partition_option
 @common_options
 def verify(partition: int, output: Path, **common: Any) -> None:
-    """Start a test that a quorum can open the security domain; it changes nothing."""
+    """Start a ceremony that checks that a quorum can decrypt the security domain. It changes nothing."""
     _begin(common, partition, output, lambda pool: pool.verify_security_domain(partition))
 
 
@@ -226,7 +227,7 @@ def verify(partition: int, output: Path, **common: Any) -> None:
 def rotate_shares(
     certificate_files: tuple[Path, ...], required: int, partition: int, output: Path, **common: Any
 ) -> None:
-    """Start splitting the same secret among new officers.
+    """Start a ceremony that splits the existing security domain secret among new officers.
 
     It takes effect when a quorum of the old officers, and then a quorum of the new ones, have
     submitted. It revokes nothing: an old quorum can still recover the secret from an old file.
@@ -297,7 +298,10 @@ def _wait_text(ceremony: security_domain_pb2.Ceremony) -> str:
 
 
 def require_no_ceremony(pool: Pool, partitions: Iterable[int]) -> None:
-    """Exit if one of these partitions has a ceremony in progress. The target partition checks itself."""
+    """Exit if one of ``partitions`` has a ceremony in progress.
+
+    Callers may omit the partition that will run the new ceremony, because it rejects a second one itself.
+    """
     for index in partitions:
         try:
             ceremony = pool.get_ceremony(index)

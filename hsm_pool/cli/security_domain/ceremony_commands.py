@@ -236,7 +236,7 @@ def _run(
 )
 @json_option
 def verify(transcript_file: Path, ca_file: Path | None, files: tuple[Path, ...], as_json: bool) -> None:
-    """Check a transcript, offline: signature, chain, plan, and the digests of files.
+    """Verify a transcript offline: its signature, hash chain, plan and recorded file digests.
 
     Exit code 0: the transcript is authentic, even if the ceremony failed; 6: it does not verify.
     """
@@ -300,7 +300,7 @@ def _active_attempts(connection: Connection) -> dict[int, bytes]:
 
 
 def _match(path: Path, verified: verification.Verified) -> tuple[str, str]:
-    """Return the path and the role that the file has in the transcript, or exit if it has none."""
+    """Find a file in the transcript by its digest; return its path and where it is recorded, or exit."""
     seen = transcript.evidence(str(path))["sha256"]
     digests = {seen: ""}
     with suppress(UnreadableFile):
@@ -374,7 +374,10 @@ def _parameter_values(plan: Plan, values: Mapping[str, str]) -> dict[str, str]:
 
 
 def _read_answers(path: Path, plan: Plan) -> dict[str, Any]:
-    """Read and validate an answers file. ``confirm`` has one entry per step, or ends with an abort."""
+    """Read and validate an --answers file, which replaces interactive input.
+
+    Its ``confirm`` list must have one entry per step of the plan, unless it ends early with an abort.
+    """
     with fail_on_parse_error(path, "holds no answers", "mhsm ceremony run --help", exit_codes.USAGE):
         content = read_value(path, ANSWERS_BYTES_MAX)
     if not isinstance(content, dict) or not content.keys() <= {"parameters", "confirm"}:

@@ -37,7 +37,10 @@ def purpose(ceremony: security_domain_pb2.Ceremony) -> str:
 
 
 def stage(ceremony: security_domain_pb2.Ceremony) -> str:
-    """Return whose shares a share rotation waits for, or "" for the single-stage ceremonies."""
+    """Return whose shares a share rotation needs now: "old quorum" or "new officers".
+
+    Other ceremonies have only one stage, so the result for them is "".
+    """
     if ceremony.purpose != security_domain_pb2.CEREMONY_PURPOSE_SHARE_ROTATION:
         return ""
     return "new officers" if ceremony.new_file else "old quorum"
@@ -118,7 +121,11 @@ def describe_result(ceremony: security_domain_pb2.Ceremony) -> str:
 
 
 def await_unlocked(pool: Pool, ceremony: security_domain_pb2.Ceremony) -> None:
-    """After an unlock, wait until the partition serves. Exit if it is quarantined or stays drained."""
+    """After an unlock ceremony, wait until its partition serves requests.
+
+    Exit with an error if the partition is quarantined (its data failed verification) or stays drained (taken
+    out of service).
+    """
     recovery = ceremony.purpose == security_domain_pb2.CEREMONY_PURPOSE_RECOVERY
     if not ceremony.complete or not recovery or ceremony.new_pool:
         return

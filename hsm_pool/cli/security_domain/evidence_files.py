@@ -1,4 +1,4 @@
-"""Evidence files, and the roots and policy that verify them. Works offline."""
+"""Attestation evidence files, and the root certificates and policy that verify them. Works offline."""
 
 from __future__ import annotations
 
@@ -66,11 +66,11 @@ class Anchors:
     """The firmware version of each code measurement that is signed in the given repository."""
 
     def verify(self, source: Path, evidence: evidence_pb2.Evidence, expected: Expected) -> Claims:
-        """Return the claims of evidence from a file.
+        """Verify attestation evidence that was read from the file ``source``, and return its claims.
 
         Raises:
-            EvidenceRefused: The evidence does not verify. The message notes if the file belongs to another
-                pool or the roots are swapped.
+            EvidenceRefused: The evidence does not verify. The message says so if the file belongs to another
+                pool, or if the platform and owner root certificates were given the wrong way round.
         """
         try:
             return self.verifier.verify(evidence, expected)
@@ -133,7 +133,7 @@ def load_certificate(path: Path, next_steps: str) -> x509.Certificate:
 
 
 def root_words(data_dir: Path) -> dict[str, str]:
-    """Return the word fingerprints of a data directory's roots, or {} if they cannot be read."""
+    """Return the fingerprints, spelled as words, of the pool's root certificates; {} if unreadable."""
     directory = _directory(data_dir)
     try:
         return _root_words(
@@ -176,7 +176,7 @@ def _pool_id(directory: Path) -> str:
 
 
 def _pool_of(roots: TrustAnchors) -> str:
-    """Return the pool id prefix in both roots' subjects, or "" if they do not share one."""
+    """Return the pool id prefix in the subjects of both root certificates, or "" if there is none."""
     found = {
         _ROOT_NAME.search(root.subject.rfc4514_string()) for root in (roots.platform_root, roots.owner_root)
     }
@@ -185,7 +185,9 @@ def _pool_of(roots: TrustAnchors) -> str:
 
 
 def security_version_floor(directory: Path) -> int:
-    """Return the highest minimum security version among the pool's nodes, or 0 if none has one.
+    """Return the pool's anti-rollback limit: the lowest firmware security version that may run.
+
+    Each node stores its own limit. The result is the highest of them, or 0 if no node has one.
 
     Raises:
         FirmwareRefused: A node's file is not readable.
@@ -195,7 +197,7 @@ def security_version_floor(directory: Path) -> int:
 
 
 def _images(directory: Path, floor: int) -> frozenset[bytes]:
-    """Return the code measurements of verified firmware at or above the minimum security version."""
+    """Return the code digests of verified firmware images whose security version is at least ``floor``."""
     cached = list(directory.glob("nodes/*/firmware/metadata"))
     if not cached:
         return frozenset()
@@ -207,7 +209,9 @@ def _images(directory: Path, floor: int) -> frozenset[bytes]:
 
 
 def _published_versions(repository: Path) -> dict[bytes, int]:
-    """Return the version of each measurement in a repository, verified against its own root.
+    """Map the code digest of each image in a firmware repository to its firmware version.
+
+    The repository's TUF metadata is verified against the root metadata in that same repository.
 
     Raises:
         FirmwareRefused: The repository's metadata does not verify or has expired.

@@ -1,4 +1,4 @@
-"""Interruption of a command that starts a ceremony: the partition may still be waiting for officers."""
+"""Handles Ctrl-C in a command that starts a ceremony, which may leave the ceremony in progress."""
 
 from __future__ import annotations
 

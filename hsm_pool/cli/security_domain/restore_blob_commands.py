@@ -62,9 +62,10 @@ def restore_blob(
     firmware_repository: Path | None,
     **common: Any,
 ) -> None:
-    """Decrypt Azure's file with a quorum of keys on ONE machine, and encrypt it to the pool, offline.
+    """Create a restore blob offline from an Azure-format security domain file and a quorum of keys.
 
-    Before a share is opened, the evidence of the attempt's exchange certificate is verified.
+    The security domain is decrypted on this ONE machine and re-encrypted to the pool's exchange certificate
+    from the attempt file. That certificate's attestation evidence is verified before any share is decrypted.
 
     Anyone who controls this machine can get the security domain, because it holds a quorum of private keys.
     Prefer submit-share, where each officer decrypts their share on their own machine.

@@ -43,9 +43,9 @@ def security_domain_group() -> None:
 @partition_option
 @common_options
 def rotate_kek(partition: int, **common: Any) -> None:
-    """Replace the key-encryption key; needs no officers. Records written later are sealed under it.
+    """Replace the key that encrypts the pool's stored records from now on. No officers are needed.
 
-    Not allowed during a ceremony, because it would invalidate the ceremony's last share.
+    Not allowed during a ceremony: the ceremony would then fail when its last share is submitted.
     """
     with connect(common, client="administrator") as pool:
         begin_ceremony_commands.require_no_ceremony(pool, range(3))
@@ -67,9 +67,10 @@ def rotate_kek(partition: int, **common: Any) -> None:
 def fetch_file(
     output: Path, azure_output: Path | None, attempt_output: Path | None, partition: int, **common: Any
 ) -> None:
-    """Write the security-domain file that officers need for the current stage.
+    """Write the security-domain file from which officers decrypt their shares in the ongoing ceremony.
 
-    In a share rotation this is the current file until the old quorum is complete, then the new file.
+    In a share rotation, this is the existing file until a quorum of the old officers has submitted, and the
+    new file after that.
     """
     for path in (output, azure_output, attempt_output):
         if path:
@@ -143,7 +144,7 @@ def status(**common: Any) -> None:
 
 
 def _fingerprint_inputs(ceremony: security_domain_pb2.Ceremony) -> dict[str, bytes]:
-    """Return the ceremony's files and keys that officers compare by word fingerprint."""
+    """Return the ceremony's files and keys whose fingerprints, spelled as words, the officers compare."""
     file = "new security-domain file" if ceremony.new_file else "security-domain file"
     named = {
         file: ceremony.security_domain_file,

@@ -96,13 +96,15 @@ def submit_share(
     firmware_repository: Path | None,
     **common: Any,
 ) -> None:
-    """Decrypt one officer's share, encrypt it to the exchange key, then sign and submit it.
+    """Decrypt one officer's share, encrypt it to the ceremony's exchange key, then sign and submit it.
 
-    The exchange key's evidence is verified first: the key must be held by a partition of the pool whose roots
-    this machine has (--platform-root and --owner-root, or those of --data-dir). The purpose of the share and
-    the new officers are shown before anything is decrypted or sent, and you confirm them at a terminal. An
-    officer on an offline machine writes the submission with --output, and an administrator submits it later
-    with --submission. You are prompted for the passphrase of an encrypted key.
+    The exchange key's attestation evidence is verified first. It must prove that the key is held by a
+    partition of the pool whose root certificates you trust (--platform-root and --owner-root, or those in
+    --data-dir). Before anything is decrypted or sent, the ceremony's purpose and any new officers are shown,
+    and at a terminal you confirm them. You are prompted for the passphrase of an encrypted key.
+
+    An officer on an offline machine writes the submission to a file with --output, and an administrator
+    submits that file later with --submission.
     """
     attempt = read_attempt(attempt_file)
     if submission_file:

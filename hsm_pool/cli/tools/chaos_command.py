@@ -29,7 +29,7 @@ _EXIT_CODES: Final = {"valid": 0, "invalid": FAILED, "unknown": UNKNOWN}
 
 
 def _exit_distinctly_on_crash(command: Callable[..., None]) -> Callable[..., None]:
-    """Keep the command's own failures from exiting with the code of the verdict "invalid"."""
+    """Make ``command`` exit with code 8 if it fails itself, because code 1 means a violated guarantee."""
 
     @functools.wraps(command)
     def guarded(**options: Any) -> None:
@@ -104,8 +104,8 @@ def chaos(
 ) -> None:
     """Inject faults into a pool under load, and check that its guarantees hold.
 
-    Exit codes: 0 valid, 1 invalid, 7 unknown, 8 the command itself failed. With --json the last line
-    has the verdict.
+    Exit codes: 0 valid (the guarantees held), 1 invalid (one was violated), 7 unknown (inconclusive), 8 the
+    command itself failed. With --json, the last line contains the verdict.
     """
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # connections break here; before the first use of gRPC
     from hsm_pool.tools.chaos.hosts import NoHosts

@@ -32,7 +32,7 @@ _keep = click.option(
 @_keep
 @_json
 def demo(seconds: float, seed: int | None, keep: Path | None, as_json: bool) -> None:
-    """Demonstrate a temporary pool, from creation through failures to unlocking."""
+    """Run a demonstration on a temporary pool: create it, inject failures and unlock it."""
     _exec_module(
         "hsm_pool.tools.demo", {"--seconds": seconds, "--seed": seed, "--keep": keep}, as_json=as_json
     )
@@ -57,7 +57,7 @@ def rehearse(keys: int, seed: int | None, keep: Path | None, as_json: bool) -> N
 
 
 def _exec_module(module: str, options: dict[str, object], *, as_json: bool) -> NoReturn:
-    """Replace this process with a module, which then owns the signals, output and exit code."""
+    """Replace this process with ``python -m module``, which then handles signals, output and exit code."""
     try:
         etcd_binary.find_etcd(None)
     except etcd_binary.EtcdUnusable as error:

@@ -61,7 +61,10 @@ def firmware_group() -> None:
 @json_option
 @typed_errors
 def new_repository(output: Path, keys_output: Path, as_json: bool) -> None:
-    """Create an empty repository and its keys. Root and targets need two of three offline keys."""
+    """Create an empty firmware repository (TUF) and its signing keys.
+
+    The root and targets metadata must be signed by two of the three offline keys.
+    """
     from hsm_pool.tools.firmware_repository import Repository, make_keys
 
     refuse_existing(output)
@@ -96,7 +99,7 @@ def new_repository(output: Path, keys_output: Path, as_json: bool) -> None:
 @json_option
 @typed_errors
 def build(version: int, security_version: int, sources: Path | None, output: Path, as_json: bool) -> None:
-    """Build an image: the distribution's packages and a manifest, in one file."""
+    """Build a firmware image: one file with this installation's Python packages and a manifest."""
     refuse_existing(output)
     manifest = Manifest(version, security_version)
     content = image.build(_roots(sources), manifest)
@@ -158,10 +161,11 @@ def publish(repository: Path, image_file: Path, keys: Path, as_json: bool) -> No
 @json_option
 @typed_errors
 def renew(repository: Path, keys: Path, as_json: bool) -> None:
-    """Re-sign the timestamp, which expires after a week so that a frozen repository is detected.
+    """Re-sign the repository's TUF timestamp, which expires after a week so that stale copies are detected.
 
-    The key directory must hold timestamp.key. Snapshot and targets are also re-signed if they expire within
-    60 days and the directory holds snapshot.key and two offline keys, respectively.
+    The key directory must hold timestamp.key. The snapshot metadata is also re-signed if it expires within 60
+    days and the directory holds snapshot.key. So is the targets metadata, if the directory holds two offline
+    keys.
     """
     from hsm_pool.tools.firmware_repository import Repository
 
@@ -178,9 +182,10 @@ def renew(repository: Path, keys: Path, as_json: bool) -> None:
 @json_option
 @typed_errors
 def renew_root(repository: Path, keys: Path, as_json: bool) -> None:
-    """Re-sign the root. It expires after a year, and then nothing can be published or patched.
+    """Re-sign the repository's TUF root metadata, which expires after a year.
 
-    The key directory must hold two offline keys. Partitions pick up the new root automatically.
+    Once it has expired, no firmware can be published or installed. The key directory must hold two offline
+    keys. Partitions pick up the new root automatically.
     """
     from hsm_pool.tools.firmware_repository import Repository
 
@@ -196,7 +201,7 @@ def _offline_keys(keys: Path) -> list[Path]:
 
 
 def _report_renewed(repo: Repository, repository: Path, renewed: list[str], *, as_json: bool) -> None:
-    """Report what was renewed, when each role expires, and what needs other keys to renew."""
+    """Print which TUF roles were re-signed and when each expires; warn about those that expire soon."""
     from hsm_pool.tools.firmware_repository import RENEWED_BEFORE
 
     ends = repo.expirations()

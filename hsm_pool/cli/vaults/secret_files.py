@@ -39,7 +39,7 @@ class Entry:
 
 
 def detect_format(file_name: str, content: bytes) -> str:
-    """Return the format that a file's extension indicates; otherwise JSON if it looks so, or dotenv."""
+    """Return a file's format from its extension or, failing that, its content: JSON or else dotenv."""
     extension = file_name.lower().rpartition(".")[2]
     if extension in {"yaml", "yml"}:
         return "yaml"
@@ -155,10 +155,11 @@ def _dotenv_entries(text: str, shell_check: bool) -> Iterator[Entry]:
 
 
 def _shell_value(source: str) -> str | None:
-    """Return the value that a shell gives an assignment, or None if that involves more than removing quotes.
+    """Return the value that a shell would assign for the dotenv line ``source``.
 
-    Blanks around the equal sign and between unquoted words are accepted: a shell assigns nothing then, so
-    there is no second reading.
+    Returns None if the shell would do more than remove quotes, such as expand a variable. Spaces around the
+    equals sign and between unquoted words are accepted: a shell would not treat such a line as an assignment
+    at all, so it cannot disagree with dotenv about the value.
     """
     name, _, raw = source.partition("=")
     exported = len(name.split()) > 1
@@ -217,7 +218,10 @@ _YAML_TAGS: Final = frozenset(
 
 
 def _yaml_entries(text: str) -> Iterator[Entry]:
-    """Read parser events: loading would turn no into False and 0123 into 83, and drop duplicate names."""
+    """Read the entries of a YAML file from parser events, so that values stay as written.
+
+    ``yaml.load`` would convert ``no`` to False and ``0123`` to 83, and would drop duplicate names.
+    """
     anchors: dict[str, yaml.ScalarEvent] = {}
     in_mapping = False
     name: tuple[int, str] | None = None

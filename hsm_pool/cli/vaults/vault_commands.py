@@ -98,7 +98,7 @@ def list_(deleted: bool, **common: Any) -> None:
 @click.argument("name")
 @_as_administrator
 def show(name: str, **common: Any) -> None:
-    """Show a vault, a soft-deleted one too."""
+    """Show a vault, even if it is soft-deleted."""
     with connect(common) as pool:
         found = pool.get_vault(name)
     next_steps = "" if found.HasField("deleted_time") else f"mhsm secret list --vault {found.name}"

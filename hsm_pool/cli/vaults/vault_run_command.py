@@ -33,7 +33,7 @@ _PROBE_SECONDS: Final = 30.0
 @caller_options("administrator")
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 def run(names: tuple[str, ...], command: tuple[str, ...], **common: Any) -> None:
-    """Run a program that finds vaults by their names: mhsm vault run -- terraform apply."""
+    """Run a program so that it can resolve vault host names: mhsm vault run -- terraform apply."""
     with connect(common) as pool:
         hosts = [f"{name}.{VAULT_DOMAIN}" for name in (*(vault.name for vault in pool.list_vaults()), *names)]
     if not hosts:
@@ -56,9 +56,10 @@ def run(names: tuple[str, ...], command: tuple[str, ...], **common: Any) -> None
 
 
 def _probe_namespace(prefix: list[str]) -> str:
-    """Return why the namespace cannot be set up, "" if it can.
+    """Try to set up the mount namespace; return the reason if that fails, or "" if it works.
 
-    A separate run is needed because the exit codes of unshare and mount are also those of ordinary programs.
+    This is tested before the real program runs, because a failure of unshare or mount could not be told apart
+    from the program's own exit code.
     """
     try:
         ended = subprocess.run(
