@@ -507,7 +507,7 @@ class AsyncMethods:
         return await self._run(backup_calls.restore_key(backup, request_id, vault))
 
     async def call(self, call: Call[T], partition: int | None = None) -> T:
-        """Send a prepared call (see :mod:`hsm_pool.client.backup_calls`) to one partition or to any."""
+        """Send a prepared call (see :mod:`hsm_pool.client.backup_calls`) to ``partition``, or any if None."""
         if partition is None:
             return await self._run(call)
         return await self._at(call, partition)
@@ -554,7 +554,7 @@ class AsyncMethods:
         return await self._at(calls.new_generation(certificates_der, required), partition)
 
     async def rotate_key_encryption_key(self, partition: int | None = None) -> int:
-        """Replace the key-encryption key; return its epoch."""
+        """Replace the key that encrypts the pool's stored records; return the new key's number (epoch)."""
         return await self._at(calls.rotate_key_encryption_key(), partition)
 
     async def submit_share(

@@ -61,7 +61,11 @@ def export_records(
 
 
 def newest_checkpoints(connection: Connection) -> list[str]:
-    """Return each responding partition's newest checkpoint, to anchor later audit log checks (G7)."""
+    """Return the newest signed audit log checkpoint of each partition that responds.
+
+    A later verification can compare the logs with them to detect truncation or rewriting (guarantee G7,
+    audit).
+    """
     found = []
     with Pool(connection, "administrator", timeout_seconds=_ANCHOR_SECONDS) as pool:
         for entry in connection.partitions:
@@ -71,7 +75,10 @@ def newest_checkpoints(connection: Connection) -> list[str]:
 
 
 def pool_notes(pool: Pool, partitions: list[int]) -> list[str]:
-    """Return the distinct audit checkpoints recorded in the pool's chain, as reported by each partition."""
+    """Return the audit log checkpoints that the pool has recorded in its replicated store.
+
+    Each of ``partitions`` is asked, and duplicates are removed.
+    """
     found: dict[str, None] = {}
     for partition in partitions:
         found.update(dict.fromkeys(pool.call(get_checkpoint(), partition).noted_checkpoints))
@@ -86,9 +93,10 @@ def partition_directory(export: Path, partition: int) -> Path:
 def export_pool(pool: Pool, output: Path, root_file: Path | None, progress: Progress) -> list[int]:
     """Export the audit logs of all partitions to a new directory and return the partitions' indexes.
 
-    Each partition's records of its peers are read before the logs, so that no witnessed checkpoint is ahead
-    of the exported log. They are read again afterwards, so that no cosignature in a log is ahead of its
-    witness's records.
+    Partitions cosign each other's log checkpoints and keep a record of those that they signed. The pool keeps
+    running during the export, so these records are read twice. The copy read before the logs mentions no
+    checkpoint that is newer than the exported logs. The copy read afterwards covers every cosignature in
+    them.
 
     Args:
         pool: A client with administrator rights.

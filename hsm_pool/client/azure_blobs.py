@@ -69,7 +69,11 @@ class BlobFolder:
         self._exists(MANIFEST)
 
     def names(self) -> set[str]:
-        """Return the blobs written by this instance, plus the manifest and start marker if they exist."""
+        """Return the names of known blobs, without listing the container.
+
+        These are the blobs that this instance wrote, plus the backup's manifest and the file that marks a
+        started backup, if they exist.
+        """
         return self._written | {name for name in (MANIFEST, STARTED) if self._exists(name)}
 
     def read(self, name: str, bytes_max: int) -> bytes:
@@ -164,11 +168,11 @@ def _translate_errors(url: str) -> Iterator[None]:
     except (ResourceNotFoundError, ResourceExistsError):
         raise
     except (AzureError, ValueError) as error:
-        raise OSError(f"blob storage at {url}: {_cause(error)}") from None
+        raise OSError(f"request to blob storage at {url} failed: {_cause(error)}") from None
 
 
 def _cause(error: BaseException) -> str:
-    """Return why a request failed, omitting the library's message, which may contain a signature."""
+    """Return why a request failed, omitting the library's message, which may contain a SAS token."""
     code = getattr(error, "error_code", None)
     if code:
         reason = str(getattr(code, "value", code))

@@ -52,7 +52,7 @@ def take(pool: Pool, location: Location, progress: Progress, partition: int = 0)
 
     Raises:
         KeyExists: The location holds a complete backup or unrelated files.
-        InvalidField: The interrupted backup's start marker is invalid.
+        InvalidField: The file that records the interrupted backup's id is invalid.
         RestoreState: The partition no longer holds the interrupted backup's snapshot, so it cannot resume.
     """
     existing = location.names()
@@ -246,7 +246,8 @@ def restore_key(
         progress("parts searched", index + 1, parts)
     if len(others) > 1:
         names = " and ".join(other for _, other in others)
-        raise InvalidField(f"the backup holds {names}: give the exact name", field="name")
+        message = f"several keys in the backup match when case is ignored, {names}: give the exact name"
+        raise InvalidField(message, field="name")
     for index, other in others:
         found = restore_from_part(index, other)
         if found.HasField("key"):

@@ -30,7 +30,7 @@ CALL_SECONDS: dict[Kind, float] = {"read": 10.0, "crypto": 10.0, "mutation": 20.
 """Timeout of a whole call, including retries."""
 
 LEASE_SECONDS = 5.0
-"""How long a call to one specific partition is retried while that partition has no lease."""
+"""How long a call to one specific partition is retried while it lacks the lease to serve requests."""
 
 LEASE_PAUSE_SECONDS = 0.1
 """Pause between those retries; short, because the partition itself also waits for its lease."""
@@ -42,7 +42,7 @@ class Call(Generic[T]):
 
     stub: Callable[[Any], Any]
     method: str
-    request: Any = dataclasses.field(repr=False)  # may hold key material (G3)
+    request: Any = dataclasses.field(repr=False)  # may hold key material (guarantee G3, key secrecy)
     kind: Kind
     parse: Callable[[Any], T]
 

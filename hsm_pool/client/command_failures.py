@@ -1,4 +1,4 @@
-"""Failures of the mhsm command that the programs running it branch on."""
+"""The exit code and error reasons of ``mhsm`` that calling programs check to tell failures apart."""
 
 from __future__ import annotations
 

@@ -30,7 +30,10 @@ class NoClient(Exception):
 
 
 class NotAClientDirectory(NoClient):
-    """The directory is one machine's part of a pool. Clients must use the operator's directory."""
+    """The data directory belongs to one server of a three-machine pool, so clients cannot use it.
+
+    They must use the operator directory, which holds the client certificates.
+    """
 
     def __init__(self) -> None:
         super().__init__(
@@ -136,7 +139,7 @@ class Connection:
 
     @property
     def is_machine_directory(self) -> bool:
-        """Whether this file belongs to one of three machines, which has no client certificate with roles."""
+        """Whether this file is from one server of a three-machine pool, which has no client with roles."""
         return "administrator" not in self.clients
 
     @property
@@ -220,7 +223,7 @@ def load_connection(path: Path) -> Connection:
         value = json.loads(content)
         if value["format"] != CONNECTION_FORMAT:
             other = other_version(value["format"], CONNECTION_FORMAT) or "created in an unsupported format"
-            raise NoConnection(f"{file} was {other}")
+            raise NoConnection(f"incompatible connection file format: {file} was {other}")
         base = file.parent.absolute()
         rest, gateway = value.get("rest"), value.get("gateway")
         return Connection(

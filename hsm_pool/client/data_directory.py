@@ -29,7 +29,10 @@ PLATFORM_ROOT = "pki/platform-root.crt"
 OWNER_ROOT = "pki/owner-root.crt"
 ADMISSION_POLICY = "policy/admission-policy.json"
 POOL_FORMAT = 5
-"""Format of a single-machine pool. Since format 5, the chain's MACs are tied to an epoch."""
+"""Format of a single-machine pool.
+
+Since format 5, each MAC in the hash chain of transactions is tied to one version of the key-encryption key.
+"""
 MACHINE_FORMAT = 6
 """Format of one machine's directory in a three-machine pool; otherwise the same as format 5."""
 
@@ -61,7 +64,7 @@ def pool_settings(directory: Path) -> dict[str, Any]:
     if form not in (POOL_FORMAT, MACHINE_FORMAT):
         newest = MACHINE_FORMAT if isinstance(form, int) and form > MACHINE_FORMAT else POOL_FORMAT
         other = other_version(form, newest) or "created in an unsupported format"
-        raise DirectoryRefused(f"the pool in {directory} was {other}")
+        raise DirectoryRefused(f"incompatible data format: the pool in {directory} was {other}")
     if form == MACHINE_FORMAT and settings.get("machine") not in (None, *range(PARTITIONS)):
         raise DirectoryRefused(f"{file} is damaged: machine must be 0, 1, 2 or null")
     return settings

@@ -164,7 +164,11 @@ class HedgedCall:
         return len(self._attempts.tried | self._in_flight.keys()) < self._balancer.partitions
 
     def _settle(self, *, late: bool) -> None:
-        """Count a shortened attempt that timed out as hedged, or else refund its hedging credit."""
+        """Update the hedging accounts after an attempt whose timeout was shortened to allow a failover.
+
+        If the attempt timed out (``late``), count the call as hedged. Otherwise return the credit that was
+        taken from the hedging budget for it.
+        """
         if self._short and late:
             self._shortened += 1
             self._balancer.counts.late += 1

@@ -49,7 +49,7 @@ def material_of(file: bytes, encoding: str | None = None) -> KeyMaterial:
         if RAW in readings and len(readings) > 1:
             ways = " or ".join(f"{candidate} ({len(key) * 8} bits)" for candidate, key in readings.items())
             raise UnreadableFile(
-                f"its encoding is ambiguous: it can be read as {ways}", "choose one with --encoding"
+                f"the key's encoding is ambiguous: it can be read as {ways}", "choose one with --encoding"
             )
         if readings:  # hex wins: base64 has only hex digits with a chance of 1 in 10^15
             return _symmetric_key(file, next(iter(readings)))
@@ -70,7 +70,7 @@ def material_of(file: bytes, encoding: str | None = None) -> KeyMaterial:
 def _symmetric_key(file: bytes, encoding: str) -> KeyMaterial:
     key = _read(file, encoding)
     if len(key) not in _OCT_BYTES:
-        raise UnreadableFile(f"it must hold a key of 16, 24 or 32 bytes in {encoding} encoding")
+        raise UnreadableFile(f"the file must hold a key of 16, 24 or 32 bytes in {encoding} encoding")
     return KeyMaterial({"octets": key}, written_as="" if encoding == RAW else encoding)
 
 

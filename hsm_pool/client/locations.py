@@ -59,7 +59,8 @@ def open_location(url: str) -> Location:
     try:
         filesystem, root = fsspec.core.url_to_fs(url)
     except (ValueError, ImportError) as error:
-        raise InvalidField(f"{url.split('://', maxsplit=1)[0]}: {error}", field="location") from None
+        scheme = url.split("://", maxsplit=1)[0]
+        raise InvalidField(f"cannot open {scheme}:// locations: {error}", field="location") from None
     return _ObjectStore(filesystem, root)
 
 
@@ -151,7 +152,8 @@ def _translate_errors(path: str) -> Iterator[None]:
         raise
     except Exception as error:  # noqa: BLE001 - drivers raise arbitrary types
         message = re.sub(r"\?\S*", "", next(iter(str(error).splitlines()), ""))
-        raise OSError(f"{path}: {type(error).__name__}: {message[:_MESSAGE_LENGTH_MAX]}") from None
+        cause = f"{type(error).__name__}: {message[:_MESSAGE_LENGTH_MAX]}"
+        raise OSError(f"object store request failed for {path}: {cause}") from None
 
 
 def _bounded(content: bytes, name: str, bytes_max: int) -> bytes:

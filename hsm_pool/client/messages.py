@@ -22,7 +22,7 @@ def message(kind: type[M], **fields: Any) -> M:
 
     Raises:
         InvalidField: A value has the wrong type or is out of range. The error names the field but never the
-            value, which may be secret (G3).
+            value, which may be secret (guarantee G3, key secrecy).
     """
     try:
         return kind(**fields)

@@ -47,7 +47,10 @@ def write_new_file(path: Path, content: bytes, mode: int = 0o600) -> None:
 
 
 def _write_on_windows(path: Path, content: bytes) -> None:
-    """Windows has no directory descriptors, and a file inherits its permissions from the directory."""
+    """Create a new file on Windows, which has no directory descriptors.
+
+    No mode is set, because the file inherits its permissions from the directory.
+    """
     hidden = path.with_name(_hidden_name(path))
     try:
         with hidden.open("xb") as file:

@@ -42,7 +42,7 @@ class Pool(Methods):
         client: The name of the client certificate to use.
         token: A bearer token to use in place of a client certificate.
         partition: Use only this partition, without retries (for tests and operators).
-        timeout_seconds: The timeout of each call including retries; None for the default for its kind.
+        timeout_seconds: The timeout of each call including retries; None selects a default per call type.
     """
 
     def __init__(
@@ -157,7 +157,7 @@ class Pool(Methods):
         return self._receive(call, lambda: self._start(method, call.request, timeout=seconds))
 
     def _begin(self, call: Call[Any], ask: Ask, end: Callable[[int], None]) -> Any:
-        """Start a call without blocking. This costs twice the CPU time of :meth:`_once`."""
+        """Start an RPC without blocking. This uses twice the CPU time of a blocking RPC (:meth:`_once`)."""
         method = getattr(self._stub(call.stub, ask.index), call.method)
         pending = self._start(method.future, call.request, timeout=ask.seconds)
         pending.add_done_callback(lambda _: end(ask.index))

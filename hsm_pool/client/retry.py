@@ -99,7 +99,10 @@ class Attempts:
 
     @property
     def open_outcome(self) -> MHSMError | None:
-        """The error of a mutation attempt that may still take effect, regardless of later attempts."""
+        """The error of an earlier attempt of this mutation whose outcome is unknown; otherwise None.
+
+        That attempt may still take effect, even if later attempts are rejected.
+        """
         return self.indefinite if self.mutation else None
 
     def backoff(self, error: MHSMError, index: int, partitions: int, now: float) -> float:
