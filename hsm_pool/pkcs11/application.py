@@ -194,7 +194,7 @@ class Application:
         return {handle: self._objects[handle][1] for handle in handles if handle in self._objects}
 
     def is_own(self, key: TokenObject) -> bool:
-        """Return whether a key is a token object or one of this application's session keys."""
+        """Return whether a key is visible to this application: a token object, or its own session key."""
         return not key.is_session_object or key.identity in self._handles
 
     def forget(self, handles: Collection[int]) -> list[TokenObject]:

@@ -232,7 +232,11 @@ class Reader:
         return space > 0
 
     def _nests_if_counted(self, space: int) -> bool:
-        """An empty buffer is followed by a zero count: always in 0.25.4 and 0.25.5, later if not NULL."""
+        """Return whether a nested list follows a template attribute's buffer of size ``space``.
+
+        A non-empty buffer always has one. An empty buffer has one if a zero count comes next: p11-kit 0.25.4
+        and 0.25.5 always send that count, and later versions send it unless the buffer is NULL.
+        """
         return space > 0 or self._data.startswith(bytes(_LENGTH.size), self._at)
 
     def mechanism(self) -> AskedMechanism:

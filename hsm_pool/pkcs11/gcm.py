@@ -1,6 +1,7 @@
-"""AES-GCM with the application's IV.
+"""AES-GCM with an IV that the application chooses.
 
-The Python client deliberately lacks these RPCs: like Azure's API, it lets the pool generate the IV.
+The general Python client deliberately has no methods for these RPCs: like Azure's API, it lets the pool
+generate the IV.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ def encrypt_with_iv(pool: Pool, key: str, algorithm: str, item: crypto_pb2.Plain
 
 
 def decrypt_with_iv(pool: Pool, key: str, algorithm: str, item: crypto_pb2.Ciphertext) -> bytes:
-    """Return the plaintext, also for an IV of a length that the pool's Decrypt rejects."""
+    """Decrypt AES-GCM and return the plaintext. Accepts IV lengths that the Decrypt RPC rejects."""
 
     def plaintext(response: crypto_pb2.DecryptWithIvResponse) -> bytes:
         return response.plaintexts[0]

@@ -1,4 +1,7 @@
-"""PKCS #11 attributes that the pool has no field for, stored in the key's tags for each half of a pair."""
+"""Stores PKCS #11 attributes in a key's tags when the pool has no field for them.
+
+The private and the public key of a pair are one key in the pool, so each uses its own tag names.
+"""
 
 from __future__ import annotations
 
@@ -18,11 +21,11 @@ _SUBJECT_TAGS: Final = ("subject", "subject-2", "subject-3")
 
 @dataclass(frozen=True, slots=True)
 class HalfTags:
-    """The tags of a private or secret key, or those of a public key.
+    """Maps attributes to tags for one kind of object: either private and secret keys, or public keys.
 
     Args:
         prefix: The prefix of the tag names.
-        flags: Each word of the flags tag, with the attribute value that it stands for.
+        flags: Maps each word that the "flags" tag can contain to the attribute value that it stands for.
     """
 
     prefix: str
@@ -50,7 +53,7 @@ class HalfTags:
         return {name: value for name, value in {**tags, **changed}.items() if value or name not in changed}
 
     def attributes(self, tags: Mapping[str, str]) -> Template:
-        """Return the attributes that the tags store. Other APIs can write tags, so any text may be there."""
+        """Return the attributes stored in ``tags``. Tolerates invalid values, which other APIs can write."""
         words = self._get(tags, "flags").split()
         found: Template = {kind: value for word, (kind, value) in self.flags.items() if word in words}
         if mechanisms := self._get(tags, "mechanisms").split():
@@ -67,7 +70,7 @@ class HalfTags:
 
 
 def _mechanism(word: str) -> int:
-    """Return the mechanism with this hexadecimal number; an invalid word allows nothing."""
+    """Parse a hexadecimal mechanism number. Invalid text gives UNAVAILABLE, which matches no mechanism."""
     try:
         number = int(word, 16)
     except ValueError:

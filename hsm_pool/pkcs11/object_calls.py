@@ -146,7 +146,10 @@ def set_attribute_value(application: Application, session: int, handle: int, tem
 
 
 def find_objects_init(application: Application, session: int, template: Template) -> tuple[()]:
-    """Handle C_FindObjectsInit. Before login, token objects are found only through a public client."""
+    """Handle C_FindObjectsInit.
+
+    Before login, token objects are found only if the server was started with --public-client.
+    """
     own = application.session(session)
     if own.found is not None:
         raise Refused(ReturnValue.OPERATION_ACTIVE)

@@ -243,7 +243,10 @@ def public_attributes(der: bytes) -> Template:
 
 
 def certificate_attributes(der: bytes) -> Template:
-    """Return the attributes that a certificate contains; vaults have some that cryptography rejects."""
+    """Return the PKCS #11 attributes of a DER-encoded X.509 certificate.
+
+    It is parsed with asn1crypto, because a vault may hold certificates that the cryptography library rejects.
+    """
     from asn1crypto.x509 import Certificate
 
     fields = Certificate.load(der)["tbs_certificate"]

@@ -1,4 +1,7 @@
-"""Parses certificates and public keys from applications. Their content overrides the template."""
+"""Parses the certificates and public keys that applications create on a token.
+
+Attributes derived from the certificate or key itself override those in the application's template.
+"""
 
 from __future__ import annotations
 

@@ -66,7 +66,11 @@ class Active:
         self._in_parts = False
 
     def whole(self, text: bytes, space: int | None) -> bytes | Space:
-        """Run a single-part operation. If the result is a Space, the operation stays active."""
+        """Run a single-part operation and return its output.
+
+        If the output buffer (``space`` bytes) is absent or too small, return the required size as a
+        :class:`Space` instead. The operation then stays active, so that the caller can try again.
+        """
         if self._in_parts:
             raise Refused(ReturnValue.OPERATION_ACTIVE)
         needed = self._operation.size(len(text), last=True)
@@ -196,7 +200,7 @@ def _over_digest(
     mechanism: AskedMechanism,
     apply: Callable[[bytes, Pss | None, hashes.HashAlgorithm | None], bytes],
 ) -> Operation:
-    """Return the operation that signs or verifies, with the message hashed where the mechanism does that."""
+    """Return a sign or verify operation that calls ``apply``, hashing first if the mechanism has a hash."""
     signing_info = SIGNATURES[mechanism.number]
     if (signing_info.scheme is Mechanism.ECDSA) != (key.get(Attribute.KEY_TYPE) == KeyType.EC):
         raise Refused(ReturnValue.KEY_TYPE_INCONSISTENT)

@@ -13,13 +13,13 @@ from hsm_pool.pkcs11.objects import TokenObject
 
 
 class Replacements:
-    """Determines which derived public keys are replaced by stored objects."""
+    """Determines which public keys derived from pool keys are hidden by a copy that an application stored."""
 
     def __init__(self, stored: Iterable[TokenObject]) -> None:
         self._names = {name for item in stored for name in _names(item)}
 
     def replace(self, derived: TokenObject) -> bool:
-        """Return whether a stored public key has the same key material, and the same label or ID."""
+        """Return whether a stored public key has the key material of ``derived``, and its label or CKA_ID."""
         return not self._names.isdisjoint(_names(derived))
 
 

@@ -134,7 +134,8 @@ def handle_request(application: Application, asked: SecretBytes) -> bytes:
     except Malformed:
         return _error_response(ReturnValue.DEVICE_ERROR)
     except Exception as error:  # noqa: BLE001 - without a response, the application would hang
-        # Log only the type and location: messages and variables may contain PINs and keys (G3).
+        # Log only the type and location: messages and variables may contain PINs and keys
+        # (guarantee G3, key secrecy).
         frame = traceback.extract_tb(error.__traceback__)[-1]
         _log.error("a call failed", kind=type(error).__name__, place=f"{frame.filename}:{frame.lineno}")
         return _error_response(ReturnValue.GENERAL_ERROR)
@@ -210,7 +211,10 @@ class Connection:
             self._free += change
 
     def _next(self) -> tuple[int, SecretBytes | None] | None:
-        """Read the next (code, request). The request is None if too large; return None at end of stream."""
+        """Read the next request and return (message code, request bytes), or None at the end of the stream.
+
+        The request bytes are None if the request exceeds the size limit.
+        """
         head = self._stream.read(_FRAME.size, begun=False)
         if len(head) < _FRAME.size:
             return None

@@ -1,8 +1,9 @@
-"""Cleans up session keys left by a killed server; the next server on the data directory deletes them.
+"""Cleans up the session keys that a killed PKCS #11 server left in the pool.
 
-A server that creates session keys holds a lock on a file until it exits. The file's name is stored in the
-keys' tags, and each line names a client and a vault that have such keys. Servers with another data directory
-keep their files there, so their keys are not touched.
+A server that creates session keys holds a lock on a file in the data directory until it exits. The file's
+name is stored in the keys' tags, and each of its lines names a client and a vault that have such keys. The
+next server that finds the file unlocked deletes those keys. Servers that use another data directory keep
+their files there, so their keys are not touched.
 """
 
 from __future__ import annotations
@@ -49,7 +50,11 @@ class SessionKeys:
         return self._name
 
     def _create_file(self) -> int:
-        """Create the lock file. It is renamed only once locked, so that this server never looks dead."""
+        """Create and lock this server's lock file.
+
+        The file gets its final name only after it is locked, because other servers take an unlocked file to
+        mean that its owner has exited.
+        """
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         hidden = self._directory / f".{self._name}"
         file = os.open(hidden, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)

@@ -35,7 +35,7 @@ class _Queue:
 
 
 class Signatures:
-    """Signs as one pool client, for all programs logged in as that client. Thread-safe."""
+    """Batches the signing requests of all programs that are logged in as one pool client. Thread-safe."""
 
     def __init__(self, pool: Pool) -> None:
         self._pool = pool
@@ -77,7 +77,7 @@ class Signatures:
             request.turn.set()
 
     def _next(self, queue_key: tuple[str, str], queue: _Queue) -> None:
-        """Hand the next batch to the first waiting thread."""
+        """Take the next batch of queued requests and wake the thread of its first request to send it."""
         with self._lock:
             batch_max = limits.BATCH_ITEMS_MAX if _is_cheap(queue_key[1]) else limits.BATCH_ITEMS_RSA_MAX
             batch, queue.waiting = queue.waiting[:batch_max], queue.waiting[batch_max:]

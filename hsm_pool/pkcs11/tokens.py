@@ -91,7 +91,7 @@ class Tokens:
         return self._listed
 
     def at(self, slot: int, *, refresh: bool = True) -> Token:
-        """Return a slot's token, even while the pool is unreachable, so that calls can wait for it."""
+        """Return a slot's token, even while the pool is unreachable, so that calls to it can be retried."""
         if slot:  # the Managed HSM is always there
             self.all(refresh=refresh)
         token = self._known.get(slot)
@@ -132,7 +132,10 @@ class Tokens:
         return User(client, pool, vault, StoredObjects(directory), signatures, self._session_keys)
 
     def end_left_keys(self) -> None:
-        """In the background, delete session keys left by killed servers, as the clients that created them."""
+        """Start deleting the session keys that killed servers left behind, in a background thread.
+
+        Each key is deleted with the credentials of the client that created it.
+        """
 
         def end(client: str, vault: str, tag: str) -> None:
             with contextlib.suppress(NoClient):

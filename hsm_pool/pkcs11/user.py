@@ -107,8 +107,9 @@ class User:
     def find_public(self, template: Template) -> list[TokenObject]:
         """Return the token objects that an application may see before login.
 
-        Each class is read from the pool, which authorizes and audits the read. A denied class is left out,
-        because programs search every token and give up at the first error.
+        Each object class is read from the pool, which authorizes and audits the read. A class for which
+        permission is denied is omitted instead of failing the search, because programs search every token and
+        give up at the first error.
         """
         found: list[TokenObject] = []
         for kind in _PUBLIC_CLASSES:
@@ -121,10 +122,10 @@ class User:
         return [item for item in found if not item.is_private and not item.is_session_object]
 
     def _keys(self, template: Template) -> Iterator[keys_pb2.Key]:
-        """Yield the pool keys that may match a template.
+        """Yield the pool keys that may match a search template.
 
-        If a key is named after the label, only that key is read, unless its tag shows that the label is
-        shared.
+        If a key's name equals the template's CKA_LABEL, only that key is read. If there is no such key, or it
+        has a label tag (which means that other keys may have the label), all keys are listed.
         """
         label = key_templates.bytes_attribute(template, Attribute.LABEL).decode(errors="replace")
         if _NAME.fullmatch(label):
@@ -198,12 +199,12 @@ class User:
     def _new_key(
         self, name: str, make: Callable[..., keys_pb2.Key], *templates: Template
     ) -> list[TokenObject]:
-        """Create a key, under another name if this one has just been taken.
+        """Create a key named ``name``, or under another name if a concurrent request has just taken it.
 
         Args:
             name: The preferred name.
             make: Creates or imports the key.
-            templates: Of the private or secret key, preceded by that of the public key if there is one.
+            templates: The public key's template, if any, followed by the private or secret key's.
         """
         public, private = templates[0] if len(templates) > 1 else {}, templates[-1]
         own = PUBLIC_TAGS.updated(PRIVATE_TAGS.updated({}, private), public)
@@ -253,7 +254,11 @@ class User:
         return self._new_key(name, make, template)[0]
 
     def _tags(self, template: Template, name: str, before: dict[str, str] | None = None) -> dict[str, str]:
-        """Return a key's tags. If another key is named after the label, tag it too so that both are found."""
+        """Return the tags that store a template's attributes on the key ``name``.
+
+        If another key's name equals this key's label, that key gets a label tag too. A search by label would
+        otherwise stop at that key and miss this one.
+        """
         tags = key_templates.tags_for(template, name, before)
         if before is None and SESSION_TAG in tags:
             tags[SESSION_TAG] = self.session_keys.tag_for(self.name, self.vault)
@@ -294,7 +299,7 @@ class User:
         raise Refused(ReturnValue.OBJECT_HANDLE_INVALID)  # another application has destroyed this half
 
     def delete(self, found: TokenObject) -> TokenObject | None:
-        """Delete an object; return the public half that a private key leaves behind, if any.
+        """Delete an object. For a private key, return its public key object if that remains on the token.
 
         A deleted key is soft-deleted and can be recovered like any other key.
         """
@@ -322,7 +327,10 @@ class User:
         self.pool.update_key(key.name, tags={**key.tags, PUBLIC_TAG: PUBLIC_DESTROYED})
 
     def _hide_replaced_by(self, stored: TokenObject) -> None:
-        """Hide the derived public key, so that deleting its stored replacement does not reveal it."""
+        """Hide the public key derived from a pool key if the application's copy ``stored`` replaced it.
+
+        Otherwise the derived object would reappear in searches when ``stored`` is deleted.
+        """
         material, replacements = stored.get_bytes(Attribute.PUBLIC_KEY_INFO), Replacements([stored])
         with contextlib.suppress(PermissionDenied, ManagedByCertificate):
             for key in [
@@ -364,9 +372,10 @@ def check_change(found: TokenObject, template: Template) -> None:
 
 
 def check_copy(found: TokenObject, template: Template) -> None:
-    """Reject a C_CopyObject template that changes a read-only attribute or would reveal a secret (G3).
+    """Reject a C_CopyObject template that changes a read-only attribute or would reveal a secret.
 
-    Pool keys cannot be copied, except to turn a session key into a token object.
+    This protects guarantee G3 (key secrecy). Pool keys cannot be copied, except to turn a session key into a
+    token object.
     """
     becomes_token_object = found.is_session_object and template.get(Attribute.TOKEN)
     if found.attributes.get(Attribute.COPYABLE) is False or (found.key_name and not becomes_token_object):

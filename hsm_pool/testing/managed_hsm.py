@@ -124,7 +124,7 @@ class Chaos:
         self._stop(partition, "partition")
 
     def cut_off(self, partition: int) -> None:
-        """Suspend a machine's partition and store member, as if its network cable were unplugged."""
+        """Suspend a partition and its etcd member, as if their machine's network cable were unplugged."""
         self._stop(partition, "partition", "store_member")
 
     def _stop(self, partition: int, *parts: str) -> None:
@@ -139,7 +139,7 @@ class Chaos:
         """Inject and heal faults in the background until the context exits, then heal the pool.
 
         Args:
-            faults: Names that ``mhsm chaos --list`` prints; by default the usual ones.
+            faults: Names that ``mhsm chaos --list`` prints; if none are given, the default set.
             every_seconds: The average interval between faults.
             seed: A random seed, to reproduce a sequence of faults.
 
