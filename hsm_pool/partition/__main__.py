@@ -31,7 +31,10 @@ _NO_PORT = 69
 
 
 def _end_process(arguments: threading.ExceptHookArgs) -> None:
-    """Exit after an uncaught thread exception. A dead partition is safe and restarts; a broken one is not."""
+    """Exit the process after an uncaught exception in any thread.
+
+    A partition that has exited is restarted, whereas one that keeps running without a thread is unsafe.
+    """
     trace = arguments.exc_traceback
     while trace and trace.tb_next:
         trace = trace.tb_next

@@ -1,4 +1,4 @@
-"""Call deadlines. A deadline also carries the call's slot, so a blocked call can let another one run."""
+"""Call deadlines. A deadline also carries the call's concurrency slot, which it releases while blocked."""
 
 from __future__ import annotations
 
@@ -14,21 +14,21 @@ def boot_time() -> float:
 
 
 class WouldBlock(Exception):
-    """An inline call needs to block, so it must be restarted on a worker thread."""
+    """A call on a thread that must not block needs to wait, so it must be restarted on a worker thread."""
 
 
 class Slot(Protocol):
-    """A call's running slot in an admission queue. Neither method blocks."""
+    """A running call's place under the concurrency limit of a request queue. Neither method blocks."""
 
     def pause(self) -> None:
-        """Lend the slot to another call."""
+        """Release the concurrency slot so that another call can run while this one is blocked."""
 
     def resume(self) -> None:
         """Take the slot back immediately, even if that exceeds the concurrency limit."""
 
 
 class Deadline(NamedTuple):
-    """A deadline on the boot clock, and the slot that the call releases while it is blocked."""
+    """A deadline on CLOCK_BOOTTIME, and the concurrency slot that the call releases while it is blocked."""
 
     at: float
     slot: Slot | None = None
@@ -51,17 +51,17 @@ class Deadline(NamedTuple):
         """Check that the call is allowed to block before it starts slow work.
 
         Raises:
-            WouldBlock: The call is running inline.
+            WouldBlock: The call is running on a thread that must not block.
         """
         if self.inline:
             raise WouldBlock
 
     @contextmanager
     def idle(self) -> Iterator[None]:
-        """Lend the call's slot to another call for the duration of a ``with`` block.
+        """Release the call's concurrency slot for the duration of a ``with`` block, so another call can run.
 
         Raises:
-            WouldBlock: The call is running inline.
+            WouldBlock: The call is running on a thread that must not block.
         """
         self.may_block()
         if self.slot is None:

@@ -24,7 +24,7 @@ class PartitionServer:
         settings: The partition's configuration.
         shared_listener: This partition's socket on the REST port that all partitions share.
         store: The store client; by default, one for the etcd endpoints in the settings.
-        wall_time_ms: The clock from which pool time is derived.
+        wall_time_ms: Returns the wall-clock time, from which the pool derives its shared timestamps.
 
     Raises:
         CannotListen: A port is in use.

@@ -1,1 +1,1 @@
-"""Pure decision logic with no I/O: key lifecycle, partition drains and freshness leases."""
+"""Decision logic with no I/O: key lifecycle, partition drains, and the leases that let partitions serve."""

@@ -84,7 +84,7 @@ class RecoverDeletedKey:
 
 @dataclass(frozen=True, slots=True)
 class PurgeDeletedKey:
-    """Purges a soft-deleted key. The time is one that a majority of the partitions agrees on."""
+    """Purges a soft-deleted key. Its timestamp comes from the clocks of a majority of the partitions."""
 
     time_ms: int
     object_id: ObjectId
@@ -123,7 +123,7 @@ class RotateKey:
 
 @dataclass(frozen=True, slots=True)
 class DrainPartition:
-    """Takes a partition out of service. ``serving`` lists the partitions that hold a lease."""
+    """Takes a partition out of service. ``serving`` lists the partitions that currently serve requests."""
 
     index: int
     serving: frozenset[int]
@@ -131,7 +131,7 @@ class DrainPartition:
 
 @dataclass(frozen=True, slots=True)
 class ResumePartition:
-    """Returns a partition to service. ``incarnation`` is that partition's current incarnation."""
+    """Returns a drained partition to service. ``incarnation`` is the boot count of its current process."""
 
     index: int
     incarnation: int
@@ -147,7 +147,7 @@ class RestartPartition:
 
 @dataclass(frozen=True, slots=True)
 class RelinquishHousekeeping:
-    """Hands the housekeeping role of a partition to the next serving one."""
+    """Moves the job of running pool-wide background tasks from a partition to the next serving one."""
 
     index: int
     serving: frozenset[int]
@@ -190,7 +190,10 @@ class ReportSecurityVersion:
 
 @dataclass(frozen=True, slots=True)
 class ReplaceSecurityDomain:
-    """Replaces the active security domain header. Both digests are SHA-256 hashes of a header."""
+    """Replaces the pool header, which holds the security domain file.
+
+    The digests are the SHA-256 hashes of the old and the new header.
+    """
 
     old_header_digest: bytes
     new_header_digest: bytes
@@ -214,9 +217,10 @@ class HoldEpoch:
 
 @dataclass(frozen=True, slots=True)
 class ActivateEpoch:
-    """Activates the proposed key-encryption key, together with a header that seals it.
+    """Activates the proposed key-encryption key, and installs a pool header that holds it encrypted.
 
-    ``serving`` lists the partitions that held a lease at the time ``drained`` was read.
+    ``serving`` and ``drained`` are the partitions that held a lease and those that were drained, both read at
+    the same moment.
     """
 
     epoch: int
@@ -378,7 +382,7 @@ class RecoverDeletedVault:
 
 @dataclass(frozen=True, slots=True)
 class PurgeDeletedVault:
-    """Starts purging a soft-deleted vault. The time is one that a majority of the partitions agrees on."""
+    """Starts purging a soft-deleted vault. Its timestamp comes from a majority of the partitions' clocks."""
 
     time_ms: int
     name: str
@@ -439,7 +443,7 @@ class ChangeExternalEndpoint:
 
 @dataclass(frozen=True, slots=True)
 class NoteCheckpoint:
-    """Records a checkpoint of a partition's audit log, and where the retained part of the log starts."""
+    """Records a signed checkpoint of a partition's audit log, and the log's oldest retained record."""
 
     partition_index: int
     number: int

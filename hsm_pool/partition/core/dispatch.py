@@ -56,7 +56,7 @@ def apply(command: Command, view: View) -> Outcome:
     """Validate a command against the current state, and return its reply and record changes.
 
     Raises:
-        MHSMError: The command is rejected, and nothing changes (guarantee G8).
+        MHSMError: The command is rejected, and nothing changes (guarantee G8, bounded input).
     """
     if isinstance(command, lifecycle.ObjectCommand):
         return Outcome(*lifecycle.apply(command, view))
@@ -88,7 +88,10 @@ def apply(command: Command, view: View) -> Outcome:
 
 
 def _note_checkpoint(command: NoteCheckpoint, view: View) -> Changes:
-    """Record the latest audit checkpoint and retention point. A restarted log counts from 1 again."""
+    """Store a partition's latest audit log checkpoint and the position of its oldest retained record.
+
+    Within one log, both only move forward. A new log replaces them, because its numbering starts again.
+    """
     index, notes = command.partition_index, 1
     newest = (command.number, command.checkpoint)
     retained = (command.first_record, command.first_checkpoint)

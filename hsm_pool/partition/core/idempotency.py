@@ -35,9 +35,9 @@ def remember(view: View, record: RequestRecord, room: int) -> Changes:
     Args:
         view: The state, including the changes of the write itself.
         record: The response to store.
-        room: The maximum number of evictions, each of which is a delete in the same transaction. If a key
-            restore leaves too little room, later writes evict the rest. Until then the stored responses may
-            be a few times their limit.
+        room: The maximum number of evictions, each of which is a delete in the same transaction. If a large
+            write, such as a key restore, leaves too little room, later writes evict the rest. Until then, the
+            stored responses may exceed their limit by a small factor.
     """
     changes: dict[RecordName, Record | None] = {request_name(record.request_key): record}
     surplus = view.request_count() + 1 - limits.REQUESTS_MAX

@@ -1,7 +1,8 @@
 """The records that a pool stores: objects, their versions, idempotent responses and pool-wide state.
 
-All records are immutable values. Private material is an opaque sealed blob here:
-the core never sees a key (G3). Times are Unix milliseconds of the pool's time.
+All records are immutable values. Private key material appears only as an encrypted blob, so this package
+never sees a plaintext key (guarantee G3, key secrecy). Times are Unix milliseconds on the clock that the
+partitions share.
 """
 
 from __future__ import annotations
@@ -27,7 +28,10 @@ class KeyOrigin(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class SealedMaterial:
-    """Private or secret key material sealed under the KEK of an epoch (AES-256-GCM-SIV)."""
+    """Private or secret key material, encrypted with AES-256-GCM-SIV.
+
+    ``epoch`` identifies the version of the pool's key-encryption key that protects it.
+    """
 
     epoch: int
     nonce: bytes
@@ -122,7 +126,7 @@ class KeyReleasePolicy:
 
 @dataclass(frozen=True, slots=True)
 class KeyPayload:
-    """The properties of a key version. Its sealed material is the private or symmetric key."""
+    """The properties of a key version. The private or symmetric key is stored separately, encrypted."""
 
     key_type: KeyType
     curve: Curve
@@ -143,7 +147,7 @@ class KeyPayload:
 
 @dataclass(frozen=True, slots=True)
 class SecretPayload:
-    """The properties of a secret version. Its sealed material is the value."""
+    """The properties of a secret version. The secret's value is stored separately, encrypted."""
 
     content_type: str = ""
     origin: KeyOrigin = KeyOrigin.IMPORTED
@@ -155,7 +159,8 @@ class SecretPayload:
 class CertificatePayload:
     """The properties of a certificate version and of its public key.
 
-    Its sealed material holds the DER chain and the CSR, and the private key while the version is pending.
+    The version's encrypted material holds the DER certificate chain and the CSR. While the version is
+    pending, it also holds the private key.
     """
 
     key_type: KeyType
@@ -192,19 +197,19 @@ class ObjectVersion:
 
     @property
     def key(self) -> KeyPayload:
-        """The payload of a version that is known to be a key's."""
+        """The payload as a KeyPayload. Use it only on a key version."""
         assert isinstance(self.payload, KeyPayload)
         return self.payload
 
     @property
     def secret(self) -> SecretPayload:
-        """The payload of a version that is known to be a secret's."""
+        """The payload as a SecretPayload. Use it only on a secret version."""
         assert isinstance(self.payload, SecretPayload)
         return self.payload
 
     @property
     def certificate(self) -> CertificatePayload:
-        """The payload of a version that is known to be a certificate's."""
+        """The payload as a CertificatePayload. Use it only on a certificate version."""
         assert isinstance(self.payload, CertificatePayload)
         return self.payload
 
@@ -265,7 +270,7 @@ class RequestRecord:
 
 @dataclass(frozen=True, slots=True)
 class Admission:
-    """The admission of a new partition that replaces a dead one."""
+    """The pool's approval for a new partition to replace a dead one."""
 
     number: int
     """Counts the admissions of this partition, from 1."""
@@ -437,7 +442,10 @@ class RoleDefinitionRecord:
 
 @dataclass(frozen=True, slots=True)
 class RolesRecord:
-    """A counter of RBAC changes. Role listings and errors read it, so that they depend on every change."""
+    """A counter that every RBAC change increments.
+
+    Role listings and error responses read this record, so they wait for any RBAC change that is pending.
+    """
 
     changes: int
 
@@ -458,7 +466,7 @@ class CheckpointRecord:
     checkpoint: str
     """A signed note with its cosignatures."""
     notes: int = 1
-    """How many transactions on the chain did nothing but record a checkpoint for this partition."""
+    """How many committed transactions did nothing but record a checkpoint for this partition."""
     first_record: int = 0
     """The index of the oldest retained audit record; 0 if all are retained."""
     first_checkpoint: int = 0
@@ -565,7 +573,7 @@ def name_of(record: Record) -> RecordName:
 
 
 def bytes_about(record: Record) -> int:
-    """Estimate a record's serialized size. The estimate is never much too low."""
+    """Estimate a record's serialized size in bytes. The estimate is at most slightly below the true size."""
     match record:
         case ObjectVersion():
             tags = sum(len(name.encode()) + len(value.encode()) + 8 for name, value in record.tags.items())

@@ -115,12 +115,12 @@ class SortedSet(Generic[T]):
         """The first item of each chunk. No chunk is empty."""
 
     def after(self, item: tuple[str, ...]) -> Iterator[T]:
-        """Iterate in order over the items that are greater than this one."""
+        """Iterate in order over the items that are greater than ``item``."""
         for chunk in itertools.islice(self._chunks, self._chunk_index(item), None):
             yield from chunk[bisect.bisect_right(chunk, item) :]
 
     def updated(self, added: Iterable[T], removed: Iterable[T]) -> SortedSet[T]:
-        """Return a set with absent items added and present items removed."""
+        """Return a copy with the new items ``added`` and without the existing items ``removed``."""
         edited: dict[int, list[T]] = {}
 
         def chunk_of(item: T) -> list[T]:

@@ -45,10 +45,10 @@ class View(Protocol):
         """Count objects, including soft-deleted ones, in a vault, the Managed HSM ("") or all (None)."""
 
     def oldest_requests(self, count: int) -> list[RequestRecord]:
-        """Return up to count stored responses, oldest first."""
+        """Return up to ``count`` of the responses stored for idempotent retries, oldest first."""
 
     def request_count(self) -> int:
-        """Return the number of stored responses."""
+        """Return the number of responses stored for idempotent retries."""
 
     def bytes_held(self, *kinds: str) -> int:
         """Return the stored size of all records of these kinds. A kind is a record name's first part."""
@@ -66,14 +66,17 @@ class View(Protocol):
         """
 
     def staged(self, count: int) -> list[StagedRecord]:
-        """Return up to count staged records, the oldest first."""
+        """Return up to ``count`` records that a restore has staged, oldest first."""
 
     def access_records(self) -> list[AccessRecord]:
         """Return all principals that have role assignments, all custom role definitions and all vaults."""
 
 
 class LazyRecords(Protocol):
-    """An immutable set of records that predate all others in a state and are decrypted on first access."""
+    """An immutable set of records that were loaded from etcd and are decrypted only on first access.
+
+    They are older than all other records of the state that contains them.
+    """
 
     def get(self, name: RecordName) -> Record | None:
         """Return a record, or None if it is not in this set. Repeated calls return the same object."""
@@ -88,7 +91,7 @@ class LazyRecords(Protocol):
         """Return the names of the records that have been decrypted so far."""
 
     def oldest_requests(self, count: int) -> list[RequestRecord]:
-        """Return up to count stored responses, oldest first."""
+        """Return up to ``count`` of the responses stored for idempotent retries, oldest first."""
 
     def request_count(self) -> int:
         """Return the number of stored responses in this set."""
@@ -148,12 +151,12 @@ class State:
         return [found for found in following if found.vault == vault and found.kind is kind]
 
     def oldest_requests(self, count: int) -> list[RequestRecord]:
-        """Return up to count stored responses, oldest first."""
+        """Return up to ``count`` of the responses stored for idempotent retries, oldest first."""
         found = self._lazy.oldest_requests(count) if self._lazy else []
         return [*found, *itertools.islice(self._requests.values(), count - len(found))]
 
     def request_count(self) -> int:
-        """Return the number of stored responses."""
+        """Return the number of responses stored for idempotent retries."""
         return len(self._requests) + (self._lazy.request_count() if self._lazy else 0)
 
     def bytes_held(self, *kinds: str) -> int:
@@ -175,7 +178,7 @@ class State:
         return self._spellings.get(object_id.folded()) or ()
 
     def staged(self, count: int) -> list[StagedRecord]:
-        """Return up to count staged records, the oldest first."""
+        """Return up to ``count`` records that a restore has staged, oldest first."""
         return list(itertools.islice(self._staged.values(), count))
 
     def access_records(self) -> list[AccessRecord]:
@@ -183,11 +186,11 @@ class State:
         return list(self._access_records.values())
 
     def staged_count(self) -> int:
-        """Return the number of staged records."""
+        """Return the number of records that a restore has staged but not yet applied."""
         return len(self._staged)
 
     def names(self) -> list[RecordName]:
-        """Return the names of all records that may have been read, which excludes undecrypted ones."""
+        """Return the names of all records, except those that were loaded encrypted and never accessed."""
         return [*self._records, *(self._lazy.decrypted_names() if self._lazy else ())]
 
     def apply(self, changes: Changes) -> State:
@@ -268,12 +271,12 @@ class Overlay:
         return self._base.get(name)
 
     def key_count(self, vault: str | None = None) -> int:
-        """Return the number of keys with the changes counted."""
+        """Return the number of objects, including the effect of the uncommitted changes."""
         added = self._counts["key"] if vault is None else self._key_counts[vault]
         return self._base.key_count(vault) + added
 
     def oldest_requests(self, count: int) -> list[RequestRecord]:
-        """Return up to count stored responses that the overlay has not changed, oldest first."""
+        """Return up to ``count`` responses stored for retries, oldest first, except those changed here."""
         extra = len(self._changes)
         unchanged = [
             record
@@ -287,7 +290,7 @@ class Overlay:
         return self._base.request_count() + self._counts["request"]
 
     def bytes_held(self, *kinds: str) -> int:
-        """Return how many bytes the records of these kinds take as stored, with the changes counted."""
+        """Return the stored size in bytes of all records of these kinds, including uncommitted changes."""
         return self._base.bytes_held(*kinds) + sum(self._bytes[kind] for kind in kinds)
 
     def object_ids(self, count: int) -> list[ObjectId]:
@@ -307,7 +310,7 @@ class Overlay:
         return sorted({*self._base.spellings(object_id), *changed})
 
     def staged(self, count: int) -> list[StagedRecord]:
-        """Return up to count staged records that the overlay has not changed, oldest first."""
+        """Return up to ``count`` records staged by a restore, oldest first, except those changed here."""
         known = self._base.staged(count + len(self._changes))
         return [record for record in known if name_of(record) not in self._changes][:count]
 

@@ -1,15 +1,15 @@
 """Pure logic for creating and deleting role definitions and role assignments.
 
-Assignments are stored per principal: an access check reads one record for each principal, and only that
-principal's operations wait while it changes. Listings and errors depend on the single ROLES record, which
-every change updates.
+Assignments are stored per principal: an access check reads one record for each principal, and a change to
+that record delays only that principal's requests. Every change also updates the single ROLES record. Listings
+and error responses read that record, so they wait for any pending role change.
 
 As in the real service, a role can stay assigned after its definition is deleted, and then allows nothing.
 Purging a key does not remove the assignments at its scope.
 
 The pool grants some roles implicitly: at activation, and to the administrators of a new vault.
-Programs written for Azure assign those roles themselves, so an implicit assignment is no duplicate
-of an explicit one. Both then exist, and deleting the explicit one restores the earlier access.
+Programs written for Azure assign those roles themselves, so an explicit assignment is not rejected as a
+duplicate of an implicit one. Both then exist, and deleting the explicit one restores the earlier access.
 """
 
 from __future__ import annotations
@@ -98,7 +98,7 @@ def definition(view: View, role_definition_id: str) -> RoleDefinitionRecord:
 
 
 def built_in_record(role: roles.BuiltInRole | VaultRole) -> RoleDefinitionRecord:
-    """Return a built-in role in the form of a custom one."""
+    """Convert a built-in role to a RoleDefinitionRecord, the type that also represents custom roles."""
     actions = tuple(sorted(action.value for action in role.data_actions))
     return RoleDefinitionRecord(role.role_definition_id, role.role_name, role.description, actions, ())
 
@@ -109,7 +109,7 @@ def is_built_in(role_definition_id: str) -> bool:
 
 
 def full_action_names(role_definition_id: str, actions: Iterable[str]) -> list[str]:
-    """Return Azure's names of a role's data actions, with the prefix."""
+    """Return the full Azure names of a role's data actions, including the resource provider prefix."""
     prefix = VAULT_PREFIX if role_definition_id in VAULT_ROLES else roles.PREFIX
     return [prefix + action for action in actions]
 
@@ -227,7 +227,11 @@ def _same_grant(first: RoleAssignment, other: RoleAssignment) -> bool:
 
 
 def _is_implicit(found: RoleAssignment, initial: frozenset[tuple[str, str]]) -> bool:
-    """Return whether the pool granted a role itself. If that was not recorded, infer it from ``initial``."""
+    """Return whether the pool created a role assignment automatically, without a request for it.
+
+    Older records do not store this. It is then inferred from ``initial``, the (principal, role) pairs that
+    were assigned when the pool was activated.
+    """
     if found.implicit is not None:
         return found.implicit
     if found.scope == roles.WHOLE_POOL:
@@ -241,7 +245,10 @@ def _is_implicit(found: RoleAssignment, initial: frozenset[tuple[str, str]]) -> 
 
 
 def _check_descriptions(found: Iterable[RoleAssignment]) -> None:
-    """Limit their total size: the purge of a vault rewrites many principals' records in one transaction."""
+    """Check the total size of the descriptions of these role assignments against the limit.
+
+    The limit exists because purging a vault rewrites many principals' records in one etcd transaction.
+    """
     maximum = limits.ROLE_ASSIGNMENT_DESCRIPTIONS_BYTES_MAX
     if sum(len(entry.description.encode()) for entry in found) > maximum:
         raise LimitExceeded(f"the descriptions of all role assignments must not exceed {maximum} bytes")

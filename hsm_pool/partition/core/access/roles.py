@@ -1,9 +1,9 @@
 """Local RBAC: data actions, built-in roles, scopes, and the access check for every operation.
 
-Source: Azure Managed HSM, local RBAC built-in roles. Where its pages contradict each other
-or the role list of the real service, that list is followed: the Crypto Auditor reads deleted
-keys and purges none; the Administrator has the data actions of settings; "Backup User" and
-"Restore User" are the names. docs/roles.md tabulates all of it.
+Source: Azure Managed HSM, local RBAC built-in roles. Where Azure's documentation is inconsistent, this module
+follows the role list that the real service returns: the Crypto Auditor can read deleted keys but not purge
+them, the Administrator can read and write settings, and the backup and restore roles are named "Backup User"
+and "Restore User". docs/roles.md lists every role and its data actions.
 """
 
 from __future__ import annotations
@@ -89,7 +89,7 @@ class DataAction(Enum):
 
     @property
     def full_name(self) -> str:
-        """Azure's name with its prefix."""
+        """The data action's full Azure name, including the ``Microsoft.KeyVault/managedHsm/`` prefix."""
         return PREFIX + self.value
 
 
@@ -260,7 +260,10 @@ _WHILE_RESTORING = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """An access to authorize. It is checked against the same state as the operation (guarantee G2).
+    """An authorization request: the caller, the data action that it needs, and the scope.
+
+    It is checked against the same snapshot of the state that the operation uses (guarantee G2,
+    linearizability).
 
     ``principals`` are the caller and the caller's groups. ``scope`` is "/" for the whole pool, "/keys/{key}"
     for a key, "/vaults/{vault}" for a vault, or a path such as "/vaults/{vault}/secrets/{secret}".
@@ -276,7 +279,7 @@ class Access:
 
 
 class DeniedByAccessPolicy(PermissionDenied):
-    """A vault's access policies deny the request. Only REST reports this differently from its base class."""
+    """A vault's access policies deny the request. The REST API distinguishes this from an RBAC denial."""
 
 
 def check(view: View, access: Access) -> None:
@@ -316,7 +319,7 @@ def check_anywhere(
     vault: str = "",
     in_vaults: tuple[Action, ...] = (),
 ) -> None:
-    """Check that a role assignment at any scope, or at any within a vault, allows one of the actions.
+    """Check that the caller has one of the actions at some scope (within ``vault``, if one is given).
 
     Args:
         view: The state.
@@ -437,7 +440,9 @@ def _can_apply_in(assigned: str, vault: str) -> bool:
 
 
 def covers(view: View, assigned: str, wanted: str) -> bool:
-    """Return whether an assignment at one scope applies at another; "/" and "/keys" are the whole pool.
+    """Return whether a role assigned at scope ``assigned`` applies at scope ``wanted``.
+
+    The scopes "/" and "/keys" both cover every Managed HSM key.
 
     A vault role can be assigned for all vaults (at "/"), for one vault, or for one object in a vault.
     """
@@ -464,7 +469,7 @@ def stored_scope(view: View, scope: str) -> str:
 
 
 def _key_in(scope: str) -> ObjectId:
-    """Return the Managed HSM key of a /keys/{key} scope. A vault's scope gives an id that no key has."""
+    """Return the id of the Managed HSM key in a /keys/{key} scope. A vault scope matches no key."""
     return ObjectId("", ObjectKind.KEY, scope.removeprefix(_KEYS))
 
 

@@ -63,7 +63,7 @@ class VaultAction(Enum):
 
     @property
     def full_name(self) -> str:
-        """Azure's name with its prefix."""
+        """The data action's full Azure name, including the ``Microsoft.KeyVault/vaults/`` prefix."""
         return PREFIX + self.value
 
 

@@ -1,7 +1,7 @@
 """Syntax checks for the subject alternative names of a request (RFC 5280, 4.2.1.6).
 
-The checks reject text that cannot be one name of its kind. They accept what private CAs commonly issue, such
-as underscores in a DNS name, or an IP address given as one.
+The checks reject a string that cannot be a single name of its type, such as a DNS name or a URI. They accept
+what private CAs commonly issue, such as underscores in a DNS name, or an IP address given as a DNS name.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def _is_uri(name: str) -> bool:
 
 
 def _has_no_zone(address: str) -> bool:
-    """The policy parser has checked the address. A certificate cannot hold an IPv6 zone."""
+    """Return whether a validated IP address has no IPv6 zone id, which certificates cannot encode."""
     return "%" not in address
 
 
@@ -69,7 +69,7 @@ def check(sans: Mapping[str, list[str]], known: Mapping[str, list[str]]) -> None
     """Check the ``sans`` object of a policy.
 
     Args:
-        sans: The names, by Azure's name of their kind.
+        sans: The subject alternative names, keyed by Azure's JSON field for their type.
         known: Names of the stored policy. They stay valid, so a client can send back a policy that it read.
 
     Raises:

@@ -247,7 +247,7 @@ def changed(policy: CertificatePolicy, document: Mapping[str, Any]) -> Certifica
 
 
 def merged(base: Mapping[str, Any], document: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a policy document with the fields of another one applied. Lists are replaced as a whole."""
+    """Return ``base`` with the fields of ``document`` merged into it. Lists are replaced as a whole."""
     result = dict(base)
     for name, value in _without_nulls(document).items():
         old = base.get(name)
@@ -260,7 +260,11 @@ def merged(base: Mapping[str, Any], document: Mapping[str, Any]) -> dict[str, An
 
 
 def _remaining_key_props(old: KeyProperties, given: JsonFields) -> dict[str, Any]:
-    """Return the stored key properties, without those that follow from a field of the update."""
+    """Return the stored key properties that still apply after the update in ``given``.
+
+    The old size and curve are dropped if the update selects another key type or curve. An HSM key becomes
+    non-exportable.
+    """
     remaining = _key_document(old)
     key_type, hsm = given.choice("kty", _KINDS, (old.key_type, old.hsm))
     resizes_curve = old.curve and given.find("key_size", int) not in {None, old.size_bits}
@@ -283,7 +287,10 @@ def _key_document(key: KeyProperties) -> dict[str, Any]:
 
 
 def key_operations(policy: CertificatePolicy) -> tuple[KeyOperation, ...]:
-    """Return the operations that the policy's key usage permits; all for the key type if it lists none."""
+    """Return the key operations that the policy's key usage permits.
+
+    If the policy lists no key usage, every operation of the key type is permitted.
+    """
     usages = policy.x509_props.key_usage or KEY_USAGES
     found = set[KeyOperation]().union(*(_OPERATIONS[usage] for usage in usages))
     return tuple(sorted(found & _SIGN if policy.key_props.key_type is KeyType.EC else found))

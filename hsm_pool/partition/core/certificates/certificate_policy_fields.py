@@ -49,7 +49,7 @@ AZ_NAMES: Final = {
 
 
 def unknown_fields(value: Any, fields: Fields = POLICY, path: str = "") -> Iterator[str]:
-    """Yield the path of each field that a policy does not have; null fields count as absent."""
+    """Yield the path of each field in ``value`` that is not a known policy field. Null fields are ignored."""
     for item in value if isinstance(value, list) else [value]:
         for name, inner in item.items() if isinstance(item, Mapping) else ():
             if name not in fields:

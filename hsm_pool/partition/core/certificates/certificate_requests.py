@@ -35,7 +35,7 @@ class ValidityLimit:
 
     @classmethod
     def parse(cls, attributes: JsonFields) -> ValidityLimit:
-        """Read the limit from the attributes of a request.
+        """Read the ``nbf`` and ``exp`` times from the ``attributes`` object of a request.
 
         Raises:
             InvalidField: A time is not an integer.
@@ -43,7 +43,7 @@ class ValidityLimit:
         return cls(attributes.field("").rstrip("."), attributes.number("nbf"), attributes.number("exp"))
 
     def check(self, now_ms: int, not_before_ms: int = 0, expires_ms: int = 0) -> None:
-        """Check that a certificate cannot be used outside this limit.
+        """Check that the requested ``nbf`` and ``exp`` are not narrower than the certificate's validity.
 
         A version is valid exactly as long as its X.509 certificate, so a narrower limit cannot be enforced.
 
@@ -102,7 +102,8 @@ def imported_policy(
 ) -> CertificatePolicy:
     """Return the policy of an imported certificate.
 
-    The kind of key and the X.509 properties are the certificate's own. The request chooses the rest.
+    The key type and the X.509 properties come from the imported certificate. The other fields come from the
+    request.
 
     Args:
         derived: The policy that describes the imported certificate and key.
@@ -152,7 +153,7 @@ def _with_checked_names(policy: CertificatePolicy, stored: CertificatePolicy | N
 
 
 def _check_document(document: Mapping[str, Any]) -> None:
-    """Reject JSON that could not be returned, and basic constraints that would not be enforced."""
+    """Reject a policy with invalid Unicode, too much nesting or unsupported basic constraints fields."""
     _check_json(document, _DEPTH_MAX)
     for path in certificate_policy_fields.unknown_fields(document):
         if path.startswith("x509_props.basic_constraints."):

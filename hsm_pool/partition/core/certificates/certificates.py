@@ -50,7 +50,9 @@ def linked_versions(view: View, version: ObjectVersion) -> list[ObjectVersion]:
 def operation_of(
     view: View, key: ObjectRecord, request_id: str = ""
 ) -> tuple[PendingCertificate, ObjectVersion]:
-    """Return a certificate's latest operation and its version, or the latest version if that is gone.
+    """Return a certificate's latest operation and the version that the operation created.
+
+    If that version no longer exists, the certificate's latest version is returned instead.
 
     Raises:
         CertificateNotFound: The certificate has no operation, or its id is not the given ``request_id``.
@@ -143,7 +145,10 @@ def _key_props(policy: str) -> dict[str, object]:
 
 
 def _check_pending_key(record: CertificateRecord, policy: str) -> None:
-    """Keep a pending key in the vault: a merge exports the key if the policy of that moment allows it.
+    """Reject a policy change that would make the key of a pending certificate exportable.
+
+    A merge copies the private key into the certificate's secret if the policy at the time of the merge allows
+    export, so the change would expose a key that was created as non-exportable.
 
     Raises:
         CertificateInProgress: The policy would make a pending non-exportable key exportable.
@@ -184,7 +189,7 @@ def _change(command: ChangeCertificate, view: View) -> tuple[CertificateReply, C
 
 
 def shared(record: CertificateRecord | None, policy: str, time_ms: int) -> CertificateRecord:
-    """Return the record that all versions share, with its timestamps updated if the policy changed."""
+    """Return the certificate's record with this policy, updating its timestamp if the policy changed."""
     if record is None:
         return CertificateRecord(policy, time_ms, time_ms)
     if record.policy == policy:

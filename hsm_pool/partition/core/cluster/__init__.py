@@ -1,1 +1,1 @@
-"""Rules for the pool as a whole: membership, leases, epochs, restores, load and store space."""
+"""Rules for the pool as a whole: membership, leases, key rotation, restores, load and etcd space."""

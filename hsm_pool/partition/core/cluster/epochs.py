@@ -1,4 +1,6 @@
-"""Rotation of the key-encryption key. Each key is an epoch, which is proposed, distributed and activated.
+"""Rotation of the pool's key-encryption key: a new key is proposed, distributed and then activated.
+
+Each key-encryption key is identified by a number, its epoch.
 
 A new key is activated only when every serving partition holds it, and at least two do, so no partition's
 failure makes data unreadable. A proposal that is never activated is abandoned, and the next proposal takes
@@ -20,29 +22,33 @@ HOLDERS_MIN = 2
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """The proposed epoch that a partition is requesting from its peers, and the deadline on its own clock."""
+    """A partition's attempt to fetch a proposed key-encryption key: its epoch, and when to give up."""
 
     epoch: int = 0
     until: float = 0.0
 
 
 def asked(before: Asked, pool: PoolRecord, now: float) -> Asked:
-    """Return the partition's current request. A new proposal is requested for EPOCH_HOLD_SECONDS."""
+    """Return the state of this partition's attempt to fetch the proposed key-encryption key.
+
+    ``before`` is returned if the proposal is unchanged. A new proposal starts a new attempt, which lasts
+    EPOCH_HOLD_SECONDS.
+    """
     if pool.next_epoch == before.epoch:
         return before
     return Asked(pool.next_epoch, now + limits.EPOCH_HOLD_SECONDS)
 
 
 def must_ask(asked: Asked, pool: PoolRecord, index: int, now: float, *, holds: bool) -> bool:
-    """Return whether a partition must fetch the proposed epoch's key or report that it holds it.
+    """Return whether a partition must fetch the proposed key-encryption key or report that it has it.
 
     Args:
-        asked: See :func:`asked`.
+        asked: The proposed key's epoch, and the deadline for fetching it from a peer.
         pool: The pool.
         index: The partition.
         now: The time on the partition's own clock, in seconds.
         holds: Whether the partition has the key. A recorded holder may have lost it: it may have been killed
-            and then healed from a peer that did not have the key yet.
+            and then have obtained the pool's keys from a peer that did not have the key yet.
     """
     if not pool.next_epoch or (holds and index in pool.holders):
         return False
@@ -51,7 +57,7 @@ def must_ask(asked: Asked, pool: PoolRecord, index: int, now: float, *, holds: b
 
 
 def apply(command: ProposeEpoch | HoldEpoch | ActivateEpoch | ReplaceSecurityDomain, view: View) -> Changes:
-    """Validate an epoch or security domain command and return its record changes.
+    """Validate a command that rotates the key-encryption key or security domain; return its record changes.
 
     Raises:
         CeremonyState: The epoch or header changed concurrently, or too few partitions hold the key.
@@ -92,7 +98,7 @@ def apply(command: ProposeEpoch | HoldEpoch | ActivateEpoch | ReplaceSecurityDom
 
 
 def held_by_enough(serving: frozenset[int], holders: frozenset[int]) -> bool:
-    """Return whether all serving partitions, and at least two, hold the key. Dead holders do not count."""
+    """Return whether at least two partitions are serving and all of them are among the key's ``holders``."""
     return serving <= holders and len(serving) >= HOLDERS_MIN
 
 

@@ -99,7 +99,7 @@ class FairQueue:
         return not self._queue and self._may_run(principal)
 
     def charge(self, principal: str, seconds: float) -> None:
-        """Charge a principal for a call that ran without a ticket because a slot was free."""
+        """Charge a principal for the duration of a call that bypassed the queue because a slot was free."""
         self._evict_idle()
         self._virtual_time = max(self._used.get(principal, 0.0), self._virtual_time)
         self._used[principal] = self._virtual_time + seconds
@@ -167,7 +167,7 @@ class FairQueue:
         self._running_of[ticket.principal] = self._running_of.get(ticket.principal, 0) + 1
 
     def _stop(self, ticket: Ticket, now: float) -> None:
-        """Release a call's slot, and correct its principal's charge to the measured duration."""
+        """Release a call's slot, and charge its principal the measured duration instead of the estimate."""
         seconds = max(0.0, now - ticket.began)
         ticket.seconds += seconds
         self._used[ticket.principal] += seconds - ticket.charged

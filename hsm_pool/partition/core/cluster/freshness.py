@@ -1,15 +1,18 @@
-"""Tracks freshness leases and decides when a write is stable, without I/O (guarantee G2).
+"""Tracks the partitions' leases and decides when a write may become visible, without I/O.
 
-A partition p may serve until T after the moment before it *sent* a renewal that it
-later saw come back in its own ordered watch. A mutation with sequence m is stable
-for an observer, for each other partition p, when one of these holds:
+A lease allows a partition to serve reads from its local replica. A write is *stable* once no partition can
+still serve the state from before it (guarantee G2, linearizability). Below, T is the lease duration.
+
+A partition renews its lease by writing to etcd. Once its own watch delivers that renewal, it may serve for T,
+measured from just before it *sent* the renewal. A partition (the observer) treats the write with sequence
+number m as stable when one of these holds for every other partition p:
 
 * a renewal of p shows that p has applied m;
 * p's last renewal committed *before* m is known, and T x (1 + rate error) + margin
   have passed since the observer saw that renewal: whatever lease it gave has ended
   (a renewal committed after m reaches p only after m did, so it cannot extend a
   lease of a p that has not applied m);
-* p surrendered its lease, or its node agent said that this incarnation has exited.
+* p surrendered its lease, or its node agent reported that its process has exited.
 
 Records changed by a mutation that is not stable yet are *pending*: operations that
 depend on them wait. All observers use the same rule, so nobody sees the new state
@@ -61,7 +64,10 @@ class _Pending:
 
 
 def _pending_name(name: RecordName) -> RecordName:
-    """Normalize the case of a key's record name, because a "not found" result depends on every spelling."""
+    """Lowercase a key's record name, so that a pending write delays lookups of that name in any case.
+
+    Key names are case-insensitive, so creating "A" also changes the result of looking up "a".
+    """
     return ("key", folded(name[1])) if name[0] == "key" else name
 
 
@@ -80,11 +86,11 @@ class FreshnessTracker:
         self.applied_sequence = 0
 
     def peers(self) -> dict[int, PeerRenewal]:
-        """Return the newest renewal of each other partition."""
+        """Return the latest lease renewal of each other partition."""
         return dict(self._peers)
 
     def observe_renewal(self, index: int, renewal: PeerRenewal) -> bool:
-        """Record a renewal from the etcd watch, and return whether it is newer than the last one."""
+        """Record a lease renewal from the etcd watch, and return whether it is newer than the last one."""
         if index == self._own_index:
             return False
         known = self._peers.get(index)
@@ -95,22 +101,23 @@ class FreshnessTracker:
         return True
 
     def incarnation_seen(self, index: int) -> int:
-        """Return the latest observed or reported incarnation of another partition, or 0 if there is none.
+        """Return the highest known incarnation (process start counter) of another partition, or 0.
 
-        An incarnation that was only reported grants no lease. The next renewal replaces it and is never
-        compared with it.
+        The number may come from :meth:`observe_unproved` instead of a verified lease renewal. Such a number
+        grants no lease, and the partition's next verified renewal replaces it even if that has a lower
+        number.
         """
         known = self._peers.get(index)
         return max(known.incarnation if known else 0, self._reported.get(index, 0))
 
     def observe_unproved(self, index: int, now: float, incarnation: int) -> None:
-        """Assume that a partition may have just started a lease, without a verified renewal from it.
+        """Assume that a partition may have just started a lease, although no verified renewal shows it.
 
         Args:
             index: The partition.
             now: The time.
-            incarnation: Its incarnation at its last renewal, made with keys that no longer grant a lease; 0
-                if unknown.
+            incarnation: The process start counter in that partition's last lease renewal, which was
+                authenticated with a key that has since been rotated; 0 if unknown.
         """
         if index == self._own_index:
             return
@@ -122,7 +129,11 @@ class FreshnessTracker:
             self._peers[index] = PeerRenewal(incarnation_min, 0, 0, False, now)
 
     def observe_exit(self, index: int, incarnation: int) -> None:
-        """Record a node agent's report that an incarnation exited. Incarnations never seen are ignored."""
+        """Record a node agent's report that a partition's process has exited.
+
+        ``incarnation`` is the start counter of that process. The report is ignored if no such process was
+        seen.
+        """
         known = self._peers.get(index)
         if known is not None and incarnation <= known.incarnation:
             self._exited[index] = max(incarnation, self._exited.get(index, 0))
@@ -137,7 +148,10 @@ class FreshnessTracker:
         self.advance(now)
 
     def reset(self, sequence: int, now: float) -> None:
-        """Record that the state was reloaded. Every record is pending until that state is stable."""
+        """Record that the state was reloaded from etcd.
+
+        Reads of every record then wait until no other partition can still serve an older state.
+        """
         self.applied_sequence = sequence
         self._queue.clear()
         self._pending.clear()
@@ -147,7 +161,7 @@ class FreshnessTracker:
         self.advance(now)
 
     def advance(self, now: float) -> bool:
-        """Mark transactions as stable once no lease holds them back, and return whether any were marked."""
+        """Mark transactions as stable once no peer can serve older data; return whether any were."""
         moved = False
         while self._queue and self._released(self._queue[0], now):
             done = self._queue.popleft()
@@ -159,24 +173,24 @@ class FreshnessTracker:
         return moved
 
     def next_release(self) -> float | None:
-        """Return when lease expiry makes the oldest pending transaction stable, if one is pending."""
+        """Return when the leases that delay the oldest pending transaction expire, if one is pending."""
         if not self._queue:
             return None
         return max((hold.until for hold in self._queue[0].holds if self._holds_on(hold)), default=0.0)
 
     def pending_sequence(self, name: RecordName) -> int:
-        """Return the sequence whose stability an operation on this record must await; 0 for none."""
+        """Return the sequence number of the pending write that reads of this record must wait for, or 0."""
         name = _pending_name(name)
         if self.stable_sequence < self._everything_until:
             return self._pending.get(name, self._everything_until)
         return self._pending.get(name, 0)
 
     def serving(self, now: float) -> frozenset[int]:
-        """Return the other partitions that report holding a lease now (guarantee G5)."""
+        """Return the other partitions that report that they currently hold a lease to serve requests."""
         return frozenset(index for index in self.lease_holders(now) if now < self._peers[index].lease_until)
 
     def lease_holders(self, now: float) -> frozenset[int]:
-        """Return the other partitions that may hold a lease now, whether they do or not."""
+        """Return the other partitions whose lease might still be valid, whether or not they report one."""
         return frozenset(
             index
             for index, peer in self._peers.items()
@@ -220,7 +234,7 @@ def clock_skew_seconds(offsets: dict[int, float], own_index: int) -> float:
 
 
 def agreed_clock_offset(offsets: Mapping[int, float], partitions: int) -> float | None:
-    """Return a clock offset that no single partition can advance, for irreversible actions such as purges.
+    """Return the median clock offset, which one fast clock cannot advance, for actions such as purges.
 
     Args:
         offsets: recently reported wall clock minus the observer's boot clock, in seconds, by partition.

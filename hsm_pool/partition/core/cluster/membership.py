@@ -1,7 +1,10 @@
-"""Pure logic for partition membership: drain, resume, restart, replace, firmware and housekeeping (G5).
+"""Pure logic for draining, resuming, restarting and replacing partitions, and for firmware updates.
 
-Each command is a write to the transaction chain, so of two concurrent commands the second is checked against
-the state that the first produced.
+It also assigns the role that runs background jobs. The rules limit what the untrusted fabric controller can
+do to the pool (guarantee G5, blind controller).
+
+All commands are committed in one order. If two are concurrent, the second is checked against the state that
+the first produced.
 """
 
 from __future__ import annotations
@@ -42,10 +45,12 @@ ADMISSIONS_AT_ONCE = 4
 
 ADMISSION_MS = 3600 * 1000
 """The interval between replacements once the burst is used up. A hostile controller needs half a year to
-reach ADMISSIONS_MAX, and the disk space that replacements leave behind stays bounded (guarantee G5)."""
+reach ADMISSIONS_MAX, and the disk space that replacements leave behind stays bounded (guarantee G5, blind
+controller).
+"""
 
 SERVING_MIN = 2
-"""The number of partitions that keep serving regardless of the controller's requests (guarantee G5)."""
+"""The number of partitions that keep serving whatever the fabric controller requests."""
 
 
 MembershipCommand = (
@@ -61,37 +66,41 @@ MembershipCommand = (
 
 
 def housekeeper(preferred: int, serving: frozenset[int]) -> int | None:
-    """Return the partition that runs housekeeping: the preferred one, or the next one that is serving."""
+    """Return the partition that runs pool-wide background jobs: ``preferred``, or the next serving one."""
     return min(serving, key=lambda index: (index < preferred, index), default=None)
 
 
 def boot_count_min(pool: PoolRecord, index: int, renewed: int) -> int:
-    """Return the minimum boot count that a partition's evidence may claim. It never decreases.
+    """Return the lowest boot count to accept in a partition's attestation evidence. It never decreases.
 
     Args:
-        pool: The pool, with its admissions.
+        pool: The pool record, which lists the approved partition replacements.
         index: The partition.
-        renewed: The incarnation in the partition's latest observed lease renewal; 0 if there is none.
+        renewed: The boot count in the partition's latest observed lease renewal; 0 if there is none.
     """
     admission = pool.admissions.get(index)
     return max(renewed, admission.incarnation if admission else 0)
 
 
 def may_be_of(pool: PoolRecord, index: int, incarnation: int) -> bool:
-    """Return whether restarts since the partition's last admission could have reached this incarnation."""
+    """Return whether a partition could have reached this incarnation (boot count) by restarts alone.
+
+    Each replacement of a partition reserves a new range of numbers. A number above the current range would
+    belong to a replacement that the pool has not approved.
+    """
     admission = pool.admissions.get(index)
     number = admission.number if admission else 0
     return incarnation < (number + 1) * INCARNATIONS_PER_ADMISSION
 
 
 def half_replaced(pool: PoolRecord, seen: Mapping[int, int]) -> frozenset[int]:
-    """Return the partitions whose replacement has been admitted but not yet observed.
+    """Return the partitions whose replacement has been approved but has not been seen running yet.
 
     Only the new partition can be resumed, so these replacements must be completed.
 
     Args:
-        pool: The pool, with its admissions.
-        seen: Newest incarnation of each partition that was seen.
+        pool: The pool record, which lists the approved partition replacements.
+        seen: The highest incarnation (boot count) observed for each partition.
     """
     return frozenset(
         index for index, admission in pool.admissions.items() if seen.get(index, 0) < admission.incarnation
@@ -147,12 +156,13 @@ def apply(command: MembershipCommand, view: View) -> Changes:
 
 
 def _admit(command: AdmitPartition, pool: PoolRecord) -> Changes:
-    """Admit a replacement partition. A retry changes nothing until the new partition has been observed.
+    """Approve the replacement of a partition. A retry changes nothing until the new one has been seen.
 
-    The index counts as drained from then on, and only the new incarnation can be resumed. Otherwise an old
-    partition that was still alive would count as serving until its node agent stopped it. As a result, no
+    The partition index counts as drained from then on, and only the replacement can be resumed. Otherwise an
+    old partition that was still alive would count as serving until its node agent stopped it. As a result, no
     other partition is drained or replaced, and no other etcd member is removed, until the new one is running.
-    New incarnations start high enough that restarts of the old data directory never reach them.
+    The replacement's incarnation (boot count) starts so high that restarts of the old partition never reach
+    it.
     """
     if command.index in command.serving:
         raise PartitionServes("a serving partition cannot be replaced")
@@ -183,7 +193,10 @@ def _complete(command: CompleteAdmission, pool: PoolRecord) -> Changes:
 
 
 def _report(command: ReportSecurityVersion, pool: PoolRecord) -> Changes:
-    """Record a security version. The pool's minimum rises once all partitions exceed it, and never falls."""
+    """Record the security version of a partition's firmware.
+
+    The pool's minimum security version rises once all partitions report a higher one. It never falls.
+    """
     _check_security_version(command, pool)
     reported = {**pool.security_versions, command.index: command.security_version}
     floor = pool.security_version_floor

@@ -127,7 +127,7 @@ def _stage(command: StageRecords, view: View) -> Changes:
 
 
 def _commit(command: CommitRestore, view: View) -> Changes:
-    """Commit to the staged records. Idempotent."""
+    """Record the decision to replace the pool's contents with the staged records. Idempotent."""
     restore = restore_of(view)
     decided = {RestorePhase.REMOVING, RestorePhase.PLACING, RestorePhase.DONE}
     if restore and restore.restore_id == command.restore_id and restore.phase in decided:
@@ -243,7 +243,7 @@ def removal(view: View, object_ids: Iterable[ObjectId]) -> dict[RecordName, Reco
 
 
 def _remove_roles(view: View, restore: RestoreRecord) -> dict[RecordName, Record | None]:
-    """Delete a batch of access records, except those that the restoring caller depends on."""
+    """Delete a batch of role assignments, custom roles and vaults, but keep the restoring caller's roles."""
     retained = set(_retained_roles(view, restore))
     others = (name for record in view.access_records() if (name := name_of(record)) not in retained)
     return dict.fromkeys(itertools.islice(others, BATCH_RECORDS))
@@ -260,7 +260,7 @@ def _retained_roles(view: View, restore: RestoreRecord) -> Iterator[RecordName]:
 
 
 def _placed(view: View, restore: RestoreRecord, staged: StagedRecord) -> Restorable:
-    """Return the record to write. The restoring caller's assignments are merged with the backup's."""
+    """Return the record to write for a staged record, keeping the roles of the caller who restores."""
     record = staged.record
     if isinstance(record, RoleDefinitionRecord):
         retained_role = view.get(name_of(record))
@@ -280,5 +280,8 @@ def _in_phase(view: View, restore_id: str, phase: RestorePhase) -> RestoreRecord
     if restore is None or restore.restore_id != restore_id:
         raise RestoreState("no restore with this id is in progress")
     if restore.phase is not phase:
-        raise RestoreState(f"the restore is {restore.phase.name.lower()}", phase=restore.phase.name)
+        raise RestoreState(
+            f"this operation is not allowed while the restore is in the {restore.phase.name.lower()} phase",
+            phase=restore.phase.name,
+        )
     return restore

@@ -82,7 +82,10 @@ class StoreRoom:
         return self.file_full and self.in_use_bytes < less
 
     def compaction_due(self, least_in_use_bytes: int) -> bool:
-        """Return whether usage has grown enough, from its minimum since the last compaction, to compact."""
+        """Return whether etcd's usage has grown enough since the last compaction to justify another.
+
+        ``least_in_use_bytes`` is the lowest usage seen since that compaction.
+        """
         return self.in_use_bytes - least_in_use_bytes >= limits.STORE_COMPACT_SHARE * self.quota_bytes
 
 

@@ -81,7 +81,7 @@ def apply(command: ChangeExternalKeyManager, view: View) -> tuple[ExternalKeyMan
 
 
 def check_new(newest: ObjectVersion | None, external_key_id: str) -> None:
-    """Check that a new version would not mix external and local versions in one key.
+    """Check that a key would not have some versions in the external key manager and others in the pool.
 
     Args:
         newest: The key's newest version, None for a new key.

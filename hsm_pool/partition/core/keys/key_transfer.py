@@ -85,7 +85,8 @@ def check_new(operations: Collection[KeyOperation], *, exportable: bool) -> None
 def check_changed(old: Collection[KeyOperation], new: Collection[KeyOperation]) -> None:
     """Validate an update to a version's key operations.
 
-    A caller who added decrypt to a key exchange key could read every blob encrypted to it (guarantee G3).
+    A caller who added decrypt to a key exchange key could read every blob encrypted to it (guarantee G3, key
+    secrecy).
 
     Raises:
         InvalidField: The update adds or removes the import operation.

@@ -2,7 +2,7 @@
 
 Source: Azure Key Vault REST API (secure wrap, secure unwrap) and its clients' samples. A secure wrap key has
 no other operations, is not exportable and has a release policy. A caller who could also unwrap or decrypt
-with it would get the wrapped keys without attestation (guarantee G3).
+with it would get the wrapped keys without attestation (guarantee G3, key secrecy).
 """
 
 from __future__ import annotations

@@ -10,7 +10,10 @@ from hsm_pool.errors import CertificateNotFound, KeyNotFound, SecretNotFound
 
 
 class ObjectKind(StrEnum):
-    """The table of object kinds. A kind's value is its URL path segment, which is also part of stored ids."""
+    """The kinds of object: key, secret and certificate.
+
+    Each value is the kind's URL path segment, which is also part of stored ids.
+    """
 
     KEY = "keys", "key", KeyNotFound, limits.TAG_LENGTH_MAX, "certificates"
     SECRET = "secrets", "secret", SecretNotFound, limits.VAULT_TAG_LENGTH_MAX, "certificates"
@@ -31,7 +34,7 @@ class ObjectKind(StrEnum):
 
     @property
     def owner(self) -> ObjectKind | None:
-        """The kind that manages a vault's object of this kind if both have the same name."""
+        """The kind that manages a same-named object of this kind: certificates manage keys and secrets."""
         return _KINDS.get(self._owner)
 
     @property
@@ -48,7 +51,8 @@ class ObjectId(NamedTuple):
     """Identifies an object. Ids sort by vault, kind and name, so objects listed together are adjacent.
 
     ``str(id)`` is the stored form: ``contoso/secrets/db-password``, or just the name for a Managed HSM key.
-    Records, opaque ids, associated data and the audit log contain it, so it must never change.
+    This format must never change: stored records, hashed etcd keys, AEAD associated data and the audit log
+    all depend on it.
     """
 
     vault: str
@@ -75,7 +79,7 @@ class ObjectId(NamedTuple):
 
     @property
     def label(self) -> str:
-        """The object as messages name it, such as "secret db-password"."""
+        """The object's kind and name for use in messages, such as "secret db-password"."""
         return f"{self.kind.noun} {self.name}"
 
     def folded(self) -> ObjectId:

@@ -1,7 +1,8 @@
 """Case-insensitive lookup of key names, as in Azure.
 
 Names contain only ASCII letters, digits and hyphens, so case folding just maps A-Z to a-z. A key keeps the
-spelling that it was created with; records, sealed material and opaque ids depend on that spelling.
+spelling that it was created with; its stored records, encrypted material and hashed etcd keys depend on that
+spelling.
 
 Pools created by the first release may hold keys that differ only in case. They are all kept. An exact match
 wins; otherwise a single case-insensitive match is used, and several matches are an error.
@@ -38,5 +39,8 @@ def spellings(view: View, object_id: ObjectId) -> list[ObjectRecord]:
 
 
 def same(view: View, one: ObjectId, other: ObjectId) -> bool:
-    """Return whether two ids refer to the same object. Case matters only if several spellings exist."""
+    """Return whether two ids refer to the same object.
+
+    Case is ignored, unless the pool has several objects whose names differ only in case.
+    """
     return one == other or (one.folded() == other.folded() and len(spellings(view, one)) < 2)

@@ -84,7 +84,7 @@ def apply(command: ObjectCommand, view: View) -> tuple[Reply, Changes]:
     """Validate a command against the current state, and return its reply and record changes.
 
     Raises:
-        MHSMError: The command is rejected, and nothing changes (guarantee G8).
+        MHSMError: The command is rejected, and nothing changes (guarantee G8, bounded input).
     """
     match command:
         case CreateKeyVersion():
@@ -108,7 +108,7 @@ def apply(command: ObjectCommand, view: View) -> tuple[Reply, Changes]:
 
 
 def _reply(view: View, key: ObjectRecord, version: ObjectVersion) -> VersionReply | CertificateReply:
-    """Build the reply for a version. A certificate's reply includes its updated key record."""
+    """Build the reply for an object version. A certificate's reply also has the object record ``key``."""
     retention = vaults.retention_of(view, key.object_id.vault)
     if key.certificate:
         return CertificateReply(key, version, retention)
@@ -230,7 +230,11 @@ def _create(command: CreateKeyVersion, view: View) -> tuple[Reply, Changes]:
 
 
 def _check_sealed_for(key: ObjectRecord, command: CreateKeyVersion | RotateKey) -> None:
-    """Check that new material is sealed under the key's exact name; otherwise it could not be unsealed."""
+    """Check that the command spells the key's name exactly as it is stored.
+
+    The new key material is encrypted with the name as associated data, so it could not be decrypted under a
+    name that differs in case.
+    """
     if command.object_id != key.object_id:
         raise KeyChanged(f"the stored name is {key.object_id.name}, not {command.object_id.name}: try again")
 
@@ -393,7 +397,7 @@ def _update_rotation_policy(command: UpdateRotationPolicy, view: View) -> tuple[
 
 
 def _rotate(command: RotateKey, view: View) -> tuple[Reply, Changes]:
-    """Add a version like the latest, whose type and size the new material must have."""
+    """Add a version with new key material, which must have the type and size of the latest version."""
     newest = rotatable_version(view, command.object_id)
     key = active_key(view, command.object_id)
     _check_sealed_for(key, command)

@@ -2,8 +2,8 @@
 
 Source: Azure Managed HSM, key rotation and soft delete. A policy has at most one trigger: the age of the
 latest version, or a time before it expires. :func:`due_work` finds the work that is due. The transaction that
-does it reads :func:`still_due`, so the work is never done twice, even if two partitions run housekeeping or
-one fails partway (guarantee G1).
+does the work checks again with :func:`still_due`, so the work is never done twice, even if two partitions run
+housekeeping or one fails partway (guarantee G1, durability).
 
 Azure does not define the length of a month. Here a year is 365 days and a month is 30.
 """

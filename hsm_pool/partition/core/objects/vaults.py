@@ -157,7 +157,10 @@ def check_policies(policies: Sequence[AccessPolicy]) -> None:
 def with_policies(
     before: Sequence[AccessPolicy], new: Sequence[AccessPolicy], *, keep_empty: bool = False
 ) -> tuple[AccessPolicy, ...]:
-    """Return the policies with those of some principals replaced in place; an empty one removes them."""
+    """Return the access policies ``before``, with each principal's policies replaced by those in ``new``.
+
+    The order is kept. A new policy without permissions removes the principal, unless ``keep_empty`` is set.
+    """
     pending = {policy.principal_id: policy for policy in new if policy.permissions or keep_empty}
     named = {policy.principal_id for policy in new}
     result = []
