@@ -1,1 +1,1 @@
-"""The replicated store: etcd, sealed records, the hash chain and freshness leases."""
+"""The replicated store: etcd, encrypted records, their hash chain, and the leases that allow reads."""

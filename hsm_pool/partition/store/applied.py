@@ -1,7 +1,8 @@
-"""The state that a partition has applied (G6).
+"""A partition's in-memory copy of the pool's records, built from verified etcd revisions.
 
-The follower thread supplies etcd revisions in order. Every record change is verified against the hash chain
-first. A mismatch raises :class:`~hsm_pool.partition.store.sealing.Tampered`, and nothing is applied.
+The follower thread supplies etcd revisions in order. Every record change is first verified against the hash
+chain of committed transactions (guarantee G6, tamper detection). A mismatch raises
+:class:`~hsm_pool.partition.store.sealing.Tampered`, and nothing is applied.
 """
 
 from __future__ import annotations
@@ -35,25 +36,26 @@ class Applied(Leases):
         """Called with the loaded pool record, before any loaded data is served."""
 
     def add_keys(self, keys: PoolKeys) -> PoolKeys:
-        """Publish a snapshot whose keyring also has these keys, and return that keyring.
+        """Add pool keys to the keyring, publish a new snapshot with it, and return the keyring.
 
-        The active epoch does not change: only the chain activates an epoch.
+        This does not change which key-encryption key is active. Only a committed transaction does that.
         """
         with self._condition:
             self._snapshot = replace(self._snapshot, keys=self.keys.merged(keys))
             return self.keys
 
     def load(self, revision: int, values: Mapping[str, bytes], known: tuple[int, bytes] | None) -> None:
-        """Replace the state with a full table that was read at one revision.
+        """Replace the state with all of the pool's records (the table), read from etcd at one revision.
 
         Args:
             revision: Revision of the table.
             values: All of the pool's etcd keys and values.
-            known: (sequence, digest) of a head that the store must contain, if one is known.
+            known: (sequence number, digest) of the last transaction that this partition applied, if any. The
+                store must contain it.
 
         Raises:
-            Tampered: The table does not match the chain, or lacks the known head.
-            MissingEpoch: The table uses an epoch whose key this partition does not have.
+            Tampered: The table does not match the hash chain, or lacks the ``known`` transaction.
+            MissingEpoch: The table uses a key-encryption key that this partition does not have.
         """
         loaded = loading.read_table(self.keys, values, known)
         head, state = loaded.head, loaded.state
@@ -99,10 +101,11 @@ class Applied(Leases):
         self.on_applied()
 
     def _check_first_start(self, values: Mapping[str, bytes], pool: PoolRecord) -> None:
-        """Allow a start without a saved head only if this partition is new or newly admitted (G6).
+        """Allow a start without a state file only if this partition is new or an approved replacement.
 
-        The head is saved before the first renewal. If a partition has renewed but has no saved head, its disk
-        was lost or replaced, and it can no longer detect a rollback of the store.
+        A partition saves its position in the hash chain to that file before its first lease renewal. If etcd
+        has a renewal from it but no position is saved, its disk was lost or replaced, and it can no longer
+        detect a rollback of the store (guarantee G6, tamper detection).
         """
         value = values.get(f"{chain.FRESH_PREFIX}{self.index}")
         if value is None:
@@ -130,7 +133,9 @@ class Applied(Leases):
             else:
                 for key in values:
                     if not key.startswith(chain.FRESH_PREFIX):
-                        raise Tampered(f"{key.split('/')[0]} was changed outside the chain")
+                        raise Tampered(
+                            f"etcd entry {key.split('/')[0]} was changed without a hash chain entry"
+                        )
             for key, value in values.items():
                 if key.startswith(chain.FRESH_PREFIX) and value is not None:
                     renewal = self._read_renewal(value)
@@ -148,7 +153,7 @@ class Applied(Leases):
     def _apply_transaction(self, values: Mapping[str, bytes | None]) -> None:
         head_value = values[chain.HEAD_KEY]
         if head_value is None:
-            raise Tampered("the head of the chain was deleted")
+            raise Tampered("the head of the chain of transactions was deleted from the store")
         head = chain.read_head(self.keys, head_value)
         log_value = values.get(chain.log_key(head.sequence))
         if log_value is None or chain.value_digest(log_value) != head.digest:
@@ -201,7 +206,7 @@ class Applied(Leases):
         self._tracker.applied(head.sequence, tuple(changes), boot_time())
 
     def _name_of(self, opaque_id: bytes) -> RecordName:
-        """Return the name of a record that is in the table."""
+        """Return the name of the existing record that is stored under a hashed id."""
         lazy = self.state.lazy
         return lazy.name_of(opaque_id) if lazy and opaque_id not in self._names else self._names[opaque_id]
 
@@ -216,7 +221,7 @@ class Applied(Leases):
         return {chain.HEADER_KEY}
 
     def wait_applied(self, sequence: int, timeout_seconds: float) -> bool:
-        """Wait until a sequence is applied or the replica stops; return False on timeout."""
+        """Wait until transaction number ``sequence`` is applied or the replica stops; False on timeout."""
         return self.wait_until(lambda: self._stopped or self.head.sequence >= sequence, timeout_seconds)
 
     def transaction_at(self, sequence: int) -> bytes | None:

@@ -1,13 +1,15 @@
-"""The pool's hash chain: one log entry per transaction, with a digest of the whole table (G6).
+"""The pool's hash chain: one log entry per transaction, with a digest of all records (the table).
 
 Each log entry contains the digest of the previous entry, the old and new digest of each changed record, and
-the digest of the resulting table. A partition applies only the next sequence, and only if these digests
-match. At startup, the loaded table must match the digest in the head's entry.
+the digest of the resulting table. A partition applies transactions only in sequence order, and only if these
+digests match. At startup, the loaded table must match the digest in the newest entry, the head (guarantee G6,
+tamper detection).
 
-**Epochs.** A transaction belongs to the epoch in the pool record after it is applied, so the transaction that
-activates an epoch is the first of that epoch. The head, log entry, changed records and audit records use that
-epoch's keys. Epochs never decrease along the chain, so an attacker with only old epoch keys cannot extend a
-chain that has moved on (G4).
+**Epochs.** An epoch is a version of the pool's key-encryption key. A transaction belongs to the epoch that is
+active after it is applied, so the transaction that activates an epoch is the first of that epoch. The head,
+log entry, changed records and audit records use that epoch's keys. Epochs never decrease along the chain, so
+an attacker with only old epoch keys cannot extend a chain that has reached a newer epoch (guarantee G4,
+quorum).
 """
 
 from __future__ import annotations
@@ -42,7 +44,7 @@ _BUCKETS = 256
 
 @dataclass(frozen=True, slots=True)
 class Head:
-    """Newest sequence of the chain and the digest of its log entry."""
+    """The end of the hash chain: the newest transaction's sequence number and the digest of its log entry."""
 
     sequence: int
     digest: bytes
@@ -54,7 +56,7 @@ class Head:
 
 @dataclass(frozen=True, slots=True)
 class Transaction:
-    """A mutation, ready to be committed against the head it was built on."""
+    """An encrypted etcd transaction that may commit only if the hash chain's head has not changed."""
 
     transaction_id: bytes
     sequence: int
@@ -63,7 +65,10 @@ class Transaction:
 
 
 class TableDigest:
-    """SHA-256 over the sorted table (opaque id, digest), in 256 buckets so that a change is cheap."""
+    """A SHA-256 digest over the (id, digest) pairs of all stored records.
+
+    The pairs are sorted and hashed in 256 buckets, so a change rehashes only its own bucket.
+    """
 
     def __init__(self) -> None:
         # Each entry is an id followed by its digest, so entries sort by id. Buckets are copy-on-write.
@@ -101,7 +106,7 @@ class TableDigest:
             self._changed.add(index)
 
     def root(self) -> bytes:
-        """Return the table's digest."""
+        """Return the digest over all records."""
         for index in self._changed:
             self._digests[index] = _bucket_digest(self._buckets[index])
         self._changed.clear()
@@ -113,17 +118,17 @@ def _bucket_digest(bucket: list[bytes]) -> bytes:
 
 
 def value_digest(value: bytes) -> bytes:
-    """Return the digest that the chain stores for a value."""
+    """Return the digest that the hash chain stores for a value."""
     return hashlib.sha256(value).digest()
 
 
 def genesis_digest(pool_id: str) -> bytes:
-    """Return the previous digest for the first log entry."""
+    """Return the value that the first log entry uses in place of the previous entry's digest."""
     return hashlib.sha256(_GENESIS_LABEL + b"\x00" + pool_id.encode()).digest()
 
 
 def log_key(sequence: int) -> str:
-    """Return the etcd key of a sequence's slot in the log ring buffer."""
+    """Return the etcd key of the log entry with this sequence number. The log is a ring buffer."""
     return f"{LOG_PREFIX}{sequence % limits.LOG_RING_ENTRIES:05d}"
 
 
@@ -143,8 +148,9 @@ def build_transaction(
 ) -> Transaction:
     """Encrypt the changes and build the transaction that follows ``head``. The changes may be empty.
 
-    A new header must accompany the pool record change that contains its digest. The transaction includes the
-    audit records of its mutations, so every partition audits each committed mutation (G7).
+    If a new pool header is given, the changes must include a pool record with that header's digest. The
+    transaction includes the audit records of its mutations, so every partition audits each committed mutation
+    (guarantee G7, audit).
     """
     sequence = head.sequence + 1
     pool = changes.get(POOL)
@@ -198,7 +204,7 @@ def _head_content(head: record_pb2.Head) -> bytes:
 
 
 def read_head(keys: PoolKeys, value: bytes) -> Head:
-    """Parse a head and verify its MAC.
+    """Parse the stored head of the hash chain and verify its MAC.
 
     Raises:
         Tampered: The head is malformed or its MAC is invalid.
@@ -206,13 +212,13 @@ def read_head(keys: PoolKeys, value: bytes) -> Head:
     try:
         message = record_pb2.Head.FromString(value)
     except Exception:  # noqa: BLE001
-        raise Tampered("the head of the chain is not readable") from None
+        raise Tampered("the head of the chain of transactions is not readable") from None
     keys.check_mac(message.epoch, _HEAD_LABEL, _head_content(message), message.mac, "the head of the chain")
     return Head(message.sequence, message.digest, value, message.epoch)
 
 
 def read_log_entry(keys: PoolKeys, value: bytes) -> record_pb2.LogEntry:
-    """Parse a log entry and verify its MAC under its epoch. Its position in the chain is not checked.
+    """Parse a log entry and verify its MAC. Its position in the hash chain is not checked.
 
     Raises:
         Tampered: The entry is malformed or its MAC is invalid.
@@ -243,7 +249,7 @@ def read_audit(keys: PoolKeys, entry: record_pb2.LogEntry) -> list[bytes]:
 
 
 def check_link(head: Head, entry: record_pb2.LogEntry) -> None:
-    """Check that a log entry directly follows a head.
+    """Check that ``entry`` is the direct successor of ``head`` in the hash chain.
 
     Raises:
         Tampered: The sequence or previous digest does not match, or the epoch decreases.

@@ -526,7 +526,10 @@ def encode_version(record: ObjectVersion) -> record_pb2.KeyVersionRecord:
 
 
 def stored_key_type(payload: Payload) -> tuple[KeyType, Curve, int]:
-    """Return the key type, curve and size that a version is stored with and its material is bound to."""
+    """Return the key type, curve and size that are stored for a version of any object kind.
+
+    They are also part of the associated data with which the version's material is encrypted.
+    """
     if isinstance(payload, SecretPayload):
         return KeyType.OCT, Curve.NONE, 0
     return payload.key_type, payload.curve, payload.size_bits

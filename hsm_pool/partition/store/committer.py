@@ -1,12 +1,14 @@
-"""Group commit: one thread that batches mutations into transactions of the hash chain (G1).
+"""Group commit: one thread that batches mutations into etcd transactions (guarantee G1, durability).
 
-Each transaction costs four etcd writes: its own, and one lease renewal from each partition to confirm it. The
-next transaction therefore waits until the other partitions have applied the last one. Mutations that arrive
-meanwhile are batched, and each caller is woken once, when its response can be sent.
+Each transaction costs four etcd writes: its own, and one lease renewal from each partition to confirm it. To
+share that cost among more mutations, the next transaction waits until the other partitions have applied the
+last one. Mutations that arrive meanwhile are batched, and each caller is woken once, when its response can be
+sent.
 
-A transaction is conditional on the head that it was built on, so at most one can follow a head. If etcd's
-response is ambiguous, the next sequence in the watch decides: the transaction committed if that sequence has
-its id. If no sequence appears, an empty mutation forces a decision. Nothing is retried blindly.
+Each transaction is a compare-and-swap on the head of the hash chain, so only one can take each sequence
+number. If etcd's response is ambiguous, the watch shows the outcome: the transaction committed if the next
+log entry has its id. If no entry appears, an empty transaction competes for the same sequence number, which
+settles the outcome. Nothing is retried blindly.
 """
 
 from __future__ import annotations
@@ -109,13 +111,13 @@ class _Submission:
         self.done.set()
 
     def propose(self) -> bool:
-        """Mark the submission as sent; return False if the caller has already abandoned it."""
+        """Mark the queued mutation as sent to etcd; return False if its caller has already given up."""
         with self.lock:
             self.proposed = self.proposed or not self.abandoned
             return not self.abandoned
 
     def abandon(self) -> bool:
-        """Abandon the submission; return whether it was ever sent to the store."""
+        """Mark the queued mutation as given up by its caller; return whether it was ever sent to etcd."""
         with self.lock:
             self.abandoned = True
             return self.proposed
@@ -211,7 +213,10 @@ class Committer:
         self._fail_waiting(waiting)
 
     def _gather(self, waiting: list[_Submission]) -> None:
-        """Move queued mutations into the batch, waiting briefly for the callers of the last batch."""
+        """Move queued mutations into the next batch.
+
+        Callers of the last batch often submit again at once, so wait briefly for as many mutations as it had.
+        """
         with self._arrived:
             if not waiting:
                 self._await_queued(1, 0.2)
@@ -309,14 +314,19 @@ class Committer:
             reply: bytes = b"",
             error: MHSMError | None = None,
         ) -> None:
-            """Finish a submission that changes nothing, or defer it if its result depends on this batch."""
+            """Finish a mutation that changes nothing, or defer it if it read a record this batch changes."""
             counted = isinstance(error, LimitExceeded) and overlay.changes
             if counted or reads & overlay.changes.keys():
                 deferred.append(submission)
             elif leased and self._replica.lease_remaining():
                 submission.finish(self._replica.awaited(snapshot, reads, error), reply, error)
             else:
-                submission.finish(0, error=NotFresh("this partition holds no freshness lease at the moment"))
+                submission.finish(
+                    0,
+                    error=NotFresh(
+                        "this partition cannot confirm that its data is current: it holds no freshness lease"
+                    ),
+                )
 
         for submission in batch:
             scratch = Overlay(overlay)
@@ -401,7 +411,11 @@ class Committer:
         return committed
 
     def _await_others(self, sequence: int) -> None:
-        """Wait briefly for a transaction to become stable. After a timeout, its callers keep waiting."""
+        """Wait briefly until the other partitions have applied a transaction.
+
+        After a timeout the commit thread moves on, but the transaction's callers still wait for their
+        responses.
+        """
         try:
             self._replica.wait_stable(sequence, Deadline.after(_APPLIED_SECONDS))
         except NotFresh:

@@ -94,7 +94,7 @@ class KeyValue:
 
 @dataclass(frozen=True, slots=True)
 class Revision:
-    """Everything one transaction changed, in the order of the watch."""
+    """All key changes of one etcd transaction, in the order in which the watch delivered them."""
 
     revision: int
     changes: tuple[KeyValue, ...]
@@ -151,7 +151,7 @@ class EtcdClient:
 
     @property
     def endpoint_count(self) -> int:
-        """How many endpoints there are."""
+        """The number of configured etcd endpoints."""
         return len(self._endpoints)
 
     @property
@@ -350,7 +350,7 @@ class EtcdClient:
         return _member_status(response)
 
     def reads(self, number: int) -> bool:
-        """Return whether a member serves reads now. It does not during any defragmentation.
+        """Return whether an etcd member responds to reads now. It does not while it is being defragmented.
 
         Args:
             number: The endpoint index.
@@ -477,7 +477,10 @@ class EtcdClient:
 
 
 def grouped(operations: list[rpc_pb2.RequestOp]) -> list[rpc_pb2.RequestOp]:
-    """Nest operations to fit etcd's limit, which the versions of one certificate can exceed."""
+    """Group operations into nested transactions if they exceed etcd's limit on operations per transaction.
+
+    Writing all versions of one certificate can exceed that limit.
+    """
     if len(operations) <= limits.OPERATIONS_PER_TRANSACTION_MAX:
         return operations
     while len(operations) > _GROUP_OPERATIONS:
@@ -500,7 +503,7 @@ class _Revisions:
         self._changes: list[KeyValue] = []
 
     def take(self, response: rpc_pb2.WatchResponse) -> Iterator[Revision]:
-        """Yield the revisions that this response completes."""
+        """Add a watch response to the buffer, and yield each etcd revision that is now complete."""
         for event in response.events:
             if event.kv.mod_revision != self._revision:
                 yield from self._flush()

@@ -1,7 +1,7 @@
 """The threads that keep a replica in sync with the store: one watches, and one renews the lease.
 
-Only this module decides that the store was tampered with. If a revision does not match the chain, the whole
-table is reloaded once. If that does not match either, the partition is quarantined.
+Only this module decides that the store was tampered with. If a revision does not match the hash chain, all
+records are reloaded once. If they do not match either, the partition is quarantined: it stops serving.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class Follower:
         ]
 
     def start(self) -> None:
-        """Start following and renewing."""
+        """Start the threads that watch etcd and renew the partition's lease."""
         for thread in self._threads:
             thread.start()
 
@@ -116,7 +116,7 @@ class Follower:
                 self._stopping.wait(_RECONNECT_SECONDS)
 
     def _await_audit_log(self) -> None:
-        """Wait until mutations can be audited again. The lease is surrendered meanwhile."""
+        """Wait until the audit log is writable again. Meanwhile the partition gives up its lease to serve."""
         self._renew_now.set()
         while self._replica.mutation_log.refuses and not self._stopping.is_set():
             self._stopping.wait(_UNRECORDED_SECONDS)
@@ -126,10 +126,11 @@ class Follower:
         return head.sequence, head.digest
 
     def _load(self, known: tuple[int, bytes] | None) -> None:
-        """Load the whole table, retrying until the store responds.
+        """Load all of the pool's records from etcd, retrying until it responds.
 
         Raises:
-            Tampered: The table does not match the chain, or lacks the known head.
+            Tampered: The records do not match the hash chain, or the chain lacks the transaction in ``known``
+                (sequence number, digest).
         """
         lagging = 0
         while not self._stopping.is_set():
@@ -154,7 +155,7 @@ class Follower:
         _log.info("loaded", sequence=self._replica.head.sequence, revision=revision)
 
     def _read_table(self, known: tuple[int, bytes] | None) -> tuple[int, dict[str, bytes]]:
-        """Read the pool's keys at one revision, skipping log entries that were already applied."""
+        """Read the pool's etcd keys at one revision, skipping log entries that were already applied."""
         revision, values = self._store.load(end=chain.LOG_PREFIX)
         values |= self._store.load(chain.LOG_END, revision=revision)[1]
         recorded = self._replica.mutation_log.sequence
@@ -189,7 +190,7 @@ class Follower:
             self._renew_now.wait(limits.RENEWAL_SECONDS)
 
     def _renew_once(self, counter: int) -> bool:
-        """Send one renewal; return whether it surrendered the lease."""
+        """Write one lease renewal to etcd; return whether it gave up the lease instead of extending it."""
         replica = self._replica
         renewal = replica.new_renewal(counter)
         if not self._save_head(renewal.applied_sequence, renewal.head_digest):
@@ -225,10 +226,13 @@ class Follower:
         return renewal.surrendered
 
     def _save_head(self, sequence: int, digest: bytes) -> bool:
-        """Save the head to disk before a renewal reports it (G6, rollback); return whether that worked.
+        """Save the last applied position in the hash chain to disk; return whether that succeeded.
 
-        A full or failing disk loses the lease but does not end the process, which may hold the last copy of
-        the pool's keys.
+        This must happen before a lease renewal reports the position, so that a later start can detect a
+        rollback of the store (guarantee G6, tamper detection).
+
+        If the disk is full or failing, the partition loses its lease. The process keeps running, because it
+        may hold the last copy of the pool's keys.
         """
         if sequence == self._saved_sequence:
             return True

@@ -1,4 +1,4 @@
-"""Lazy decryption of the records in a loaded table.
+"""Lazy decryption of the records that a partition loads from etcd.
 
 Most records are cached responses and key versions, and most of those are never read. The hash chain already
 authenticates each stored value, so a starting partition can serve before it decrypts them.
@@ -29,7 +29,7 @@ def open_as_record(
     """Decrypt and parse a record; return (sequence, name, record).
 
     Raises:
-        Tampered: This pool did not seal the record under this id.
+        Tampered: The record was not encrypted by this pool for this id.
     """
     record_type, sequence, body = open_record(keys, opaque_id, value, epochs)
     try:
@@ -43,7 +43,7 @@ def open_as_record(
 
 
 class _Entry:
-    """One record, which all snapshots that contain it share. Decrypting replaces its value once."""
+    """One record, shared by all snapshots that contain it. First access replaces its ciphertext in place."""
 
     __slots__ = ("opaque_id", "size", "value")
 
@@ -57,8 +57,8 @@ class SealedRecords:
     """An immutable set of loaded records that are decrypted on first access. Thread-safe.
 
     Args:
-        keys: A keyring that holds the epoch of every record.
-        epochs: The epochs that a record may be sealed under.
+        keys: A keyring with the key-encryption key of every record.
+        epochs: The versions of the key-encryption key that a record may be encrypted under.
         records: (record type, opaque id, sealed value) of each record, oldest first.
     """
 

@@ -1,7 +1,10 @@
-"""Freshness leases: a partition's right to serve, based on all renewals in store order (G2).
+"""The leases that allow partitions to serve reads from their local replicas.
+
+Partitions renew their leases by writing to etcd, and all of them see the renewals in the same order
+(guarantee G2, linearizability).
 
 A lease starts just before its renewal is sent. It becomes valid when the watch has delivered the renewal and
-this partition has applied the head that was current when the renewal committed. The rules are in
+this partition has applied every transaction that committed before the renewal. The rules are in
 :mod:`hsm_pool.partition.core.cluster.freshness`.
 """
 
@@ -44,14 +47,14 @@ def system_time_ms() -> int:
 
 
 class MutationLog(Protocol):
-    """Receives the audit records of mutations before the partition reports them as applied (G7)."""
+    """Receives the audit records of mutations before they are reported as applied (guarantee G7, audit)."""
 
     sequence: int
     """The newest sequence whose records are in the log."""
 
     @property
     def refuses(self) -> bool:
-        """Whether the log cannot be written, so that this partition must not serve."""
+        """Whether the audit log is unwritable, in which case this partition must not serve."""
 
     def append_mutations(self, sequence: int, records: Sequence[bytes]) -> None:
         """Append the audit records of a transaction. Idempotent.
@@ -79,7 +82,7 @@ class _NoLog:
 
 
 class Leases:
-    """One partition's view of which partitions may serve. Its lock also orders the snapshots."""
+    """One partition's view of which partitions may serve. Its lock also guards snapshot updates."""
 
     def __init__(self, keys: PoolKeys, index: int, incarnation: int) -> None:
         self.index = index
@@ -113,7 +116,7 @@ class Leases:
 
     @property
     def head(self) -> Head:
-        """The head of the latest snapshot."""
+        """The position of the latest snapshot in the hash chain of committed transactions."""
         return self._snapshot.head
 
     @property
@@ -142,10 +145,12 @@ class Leases:
 
     @contextmanager
     def deferred_drain(self) -> Iterator[None]:
-        """Keep the lease until the block ends, even if a drain of this partition is applied meanwhile.
+        """Keep this partition's lease until the ``with`` block ends, even if it is drained meanwhile.
 
-        G2 holds: the others wait for this partition until a renewal surrenders the lease, whatever the
-        pool record says. G5 holds: the floor of two stops counting it as soon as the drain is committed.
+        Reads stay linearizable (guarantee G2), because writes on other partitions wait for this one until it
+        gives up its lease, even if it is recorded as drained. The rule that two partitions must remain
+        serving (guarantee G5) also holds, because it stops counting this partition as soon as the drain is
+        committed.
         """
         with self._condition:
             self._drain_deferred = True
@@ -158,7 +163,7 @@ class Leases:
                 self._condition.notify_all()
 
     def new_renewal(self, counter: int) -> record_pb2.Renewal:
-        """Build a renewal that reports the applied state, and record its send time."""
+        """Build a lease renewal that reports the last applied transaction, and record its send time."""
         with self._condition:
             renewal = record_pb2.Renewal(
                 partition_index=self.index,
@@ -188,30 +193,36 @@ class Leases:
             return renewal
 
     def renewal_committed(self, counter: int, head_value: bytes | None) -> None:
-        """Handle etcd's response to a renewal, which contains the head at the time of the commit."""
+        """Handle etcd's response to a lease renewal.
+
+        ``head_value`` is the head of the hash chain at the time the renewal committed.
+        """
         with self._condition:
             if counter in self._seen:
                 if self._seen[counter] != head_value:
-                    raise Tampered("the watch delivered a renewal before the mutations committed before it")
+                    raise Tampered("the etcd watch delivered a lease renewal ahead of earlier transactions")
                 self._extend(counter)
             else:
                 self._seen[counter] = head_value or b""
 
     def _advance_pool_time(self, wall_time_ms: int) -> None:
-        """Advance the pool time to a renewal's timestamp, unless that is too far ahead of the majority."""
+        """Advance the pool's shared clock to the timestamp of a lease renewal.
+
+        A timestamp that is too far ahead of the majority of the partitions' clocks is not adopted.
+        """
         agreed_ms = self.agreed_time_ms()
         if agreed_ms is None or wall_time_ms <= agreed_ms + 1000 * limits.CLOCK_SKEW_SECONDS_MAX:
             self.pool_time_ms = max(self.pool_time_ms, wall_time_ms)
 
     def _observe_renewal(self, renewal: record_pb2.Renewal, *, of_now: bool = True) -> bool:
-        """Process a renewal if it belongs to the active epoch; return whether it does.
+        """Process a lease renewal if it uses the active key-encryption key; return whether it does.
 
         All partitions, including the sender, see the renewal at the same position in the store's order, so
-        they all accept or all ignore it. A renewal that commits after a new epoch was activated grants no
+        they all accept or all ignore it. A renewal that commits after a newer key was activated grants no
         lease.
 
-        A renewal from a loaded table (``of_now`` is false) has an unknown age. It shows only that its sender
-        may hold a lease.
+        A renewal that came from a full load instead of the watch (``of_now`` is false) has an unknown age. It
+        shows only that its sender may hold a lease.
         """
         self._peer_levels[renewal.partition_index] = renewal.record_level
         if renewal.epoch != self.keys.epoch:
@@ -238,7 +249,7 @@ class Leases:
         try:
             renewal = record_pb2.Renewal.FromString(value)
         except Exception:  # noqa: BLE001 - the protobuf parser's own error
-            raise Tampered("a renewal is not readable") from None
+            raise Tampered("a lease renewal is not readable") from None
         mac, renewal.mac = renewal.mac, b""
         content = renewal.SerializeToString(deterministic=True)
         self.keys.check_mac(renewal.epoch, _RENEWAL_LABEL, content, mac, "a renewal")
@@ -247,7 +258,7 @@ class Leases:
     def _own_renewal_returned(self, counter: int) -> None:
         if counter in self._seen:  # etcd's response arrived before the watch event
             if self._seen[counter] != self.head.value:
-                raise Tampered("the watch delivered a renewal before the mutations committed before it")
+                raise Tampered("the etcd watch delivered a lease renewal ahead of earlier transactions")
             self._extend(counter)
         elif counter in self._sent:
             self._seen[counter] = self.head.value
@@ -296,7 +307,7 @@ class Leases:
 
     @property
     def leaving(self) -> bool:
-        """Whether a drain of this partition is applied, even if it is still deferred."""
+        """Whether a drain of this partition has been applied, even if it has not given up its lease yet."""
         return self._leaving
 
     @property
@@ -312,12 +323,12 @@ class Leases:
             self._condition.notify_all()
 
     def serving(self) -> frozenset[int]:
-        """Return the partitions known to hold a lease, including this one. Drains must leave two (G5)."""
+        """Return the partitions known to hold a lease, including this one. A drain must leave two of them."""
         with self._condition:
             return self._tracker.serving(boot_time()) | self._itself()
 
     def await_serving(self) -> frozenset[int]:
-        """Like :meth:`serving`, but first wait briefly for a renewal from every possible lease holder.
+        """Return the partitions that hold a lease, after waiting briefly for a renewal from each candidate.
 
         A partition that has just started has not received renewals from the others yet.
         """
@@ -341,35 +352,35 @@ class Leases:
         return frozenset({self.index} if self.lease_remaining() else ())
 
     def peer_incarnation(self, index: int) -> int:
-        """Return the newest incarnation of another partition that was seen, 0 for none."""
+        """Return the highest incarnation (boot count) seen for another partition, or 0 if there is none."""
         with self._condition:
             return self._tracker.incarnation_seen(index)
 
     def newest_peer_sequence(self) -> int:
-        """Return the highest sequence that another partition has reported as applied, 0 for none."""
+        """Return the highest transaction number that another partition has reported as applied, or 0."""
         with self._condition:
             return max((peer.applied_sequence for peer in self._tracker.peers().values()), default=0)
 
     def half_replaced(self) -> frozenset[int]:
-        """Return the partitions whose replacement was admitted but has not been seen yet.
+        """Return the partitions whose replacement has been approved but has not been seen running yet.
 
-        This partition is included if it predates the admission of its replacement.
+        This partition is included if it is itself the old process that is being replaced.
         """
         with self._condition:
             seen = {index: self._tracker.incarnation_seen(index) for index in self._tracker.peers()}
             return membership.half_replaced(self.state.pool(), {**seen, self.index: self.incarnation})
 
     def boot_count_min(self, index: int) -> int:
-        """Return the lowest boot count to accept in another partition's evidence."""
+        """Return the lowest boot count to accept in another partition's attestation evidence."""
         return membership.boot_count_min(self.state.pool(), index, self.peer_incarnation(index))
 
     def record_level(self) -> int:
-        """Return the highest record level that every partition seen so far supports."""
+        """Return the newest version of the record format that every partition seen so far supports."""
         with self._condition:
             return min((RECORD_LEVEL, *self._peer_levels.values()))
 
     def is_housekeeper(self) -> bool:
-        """Return whether this partition holds the housekeeping role, as far as it knows.
+        """Return whether this partition believes that it is the one that runs pool-wide background jobs.
 
         It is safe for two partitions to believe so: compaction and restores are idempotent, and scheduled
         work is evaluated again when it is committed.
@@ -377,7 +388,7 @@ class Leases:
         return membership.housekeeper(self.state.pool().housekeeper, self.serving()) == self.index
 
     def compaction_revision(self) -> int:
-        """Return the oldest revision that this partition or a possible lease holder still needs."""
+        """Return the oldest etcd revision that this partition or any possibly serving one still needs."""
         with self._condition:
             live = self._tracker.lease_holders(boot_time())
             return min([self.revision] + [self._peer_revisions[i] for i in live if i in self._peer_revisions])

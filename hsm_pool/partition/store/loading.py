@@ -1,4 +1,4 @@
-"""Verifies a full table read from the store against the hash chain, before any of it is used (G6)."""
+"""Verifies the table (all of the pool's records in etcd) against the hash chain before it is used."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ RECENT_TRANSACTIONS: Final = 1024
 
 @dataclass(frozen=True, slots=True)
 class LoadedTable:
-    """A table that was verified against the hash chain."""
+    """All of the pool's records, loaded from etcd and verified against the hash chain."""
 
     head: Head
     header: bytes
@@ -36,16 +36,17 @@ class LoadedTable:
 
 
 def read_table(keys: PoolKeys, values: Mapping[str, bytes], known: tuple[int, bytes] | None) -> LoadedTable:
-    """Verify a full table that was read at one revision, and decrypt its records.
+    """Verify the pool's records (the table), read from etcd at one revision, and decrypt them.
 
     Args:
-        keys: The pool's keys. ``keys.epoch`` is the last epoch known to be active.
+        keys: The pool's keys. ``keys.epoch`` identifies the last key-encryption key known to be active.
         values: All of the pool's etcd keys and values.
-        known: (sequence, digest) of a head that the store must contain, if one is known.
+        known: (sequence number, digest) of the last transaction that this partition applied, if any. The
+            store must contain it.
 
     Raises:
-        Tampered: The table does not match the chain, or lacks the known head.
-        MissingEpoch: The table uses an epoch whose key this partition does not have.
+        Tampered: The table does not match the hash chain, or lacks the ``known`` transaction.
+        MissingEpoch: The table uses a key-encryption key that this partition does not have.
     """
     head = _read_head(keys, values)
     recent = _verify_chain(keys, head, values, known)
@@ -71,17 +72,17 @@ def read_table(keys: PoolKeys, values: Mapping[str, bytes], known: tuple[int, by
 def log_slots(
     keys: PoolKeys, values: Mapping[str, bytes], known: tuple[int, bytes] | None, recorded: int
 ) -> list[tuple[str, str]]:
-    """Return the part of the log that has to be read with a table, as ranges of keys (first, end).
+    """Return the etcd key ranges (first, end) of the log entries that a full load must also read.
 
     Args:
         keys: The pool's keys.
         values: All of the pool's etcd keys and values except the log.
-        known: See :func:`read_table`.
-        recorded: See :func:`audit_records`.
+        known: (sequence number, digest) of the last transaction that this partition applied, if any.
+        recorded: The sequence number of the last transaction in this partition's audit log.
 
     Raises:
-        Tampered: The head of the chain is missing or has an invalid MAC.
-        MissingEpoch: The head uses an epoch whose key this partition does not have.
+        Tampered: The head of the hash chain is missing or has an invalid MAC.
+        MissingEpoch: The head uses a key-encryption key that this partition does not have.
     """
     newest = _read_head(keys, values).sequence
     oldest = min(known[0] if known else newest - RECENT_TRANSACTIONS, recorded, newest)
@@ -96,13 +97,13 @@ def log_slots(
 def audit_records(
     keys: PoolKeys, values: Mapping[str, bytes], head: Head, recorded: int
 ) -> list[tuple[int, list[bytes]]]:
-    """Return the audit records of every transaction after a sequence, as (sequence, records), in order.
+    """Return (sequence number, audit records) for each transaction after number ``recorded``, in order.
 
-    Each entry is verified against the digest in the next entry. The MAC alone would let an attacker with an
-    old epoch's keys rewrite that epoch's history.
+    Each entry is verified against the digest in the next entry. The MAC alone would let an attacker with a
+    retired key rewrite the entries from the time when that key was active.
 
     Raises:
-        Tampered: An entry does not match its digest in the chain.
+        Tampered: An entry does not match its digest in the hash chain.
     """
     oldest = max(recorded + 1, head.sequence - limits.LOG_RING_ENTRIES + 1)
     expected_digest, found = head.digest, []
@@ -117,7 +118,7 @@ def audit_records(
 
 
 def opaque_id_of(key: str) -> bytes:
-    """Return the opaque id in a record's key.
+    """Return the opaque id (the keyed hash of a record's name) in an etcd key.
 
     Raises:
         Tampered: The key does not contain a valid opaque id.
@@ -134,7 +135,7 @@ def opaque_id_of(key: str) -> bytes:
 def _read_head(keys: PoolKeys, values: Mapping[str, bytes]) -> Head:
     value = values.get(chain.HEAD_KEY)
     if value is None:
-        raise Tampered("the store has lost the head of the chain")
+        raise Tampered("the store has lost the head of the chain of transactions")
     try:
         return chain.read_head(keys, value)
     except Tampered:
@@ -144,9 +145,10 @@ def _read_head(keys: PoolKeys, values: Mapping[str, bytes]) -> Head:
 
 
 def _missed_epoch(keys: PoolKeys, head: bytes, header: bytes) -> bool:
-    """Return whether the head and the header both use a later epoch whose key this partition lacks.
+    """Return whether the store uses a newer key-encryption key that this partition lacks.
 
-    Neither can be verified without that key. The partition obtains it from a peer, and then verifies them.
+    Both the head of the hash chain and the pool header must name that key. Neither can be verified without
+    it. The partition obtains it from a peer, and then verifies them.
     """
     try:
         epoch = record_pb2.Head.FromString(head).epoch
@@ -159,7 +161,11 @@ def _missed_epoch(keys: PoolKeys, head: bytes, header: bytes) -> bool:
 def _verify_chain(
     keys: PoolKeys, head: Head, values: Mapping[str, bytes], known: tuple[int, bytes] | None
 ) -> OrderedDict[int, bytes]:
-    """Check the chain from the known head (or the last entries) up to head; return the newest ids."""
+    """Verify the links of the hash chain up to ``head``; return recent transaction ids by sequence number.
+
+    Verification starts at ``known``, the last position that this partition applied. Without one, only the
+    most recent entries are verified.
+    """
     sequence, digest = known or (max(0, head.sequence - RECENT_TRANSACTIONS), b"")
     if head.sequence < sequence:
         raise RolledBack(

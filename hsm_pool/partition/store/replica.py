@@ -1,4 +1,4 @@
-"""Linearizable reads of a partition's applied state, for the threads that serve requests (G2).
+"""Linearizable reads of a partition's applied state, for the threads that serve requests.
 
 One object with one lock has three layers: :class:`~hsm_pool.partition.store.leases.Leases` decides whether
 the partition may serve, :class:`~hsm_pool.partition.store.applied.Applied` publishes snapshots, and
@@ -6,7 +6,8 @@ the partition may serve, :class:`~hsm_pool.partition.store.applied.Applied` publ
 
 A read checks the lease, takes the latest snapshot, and runs without the lock. The order matters: a snapshot
 taken after a successful lease check contains every write that was acknowledged before that check. The result
-is returned once the writes that it depends on are stable, so no later read elsewhere can return older data.
+is returned once the writes that it depends on are stable (applied by every partition that may be serving), so
+no later read elsewhere can return older data (guarantee G2, linearizability).
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ class ReadResult(Generic[T]):
     value: T
     read_set: Mapping[RecordName, Record | None]
     checked_at: Head | None = None
-    """The chain head at which those records were last confirmed to be unchanged."""
+    """The hash chain head at which those records were last confirmed to be unchanged."""
 
 
 class Stopped(Exception):
@@ -50,7 +51,7 @@ class Stopped(Exception):
 
 
 class Replica(Applied):
-    """Applied state, chain position and freshness of one partition. Thread-safe."""
+    """One partition's in-memory copy of the pool's records, with linearizable reads. Thread-safe."""
 
     def __init__(self, keys: PoolKeys, index: int, incarnation: int) -> None:
         super().__init__(keys, index, incarnation)
@@ -69,9 +70,10 @@ class Replica(Applied):
                 None disables caching.
 
         Raises:
-            NotFresh: There is no lease, or the records read did not become stable in time.
+            NotFresh: There is no lease, or the other partitions did not confirm the records read in time.
             PartitionDrained: This partition is drained.
-            MHSMError: The error that ``decide`` raised, once the records that it read are stable.
+            MHSMError: The error that ``decide`` raised, once the other partitions have confirmed the records
+                that it read.
         """
         cached = self._cache.get(cache_key)
         if cached is not None and self.unchanged(cached):
@@ -111,12 +113,16 @@ class Replica(Applied):
     def awaited(
         self, snapshot: Snapshot, reads: Collection[RecordName], error: MHSMError | None = None
     ) -> int:
-        """Return the sequence that must be stable before responding with data from a snapshot (G2).
+        """Return the transaction number that all serving partitions must apply before a response is sent.
+
+        Otherwise a later read on another partition could return older data than this response (guarantee G2,
+        linearizability).
 
         Args:
             snapshot: The snapshot that was read. It may be older than the latest one.
             reads: The records that were read for the response.
-            error: The error response, if any. A limit error also depends on records that were not read.
+            error: The error response, if any. A limit error is based on a count, so it also depends on
+                records that are not in ``reads``.
         """
         if isinstance(error, LimitExceeded):
             return snapshot.head.sequence
@@ -133,7 +139,7 @@ class Replica(Applied):
         conflict_message: str,
         cache_key: Hashable = None,
     ) -> R:
-        """Compute a response from a read, retrying if the records that were read change meanwhile (G2).
+        """Compute a response from a read, retrying if the records that were read change meanwhile.
 
         Args:
             decide: See :meth:`read`.
@@ -154,7 +160,7 @@ class Replica(Applied):
         raise NotFresh(conflict_message)
 
     def unchanged(self, result: ReadResult[T]) -> bool:
-        """Return whether the records of a read are unchanged and the lease is still valid (G2)."""
+        """Return whether the records of a read are unchanged and this partition's lease is still valid."""
         if not self.lease_remaining():
             return False
         snapshot = self._snapshot
@@ -167,10 +173,10 @@ class Replica(Applied):
         return True
 
     def stable_snapshot(self, deadline: Deadline) -> Snapshot:
-        """Return a snapshot that contains every acknowledged write and no write that is still pending (G2).
+        """Return a snapshot with every acknowledged write, once all serving partitions have applied it.
 
         Raises:
-            NotFresh: There is no lease, or the snapshot did not become stable in time.
+            NotFresh: There is no lease, or the other partitions did not confirm the snapshot in time.
             PartitionDrained: This partition is drained.
         """
         self._await_lease(deadline)
@@ -179,23 +185,23 @@ class Replica(Applied):
         return snapshot
 
     def read_all(self, decide: Callable[[State], T], deadline: Deadline) -> T:
-        """Run a read that depends on the whole state, such as a listing, on a stable snapshot."""
+        """Read the whole state, as for a listing, from a snapshot that all serving partitions have."""
         value = decide(self.stable_snapshot(deadline).state)
         self._await_lease(deadline)
         return value
 
     def wait_stable(self, sequence: int, deadline: Deadline) -> None:
-        """Wait until a sequence is stable: every partition that may hold a lease has applied it.
+        """Wait until every partition that may hold a lease has applied transaction number ``sequence``.
 
         Raises:
-            NotFresh: The sequence did not become stable in time.
+            NotFresh: The other partitions did not confirm the transaction in time.
             Stopped: The replica was shut down.
         """
         with self._condition:
             self._wait_stable(sequence, deadline)
 
     def _confirm(self, snapshot: Snapshot, deadline: Deadline) -> None:
-        """Wait until a whole snapshot is stable and this partition has a lease."""
+        """Wait until all serving partitions have applied a snapshot and this partition has a valid lease."""
         self.wait_stable(snapshot.head.sequence, deadline)
         self._await_lease(deadline)
 
@@ -211,7 +217,9 @@ class Replica(Applied):
                     raise PartitionDrained("this partition is drained; send the request to another partition")
                 remaining = until - boot_time()
                 if remaining <= 0:
-                    raise NotFresh("this partition holds no freshness lease at the moment")
+                    raise NotFresh(
+                        "this partition cannot confirm that its data is current: it holds no freshness lease"
+                    )
                 with deadline.idle():
                     self._condition.wait(remaining)
 

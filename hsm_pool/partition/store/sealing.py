@@ -1,9 +1,10 @@
-"""The pool's keys, and the encryption of records and key material under them (G3, G6).
+"""The pool's keys, and the encryption of records and key material under them.
 
 Each record is encrypted with AES-256-GCM-SIV (RFC 8452) under its own key, which HKDF-SHA256 (RFC 5869)
-derives from the key-encryption key of an epoch. The associated data binds the pool, epoch, record type,
-opaque id, sequence and chain. A record that was swapped, spliced, replayed or copied from another pool
-therefore fails to decrypt.
+derives from the pool's key-encryption key. Each version of that key is called an epoch. The associated data
+binds the pool, the epoch, the record's type and hashed name, and its position in the hash chain. A record
+that was swapped, spliced, replayed or copied from another pool therefore fails to decrypt (guarantees G3, key
+secrecy, and G6, tamper detection).
 """
 
 from __future__ import annotations
@@ -34,23 +35,27 @@ _BUCKETS = (256, 512, 1024, 2048, 4096)
 
 
 class Tampered(Exception):
-    """The store contains data that this pool did not write (G6)."""
+    """The store contains data that this pool did not write (guarantee G6, tamper detection)."""
 
 
 class MissingEpoch(Exception):
-    """The chain has activated an epoch whose key this partition lacks. It must get the key from a peer."""
+    """The pool has activated a key-encryption key that this partition lacks and must get from a peer."""
 
 
 class RolledBack(Tampered):
-    """The store is behind what this partition has applied. A single stale read looks the same."""
+    """The store's data is older than what this partition has already applied.
+
+    Either the store was rolled back, or one etcd read was stale. A single read cannot tell which.
+    """
 
 
 class PoolKeys:
     """An immutable keyring: the keys that all partitions of a pool share, held in protected memory.
 
-    ``name_key`` never changes. Each epoch adds a key-encryption key, from which the chain's MAC key is
-    derived, so keys of old epochs cannot forge anything. There is one backup key for each generation of the
-    security domain, so every pool in the domain can restore its backups without the officers.
+    ``name_key``, which hashes record names, never changes. Each rotation adds a key-encryption key with a new
+    number, its epoch. The hash chain's MAC key is derived from that key, so old keys cannot forge new
+    entries. There is one backup key for each generation of the security domain, so every pool in the domain
+    can restore its backups without the officers.
     """
 
     def __init__(self, pool_id: str, secret: SecretBytes) -> None:
@@ -72,12 +77,15 @@ class PoolKeys:
 
     @property
     def epoch(self) -> int:
-        """The active epoch, under which new data is sealed. A chain that ends before it was rolled back."""
+        """The epoch (version number) of the active key-encryption key, which encrypts new data.
+
+        If the store's hash chain ends in an earlier epoch, the store was rolled back.
+        """
         return self._epoch
 
     @staticmethod
     def generate(pool_id: str, generation: int, backup_private_key: SecretBytes) -> PoolKeys:
-        """Generate the keys of a new pool at epoch 1. The backup key comes from its security domain.
+        """Generate a new pool's keys, including its first key-encryption key (epoch 1).
 
         Args:
             pool_id: The id of the new pool.
@@ -93,7 +101,7 @@ class PoolKeys:
         return PoolKeys(pool_id, SecretBytes(message.SerializeToString(deterministic=True)))
 
     def export(self) -> SecretBytes:
-        """Serialize the keys. The caller must encrypt them for a peer, the officers or the platform."""
+        """Serialize the keys in plaintext. The caller must encrypt them before sending or storing them."""
         message = record_pb2.PoolKeysSecret(
             key_encryption_keys={epoch: bytes(kek.view()[:KEY_BYTES]) for epoch, kek in self._keks.items()},
             name_key=bytes(self._name_key.view()[:KEY_BYTES]),
@@ -106,7 +114,7 @@ class PoolKeys:
         return SecretBytes(message.SerializeToString(deterministic=True))
 
     def backup_private_key(self, generation: int) -> SecretBytes | None:
-        """Return the X25519 key that decrypts a generation's backups, or None if it is missing."""
+        """Return the X25519 backup key of a generation of the security domain, or None if it is missing."""
         key = self._backup_private_keys.get(generation)
         return SecretBytes(bytes(key.view()[:KEY_BYTES])) if key else None
 
@@ -115,7 +123,7 @@ class PoolKeys:
         return epoch in self._keks
 
     def epochs_before(self, epoch: int) -> list[int]:
-        """Return the earlier epochs that this key set has keys for, newest first."""
+        """Return the epochs (key-encryption key versions) before ``epoch`` in this keyring, newest first."""
         return sorted((earlier_epoch for earlier_epoch in self._keks if earlier_epoch < epoch), reverse=True)
 
     def with_epoch(self, epoch: int, generation: int = 0, backup_key: SecretBytes | None = None) -> PoolKeys:
@@ -143,10 +151,11 @@ class PoolKeys:
         return self if epoch == self._epoch else self._copy(epoch, self._keks, self._backup_private_keys)
 
     def merged(self, other: PoolKeys) -> PoolKeys:
-        """Return a keyring that also has the keys of another keyring of this pool, at this active epoch.
+        """Return a keyring with the keys of both this keyring and ``other``. The active key is unchanged.
 
-        An epoch's key is never replaced. If a generation was started more than once, the other keyring's
-        backup key is newer and takes precedence.
+        An existing key-encryption key is never replaced. If both keyrings have a backup key for the same
+        security domain generation, because its creation was retried, the one in ``other`` is newer and is
+        used.
         """
         backup_private_keys = self._backup_private_keys | other._backup_private_keys
         return self._copy(self._epoch, other._keks | self._keks, backup_private_keys)
@@ -169,7 +178,7 @@ class PoolKeys:
         return _mac(self._name_key.view()[:KEY_BYTES], b"mhsm/name/v1\x00" + "\x00".join(name).encode())
 
     def mac(self, epoch: int, label: bytes, data: bytes) -> bytes:
-        """Return HMAC-SHA-256 under the MAC key of an epoch.
+        """Return an HMAC-SHA-256 under the MAC key derived from the key-encryption key ``epoch``.
 
         Raises:
             Tampered: The epoch is unknown.
@@ -177,7 +186,7 @@ class PoolKeys:
         return _mac(self.derive(epoch, _MAC_KEY), label + b"\x00" + data)
 
     def check_mac(self, epoch: int, label: bytes, data: bytes, mac: bytes, what: str) -> None:
-        """Verify a MAC under an epoch's MAC key. The caller must check that the epoch is acceptable.
+        """Verify a MAC made with the key version ``epoch``. The caller must check that it is allowed.
 
         Raises:
             Tampered: The MAC is invalid, or the epoch is unknown.
@@ -186,7 +195,7 @@ class PoolKeys:
             raise Tampered(f"{what} does not have a valid MAC of this pool")
 
     def derive(self, epoch: int, info: bytes, vault: str = "") -> bytes:
-        """Return a 32-byte key derived from an epoch's key-encryption key, or from that of a vault.
+        """Derive a 32-byte key from the key-encryption key ``epoch``, specific to ``vault`` if one is given.
 
         Raises:
             Tampered: The epoch is unknown.
@@ -301,14 +310,14 @@ def open_record(
     Args:
         keys: The pool's keys.
         opaque_id: The id that the record is stored under.
-        value: The envelope, serialised.
-        epochs: The acceptable epochs; None accepts any epoch whose key is available.
+        value: The serialized Envelope message.
+        epochs: The acceptable versions of the key-encryption key; None accepts any in ``keys``.
 
     Returns:
         (record type, sequence, body).
 
     Raises:
-        Tampered: This pool did not seal the record under this id in one of these epochs.
+        Tampered: The record was not encrypted by this pool, for this id, under one of ``epochs``.
     """
     envelope = _envelope(value)
     if epochs is not None and envelope.epoch not in epochs:

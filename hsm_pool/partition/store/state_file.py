@@ -1,8 +1,9 @@
-"""A partition's local state on disk: its incarnation, last applied head and platform seal.
+"""A partition's local state on disk: its boot count, last applied transaction and sealed pool keys.
 
-The last applied head is synced to disk before a renewal reports it, so the next start detects a store that
-was rolled back (G6). The head has a MAC under the epoch in which it was written. The platform seal, if
-enabled, stores the pool keys encrypted under the simulated platform's sealing key.
+The head (the last applied position in the hash chain) is synced to disk before a lease renewal reports it, so
+the next start detects a store that was rolled back (guarantee G6, tamper detection). The head has a MAC under
+the key that was active when it was written. The platform seal, if enabled, stores the pool keys encrypted
+under the simulated platform's sealing key.
 """
 
 from __future__ import annotations
@@ -37,8 +38,8 @@ _AGENT_READABLE_MODE = 0o640
 class StateDirectory:
     """The directory of one partition, locked while the process lives.
 
-    Because of the lock, a newer incarnation proves that the older one has exited. A suspended process still
-    holds the lock.
+    Because of the lock, a process with a higher boot count proves that the previous process has exited. A
+    suspended process still holds the lock.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -67,7 +68,7 @@ class StateDirectory:
         return previous + 1
 
     def write_head(self, keys: PoolKeys, sequence: int, digest: bytes) -> None:
-        """Save the last applied head and sync it to disk.
+        """Save the sequence number and digest of the last applied transaction, and sync them to disk.
 
         Two slots are written alternately, so a torn write leaves the other one intact.
         """
@@ -82,7 +83,9 @@ class StateDirectory:
         self._turn = 1 - self._turn
 
     def read_head(self, keys: PoolKeys) -> tuple[int, bytes] | None:
-        """Return (sequence, digest) from the newest intact slot, or None if no head was ever saved.
+        """Return the saved (sequence number, digest) of the last applied transaction, or None.
+
+        The file has two slots, and the newest intact one is used.
 
         Raises:
             Tampered: Slots were written, but none has a valid MAC.
@@ -110,18 +113,21 @@ class StateDirectory:
         return best
 
     def has_head(self) -> bool:
-        """Return whether a head was ever saved. If so, the store must contain a chain (G6)."""
+        """Return whether this partition has ever saved a position in the pool's hash chain.
+
+        If it has, an empty store means that the pool's data was deleted (guarantee G6, tamper detection).
+        """
         return bool(os.pread(self._slots, 2 * _SLOT_BYTES, 0).strip(b"\x00"))
 
     def write_seal(self, sealing_key: SecretBytes, keys: PoolKeys) -> None:
-        """Seal the pool keys to this platform."""
+        """Write the pool keys to disk, encrypted under the platform's sealing key."""
         nonce = os.urandom(_NONCE_BYTES)
         aead = AESGCM(_seal_key(sealing_key, keys.pool_id))
         sealed = aead.encrypt(nonce, keys.export().reveal(), keys.pool_id.encode())
         write_atomically(self._directory / "platform-seal", nonce + sealed)
 
     def read_seal(self, sealing_key: SecretBytes, pool_id: str) -> PoolKeys | None:
-        """Decrypt the platform seal; return None if it is missing or belongs to another platform."""
+        """Decrypt the pool keys saved on disk; return None if missing or sealed by another platform."""
         path = self._directory / "platform-seal"
         if not path.exists():
             return None

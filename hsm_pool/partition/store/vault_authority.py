@@ -1,7 +1,7 @@
-"""The secret from which the keys of a vault's built-in CAs are derived. Nothing else about them is stored.
+"""The per-vault secret from which the keys of a vault's built-in CAs are derived. No CA key is stored.
 
-The secret is generated with the vault, so an earlier holder of the pool's keys cannot know it. It is included
-in backups, so a restored vault has the same CAs in a replacement pool.
+The secret is generated at random when the vault is created, so someone who held the pool's keys only before
+then cannot derive it. It is included in backups, so a restored vault has the same CAs in a replacement pool.
 """
 
 from __future__ import annotations
@@ -51,5 +51,8 @@ def key_of(keys: PoolKeys, vault: VaultRecord, name: str) -> ec.EllipticCurvePri
 
 
 def _binding(vault: VaultRecord) -> tuple[ObjectId, str]:
-    """Return the object id and version that the secret is bound to. No real object has an empty name."""
+    """Return the object id and version id to use as associated data when encrypting the vault's CA secret.
+
+    The id has an empty name, so it cannot collide with a real object.
+    """
     return ObjectId(vault.name, ObjectKind.CERTIFICATE, ""), str(vault.created_ms)
