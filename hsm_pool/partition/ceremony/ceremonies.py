@@ -1,16 +1,16 @@
-"""Runs a partition's security domain ceremonies. A child process handles the shares (G4).
+"""Runs a partition's security domain ceremonies. Only a child process handles the officers' shares.
 
 ::
 
     download        every officer proves their share ──► first transaction: the pool is active
     init_recovery   quorum ──► a locked pool serves again, or a new pool joins the lost pool's domain
     verify          quorum ──► nothing changes
-    rotate_shares   quorum ──► new file ──► quorum of the new officers ──► the header changes
-    new_generation  every new officer proves their share ──► new root and epoch, the header changes
+    rotate_shares   quorum ──► new file ──► quorum of the new officers ──► the file is replaced
+    new_generation  every new officer proves their share ──► new secret and key-encryption key
 
-A ceremony exists only in the memory of one partition's child process. Nothing is written until the last step,
-which is a single transaction. A crash at any point leaves the pool unchanged, and the ceremony must be
-started again.
+A share is an officer's part of the security domain secret (guarantee G4, quorum). A ceremony exists only in
+the memory of one partition's child process. Nothing is written until the last step, which is a single
+transaction. A crash at any point leaves the pool unchanged, and the ceremony must be started again.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class Ceremonies:
             return attempt.snapshot() if attempt else None
 
     def download(self, certificates_der: list[bytes], required: int, request_id: str) -> Ceremony:
-        """Create the security domain. The pool becomes active once every officer has proved their share.
+        """Create the security domain. The pool becomes active once all officers prove they hold a share.
 
         This is idempotent: a retry returns the ceremony in progress or the completed one.
 
@@ -150,10 +150,10 @@ class Ceremonies:
             return attempt.snapshot()
 
     def verify(self) -> Ceremony:
-        """Start a ceremony that checks that a quorum can open the security domain and the pool's keys.
+        """Start a ceremony to check that a quorum of officers can decrypt the security domain and pool keys.
 
         Raises:
-            MHSMError: The pool is not active, or locked.
+            MHSMError: The pool is not activated or is locked.
             CeremonyState: Another ceremony is in progress.
         """
         with self._lock:
@@ -162,11 +162,11 @@ class Ceremonies:
             return self._open(Purpose.VERIFICATION, file, azure_file, header.sealed_epoch).snapshot()
 
     def rotate_shares(self, certificates_der: list[bytes], required: int) -> Ceremony:
-        """Start a ceremony that splits the existing secret among new officers.
+        """Start a ceremony that splits the existing security domain secret among new officers.
 
         Raises:
             InvalidField: The new officer certificates or the quorum are invalid.
-            MHSMError: The pool is not active, or locked.
+            MHSMError: The pool is not activated or is locked.
             CeremonyState: Another ceremony is in progress.
         """
         if not certificates_der:
@@ -192,7 +192,7 @@ class Ceremonies:
 
         Raises:
             InvalidField: The new officer certificates or the quorum are invalid.
-            MHSMError: The pool is not active, or locked.
+            MHSMError: The pool is not activated or is locked.
             CeremonyState: Another ceremony is in progress.
         """
         with self._lock:
@@ -212,10 +212,10 @@ class Ceremonies:
             return attempt.snapshot()
 
     def rotate_key_encryption_key(self, requester: Requester) -> int:
-        """Rotate the key-encryption key and return the new epoch. No officer is needed.
+        """Rotate the key-encryption key and return its new epoch (version number). No officer is needed.
 
         Raises:
-            MHSMError: The pool is not active, or locked.
+            MHSMError: The pool is not activated or is locked.
             CeremonyState: A ceremony is in progress on this partition, or not every serving partition
                 received the key in time.
         """
@@ -227,7 +227,7 @@ class Ceremonies:
         return epochs.rotate(self._partition, requester)
 
     def submit_share(self, attempt_id: bytes, submission: bytes, requester: Requester) -> Ceremony:
-        """Pass an officer's share to the child process, and complete the ceremony if it has enough.
+        """Pass an officer's share to the child process, and complete the ceremony if enough shares are in.
 
         Args:
             attempt_id: Identifies the ceremony.

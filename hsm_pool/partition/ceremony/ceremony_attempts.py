@@ -1,4 +1,4 @@
-"""Tracks a partition's current ceremony attempt: its child process, its timeout and its cleanup (G4)."""
+"""Tracks a partition's current security domain ceremony: its child process, timeout and cleanup."""
 
 from __future__ import annotations
 

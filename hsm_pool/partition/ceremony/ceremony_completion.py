@@ -1,6 +1,7 @@
-"""The final step of a ceremony, which applies its result once the child has enough shares (G1, G4).
+"""The final step of a security domain ceremony: applies its result once enough shares are submitted.
 
-Each change to the pool takes effect atomically, in one store transaction.
+Each change to the pool takes effect atomically, in one store transaction (guarantees G1, durability, and G4,
+quorum).
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ def complete(
 
 
 def _replace(partition: Partition, attempt: Attempt, requester: Requester) -> None:
-    """Commit the new security domain file, unless the header changed after the ceremony started."""
+    """Commit the new security domain file, unless the stored one or its keys changed during the ceremony."""
     header = record_pb2.PoolHeader()
     header.CopyFrom(epochs.active_header(partition))
     header.security_domain_file = attempt.file

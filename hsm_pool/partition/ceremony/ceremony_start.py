@@ -1,4 +1,4 @@
-"""Starts ceremony child processes, and handles a reinstallation of the code that they run.
+"""Starts the child process of a ceremony, and handles the case that Python was reinstalled meanwhile.
 
 A partition keeps running when Python or its virtual environment is reinstalled, but its Landlock rules then
 prevent new children from finding their program. Restarting the partition fixes that. A partition without keys

@@ -1,8 +1,9 @@
-"""The ceremony child: the only process that holds shares and the security-domain secret (G3, G4).
+"""The ceremony child: the only process that holds the officers' shares and the security domain secret.
 
 A partition runs it as ``python -m hsm_pool.partition.ceremony.child`` and exchanges mhsm.ceremony.v1 frames
 over standard input and output. It cannot open sockets, or files other than Python's own. It exits when its
-command completes or its partition exits (end of input).
+command completes or its partition exits (end of input), so the secrets do not outlive the ceremony
+(guarantees G3, key secrecy, and G4, quorum).
 """
 
 from __future__ import annotations
@@ -108,7 +109,7 @@ class _Ceremony:
             )
 
     def _agreement(self) -> tuple[str, bytes]:
-        """Return the purpose and detail that officers must have signed, derived from the command."""
+        """Return the ceremony purpose that officers must have signed, and a digest of any new officers."""
         if self.new_thumbprints:
             return SHARE_ROTATION, officers_digest(self.new_thumbprints, self._open.new_required)
         return (RECOVERY if self._open.give_keys else VERIFICATION), b""
@@ -131,7 +132,7 @@ class _Ceremony:
         return ceremony_pb2.CeremonyResponse(begin=result)
 
     def submit(self, submission: bytes) -> ceremony_pb2.SubmitResult:
-        """Accept a share in either format. The first accepted share fixes the format for the attempt."""
+        """Accept an officer's share in the native or Azure format. Later shares must use the same format."""
         by_format: list[Recovery | AzureRecovery | None] = [self._recovery, self._azure_recovery]
         if is_submission(submission):
             by_format.reverse()
@@ -180,12 +181,14 @@ class _Ceremony:
         return self._take_core(*collector.opened(), result)
 
     def _take_core(self, core: Core, file: bytes, result: ceremony_pb2.SubmitResult) -> Recovery:
-        """Return a recovery for a core and a file that were decrypted from Azure's format.
+        """Load the security domain's secrets (``core``) and file, both decrypted from Azure's format.
+
+        Return the Recovery object that now holds them.
 
         Raises:
-            InvalidFile: The core belongs to another domain. Or, in a new pool, the supplied file differs from
-                the one that the quorum decrypted: nothing else authenticates it, and its officers might be
-                unable to open it.
+            InvalidFile: The secrets belong to another domain. Or, in a new pool, the supplied file differs
+                from the one that the quorum decrypted: nothing else authenticates it, and its officers might
+                be unable to open it.
         """
         recovery = self._recovery
         if recovery is None:
@@ -197,7 +200,7 @@ class _Ceremony:
         return recovery
 
     def _share_out(self, opened: Recovery, officer: str) -> ceremony_pb2.SubmitResult:
-        """Start the second phase of a share rotation, after this officer's share completed the quorum."""
+        """Split the secret among the new officers, once ``officer`` has completed the old quorum."""
         certificates, required = self._new_officers, self._open.new_required
         self.file, self._recovery = opened.next_phase(certificates, required)
         self.azure_file = azure_domain.make(opened.opened(), self.file, certificates, required)
@@ -223,10 +226,11 @@ class _Ceremony:
 
 
 def _require_own(pool_keys: bytes, recovery: Recovery) -> None:
-    """Reject pool keys that were not sealed by a partition in this security domain (G3, G6).
+    """Reject pool keys that were not encrypted by a partition of this security domain.
 
     An attacker can encrypt known keys to the public recovery key and write them to the store. But only the
-    partitions have the domain's backup key, and they seal it together with the pool keys.
+    partitions have the domain's backup key, and they encrypt it together with the pool keys, so its presence
+    proves who wrote them (guarantees G3, key secrecy, and G6, tamper detection).
 
     Raises:
         InvalidFile: The pool keys do not contain the domain's backup key.

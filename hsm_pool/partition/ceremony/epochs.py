@@ -1,8 +1,8 @@
 """Rotation of the key-encryption key, alone or with a new generation of the security domain.
 
-The new key is proposed on the chain. The other partitions fetch it over the attested peer channel and
-acknowledge it. Only then does one transaction activate it, together with a header that seals it. A crash
-before that leaves the old key active.
+The new key is first proposed in a committed transaction. The other partitions fetch it over the attested peer
+channel and acknowledge it. Only then does one transaction activate it, together with a pool header that holds
+it encrypted to the security domain. A crash before that leaves the old key active.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from security_domain.recovery import seal_pool_keys
 
 @dataclass(frozen=True, slots=True)
 class NewDomain:
-    """The security domain of a new generation."""
+    """A newly created or recovered security domain that the pool is about to adopt."""
 
     file: bytes
     azure_file: bytes
@@ -74,7 +74,7 @@ def begin(partition: Partition, new: NewDomain, operation: Operation, *, unconfi
 def rotate(
     partition: Partition, requester: Requester, old_header_digest: bytes = b"", new: NewDomain | None = None
 ) -> int:
-    """Activate a new key-encryption key and return its epoch.
+    """Activate a new key-encryption key and return its epoch (version number).
 
     Args:
         partition: A serving partition, or one that holds the keys of a pool with an unconfirmed download.
@@ -117,7 +117,7 @@ def rotate(
 
 
 def sealed(domain: SecurityDomainFile, keys: PoolKeys, epoch: int) -> record_pb2.SealedEpoch:
-    """Encrypt all of a pool's keys, as of an epoch, to the security domain's recovery key with HPKE."""
+    """Encrypt the pool's keys to the security domain's recovery key with HPKE, with ``epoch`` as active."""
     secret = record_pb2.PoolKeysSecret.FromString(keys.export().reveal())
     secret.epoch = epoch
     plaintext = secret.SerializeToString(deterministic=True)
@@ -133,7 +133,7 @@ def active_header(partition: Partition) -> record_pb2.PoolHeader:
     """Return the header of an active pool whose keys this partition holds.
 
     Raises:
-        MHSMError: The pool is not active, or locked; the error says which.
+        MHSMError: The pool is not activated or is locked; the error says which.
     """
     partition.lifecycle.await_header()
     status = partition.status
@@ -149,7 +149,7 @@ def commit_header(
     requester: Requester,
     deadline: Deadline,
 ) -> None:
-    """Commit a new header and wait until the partition's status shows it.
+    """Commit a new pool header (security domain file and keys); wait until the partition's status has it.
 
     Raises:
         CeremonyState: The pool changed concurrently. The status shows the header that was committed instead.
@@ -169,7 +169,7 @@ def commit_header(
 
 
 def _await_holders(serving: Serving, epoch: int) -> None:
-    """Wait until every serving partition, and at least two, hold the key of a proposed epoch."""
+    """Wait until all serving partitions, and at least two, hold the proposed key-encryption key."""
     replica = serving.replica
 
     def held() -> bool:

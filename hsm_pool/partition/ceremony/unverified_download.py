@@ -1,4 +1,4 @@
-"""Azure-style security domain download: the file is returned at once, and no officer proves their share.
+"""Azure-style security domain download: the file is returned at once, without proofs from the officers.
 
 ::
 
@@ -6,9 +6,10 @@
     retry        the same request returns the same file; a different one creates a new generation
     first poll   the header is confirmed ──► the pool is active; downloads can no longer replace it
 
-az does not support share proofs, so polling the status counts as confirmation that the caller has the file
-(G4). Until then, the response may have been lost. All state is in the header that the chain refers to, and
-the partitions get the keys from each other, so any partition may crash and any may handle the next request.
+The Azure CLI (az) cannot prove that each officer can decrypt their share, so polling the status counts as
+confirmation that the caller has the file (guarantee G4, quorum). Until then, the response may have been lost.
+All state is in the pool header in etcd, and the partitions get the keys from each other, so any partition may
+crash and any may handle the next request.
 
 Source: Azure Managed HSM security domain REST API. The polling behavior is that of az.
 """
@@ -39,7 +40,10 @@ _WITHOUT_PROOFS = "download without proofs"
 
 
 class UnprovedDownload:
-    """Handles security domain downloads without share proofs on one partition. Thread-safe."""
+    """Handles Azure-style security domain downloads, in which officers do not prove they hold their shares.
+
+    Each partition has one instance. Thread-safe.
+    """
 
     def __init__(self, partition: Partition, ceremonies: Ceremonies) -> None:
         self._partition = partition
@@ -130,7 +134,7 @@ class UnprovedDownload:
         return False
 
     def _header(self, status: Status) -> record_pb2.PoolHeader | None:
-        """Return the header verified by the chain or, without the pool's keys, the one in the store."""
+        """Return the pool header: verified if this partition has the pool's keys, else unverified."""
         return status.header if status.holding_keys() else self._partition.activation.stored_header()
 
     def _create_first(
@@ -155,9 +159,10 @@ class UnprovedDownload:
         digest: bytes,
         requester: Requester,
     ) -> None:
-        """Replace an unconfirmed security domain with a new generation.
+        """Replace a security domain whose download has not been confirmed with a newly generated one.
 
-        The commit requires the header to be unchanged, so a poll that arrives first wins.
+        The commit requires the header to be unchanged, so it fails if a status poll confirms the old download
+        first.
         """
         new = self._create_domain(header.generation + 1, certificates_der, required, digest)
         old_header_digest = pool_header.digest(header)
@@ -166,7 +171,7 @@ class UnprovedDownload:
     def _create_domain(
         self, generation: int, certificates_der: Sequence[bytes], required: int, digest: bytes
     ) -> epochs.NewDomain:
-        """Create a domain in a child process, which reveals no share and no secret except the backup key."""
+        """Create a security domain in a child process, which reveals no secret except the backup key."""
         create = ceremony_pb2.CreateCommand(
             pool_id=self._partition.settings.pool_id,
             generation=generation,
@@ -199,7 +204,7 @@ def _missing_keys_error(status: Status) -> MHSMError:
     """Return the error for a partition that lacks the keys and so cannot show or confirm a download.
 
     The stored header cannot be trusted without the keys. An attacker who controls the store could have
-    planted their own domain, and the administrator would then unlock the pool with it (G4).
+    planted their own domain, and the administrator would then unlock the pool with it (guarantee G4, quorum).
     """
     if status.state is PartitionState.PROVISIONED:
         return CommitUnknown("this partition has not received the pool's keys yet; retry the request")

@@ -1,4 +1,4 @@
-"""Activates a pool: commits its header and its first transaction, with the pool record and initial roles."""
+"""Activates a pool: commits its first transaction, with the security domain file and the initial roles."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ _RETRY_SECONDS = 0.3
 
 
 class Activation:
-    """Reads and creates the pool's header in the store, on the caller's thread. Thread-safe."""
+    """Reads and creates the pool header, the etcd value that holds the security domain file. Thread-safe.
+
+    All work runs on the caller's thread.
+    """
 
     def __init__(self, settings: PartitionSettings, store: EtcdClient, lifecycle: Lifecycle) -> None:
         self._settings = settings
@@ -60,11 +63,11 @@ class Activation:
         raise CommitUnknown("the store is not responding; retry the request with the same request_id")
 
     def activate(self, header: PoolHeader, keys: PoolKeys, operation: Operation) -> None:
-        """Commit the first transaction of the chain together with the header, and start serving.
+        """Commit the pool's first transaction together with the pool header, and start serving.
 
         Args:
             header: The new header, with the security domain file.
-            keys: The pool keys that the header's epochs seal.
+            keys: The pool's keys, which the header contains in encrypted form.
             operation: The audit record.
 
         Raises:

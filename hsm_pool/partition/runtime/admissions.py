@@ -1,4 +1,4 @@
-"""Admits a replacement for a dead partition: first on the chain, then in the etcd cluster.
+"""Replaces a dead partition: first commits the approval, then changes the etcd cluster's membership.
 
 1. The core (:mod:`hsm_pool.partition.core.cluster.membership`) checks that the dead partition holds no lease
    and that two others are serving. The admission record names the etcd member to remove.

@@ -1,8 +1,9 @@
-"""Replay protection: each controller command runs at most once, even across crashes (G5).
+"""Replay protection: each command from the fabric controller runs at most once, even across crashes.
 
 A command carries its issuer's counter and an expiry time. The counter is written and synced to the
 partition's disk *before* the command runs. A command whose counter is not higher is rejected, even after a
-restart. A new data directory has no counter, so there the expiry (at most a minute) blocks old commands.
+restart (guarantee G5, blind controller). A new data directory has no counter, so in that case only the expiry
+time (at most a minute ahead) blocks old commands.
 """
 
 from __future__ import annotations
@@ -18,7 +19,10 @@ _FILE = "fabric-command-counter"
 
 
 class CommandCounter:
-    """Persists the last accepted command counter of the fabric plane's only issuer. Thread-safe."""
+    """Persists the counter of the last command accepted from the fabric controller. Thread-safe.
+
+    The controller is the only sender of these commands, so one counter is enough.
+    """
 
     def __init__(self, data_directory: Path) -> None:
         self._path = data_directory / _FILE
@@ -42,7 +46,7 @@ class CommandCounter:
             raise CommandStale("the command has expired, or its expiry is too far in the future")
         # Counters cannot run ahead of the clock, so nobody can exhaust them.
         if counter > expires_ms:
-            raise CommandStale("the command's counter must not exceed its expiry time")
+            raise CommandStale("the command's counter must not exceed its expiry time in Unix milliseconds")
         with self._lock:
             # Ignore a counter stored while the clock was ahead: it would block all commands until then.
             if counter <= self._last <= latest_ms:

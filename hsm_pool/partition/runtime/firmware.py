@@ -1,7 +1,8 @@
-"""A partition's firmware updates. The partition fetches, verifies and activates images itself (G5).
+"""A partition's firmware updates. The partition fetches, verifies and activates images itself.
 
-The fabric controller supplies only a version number and is not otherwise trusted. The pool's security version
-is a floor stored on the chain. It never decreases, and it rises when all partitions run a higher one.
+The fabric controller supplies only a version number and is not otherwise trusted (guarantee G5, blind
+controller). The pool stores a minimum security version (the floor) in its replicated state. It never
+decreases, and it rises when all partitions run a higher one.
 """
 
 from __future__ import annotations
@@ -140,9 +141,10 @@ class PartitionFirmware:
     def follow(self, version: int) -> None:
         """Fetch the version that a peer runs and restart with it, if it is newer than the running one.
 
-        A node with a new disk runs the installed version, which may be older than its pool accepts. No peer
-        then admits it, and without the pool's keys it accepts no commands. Only the version number comes from
-        the peer; the image is verified as usual. A version that was rolled back is not tried again.
+        A node with a new disk runs the originally installed version, which may be older than its pool
+        accepts. No peer then gives it the pool's keys, and without them it cannot accept an update command,
+        so it must update itself. Only the version number comes from the peer; the image is verified as usual.
+        A version that was rolled back is not tried again.
         """
         if self._slots is None or not version > running().version:
             return
@@ -167,13 +169,16 @@ class PartitionFirmware:
         self._reads.close()
 
     def note_waiting(self) -> None:
-        """Record that this unconfirmed image is waiting for a quorum, a resume command or the store."""
+        """Record that the running image is waiting for an unlock, a resume command or etcd.
+
+        This matters only for a new image that has not yet served long enough to be confirmed.
+        """
         if self._slots and not self._confirmed:
             with self._retried_later("waiting marker"):
                 self._slots.note_waiting()
 
     def note_serving(self) -> None:
-        """Record that the partition holds a lease. An image that serves long enough is confirmed."""
+        """Record that the partition is serving. A new image that serves long enough becomes permanent."""
         if self._slots is None or self._confirmed:
             return
         now = self._clock()
@@ -187,7 +192,10 @@ class PartitionFirmware:
 
     @contextmanager
     def _retried_later(self, what: str) -> Iterator[None]:
-        """Log a failed write once. The background thread that called must survive it, and calls again."""
+        """Catch a failed write of the firmware state, and log only the first of consecutive failures.
+
+        The calling background thread keeps running and retries the write later.
+        """
         try:
             yield
         except OSError as error:
@@ -231,12 +239,13 @@ class PartitionFirmware:
                 self._written_floor = floor
 
     def report(self, pool: PoolRecord) -> ReportSecurityVersion | None:
-        """Adopt the pool's floor, and return a report of the running security version if one is needed.
+        """Adopt the pool's minimum security version; return a command that reports ours, if one is needed.
 
-        An unconfirmed image is not reported, because the floor could rise above its rollback target.
+        A new image that can still be rolled back is not reported, because the pool's minimum could then rise
+        above the image that the rollback would restore.
 
         Raises:
-            FirmwareRefused: The running image is below the pool's floor.
+            FirmwareRefused: The running image is below the pool's minimum security version.
         """
         self.take_floor(pool)
         if self._slots is None or not self._confirmed:
@@ -254,11 +263,15 @@ class PartitionFirmware:
     def _check_floor(published: Published, floor: int) -> None:
         if published.manifest.security_version < floor:
             raise FirmwareRefused(
-                f"security version {published.manifest.security_version} is below the pool's {floor}"
+                f"security version {published.manifest.security_version} is below the pool's minimum, {floor}"
             )
 
     def _policy(self) -> ReleasePolicy:
-        """Build the policy that admits peers with the running image or a verified one at the floor or up."""
+        """Build the attestation policy for peers.
+
+        A peer must run the same image as this partition, or a verified image that has at least the pool's
+        minimum security version.
+        """
         if self._own_policy is not None:
             return self._own_policy
         images = self._source.known().values() if self._source else ()

@@ -1,8 +1,8 @@
 """Healing: a partition that lacks the pool's keys obtains them from a peer.
 
-Both sides present evidence. The requester's evidence binds both nonces, its TLS key and an ephemeral HPKE key
-(RFC 9180). The peer encrypts the pool keys to that HPKE key, so relaying the channel gains an attacker
-nothing, and returns evidence that binds the ciphertext.
+Both sides present attestation evidence. The requester's evidence binds both nonces, its TLS key and an
+ephemeral HPKE key (RFC 9180). The peer encrypts the pool keys to that HPKE key, so relaying the channel gains
+an attacker nothing, and returns evidence that binds the ciphertext.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class HealGiver:
         self._lock = threading.Lock()
 
     def begin(self) -> bytes:
-        """Return a single-use nonce for a heal request."""
+        """Return a single-use nonce that a peer must include in its request for the pool's keys."""
         nonce, now = os.urandom(_NONCE_BYTES), boot_time()
         with self._lock:
             for old in [known for known, until in self._nonces.items() if until < now]:
@@ -64,11 +64,11 @@ class HealGiver:
         keys: PoolKeys,
         boot_count_min: int,
     ) -> peer_pb2.HealResponse:
-        """Verify the requester's evidence and encrypt the pool keys to its HPKE key.
+        """Verify the requester's attestation evidence, and encrypt the pool keys to its HPKE public key.
 
         Args:
             request: The healing partition's request.
-            peer_index: Index in the TLS identity of the caller.
+            peer_index: The partition index in the caller's TLS certificate.
             peer_tls_key: SubjectPublicKeyInfo of the caller's TLS certificate.
             keys: The pool's keys.
             boot_count_min: The lowest boot count to accept in the caller's evidence.
@@ -115,7 +115,7 @@ class HealAttempt:
         self._transcript: tuple[bytes, ...] = ()
 
     def request(self, nonce: bytes) -> peer_pb2.HealRequest:
-        """Build the heal request for the nonce that the peer issued."""
+        """Build the request for the pool's keys, bound to the nonce that the peer issued."""
         public_key = _public_bytes(self._key.public_key())
         self._transcript = (nonce, self._healing_nonce, public_key, self._own_tls_key)
         data = report_data("heal/request", *self._transcript)
@@ -127,7 +127,7 @@ class HealAttempt:
         )
 
     def open(self, response: peer_pb2.HealResponse, peer_index: int) -> PoolKeys:
-        """Verify the peer's evidence and decrypt the pool keys.
+        """Verify the peer's attestation evidence and decrypt the pool keys.
 
         Raises:
             EvidenceRefused: The evidence does not verify or the keys cannot be decrypted.

@@ -1,4 +1,4 @@
-"""Looks for the pool's header and keys in the store, the platform seal and the peers.
+"""Looks for the pool header in etcd, and for the pool's keys in the local sealed file and on the peers.
 
 These lookups can take seconds, so they never run on the lifecycle thread. They report their results to it.
 """
@@ -33,10 +33,10 @@ class KeySearch:
         pool_id: The pool's ID.
         lifecycle: Receives the results.
         store: The store client.
-        state_directory: Shows whether this partition has ever applied the chain.
-        seal: The platform seal, or None in an attended pool.
-        fetch_from_peers: Returns keys that include an epoch (0 for any), or None if no peer has them. It
-            raises EvidenceRefused or PeerSilent if a peer may have them.
+        state_directory: Shows whether this partition has ever applied a transaction.
+        seal: The sealed copy of the keys on local disk; None if the pool does not keep one.
+        fetch_from_peers: Returns keys that include a given version of the key-encryption key (0 for any), or
+            None if no peer has them. It raises EvidenceRefused or PeerSilent if a peer may have them.
         on_waiting: Called when the partition can only wait for the store or the officers.
     """
 
@@ -69,10 +69,11 @@ class KeySearch:
             self._thread.join()
 
     def hold_epoch(self, epoch: int) -> bool:
-        """Fetch a proposed epoch's key on the calling thread, and return whether this partition holds it.
+        """Fetch a proposed key-encryption key on this thread; return whether this partition now holds it.
 
-        A key counts only once it is in the platform seal. Otherwise an unattended pool could activate a key
-        that it would not have after a restart (G1).
+        If the pool keeps a sealed copy of its keys on disk, the key counts only once it is in that copy.
+        Otherwise the pool could activate a key that it would not have after a restart (guarantee G1,
+        durability).
         """
         runtime = self._lifecycle.status.runtime
         if runtime is None:
@@ -107,7 +108,10 @@ class KeySearch:
             self._on_waiting()
 
     def _read_header(self) -> None:
-        """Read the header at first, and again while locked: others may have changed it before they died."""
+        """Read the pool header from etcd if it has not been read yet or the partition is locked.
+
+        A locked partition reads it again because other partitions may have changed it before they stopped.
+        """
         status = self._lifecycle.status
         if status.header is not None and status.phase is not PartitionState.LOCKED:
             return

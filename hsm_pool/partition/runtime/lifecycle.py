@@ -1,4 +1,4 @@
-"""The lifecycle thread: the only writer of a partition's status, keyring and platform seal.
+"""The lifecycle thread: the only writer of a partition's status, keyring and sealed key file.
 
 Other threads read the published status without a lock, and request changes through a bounded queue. The
 thread never waits for the store, a peer or another thread's result, so its callers cannot deadlock with it.
@@ -66,8 +66,9 @@ class Lifecycle:
 
     Args:
         index: The partition's index.
-        seal: The platform seal, or None in an attended pool.
-        create_runtime: Creates a runtime from the pool's keys and the recovery path, without starting it.
+        seal: The sealed copy of the keys on local disk; None if the pool does not keep one.
+        create_runtime: Creates a runtime from the pool's keys and the name of their source, without starting
+            it.
     """
 
     def __init__(
@@ -125,7 +126,7 @@ class Lifecycle:
             return self._changed.wait_for(lambda: request.handled, _WAIT_SECONDS)
 
     def quarantine(self, reason: str) -> None:
-        """Stop serving for the rest of this process's life (G6). This does not wait for the thread."""
+        """Stop serving until the process exits, for example after tampering. Does not wait for the thread."""
         with self._changed:
             self._quarantine = self._quarantine or Quarantined(reason)
             self._changed.notify_all()
@@ -147,10 +148,11 @@ class Lifecycle:
             raise CommitUnknown(f"partition {self._index} did not load the pool's keys in time")
 
     def add_keys(self, keys: PoolKeys) -> None:
-        """Add keys to the keyring and to the platform seal of a partition that has a runtime.
+        """Add keys to the keyring, and to its sealed copy on disk, of a partition that already has pool keys.
 
         Raises:
-            CeremonyState: The keys are not in the seal, so they must not be activated (G1).
+            CeremonyState: The keys could not be saved to disk, so they must not be activated (guarantee G1,
+                durability).
         """
         if not self.send(_AddKeys(keys)):
             raise CeremonyState(f"partition {self._index} did not store the new key in time; start again")
@@ -161,13 +163,17 @@ class Lifecycle:
             )
 
     def flush_seal(self) -> bool:
-        """Retry a failed write of the seal. Return whether it has every key that the keyring had before."""
+        """Retry a failed write of the sealed key file.
+
+        Return whether the file now has every key that the keyring had before this call.
+        """
         return self.send(_RetrySeal()) and not self._status.seal_failure
 
     def await_header(self) -> None:
-        """Wait until the status has the header that the replica has applied.
+        """Wait until the partition's status shows the latest pool header that the replica has applied.
 
-        A commit on any partition can return before the follower has delivered the transaction's header.
+        A commit on any partition can return before the thread that watches etcd has passed the new header to
+        the lifecycle thread.
 
         Raises:
             CommitUnknown: The header was not published in time.
@@ -195,7 +201,7 @@ class Lifecycle:
                 self._changed.notify_all()
 
     def _next_request(self) -> _Request | None:
-        """Wait for a request, or for the time to retry the seal. Return None after :meth:`close`."""
+        """Wait for a request, or until a failed write of the key file must be retried; None once closed."""
         with self._changed:
             timeout = _SEAL_RETRY_SECONDS if self._status.seal_failure else None
             self._changed.wait_for(lambda: self._queue or self.closing.is_set(), timeout)

@@ -40,7 +40,7 @@ class PeerKeyFetcher(Protocol):
         Args:
             attester: Produces this partition's attestation evidence.
             verifier: Verifies the peer's evidence.
-            epoch: An epoch that the keys must include; 0 for any.
+            epoch: The version of the key-encryption key that the keys must include; 0 for any.
 
         Raises:
             EvidenceRefused: A peer has the keys, but its evidence or this partition's was rejected.
@@ -56,7 +56,7 @@ class Partition:
         heal_from_peers: Requests the pool's keys from the other partitions.
         cosign_peer: Sends an audit checkpoint to another partition.
         store: The store client; by default, one for the etcd endpoints in the settings.
-        wall_time_ms: The clock from which pool time is derived.
+        wall_time_ms: Returns the wall-clock time, from which the pool derives its shared timestamps.
     """
 
     def __init__(
@@ -120,42 +120,45 @@ class Partition:
 
     @property
     def state(self) -> PartitionState:
-        """See :attr:`Status.state`."""
+        """The partition's state as clients see it. See :attr:`Status.state`."""
         return self.lifecycle.status.state
 
     def holding_keys(self) -> Serving | None:
-        """See :meth:`Status.holding_keys`."""
+        """Return the runtime, even if the partition is drained, or None if it lacks the pool's keys."""
         return self.lifecycle.status.holding_keys()
 
     def serving(self) -> Serving:
-        """See :meth:`Status.serving`."""
+        """Return the runtime that serves requests, or raise an MHSMError that says why there is none."""
         return self.lifecycle.status.serving()
 
     def serving_or_unconfirmed(self) -> Serving:
-        """See :meth:`Status.serving_or_unconfirmed`."""
+        """Like :meth:`serving`, but also succeed while the security domain download awaits confirmation."""
         return self.lifecycle.status.serving_or_unconfirmed()
 
     def refusal(self) -> MHSMError:
-        """See :meth:`Status.refusal`."""
+        """Return the error that explains why the partition is not serving."""
         return self.lifecycle.status.refusal()
 
     def quarantine(self, reason: str) -> None:
-        """See :meth:`Lifecycle.quarantine`."""
+        """Stop serving until the process exits, for example after tampering was detected."""
         self.lifecycle.quarantine(reason)
 
     def noted_checkpoints(self) -> list[str]:
-        """Return the audit checkpoints recorded on the chain, as far as this replica has applied it."""
+        """Return the audit log checkpoints committed to the store, as seen by this partition's replica."""
         found = (self.noted_checkpoint(index) for index in range(self.settings.partition_count))
         return [record.checkpoint for record in found if record]
 
     def noted_checkpoint(self, index: int) -> CheckpointRecord | None:
-        """Return one partition's audit checkpoint as recorded on the chain in this replica, or None."""
+        """Return a partition's last committed audit log checkpoint, as seen by this replica, or None."""
         runtime = self.status.runtime
         record = runtime.replica.snapshot.state.get(checkpoint_name(index)) if runtime else None
         return record if isinstance(record, CheckpointRecord) else None
 
     def follow_firmware(self, version: int) -> None:
-        """Upgrade to the firmware of a peer that rejected this partition, unless it already has the keys."""
+        """Upgrade to the firmware version of a peer that refused to send this partition the pool's keys.
+
+        This does nothing if this partition already has the keys.
+        """
         if self.status.runtime is None:
             self.firmware.follow(version)
 
@@ -181,18 +184,21 @@ class Partition:
         )
 
     def _publish_header(self, value: bytes) -> None:
-        """Publish the header that the chain refers to. The replica has already verified its digest."""
+        """Pass a newly committed pool header to the lifecycle thread. The replica has verified its digest."""
         self.lifecycle.send(HeaderApplied(pool_header.parse(value, self.settings.pool_id)))
 
     def _check_firmware_floor(self, pool: PoolRecord) -> None:
-        """Quarantine the partition before its first lease if its firmware is below the pool's floor."""
+        """Quarantine the partition before it serves if its firmware is below the minimum security version."""
         try:
             self.firmware.take_floor(pool)
         except FirmwareRefused as error:
             self.quarantine(error.message)
 
     def _report_firmware(self, pool: PoolRecord, *, serves: bool) -> ReportSecurityVersion | None:
-        """Return a firmware report if the pool needs one. Quarantine the partition if below the floor."""
+        """Return a command that reports the firmware's security version, if the pool needs one.
+
+        The partition is quarantined if that version is below the pool's minimum.
+        """
         if not serves:
             if self.settings.index in pool.drained:
                 self.firmware.note_waiting()

@@ -36,7 +36,9 @@ class PeerHealing:
         """Called with a peer's firmware version when its evidence, or this partition's, was refused."""
 
     def __call__(self, attester: Attester, verifier: Verifier, epoch: int = 0) -> PoolKeys | None:
-        """Return the keys from the first peer that has them (including ``epoch``), or None if none does.
+        """Return the pool's keys from the first peer that has them, or None if no peer does.
+
+        If ``epoch`` is not 0, the keys must include that version of the key-encryption key.
 
         Raises:
             EvidenceRefused: A peer has the keys, but its evidence or this partition's was rejected.
@@ -88,7 +90,7 @@ class PeerCosigning:
         }
 
     def __call__(self, index: int, request: peer_pb2.CosignRequest) -> peer_pb2.CosignResponse:
-        """Send one checkpoint.
+        """Send one audit log checkpoint to a peer for cosigning.
 
         Raises:
             MHSMError: The peer rejected the checkpoint or did not respond.

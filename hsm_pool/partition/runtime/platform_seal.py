@@ -1,4 +1,7 @@
-"""The platform seal, from which a partition of an unattended pool gets the keys after a restart."""
+"""The platform seal: a copy of the pool's keys on disk, encrypted under the platform's sealing key.
+
+It lets a partition of an unattended pool restart without a quorum of officers.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,7 @@ class PlatformSeal:
         return self._storage.read_seal(self._sealing_key(), self._pool_id)
 
     def write(self, keys: PoolKeys) -> str:
-        """Replace the seal. Return why that failed, or "" if it succeeded.
+        """Replace the sealed key file. Return the reason if that failed, or "" if it succeeded.
 
         A full disk must not end the process, which may hold the only copy of the keys.
         """

@@ -78,13 +78,17 @@ class Serving:
     def keyring(self) -> PoolKeys:
         """Return the current keyring, which is immutable.
 
-        Call this once per attempt, after reading the records to decrypt. An earlier keyring may lack the key
-        of their epoch.
+        Call this once per attempt, after reading the records to decrypt. A keyring obtained before that read
+        may lack the key-encryption key that protects them.
         """
         return self.replica.snapshot.keys
 
     def now_ms(self) -> int:
-        """Return a command timestamp: the local clock, clamped to between pool time and the maximum skew."""
+        """Return the timestamp for a command, in Unix milliseconds.
+
+        This is the local clock, but at most CLOCK_SKEW_SECONDS_MAX ahead of the time that a majority of the
+        partitions agrees on, and never behind the pool's shared clock.
+        """
         now_ms, agreed_ms = self.replica.wall_time_ms(), self.replica.agreed_time_ms()
         if agreed_ms is not None:
             now_ms = min(now_ms, agreed_ms + int(1000 * limits.CLOCK_SKEW_SECONDS_MAX))

@@ -6,9 +6,9 @@
         │            │ (another partition activated)  ▲
         └────────────┴──► HEALING ◄─► LOCKED ──quorum─┘      any ──► QUARANTINED
 
-In HEALING, the partition tries to get the pool's keys from the platform seal (if the pool has one) and from
-each peer. LOCKED means that this failed: either no peer has the keys, so a quorum must unlock the pool, or
-the peers that have them reject this partition. The status's cause tells which.
+In HEALING, the partition tries to get the pool's keys from their sealed copy on disk (if the pool keeps one)
+and from each peer. LOCKED means that this failed: either no peer has the keys, so a quorum must unlock the
+pool, or the peers that have them reject this partition. The status's cause tells which.
 """
 
 from __future__ import annotations
@@ -45,14 +45,14 @@ class PartitionState(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Status:
-    """The lifecycle of a partition at one moment. The header must not be modified."""
+    """An immutable snapshot of a partition's lifecycle state. Callers must not modify its ``header``."""
 
     phase: PartitionState = PartitionState.STARTING
     """The state without regard to a drain or an unconfirmed download; see :attr:`state`."""
     detail: str = ""
     locked_cause: Cause | None = None
     header: PoolHeader | None = None
-    """The chain's header once the replica has loaded it. Before that, the store's, which is unverified."""
+    """The pool header. It is verified once the replica has loaded it, and unverified before that."""
     runtime: Serving | None = None
     """Set once, when the keys arrive. Use :meth:`holding_keys`, which respects a quarantine."""
     recovery_path: str = ""
@@ -69,7 +69,7 @@ class Status:
 
     @property
     def state(self) -> PartitionState:
-        """The state that clients see, which takes a drain or an unconfirmed download into account."""
+        """The state that clients see. It reflects a drain or an unconfirmed security domain download."""
         if self.phase is PartitionState.SERVING and self.unconfirmed:
             return PartitionState.PROVISIONED
         if self.phase is PartitionState.SERVING and self.runtime and self.runtime.replica.drained:
@@ -78,12 +78,12 @@ class Status:
 
     @property
     def unconfirmed(self) -> bool:
-        """Whether the pool is inactive because the status of its download has not been polled yet."""
+        """Whether the pool is inactive because no client has polled its security domain download yet."""
         return self.header is not None and self.header.unconfirmed
 
     @property
     def cause(self) -> Cause | None:
-        """The machine-readable cause of a locked or unconfirmed state, or None."""
+        """A machine-readable reason why the partition is locked or awaits download confirmation, or None."""
         if self.state is PartitionState.PROVISIONED and self.unconfirmed:
             return Cause.DOWNLOADED_OVER_REST
         return self.locked_cause if self.phase is PartitionState.LOCKED else None
@@ -113,7 +113,7 @@ class Status:
         raise self.refusal()
 
     def serving_or_unconfirmed(self) -> Serving:
-        """Return the active runtime, even if the pool's download is not confirmed yet.
+        """Return the active runtime, even if the security domain download has not been confirmed yet.
 
         Raises:
             MHSMError: The partition is not serving for another reason, which the error gives.
@@ -145,19 +145,19 @@ class Status:
 
 @dataclass(frozen=True, slots=True)
 class StoreUnreachable:
-    """No store member responded to a read of the header."""
+    """Event: no etcd member responded to a read of the pool header."""
 
 
 @dataclass(frozen=True, slots=True)
 class HeaderRead:
-    """The store returned this unverified header, or None because the pool was never activated."""
+    """Event: the pool header was read from etcd, unverified. It is None if the pool was never activated."""
 
     header: PoolHeader | None
 
 
 @dataclass(frozen=True, slots=True)
 class KeysNotFound:
-    """Neither the seal nor a peer provided the keys."""
+    """Event: the pool's keys were found neither in the sealed file on disk nor on a peer."""
 
     cause: Cause
     at: float
@@ -167,7 +167,7 @@ class KeysNotFound:
 
 @dataclass(frozen=True, slots=True)
 class RuntimeCreated:
-    """The partition has the keys. ``header`` is set if it has just activated the pool."""
+    """Event: the partition has the pool's keys. ``header`` is set if it has just activated the pool."""
 
     runtime: Serving
     recovery_path: str
@@ -176,14 +176,14 @@ class RuntimeCreated:
 
 @dataclass(frozen=True, slots=True)
 class HeaderApplied:
-    """The replica has applied this header and verified it against the chain."""
+    """Event: the replica has applied this pool header and verified it against the hash chain."""
 
     header: PoolHeader
 
 
 @dataclass(frozen=True, slots=True)
 class Quarantined:
-    """The partition must not serve for the rest of this process's life (G6)."""
+    """Event: the partition must stop serving until its process exits, for example after tampering."""
 
     reason: str
 

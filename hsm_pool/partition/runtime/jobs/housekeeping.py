@@ -1,7 +1,8 @@
 """The background tasks that every partition runs.
 
-They continue a committed or cancelled restore, fetch the key of a proposed epoch, and record the audit log's
-latest checkpoint and retention point on the chain (G7).
+They continue a committed or cancelled restore, fetch a newly proposed key-encryption key, and commit the
+audit log's latest checkpoint and the position of its oldest retained record to the store (guarantee G7,
+audit).
 """
 
 from __future__ import annotations
@@ -46,14 +47,14 @@ class ReportFirmware(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class _RecordedLog:
-    """The size and retention point of one audit log, as recorded on the chain."""
+    """The size of one audit log and its oldest retained record, as committed to the store."""
 
     size: int
     kept: RetentionBoundary
 
 
 class Housekeeper(PeriodicJob):
-    """Runs the periodic tasks. Only the partition with the housekeeping role advances a restore."""
+    """Runs a partition's periodic tasks. Only one designated partition of the pool advances a restore."""
 
     def __init__(
         self,
@@ -87,7 +88,7 @@ class Housekeeper(PeriodicJob):
             self._submit(command)
 
     def _hold(self) -> None:
-        """Fetch the key of a proposed epoch and acknowledge it on the chain."""
+        """Fetch a proposed key-encryption key from a peer, and commit a record that this partition has it."""
         snapshot = self._replica.snapshot
         pool, index = snapshot.state.pool(), self._replica.index
         holds = snapshot.keys.holds(pool.next_epoch)
@@ -98,7 +99,7 @@ class Housekeeper(PeriodicJob):
             self._submit(HoldEpoch(pool.next_epoch, index))
 
     def _note_checkpoint(self) -> None:
-        """Record this partition's audit log state on the chain, at intervals and only if it has changed.
+        """Commit the state of this partition's audit log to the store, at intervals and only if it changed.
 
         The state is the latest checkpoint and, if old records are to be removed, the first one retained.
         """
@@ -121,7 +122,7 @@ class Housekeeper(PeriodicJob):
 
     @staticmethod
     def _recorded_logs(state: State) -> dict[str, _RecordedLog]:
-        """Return the audit log states recorded on the chain, keyed by log ID."""
+        """Return the audit log states that have been committed to the store, keyed by log ID."""
         found = {}
         for index in range(limits.PARTITIONS):
             record = state.get(checkpoint_name(index))

@@ -1,8 +1,9 @@
-"""Scheduled work: purges keys whose retention period has ended and applies rotation policies (G1).
+"""Scheduled work: purges keys whose retention period has ended and applies rotation policies.
 
-The partition with the housekeeping role examines a bounded number of keys in each pass. Each action is
-validated again at commit, so a rotation happens once and a recovered key is never purged. The current time is
-the one that a majority of the partitions agrees on. Without that agreement, nothing is due.
+One designated partition, the housekeeper, examines a bounded number of keys in each pass. Each action is
+validated again at commit, so a rotation happens once and a recovered key is never purged (guarantee G1,
+durability). The current time is the one that a majority of the partitions agrees on. Without that agreement,
+nothing is due.
 """
 
 from __future__ import annotations
@@ -71,7 +72,7 @@ def rotation(
 
 
 class DueWork(PeriodicJob):
-    """The background job for due purges, rotations and renewals. Only the housekeeper partition acts."""
+    """The background job for due purges, rotations and renewals. It acts on one designated partition only."""
 
     def __init__(self, replica: Replica, committer: Committer, generator: KeyGenerator) -> None:
         super().__init__("due-work", _PASS_SECONDS)
@@ -118,7 +119,10 @@ class DueWork(PeriodicJob):
                 self._committer.submit(Mutation(command), Deadline.after(limits.MUTATION_SECONDS_MAX))
 
     def _run_action(self, action: DueAction, now_ms: int) -> str:
-        """Run one action and return its outcome: purged, rotated, changed or put_off."""
+        """Run one due action and return its outcome.
+
+        The outcome is "purged", "rotated", "changed" (no longer due) or "put_off" (left to a later pass).
+        """
         try:
             if isinstance(action, PurgeDue):
                 mutation = self._mutation(PurgeDueKey(now_ms, action.object_id), "KeyPurge", action.object_id)

@@ -1,10 +1,10 @@
 """etcd maintenance: keeps the store from filling up, and recovers it if it does.
 
-Every partition polls the store's usage and passes it to its committer. The housekeeper partition compacts at
-intervals, and sooner after heavy writes. It defragments a member whose file approaches the quota, and disarms
-the alarm of one that reached it. None of this needs a write, so it also recovers a pool in which no lease can
-be renewed. While no partition is serving, all of them do this work: it is idempotent, and a partition whose
-next revision was compacted reloads the table.
+Every partition polls the store's usage and passes it to its committer. One designated partition, the
+housekeeper, compacts at intervals, and sooner after heavy writes. It defragments a member whose file
+approaches the quota, and disarms the alarm of one that reached it. None of this needs a write, so it also
+recovers a pool in which no lease can be renewed. While no partition is serving, all of them do this work: it
+is idempotent, and a partition whose next revision was compacted reloads all records.
 
 If the members' data differs, the store and its alarm are left untouched. The partition cannot tell which
 member is correct, and accepting writes again would hide what was lost.
@@ -75,7 +75,7 @@ class StoreUpkeep(PeriodicJob):
             _log.debug("store maintenance postponed", cause=str(error))
 
     def _check_due(self) -> bool:
-        """Return whether it is time to check all members: their files can differ in size."""
+        """Return whether it is time to check the database size of every etcd member, not just the nearest."""
         return boot_time() >= self._members_checked_at + _DEFRAGMENT_PAUSE_SECONDS
 
     def _is_corrupt(self, status: MemberStatus) -> bool:
@@ -102,7 +102,7 @@ class StoreUpkeep(PeriodicJob):
         return self._store.member_status(self._store.endpoint_count - 1)
 
     def _compact(self, room: StoreRoom, *, alarm: bool) -> None:
-        """Compact below what every live partition has applied, if it is time."""
+        """Compact etcd's history up to the revision that every live partition has applied, if that is due."""
         self._least_in_use_bytes = min(self._least_in_use_bytes or room.in_use_bytes, room.in_use_bytes)
         seconds = _COMPACT_FULL_SECONDS if alarm or room.full else _COMPACT_SECONDS
         due = boot_time() >= self._compacted_at + seconds
@@ -155,10 +155,11 @@ class StoreUpkeep(PeriodicJob):
         return True
 
     def _allows_defragmentation(self, other: int, status: MemberStatus) -> bool:
-        """Return whether the state of member ``other`` allows this member to be defragmented.
+        """Return whether an etcd member may be defragmented, given the state of another member, ``other``.
 
-        It does not if ``other`` is defragmenting, even for a requester that has stopped waiting: two at once
-        would block the store. If ``other`` is down, it does only while the alarm already blocks writes.
+        It may not while ``other`` is being defragmented, even if that request has timed out, because two
+        unavailable members would block the store. If ``other`` is down, it may only while the NOSPACE alarm
+        already blocks writes.
         """
         if self._store.reads(other):
             return True

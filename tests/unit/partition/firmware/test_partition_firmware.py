@@ -216,7 +216,7 @@ def test_an_older_version_is_neither_staged_nor_activated(
         of_partition.security_version_of(3)
     with pytest.raises(FirmwareRefused, match="not staged"):
         of_partition.security_version_of(5)
-    with pytest.raises(FirmwareRefused, match="below the pool's 3"):
+    with pytest.raises(FirmwareRefused, match="below the pool's minimum, 3"):
         of_partition.stage(4, 3)
     of_partition.stage(5, 3)
     assert of_partition.security_version_of(5) == 3
