@@ -1,4 +1,4 @@
-"""G5: officers and `mhsm attest` hold evidence against what the pool's nodes know of its firmware."""
+"""G5: officers and `mhsm attest` check evidence against the firmware that the pool's nodes verified."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def pool(tmp_path: Path) -> TestPool:
 
 @pytest.fixture
 def directory(tmp_path: Path, pool: TestPool) -> Path:
-    """A data directory whose nodes have verified versions 1 and 2, of these security versions."""
+    """A data directory whose nodes have verified firmware versions 1 and 2."""
     made = tmp_path / "data"
     for name, root in (
         (data_directory.PLATFORM_ROOT, pool.platform_root),
@@ -46,7 +46,7 @@ def directory(tmp_path: Path, pool: TestPool) -> Path:
 
 
 def admitted(pool: TestPool, anchors: Anchors) -> list[int]:
-    """Return the versions that these anchors admit: their images measure as the repository's do."""
+    """Return the firmware versions that these anchors accept, using the repository's measurements."""
     node, found = pool.nodes[0], []
     good = node.attester.attest(EXPECTED.nonce, EXPECTED.report_data)
     for version in (1, 2):
@@ -62,7 +62,7 @@ def admitted(pool: TestPool, anchors: Anchors) -> list[int]:
 def test_firmware_below_the_floor_of_any_node_is_refused(
     directory: Path, pool: TestPool, tmp_path: Path
 ) -> None:
-    """G4, G5: shares are not given to it, also where its own node has lost its floor."""
+    """G4, G5: such firmware gets no shares, even if its own node has lost its floor."""
     conditions = [{"claim": "mhsm.security_version", "greaterOrEquals": 1}]
     document = {"version": "1.0.0", "anyOf": [{"authority": admission.AUTHORITY, "allOf": conditions}]}
     policy = tmp_path / "policy.json"

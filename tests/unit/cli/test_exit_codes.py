@@ -1,6 +1,6 @@
-"""Protocol tests of the commands against scripted servers: exit codes, words, files.
+"""Protocol tests of the CLI against scripted servers: exit codes, messages and files.
 
-The servers are no pool (see protocol_server.py); tests/cli runs the commands on a real one.
+The servers are not a real pool (see protocol_server.py); tests/cli runs the commands against one.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from hsm_pool.cli.main import mhsm
 from hsm_pool.errors import BY_REASON, MHSMError
 from tests.unit.client.protocol_server import Servers, fail_with, make, refuse
 
-# The documented codes, by enumeration; all others are 1.
+# The documented exit codes; every other reason exits with 1.
 EXIT_CODES = {
     "NOT_ACTIVATED": 3,
     "SHARE_REFUSED": 4,
@@ -73,7 +73,7 @@ def test_a_refused_command_ends_with_the_code_and_prints_no_result(servers: Serv
 
 
 def test_the_request_id_to_repeat_with_is_shown_when_the_outcome_is_unknown(servers: Servers) -> None:
-    """G1: an id that nobody has seen cannot be repeated."""
+    """G1: the caller can only retry with a request ID that was printed."""
     servers.script(fail_with(grpc.StatusCode.UNAVAILABLE))
     create = ("key", "create", "k", "--type", "oct", "--timeout", "1")
     ended = run(servers, *create)
@@ -157,7 +157,7 @@ def test_a_broken_file_of_a_backup_is_an_answer(
     name: str,
     content: bytes,
 ) -> None:
-    """G8: one object with --json, before the pool is asked for anything; the place is as it was."""
+    """G8: --json prints one object, the pool is not called, and the backup location is unchanged."""
     servers.write_connection_file()
     place = tmp_path / "place"
     place.mkdir()
@@ -222,7 +222,7 @@ def test_a_place_that_cannot_be_written_is_said_in_words(servers: Servers, tmp_p
 
 
 def test_files_are_written_whole_and_for_the_owner_only(servers: Servers, tmp_path: Path) -> None:
-    """G3: an unwrapped key is no one else's to read, whatever the umask."""
+    """G3: only the owner can read an unwrapped key, whatever the umask."""
     (tmp_path / "wrapped").write_bytes(b"k" * 40)
     opened = tmp_path / "opened"
     unwrap = ("crypto", "unwrap", "k", "--algorithm", "A256KW", "--file", str(tmp_path / "wrapped"))
@@ -257,7 +257,7 @@ def test_a_link_to_nowhere_is_not_followed(servers: Servers, tmp_path: Path) -> 
 def test_a_file_without_end_is_refused(
     servers: Servers, tmp_path: Path, arguments: tuple[str, ...], endless: bool
 ) -> None:
-    """G8: bounds on every input; a device has no size to look at."""
+    """G8: every input is limited, including devices, which report no size."""
     big = tmp_path / "big"
     with big.open("wb") as stream:
         stream.truncate(8 * 1024 * 1024)
@@ -274,7 +274,7 @@ def test_a_file_without_end_is_refused(
 def test_an_algorithm_that_is_none_is_an_answer(
     servers: Servers, tmp_path: Path, algorithm: str, exit_code: int
 ) -> None:
-    """G8: what is none is wrong usage, what the pool refuses is its answer; never a traceback."""
+    """G8: an unknown algorithm is a usage error and an unsupported one a pool error; no traceback."""
     (tmp_path / "data").write_bytes(bytes(64))
     servers.script(refuse(errors.AlgorithmNotSupported))
     file = str(tmp_path / "data")
@@ -294,7 +294,7 @@ def test_a_public_key_on_standard_output_is_one_object_with_json(servers: Server
 
 
 def test_imported_material_is_never_shown(servers: Servers, tmp_path: Path) -> None:
-    """G3: neither when it works nor when it fails."""
+    """G3: on success and on failure."""
     material = os.urandom(16).hex().encode()
     (tmp_path / "octets").write_bytes(material)
     imported = ("key", "import", "k", "--encoding", "raw", "--file", str(tmp_path / "octets"))
@@ -335,5 +335,5 @@ def test_an_interrupted_change_names_the_request_id_that_makes_a_repeat_no_secon
         interrupted(request_id="00000000-0000-0000-0000-000000000001")
     assert (ended.value.exit_code, ended.value.definite) == (130, False)
     assert "--request-id 00000000-0000-0000-0000-000000000001" in ended.value.next_steps
-    with pytest.raises(KeyboardInterrupt):  # nothing was to be changed
+    with pytest.raises(KeyboardInterrupt):  # not a mutation
         interrupted()

@@ -1,4 +1,4 @@
-"""The publisher's commands: exit codes and words, without a pool (G8)."""
+"""The firmware publisher's commands: exit codes and messages, without a pool (G8)."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ def of_repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
 
 def test_a_damaged_image_is_not_published(of_repository: list[str]) -> None:
-    """A word about the damage, and nothing in the repository."""
+    """The error describes the damage, and nothing is added to the repository."""
     assert firmware("build", "--version", "1", "--output", "1.zip").exit_code == 0
     image = Path("1.zip")
     with zipfile.ZipFile(image) as archive:
         entry = max(archive.infolist(), key=lambda info: info.compress_size)
     content = bytearray(image.read_bytes())
-    # In the middle of the entry's compressed octets.
+    # In the middle of the entry's compressed data.
     content[entry.header_offset + entry.compress_size // 2] ^= 0xFF
     image.write_bytes(content)
     refused = firmware("publish", "--image", "1.zip", *of_repository)

@@ -1,4 +1,4 @@
-"""Evidence of a patched pool where nothing of the pool is but its roots, and a copy of its repository."""
+"""Verifying a patched pool's evidence with only its root certificates and a copy of its repository."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ EXPECTED = Expected(b"n" * 16, bytes(32))
 
 @dataclass(frozen=True)
 class Elsewhere:
-    """A machine with the roots of a pool and nothing else of it, and evidence by version of the firmware."""
+    """A machine that has only a pool's root certificates, and evidence for each firmware version."""
 
     directory: Path
     publisher: Publisher
@@ -44,7 +44,7 @@ def elsewhere(tmp_path: Path) -> Elsewhere:
 
 
 def test_the_repository_vouches_for_the_firmware_of_a_patched_pool(elsewhere: Elsewhere) -> None:
-    """G5: what it does not name is refused all the same."""
+    """G5: firmware that the repository does not list is still rejected."""
     anchors = elsewhere.anchors(elsewhere.publisher.directory)
     claims = anchors.verifier.verify(elsewhere.evidence[1], EXPECTED)
     assert anchors.firmware_versions[claims.measurement] == 1

@@ -1,6 +1,6 @@
-"""Protocol tests of mhsm key, crypto and role against scripted servers: who calls, what is sent and said.
+"""Protocol tests of mhsm key, crypto and role against scripted servers: identity, requests, output.
 
-The servers are no pool (see protocol_server.py); tests/cli runs the commands on a real one.
+The servers are not a real pool (see protocol_server.py); tests/cli runs the commands against one.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def run(servers: Servers, *arguments: str) -> Result:
 
 
 def leaves(command: click.Command, path: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], click.Command]]:
-    """Yield the commands below a command, with their words."""
+    """Yield each leaf command with its command path."""
     if isinstance(command, click.Group):
         for name in command.list_commands(click.Context(command)):
             below = command.get_command(click.Context(command), name)
@@ -50,14 +50,14 @@ def leaves(command: click.Command, path: tuple[str, ...]) -> Iterator[tuple[tupl
         yield path, command
 
 
-# -- who calls ----------------------------------------------------------------------------
+# -- client identity ----------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
     ("group", "default"), [("key", "application"), ("crypto", "application"), ("role", "administrator")]
 )
 def test_every_command_that_calls_the_pool_takes_a_client(group: str, default: str) -> None:
-    """One spelling and one default a group: what a client may do can be tried with each command."""
+    """All commands of a group share one option name and default, so any client can try any command."""
     command = mhsm.get_command(click.Context(mhsm), group)
     assert command
     calling = [
@@ -87,7 +87,7 @@ def test_the_named_client_calls(servers: Servers, named: tuple[str, ...], client
 
 
 def test_a_suggestion_is_for_the_named_client(servers: Servers) -> None:
-    """As it is for the pool that was named; but not where he would have to be somebody else."""
+    """They keep --data-dir too. A suggestion that needs a different client is the exception."""
     shown = run(servers, "key", "create", "k", "--type", "oct", "--as", "administrator")
     at = f"--data-dir {servers.directory} --as administrator"
     assert f"next: mhsm key public-key k --output k.pem {at}\n" in shown.stderr
@@ -115,7 +115,7 @@ def test_a_key_is_looked_for_where_it_is_said_to_be(
     asked: str,
     at: str,
 ) -> None:
-    """In a vault that is named, or else in the Managed HSM; and the next command is for the same place."""
+    """The default is the Managed HSM. The suggested next command targets the same vault or HSM."""
     monkeypatch.setenv("MHSM_VAULT", environment)
     shown = run(servers, "key", "purge", "--yes", *arguments)
     assert shown.exit_code == 0
@@ -131,7 +131,7 @@ def test_a_client_that_is_none_is_an_answer(servers: Servers) -> None:
     assert sum(servers.count("GetRandomBytes")) == 0
 
 
-# -- what is made -------------------------------------------------------------------------
+# -- key creation -------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -149,7 +149,7 @@ def test_a_client_that_is_none_is_an_answer(servers: Servers) -> None:
 def test_azure_s_types_and_defaults(
     servers: Servers, arguments: tuple[str, ...], key_type: KeyType, curve: Curve, size_bits: int
 ) -> None:
-    """What scripts for Managed HSM say makes what it makes there."""
+    """Arguments from scripts written for Managed HSM create the same keys here."""
     assert run(servers, "key", "create", "k", "--type", *arguments).exit_code == 0
     (sent,) = [request for p in servers.partitions for request in p.requests("CreateKey")]
     assert (sent.key_type, sent.curve, sent.size_bits) == (key_type, curve, size_bits)
@@ -160,7 +160,7 @@ def test_azure_s_types_and_defaults(
     ["2030-01-31", "2030-01-31T00:00:00Z", "2030-01-31T00:00:00", "2030-01-31T02:00:00+02:00"],
 )
 def test_a_time_is_the_same_however_it_is_written(servers: Servers, written: str) -> None:
-    """As people write it, and as date(1), Python and Azure's tools do; UTC where no zone is named."""
+    """Formats used by people, date(1), Python and Azure's tools; the default time zone is UTC."""
     assert run(servers, "key", "create", "k", "--type", "oct", "--expires", written).exit_code == 0
     (sent,) = [request for p in servers.partitions for request in p.requests("CreateKey")]
     assert sent.attributes.expires.ToJsonString() == "2030-01-31T00:00:00Z"
@@ -173,7 +173,7 @@ def test_an_update_of_nothing_is_wrong_usage(servers: Servers) -> None:
 
 
 def test_a_key_that_is_made_expired_is_said_to_be(servers: Servers) -> None:
-    """Azure takes the date, too: the person who mistyped the year hears of it."""
+    """Azure also accepts a past date; the warning catches a mistyped year."""
 
     def expiring(method: str, request: Any, _: grpc.ServicerContext) -> keys_pb2.CreateKeyResponse | None:
         if method != "CreateKey":
@@ -194,11 +194,11 @@ def test_a_key_that_is_made_expired_is_said_to_be(servers: Servers) -> None:
     assert "oct-256, not valid yet\n" in early.stdout
 
 
-# -- what is said after a refusal ---------------------------------------------------------
+# -- error messages -----------------------------------------------------------------------
 
 
 def refuse(error: MHSMError) -> Script:
-    """Answer every call but the health check with this very error."""
+    """Fail every call except the health check with this error instance."""
 
     def script(method: str, _: Any, context: grpc.ServicerContext) -> None:
         if method != "Check":
@@ -237,7 +237,7 @@ def refuse(error: MHSMError) -> Script:
     ],
 )
 def test_a_refusal_says_what_to_do(servers: Servers, error: MHSMError, next_steps: list[str]) -> None:
-    """The way out is a command, and not words alone."""
+    """The remedy includes a command, not just a description."""
     servers.script(refuse(error))
     ended = run(servers, "key", "show", "k")
     assert ended.exit_code in {1, 3}
@@ -255,7 +255,7 @@ def test_a_refusal_of_a_version_names_the_key_where_only_keys_are(servers: Serve
 def test_overload_says_when_to_come_back(
     servers: Servers, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The pool serves: to look at its status would not help, to wait does."""
+    """The pool is serving, so the remedy is to wait rather than to check its status."""
     servers.write_connection_file()
     servers.script(refuse(errors.Overloaded("too many calls").retry_after(2.0)))
     command = ["mhsm", "key", "show", "k", "--timeout", "0.3", "--data-dir", str(servers.directory), "--json"]
@@ -272,7 +272,7 @@ def test_overload_says_when_to_come_back(
 
 
 def test_a_file_that_is_no_signature_accuses_nobody(servers: Servers, tmp_path: Path) -> None:
-    """Exit code 6 is kept for what can be a signature: a forgotten --der is another thing."""
+    """Exit code 6 is reserved for well-formed signatures; a forgotten --der is a different error."""
     text, signature = tmp_path / "text", tmp_path / "signature"
     text.write_text("text")
     verify = ("crypto", "verify", "k", "--file", str(text), "--signature", str(signature), "--algorithm")
@@ -302,7 +302,7 @@ def test_a_file_that_is_no_signature_accuses_nobody(servers: Servers, tmp_path: 
 def test_zeros_that_stay_are_said(
     servers: Servers, tmp_path: Path, algorithm: str, octets: int, warned: bool
 ) -> None:
-    """What A*CBC decrypts to is longer than what was encrypted: Azure's too, and a surprise there."""
+    """A*CBC decrypts to more bytes than were encrypted. Azure does the same, which surprises users."""
     plain, sealed, opened = tmp_path / "plain", tmp_path / "sealed", tmp_path / "opened"
     plain.write_bytes(bytes(octets))
     encrypt = ("crypto", "encrypt", "k", "--algorithm", algorithm, "--file", str(plain))

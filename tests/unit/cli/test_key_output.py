@@ -24,7 +24,7 @@ KEY = keys_pb2.Key(
 
 @pytest.mark.parametrize("as_json", [True, False])
 def test_a_release_policy_can_be_read(capsys: pytest.CaptureFixture[str], *, as_json: bool) -> None:
-    """Its owner sees to whom a key is released; what stands in it cannot steer his terminal."""
+    """The owner sees who the key is released to; the policy cannot inject terminal escapes."""
     show_key(KEY, {"as_json": as_json}, "", "mhsm key list")
     shown = capsys.readouterr().out
     if as_json:

@@ -1,4 +1,4 @@
-"""What the officers' commands refuse by themselves: exit codes and words, without a pool (G3, G4, G8)."""
+"""Local checks of the officer commands: exit codes and messages, without a pool (G3, G4, G8)."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ OTHER_POOL = "f" * 32
 def test_a_pool_that_was_unlocked_at_a_drained_partition_serves_nobody(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It holds the keys then, and gives them to no other one: the officers must not go home."""
+    """It holds the keys but shares them with no peer, so the officers must not leave yet."""
     monkeypatch.setattr(ceremony_progress, "_UNLOCKED_SECONDS", 0.05)
     status = pool_pb2.GetPartitionStatusResponse(state=enclave_pb2.PARTITION_STATE_DRAINED)
     pool: Any = SimpleNamespace(partition_status=lambda _: status)
@@ -111,7 +111,7 @@ def desk(
 
 
 def test_a_new_generation_is_agreed_to_with_its_officers(desk: Desk) -> None:
-    """G4: the words of each officer of the new file, and the quorum, stand before the share."""
+    """G4: each new officer's fingerprint words and the quorum are shown before the share is given."""
     made = desk.share("--security-domain", "domain-1", "--officer-key", "1.key", "--output", "submission")
     assert made.exit_code == 0, made.output
     assert "given for: new generation, to any 2 of these officers" in made.stderr
@@ -121,7 +121,7 @@ def test_a_new_generation_is_agreed_to_with_its_officers(desk: Desk) -> None:
 
 
 def test_an_encrypted_key_without_a_terminal_is_wrong_usage(desk: Desk) -> None:
-    """No raw warning of Python, no passphrase read from where it would be seen."""
+    """Python prints no raw warning, and no passphrase is read from an input that would echo it."""
     files = ("--security-domain", "domain-1", "--officer-key", "encrypted.key", "--output", "submission")
     ended = subprocess.run(
         [sys.executable, "-m", "hsm_pool.cli", "security-domain", *desk.options("submit-share", *files)],

@@ -1,4 +1,4 @@
-"""mhsm kill and mhsm status after the supervisor was killed: its file names ids that are others' now."""
+"""mhsm kill and mhsm status after the supervisor was killed and its recorded PIDs were reused."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _WAITS = "import signal; print('ready', flush=True); signal.pause()"
 
 @contextmanager
 def waiting_process(*, grandchild: bool) -> Iterator[int]:
-    """Run a process that waits: a grandchild, as a partition is of its supervisor, or a stranger."""
+    """Run an idle process: a grandchild (as a partition is of its supervisor) or an unrelated one."""
     parent = "import subprocess, sys; child = subprocess.Popen([sys.executable, '-c', sys.argv[1]]); "
     parent += "print(child.pid, flush=True)" + ("; child.wait()" if grandchild else "")
     with subprocess.Popen(
@@ -44,7 +44,7 @@ def waiting_process(*, grandchild: bool) -> Iterator[int]:
 
 @contextmanager
 def left_behind(directory: Path, process_id: int, *, supervised: bool) -> Iterator[Path]:
-    """Give a data directory whose connection file names a process; this process may be its supervisor."""
+    """Yield a data directory whose connection file lists a PID, optionally supervised by this process."""
     made = make_administrator(directory).directory
     connection = json.loads((made / "connection.json").read_text())
     plane = "127.0.0.1:1"
@@ -87,7 +87,7 @@ def is_alive(process_id: int) -> bool:
 
 @pytest.mark.parametrize("supervised", [True, False])
 def test_a_stranger_that_has_a_recorded_id_gets_no_signal(tmp_path: Path, supervised: bool) -> None:
-    """The kernel gives ids anew: a process is ours when the supervisor or its node agents started it."""
+    """The kernel reuses PIDs: a process is ours only if the supervisor or a node agent started it."""
     with (
         waiting_process(grandchild=False) as stranger,
         left_behind(tmp_path / "pool", stranger, supervised=supervised) as directory,
@@ -110,7 +110,7 @@ def test_a_process_of_the_pool_gets_its_signal(tmp_path: Path) -> None:
 
 
 def test_status_says_that_the_pool_does_not_run_when_its_supervisor_was_killed(tmp_path: Path) -> None:
-    """Not three unreachable partitions with ids of processes that are gone."""
+    """It must not list three unreachable partitions with stale PIDs."""
     with left_behind(tmp_path / "pool", os.getpid(), supervised=False) as directory:
         completed = mhsm("status", "--data-dir", str(directory))
         assert completed.returncode == 5

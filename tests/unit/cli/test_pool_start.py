@@ -1,4 +1,4 @@
-"""mhsm up and mhsm down at the same time as others: each does its own part, and says so."""
+"""mhsm up and mhsm down running concurrently with other starts and stops."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def started(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
-    """Supervisors that were started; each ends at once."""
+    """Record the supervisors that are started; each exits immediately."""
     commands: list[Any] = []
 
     class Ended:
@@ -65,7 +65,7 @@ def started(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
 
 @contextmanager
 def supervised(directory: Path) -> Iterator[None]:
-    """Be the pool's supervisor."""
+    """Act as the pool's supervisor by holding its lock."""
     lock = os.open(directory / "supervisor.lock", os.O_RDWR | os.O_CREAT, 0o600)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -76,7 +76,7 @@ def supervised(directory: Path) -> Iterator[None]:
 
 
 def test_a_pool_that_was_just_being_stopped_is_started(directory: Path, started: list[Any]) -> None:
-    """After an interrupted mhsm down, say, whose supervisor still ends its processes."""
+    """For example after an interrupted mhsm down, while the supervisor is still stopping its processes."""
     with ExitStack() as stopping:
         stopping.enter_context(supervised(directory))
         start = PoolStart(directory, lambda _: stopping.close())
@@ -106,7 +106,7 @@ def test_of_two_that_start_a_pool_the_second_waits_for_the_first(
 def test_what_is_left_of_a_killed_pool_is_waited_for(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """However long: a killed store member ends when the disk has written what it waits for."""
+    """However long it takes: a killed etcd member exits only after its pending disk writes finish."""
     endpoint = endpoints_in(directory)[0]
     command = [sys.executable, "-c", _LISTENER, endpoint.rpartition(":")[2], str(directory / "nodes")]
     monkeypatch.setattr(pool_start, "_PORT_SECONDS", 0.0)
@@ -130,7 +130,7 @@ def test_what_is_left_of_a_killed_pool_is_waited_for(
 def test_of_two_that_make_a_pool_the_second_takes_that_of_the_first(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, begins_later: bool
 ) -> None:
-    """Whether the first has it made before the second begins, or while that makes another one."""
+    """Whether the first finishes before the second begins or while the second is still provisioning."""
     building, made = layout._Builder.build, tmp_path / "pool"
 
     def build(builder: Any) -> str:

@@ -1,4 +1,4 @@
-"""Why a pool does not start: said by whoever knows it, in a line."""
+"""Startup failures are reported in one line, with the cause."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_who_has_taken_a_port_is_named() -> None:
 
 
 def test_a_port_whose_connections_are_only_being_forgotten_is_free() -> None:
-    """A pool that was stopped starts again at once."""
+    """A stopped pool can restart immediately."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         endpoint = f"127.0.0.1:{listener.getsockname()[1]}"
         with socket.create_connection(listener.getsockname()) as client:
@@ -89,7 +89,7 @@ def test_a_log_that_is_something_else_says_nothing(tmp_path: Path) -> None:
 
 
 def test_a_process_that_does_not_stay_up_is_named_with_its_reason(tmp_path: Path) -> None:
-    """The store before those that wait for it; an older log, if the newest says nothing."""
+    """The store is reported before its dependents; an older log is used if the newest has no error."""
     servers = Servers(tmp_path)
     try:
         (tmp_path / "store.log").write_text("")

@@ -1,4 +1,4 @@
-"""mhsm status says which etcd runs, and when it may lose data or is mended no more."""
+"""mhsm status shows the etcd version, and warns if it may lose data or is unsupported."""
 
 from __future__ import annotations
 

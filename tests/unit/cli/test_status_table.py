@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 
 def rows() -> list[dict[str, Any]]:
-    """Three partitions with values as long as they become."""
+    """Three partitions with the longest possible values."""
     serving = {
         "state": "SERVING",
         "lease_remaining_ms": 3000,
@@ -57,7 +57,7 @@ def rows() -> list[dict[str, Any]]:
 
 
 def shown(width: int) -> list[str]:
-    """Return the lines on a terminal of so many columns."""
+    """Return the lines printed on a terminal of the given width."""
     output = io.StringIO()
     console = Console(file=output, width=width)
     console.print(table(rows(), console))
@@ -73,7 +73,7 @@ def test_a_wide_terminal_shows_everything() -> None:
 
 
 def answers(**of_two: Any) -> list[dict[str, Any]]:
-    """Return the rows of a pool of which 0 and 1 serve and 2 gives an answer, or none."""
+    """Return the status rows of a pool in which 0 and 1 serve and 2 has the given status, or none."""
     serving = {"state": enclave_pb2.PARTITION_STATE_SERVING, "fresh": True}
     said = [
         pool_pb2.GetPartitionStatusResponse(**serving, half_replaced=of_two.pop("half_replaced", ())),
@@ -110,7 +110,7 @@ def test_a_partition_that_does_not_answer_has_the_same_fields_in_json() -> None:
 
 
 def test_a_process_that_does_not_stay_up_is_named_with_its_log() -> None:
-    """One end may be a kill; from the second in a row on the reason is in the log."""
+    """One exit may be a kill; after two in a row, the reason is in the log."""
     (row, *_) = answers()
     row["failures"] = {"node_agent": 0, "partition": 1, "store_member": 4}
     (line,) = crash_loop_lines(row)
@@ -139,7 +139,7 @@ QUARANTINED = enclave_pb2.PARTITION_STATE_QUARANTINED
 def test_what_comes_next_is_a_replacement_where_nothing_else_helps(
     of_two: dict[str, Any], helps: bool
 ) -> None:
-    """Two others serve: no officer is called in, and nobody resumes what cannot be resumed."""
+    """Two others serve, so neither officers nor an impossible resume are suggested."""
     found = answers(**of_two)
     assert list(repair_commands(found)) == (["mhsm-fabric replace 2"] if helps else [])
     assert [row["half_replaced"] for row in found] == [False, False, "half_replaced" in of_two]
@@ -148,7 +148,7 @@ def test_what_comes_next_is_a_replacement_where_nothing_else_helps(
 
 
 def test_a_drained_partition_brings_back_those_that_are_locked(capsys: pytest.CaptureFixture[str]) -> None:
-    """It has the keys and gives them to nobody before it is resumed: no officer is needed."""
+    """It holds the keys and shares them once it is resumed, so no officer is needed."""
     found = answers(state=LOCKED)
     for state, next_steps in (("DRAINED", "mhsm-fabric resume 0"), ("LOCKED", "mhsm security-domain init-")):
         found[0]["state"], found[1]["state"] = state, "LOCKED"
@@ -172,7 +172,7 @@ def test_a_narrow_terminal_shows_whole_columns_and_says_how_many_are_missing(wid
 
 
 def test_an_activation_under_way_is_told_from_a_pool_without_a_download() -> None:
-    """Partitions that do not hold the ceremony know nothing of it; whoever reads the status does."""
+    """Only one partition knows of the ceremony, so the status command annotates the other rows."""
     begun = security_domain_pb2.Ceremony(
         purpose=security_domain_pb2.CEREMONY_PURPOSE_ACTIVATION, required=3, accepted=2
     )

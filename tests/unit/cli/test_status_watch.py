@@ -17,7 +17,7 @@ from tests.unit.client.protocol_server import Servers
 def test_it_shows_the_process_ids_of_now(
     servers: Servers, monkeypatch: pytest.MonkeyPatch, options: list[str]
 ) -> None:
-    """Those of before are gone, or other programs' by now."""
+    """The old PIDs are gone, or reused by other programs."""
     servers.write_connection_file()
     file, slept = servers.directory / "connection.json", []
 

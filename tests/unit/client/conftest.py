@@ -34,7 +34,7 @@ def servers(running_servers: Servers, monkeypatch: pytest.MonkeyPatch) -> Iterat
 
 @pytest.fixture
 def no_hurry(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Only answers decide where a call goes, never how long they take."""
+    """Make routing depend only on responses, never on their latency."""
     for seconds in (calls.ATTEMPT_SECONDS, calls.CALL_SECONDS):
         for kind in seconds:
             monkeypatch.setitem(seconds, kind, 60.0)
@@ -44,7 +44,7 @@ def no_hurry(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def whole_tries(no_hurry: None, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A call may end soon, but never within a try: an answer that comes too late is another error."""
+    """Never let a short deadline expire during an attempt, which would raise a different error."""
     monkeypatch.setattr(hedged_call, "_TRY_SECONDS_MIN", 60.0)
 
 

@@ -1,8 +1,8 @@
 """Three in-process gRPC servers with mutual TLS, for protocol tests of the client alone.
 
-They are no pool and stand in for none: they answer by script, so that the client meets
-answers (and silences) in an order that a real pool would not repeat. What the pool itself
-does is tested on real pools under tests/integration and tests/chaos.
+They do not simulate a pool. They follow scripts, so the client sees responses and timeouts in an order that a
+real pool would not reproduce. The pool's own behaviour is tested on real pools under tests/integration and
+tests/chaos.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from mhsm.security_domain.v1 import security_domain_pb2, security_domain_pb2_grp
 POOL_ID = "0" * 32
 _RELEASE_SECONDS = 120.0
 _OPTIONS = (
-    # The keepalive of the client is welcome, as at a partition.
+    # Permit the client's keepalive pings, as a partition does.
     ("grpc.http2.min_recv_ping_interval_without_data_ms", 1_000),
     ("grpc.http2.max_ping_strikes", 0),
     ("grpc.keepalive_permit_without_calls", 1),
@@ -49,7 +49,7 @@ _PUBLIC_KEY_DER = (
 )
 
 Script = Callable[[str, Any, grpc.ServicerContext], Any]
-"""(method, request, context) -> a response, or None for the plain one; may refuse or block."""
+"""(method, request, context) -> a response, or None for the default one; may abort or block."""
 
 
 def make(kind: type[MHSMError]) -> MHSMError:
@@ -60,7 +60,7 @@ def make(kind: type[MHSMError]) -> MHSMError:
 
 
 def refuse(kind: type[MHSMError]) -> Script:
-    """Answer every call but the health check with a typed error."""
+    """Fail every call except the health check with a typed error."""
 
     def script(method: str, _: Any, context: grpc.ServicerContext) -> None:
         if method != "Check":
@@ -70,7 +70,7 @@ def refuse(kind: type[MHSMError]) -> Script:
 
 
 def fail_with(code: grpc.StatusCode, *, health: bool = True) -> Script:
-    """Answer every call with a bare code, the health check only without health."""
+    """Fail every call with a bare status code; the health check fails only if ``health`` is false."""
 
     def script(method: str, _: Any, context: grpc.ServicerContext) -> None:
         if method != "Check" or not health:
@@ -80,7 +80,7 @@ def fail_with(code: grpc.StatusCode, *, health: bool = True) -> Script:
 
 
 def answer(_method: str, _request: Any, _context: grpc.ServicerContext) -> None:
-    """Give the plain answer."""
+    """Return the default response."""
 
 
 _PLAIN: dict[str, Callable[[Any], Any]] = {
@@ -158,7 +158,7 @@ class Partition:
             yield crypto_pb2.StreamOperationsResponse(correlation_id=request.correlation_id)
 
     def hang(self, method: str, _: Any, __: grpc.ServicerContext) -> None:
-        """A script: keep every call but the health check until released."""
+        """A script that blocks every call except the health check until released."""
         if method != "Check":
             self.entered.set()
             self.release.wait(_RELEASE_SECONDS)
@@ -178,7 +178,7 @@ class Servers:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        # As a supervisor does: status asks whether one runs.
+        # Hold the supervisor's lock, which status checks.
         self._lock = os.open(directory / "supervisor.lock", os.O_RDWR | os.O_CREAT, 0o600)
         fcntl.flock(self._lock, fcntl.LOCK_EX)
         os.write(self._lock, str(os.getpid()).encode())

@@ -1,4 +1,4 @@
-"""Backups in Azure Blob Storage: which URLs are one's place, and what is said when it fails (G8)."""
+"""Backups in Azure Blob Storage: accepted URLs and error messages (G8)."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def folder(url: str) -> BlobFolder:
     ],
 )
 def test_an_emulator_has_the_account_in_its_path(url: str, blob: str) -> None:
-    """Azure has it in the name of the server."""
+    """Azure has it in the host name."""
     assert folder(url)._blob("name").url.partition("?")[0] == blob
 
 
@@ -57,14 +57,14 @@ def test_an_emulator_has_the_account_in_its_path(url: str, blob: str) -> None:
     ],
 )
 def test_what_is_no_container_is_refused(url: str) -> None:
-    """Before anything is asked."""
+    """Before any request is sent."""
     with pytest.raises(InvalidField, match="must be a blob container URL"):
         folder(url)
 
 
 @pytest.mark.full
 def test_a_storage_that_is_not_there_is_named_soon_and_without_the_signature(tmp_path: Path) -> None:
-    """With the cause that the system gives."""
+    """The error includes the operating system's cause."""
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
         port = free.getsockname()[1]
@@ -76,7 +76,7 @@ def test_a_storage_that_is_not_there_is_named_soon_and_without_the_signature(tmp
 
 
 class _Storage(BaseHTTPRequestHandler):
-    """Keeps what it gets, and hangs up after the first request without an answer."""
+    """Stores uploads, and closes the connection after the first request without responding."""
 
     kept: ClassVar[dict[str, bytes]] = {}
 
@@ -106,11 +106,11 @@ class _Storage(BaseHTTPRequestHandler):
         self.wfile.write(content)
 
     def log_message(self, *_: object) -> None:
-        """Say nothing."""
+        """Suppress logging."""
 
 
 def test_a_blob_whose_first_answer_was_lost_is_written() -> None:
-    """The library asks again, and is told that the blob exists: it is the one that it has written."""
+    """The SDK retries and is told that the blob exists, because its first request wrote it."""
     with HTTPServer(("127.0.0.1", 0), _Storage) as server:
         thread = threading.Thread(target=server.serve_forever)
         thread.start()

@@ -14,7 +14,7 @@ _ROUNDS = 10
 
 
 def test_many_write_the_authorities_at_once(tmp_path: Path) -> None:
-    """As shells do that all run mhsm env; whoever reads the file finds all of it."""
+    """As when several shells run mhsm env; a reader always sees the complete file."""
     authority, end = tmp_path / "ca.crt", b"the pool's authority"
     authority.write_bytes(end)
 

@@ -1,4 +1,4 @@
-"""The client's own decisions: when to try again, where, and what an error means."""
+"""The client's retry decisions, partition selection and error mapping."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def make(kind: type[MHSMError]) -> MHSMError:
 
 @pytest.fixture(scope="module")
 def server_and_channel():
-    """A bare gRPC server that answers every call with the error named in the request."""
+    """A bare gRPC server that fails every call with the error named in the request."""
 
     def answer(request: bytes, context: grpc.ServicerContext) -> bytes:
         name = request.decode()
@@ -97,7 +97,7 @@ def test_a_partition_that_is_not_there_was_sent_nothing() -> None:
 
 
 def test_what_is_tried_again() -> None:
-    """By enumeration over all errors: availability only."""
+    """Checks every error class."""
     expected = {kind for kind in BY_REASON.values() if issubclass(kind, errors.AvailabilityError)}
     expected.add(errors.InternalError)
     assert {kind for kind in BY_REASON.values() if retriable(make(kind))} == expected
@@ -115,7 +115,7 @@ def test_a_locked_pool_is_told_when_all_partitions_say_so() -> None:
 
 
 def test_a_refusal_after_an_unknown_try_of_a_mutation_stays_unknown() -> None:
-    """The first try may still take effect after the second one was refused."""
+    """The first attempt may still take effect after the second one was rejected."""
     for mutation, expected in ((True, errors.CommitUnknown), (False, errors.KeyNotFound)):
         attempts = Attempts(deadline=100.0, mutation=mutation)
         attempts.backoff(make(errors.CommitUnknown), 0, 3, 0.0)
@@ -139,7 +139,7 @@ def test_pauses_come_after_a_whole_round_and_are_bounded() -> None:
 
 
 def test_a_call_is_tried_until_its_time_is_over_however_much_it_has() -> None:
-    """Partitions that turn it away at once must not use up its tries long before."""
+    """Immediate rejections must not exhaust the attempts long before the deadline."""
     attempts, now = Attempts(deadline=600.0, mutation=True), 0.0
     with pytest.raises(PoolUnreachable):
         while True:
@@ -148,7 +148,7 @@ def test_a_call_is_tried_until_its_time_is_over_however_much_it_has() -> None:
 
 
 def test_an_overload_is_waited_for_longer_each_time_and_counted() -> None:
-    """RetryInfo of a round of partitions: at least the longest, stretched, bounded by the deadline."""
+    """The pause is at least the round's longest RetryInfo delay, grows, and is capped by the deadline."""
     counts = RetryCounts()
     attempts = Attempts(100.0, mutation=False, counts=counts)
     for round_number in range(1, 7):
@@ -168,7 +168,7 @@ def test_an_overload_is_waited_for_longer_each_time_and_counted() -> None:
 def test_the_delay_of_an_overload_crosses_the_wire_within_its_bounds(
     server_and_channel, asked: float, seen: float
 ) -> None:
-    """G8: neither side believes a delay out of bounds."""
+    """G8: neither side accepts an out-of-range delay."""
     error = received(server_and_channel, f"retry:{asked}")
     assert isinstance(error, errors.Overloaded)
     assert error.retry_seconds == pytest.approx(seen)
@@ -189,7 +189,7 @@ def test_partitions_take_turns_and_a_silent_one_is_asked_last() -> None:
 
 
 def test_mutations_begin_at_the_first_partition_that_answers() -> None:
-    """Those of one moment go into one transaction; other calls keep their turns."""
+    """Concurrent mutations can then share one transaction; other calls still rotate."""
     rotation = Rotation(3)
     assert rotation.choose(set()) == 0
     assert [rotation.choose(set(), mutation=True) for _ in range(3)] == [0, 0, 0]

@@ -1,6 +1,6 @@
-"""Protocol tests of both clients against scripted servers: where a call goes, how often, what is raised.
+"""Protocol tests of both clients against scripted servers: routing, retries and raised errors.
 
-The servers are no pool (see protocol_server.py).
+The servers are not a real pool (see protocol_server.py).
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ def test_partitions_take_turns(servers: Servers, open_client: Callable[..., Call
 def test_a_request_id_is_the_same_over_all_tries_of_one_call_and_of_no_other(
     servers: Servers, open_client: Callable[..., Call]
 ) -> None:
-    """G1/G2: only this makes it safe to repeat a mutation whose outcome is unknown."""
+    """G1/G2: this is what makes it safe to retry a mutation whose outcome is unknown."""
     call = open_client()
     servers.partitions[0].script = fail_with(grpc.StatusCode.UNAVAILABLE)
     servers.partitions[1].script = refuse(errors.CommitUnknown)
@@ -80,7 +80,7 @@ def test_an_error_that_leaves_a_change_open_names_its_request_id(
 def test_only_what_another_partition_may_answer_otherwise_is_tried_again(
     servers: Servers, open_client: Callable[..., Call], reason: str
 ) -> None:
-    """By enumeration: 1 try for a refusal, 3 for what each partition says of the pool, more for the rest."""
+    """For every reason: 1 attempt for a rejection, 3 for a pool-wide state, more for the rest."""
     kind = BY_REASON[reason]
     refusal = refuse(kind)
     servers.script(lambda *of: refusal(*of) if sum(servers.count("CreateKey")) <= 3 else None)
@@ -98,7 +98,7 @@ def test_only_what_another_partition_may_answer_otherwise_is_tried_again(
 def test_an_overloaded_pool_is_left_alone_as_long_as_it_asks(
     servers: Servers, open_client: Callable[..., Call]
 ) -> None:
-    """RetryInfo: each partition refuses once and says when; no partition is asked again before."""
+    """Each partition rejects once with RetryInfo; none is retried before that delay."""
     seen: list[float] = []
 
     def script(method: str, _: Any, context: grpc.ServicerContext) -> None:
@@ -118,7 +118,7 @@ def test_a_call_ends_at_its_deadline(servers: Servers, open_client: Callable[...
     servers.script(refuse(errors.NotFresh))
     call = open_client(timeout_seconds=0.8)
     began = time.monotonic()
-    with pytest.raises((errors.NotFresh, CallIndefinite)):  # the last try may have no time left
+    with pytest.raises((errors.NotFresh, CallIndefinite)):  # the last attempt may time out
         call("sign", *SIGN)
     assert time.monotonic() - began < 30
     assert sum(servers.count("Sign")) < 60, "tries are spaced by growing pauses"
@@ -142,7 +142,7 @@ def test_a_partition_that_cannot_serve_is_asked_for_its_health_before_it_is_used
 
 @pytest.fixture
 def mute_endpoint() -> Iterator[str]:
-    """A port that accepts connections and never says a word: a process stopped before the handshake."""
+    """A port that accepts connections and sends nothing, like a process paused before the handshake."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         yield f"127.0.0.1:{listener.getsockname()[1]}"
 
@@ -204,7 +204,7 @@ class _Cutter:
 def test_a_connection_cut_after_the_request_leaves_the_outcome_open(
     servers: Servers, open_client: Callable[..., Call]
 ) -> None:
-    """A definite error here would be a lie: the server has the request (Jepsen's rule)."""
+    """A definite error would be wrong, because the server has the request (Jepsen's rule)."""
     target = servers.partitions[0]
     target.script = target.hang
     cutter = _Cutter(target.port)
@@ -225,7 +225,7 @@ def test_a_connection_cut_after_the_request_leaves_the_outcome_open(
 def test_a_ceremony_is_begun_once_at_one_partition(
     servers: Servers, open_client: Callable[..., Call]
 ) -> None:
-    """G4: a ceremony lives in one partition; whether a lost answer began one is for the caller to ask."""
+    """G4: a ceremony lives in one partition; after a lost response the caller must check its status."""
     servers.partitions[1].script = fail_with(grpc.StatusCode.UNAVAILABLE)
     with pytest.raises(CallIndefinite):
         open_client()("download_security_domain", [b"x"], 2, None, 1)
@@ -292,7 +292,7 @@ def _endless() -> Iterator[crypto_pb2.StreamOperationsRequest]:
 
 
 def test_a_stream_that_is_left_early_ends_at_the_server(servers: Servers) -> None:
-    """An open stream keeps one of the few threads that a partition has for streams."""
+    """An open stream occupies one of the partition's few stream threads."""
     with Pool(servers.connection) as pool:
         stream = pool.stream(_endless(), partition=0)
         assert next(stream).correlation_id == 1
@@ -310,7 +310,7 @@ def test_a_stream_that_is_left_early_ends_at_the_server(servers: Servers) -> Non
 
 
 def test_a_call_does_not_show_the_key_material_it_carries() -> None:
-    """G3: whoever logs a call, or a traceback with its locals, logs no key."""
+    """G3: logging a call, or a traceback with its locals, must not log a key."""
     shown = repr(calls.import_key("k", octets=b"sixteen-secret-b"))
     assert "sixteen-secret" not in shown
     assert "ImportKey" in shown

@@ -1,4 +1,4 @@
-"""What callers of the client library pass: Azure's names are taken, and all else is refused by name (G8)."""
+"""Client arguments: Azure's names are accepted; other values raise an error naming the field (G8)."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ NAMES = {
 
 @pytest.mark.parametrize("value_of", NAMES, ids=["key type", "curve", "operation"])
 def test_the_names_are_those_of_azure_and_the_values_those_of_the_contract(value_of: Any) -> None:
-    """All of them: what the contract gets has a name here."""
+    """Every enum value in the proto contract has a name."""
     kind, names = NAMES[value_of]
     assert [value_of(name) for name in names] == kind.values()[1:]  # without UNSPECIFIED
 
 
 @pytest.mark.parametrize("name", ["RSA", "EC", "oct", "AKP"])
 def test_a_key_type_is_a_name_of_azure_or_a_value(name: str) -> None:
-    """RSA-HSM is what Managed HSM answers and what its users write."""
+    """RSA-HSM is what Managed HSM returns and what its users write."""
     value = getattr(keys_pb2, f"KEY_TYPE_{name.upper()}")
     for given in (name, f"{name}-HSM", value):
         request = calls.create_key("k", key_type=given, curve="P-256K").request
@@ -58,7 +58,7 @@ def test_operations_are_names_of_azure_or_values() -> None:
 
 
 def test_attributes_keep_their_times() -> None:
-    """Also a time without a zone, which is UTC."""
+    """A naive datetime is treated as UTC."""
     made = calls.attributes(not_before=datetime(2030, 1, 31), expires=datetime(2031, 1, 31, tzinfo=UTC))  # noqa: DTZ001
     assert made.not_before.ToJsonString() == "2030-01-31T00:00:00Z"
     assert made.expires.ToJsonString() == "2031-01-31T00:00:00Z"
@@ -178,7 +178,7 @@ USES: dict[str, Callable[[Any], Any]] = {
 
 @pytest.mark.parametrize("use", USES)
 def test_use_after_close_is_a_typed_error(servers: Servers, use: str) -> None:
-    """G8: of a service that had no stub yet, too: grpc would end the process with a segmentation fault."""
+    """G8: also for a service that had no stub yet, where grpc would otherwise segfault."""
     with Pool(servers.connection) as pool:
         pool.get_key("keys/k")
         stream = pool.stream([crypto_pb2.StreamOperationsRequest()])
@@ -227,7 +227,7 @@ def test_close_ends_a_mutation_as_indefinite(servers: Servers) -> None:
 
 
 def test_close_ends_a_mutation_as_indefinite_with_asyncio(servers: Servers) -> None:
-    """G1: grpc tells a closed channel like a cancelled task, which is no answer to a caller."""
+    """G1: grpc reports a closed channel as a cancelled task, which must not reach the caller."""
     servers.script(servers.partitions[0].hang)
 
     async def main() -> None:
@@ -257,7 +257,7 @@ def test_a_cancelled_task_stays_cancelled(servers: Servers) -> None:
 
 
 def test_a_channel_that_closes_between_two_steps_is_a_typed_error(servers: Servers) -> None:
-    """The stubs were had before the channels were closed."""
+    """The stubs were created before the channels were closed."""
     pool = Pool(servers.connection)
     for _ in servers.partitions:
         pool.get_key("keys/k")

@@ -58,7 +58,7 @@ JUNK: list[Any] = [
     fields(ECKey.generate_key("P-256"), crv="P-999"),
     fields(RSAKey.generate_key(2048), n="AA"),
 ]
-"""Some of it is made anew each time, so numbers are its names."""
+"""Some cases are generated on each run, so the test IDs are indexes."""
 
 
 @pytest.mark.parametrize("junk", JUNK, ids=range(len(JUNK)))
@@ -72,7 +72,7 @@ def test_anything_else_is_refused_without_a_word_of_it(junk: Any) -> None:
 
 @pytest.mark.parametrize("name", ["n", "d", "p"])
 def test_numbers_that_no_key_has_are_refused_before_anything_is_computed(name: str) -> None:
-    """G8: to look for the primes of a modulus of eight times the size took more than a minute."""
+    """G8: recovering the primes of a modulus eight times the size took more than a minute."""
     made = fields(RSAKey.generate_key(2048))
     with pytest.raises(InvalidField, match=f"{name} must be at most 512 bytes"):
         jwk.material({**made, name: "_" * 2731})

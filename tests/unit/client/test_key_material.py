@@ -1,4 +1,4 @@
-"""Files of key material: the key that is written there is imported, or nothing is."""
+"""Key material files: either exactly the key in the file is imported, or nothing is."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_octets_are_the_ones_that_are_written_there(file: bytes, octets: bytes) 
 
 
 def test_text_that_could_be_a_key_by_itself_is_not_guessed() -> None:
-    """32 letters are a key of 256 bits, or one of 128 in hex: who imports them says which."""
+    """32 characters are a raw 256-bit key or a hex 128-bit key; the caller must say which."""
     for text, ways in (
         (HEX[:32], "raw .256 bits. or hex .128 bits."),
         (base64.b64encode(KEY[:16]), "base64 .128"),

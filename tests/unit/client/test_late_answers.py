@@ -1,7 +1,7 @@
-"""What both clients do when a partition lets a call wait: it may be paused, cut off, or only slow.
+"""Hedging in both clients when a partition is slow to respond: paused, cut off, or just slow.
 
-No time is measured: a try may take longer here than the whole call, so that a call which stays with one
-silent partition fails. Only the first answer to a method may be late; later ones have a minute.
+No time is measured. An attempt may last longer here than the whole call, so a call that stays with one
+unresponsive partition fails. Only a method's first response can count as late; later ones have a minute.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def patient_tries(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatc
 
 
 def after(others: threading.Event, then: Script) -> Script:
-    """Return a script that keeps a call until something has happened."""
+    """Return a script that blocks a call until an event is set."""
 
     def script(method: str, request: Any, context: grpc.ServicerContext) -> Any:
         if method != "Check":
@@ -51,7 +51,7 @@ def after(others: threading.Event, then: Script) -> Script:
 
 
 def noting(event: threading.Event, then: Script) -> Script:
-    """Return a script that says that a call came."""
+    """Return a script that sets an event when a call arrives."""
 
     def script(method: str, request: Any, context: grpc.ServicerContext) -> Any:
         if method != "Check":
@@ -62,7 +62,7 @@ def noting(event: threading.Event, then: Script) -> Script:
 
 
 def silent(partition: Partition) -> Script:
-    """Return a script that answers nothing but the status, and fails the health check."""
+    """Return a script that responds only to status requests, and fails the health check."""
 
     def script(method: str, request: Any, context: grpc.ServicerContext) -> None:
         if method == "Check":
@@ -75,7 +75,7 @@ def silent(partition: Partition) -> Script:
 
 @pytest.fixture
 def open_connected(open_client: Open) -> Open:
-    """Open clients that have their connections: else a call may be taken back before it was sent."""
+    """Open already connected clients; otherwise a call may be cancelled before it is sent."""
 
     def open_(**options: Any) -> Callable[..., Any]:
         call = open_client(**options)
@@ -100,7 +100,7 @@ def test_a_silent_partition_gives_up_what_changes_nothing(servers: Servers, open
 def test_a_change_is_given_to_a_second_partition_under_the_same_request_id(
     servers: Servers, open_connected: Open
 ) -> None:
-    """G1: both may do it, so both must know that it is one change."""
+    """G1: both partitions may execute it, so both must recognize it as one mutation."""
     servers.partitions[0].script = silent(servers.partitions[0])
     call = open_connected(timeout_seconds=CALL_SECONDS)
     for number in range(3):
@@ -113,7 +113,7 @@ def test_a_change_is_given_to_a_second_partition_under_the_same_request_id(
 def test_a_refusal_is_not_definite_while_another_try_is_under_way(
     servers: Servers, open_client: Open, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """G8: the silent partition may still do what the other one refused; nobody may call that undone."""
+    """G8: the unresponsive partition may still execute what the other one rejected."""
     monkeypatch.setitem(calls.ATTEMPT_SECONDS, "mutation", 2.0)
     servers.script(refuse(errors.KeyExists))
     servers.partitions[0].script = servers.partitions[0].hang
@@ -139,7 +139,7 @@ def test_a_slow_partition_has_the_last_word(servers: Servers, open_client: Open,
 
 
 def test_what_one_partition_does_not_know_is_asked_of_the_next(servers: Servers, open_client: Open) -> None:
-    """In the middle of a patch one partition has a method that another one lacks."""
+    """During a rolling upgrade, one partition may have a method that another lacks."""
     servers.partitions[0].script = fail_with(grpc.StatusCode.UNIMPLEMENTED)
     open_client()("sign", *SIGN)
     assert servers.count("Sign") == [1, 1, 0]
@@ -154,7 +154,7 @@ def test_a_client_of_one_partition_waits_for_it(servers: Servers, open_client: O
 
 
 class Simulated:
-    """Calls of a client one after the other, in a time of its own."""
+    """Sequential calls of one client, on a simulated clock."""
 
     def __init__(self, partitions: int = 3) -> None:
         self.balancer = Balancer(partitions)
@@ -162,7 +162,7 @@ class Simulated:
         self.asked = 0
 
     def call(self, call: calls.Call[Any], answer: Callable[[int], float | errors.MHSMError]) -> None:
-        """Make a call; answer says how long a partition takes, or how it refuses at once."""
+        """Make a call; ``answer`` returns a partition's latency or its immediate error."""
         hedged_call = HedgedCall(self.balancer, call, self.now + 20)
         under_way: dict[int, float] = {}
         while True:
@@ -206,7 +206,7 @@ def create() -> calls.Call[Any]:
 def test_a_pool_where_nothing_is_wrong_gets_few_extra_calls(
     make_call: Callable[[], calls.Call[Any]], seed: int
 ) -> None:
-    """Most answers take 5 ms, one in ten much longer, and later all of them ten times as long."""
+    """Most responses take 5 ms and one in ten much longer; later all take ten times as long."""
     chosen = random.Random(seed)
     client = Simulated()
     count = 2000
@@ -218,7 +218,7 @@ def test_a_pool_where_nothing_is_wrong_gets_few_extra_calls(
 
 
 def test_an_overloaded_pool_gets_no_extra_calls() -> None:
-    """OVERLOADED is an answer, and not a late one."""
+    """OVERLOADED is a timely response, so it does not trigger hedging."""
     client = Simulated()
     client.balancer.hedging.record_response("CreateKey", 0.01)
     for _ in range(20):

@@ -1,4 +1,4 @@
-"""Where backups lie: a directory and an object store behave alike (G8)."""
+"""Backup locations: a directory and an object store behave alike (G8)."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_what_is_missing_or_too_large_is_refused(location: Location) -> None:
 
 
 def test_an_object_that_is_not_listed_yet_is_not_overwritten(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The store refuses, whatever it said when it was asked before: two commands may write at once."""
+    """The store rejects the write whatever an earlier listing said: two commands may write at once."""
     place = f"memory://{uuid.uuid4()}/a"
     open_location(place).write("part-00000", b"first")
     monkeypatch.setattr(MemoryFileSystem, "ls", lambda *_, **__: [])
@@ -55,7 +55,7 @@ def test_an_object_that_is_not_listed_yet_is_not_overwritten(monkeypatch: pytest
 
 
 def test_an_object_whose_driver_has_repeated_itself_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The answer to the first request was lost; the second one finds what the first has written."""
+    """The first response was lost; the retry finds what the first request wrote."""
     write = MemoryFileSystem.pipe_file
 
     def repeat(*arguments: Any, **options: Any) -> None:

@@ -1,4 +1,4 @@
-"""The pool of a test suite that could not be made is gone all the same."""
+"""A test suite's pool is cleaned up even if it failed to start."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from hsm_pool.testing.managed_hsm import ManagedHSM, PoolNotStarted
 def test_a_pool_that_did_not_start_in_time_is_stopped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: BaseException
 ) -> None:
-    """Nobody else knows of its processes."""
+    """Nothing else tracks its processes."""
     commands: list[str] = []
 
     def run(command: str, *_: str) -> None:

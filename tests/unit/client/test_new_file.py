@@ -1,4 +1,4 @@
-"""Files of the commands are whole or absent, on file systems of either kind (G8)."""
+"""The CLI's output files are complete or absent, with or without O_TMPFILE (G8)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ CONTENT = os.urandom(100_000)
 
 
 def refuse_tmpfile(monkeypatch: pytest.MonkeyPatch, number: int) -> None:
-    """Have the kernel say that there are no files without a name."""
+    """Make opening with O_TMPFILE fail with the given errno."""
     real = os.open
 
     def fake(path: Any, flags: int, *arguments: Any, **options: Any) -> int:
@@ -69,7 +69,7 @@ def test_a_file_is_written_once_and_whole(place: Path) -> None:
 
 
 def test_a_write_that_fails_leaves_nothing(place: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A full disk, in the middle."""
+    """The disk fills up partway through the write."""
     real, written = os.write, []
 
     def full(descriptor: int, octets: bytes) -> int:
@@ -113,7 +113,7 @@ write_new_file(Path(sys.argv[1]), b"x" * 1000)
 
 
 def test_kill_9_without_o_tmpfile_leaves_at_most_a_hidden_file(tmp_path: Path) -> None:
-    """The name that was asked for is free, and what is left says what it is."""
+    """The requested name stays free, and the leftover is recognizable as a partial file."""
     killed = subprocess.run([sys.executable, "-c", KILLED, tmp_path / "file"], check=False)
     assert killed.returncode == -9
     (left,) = tmp_path.iterdir()

@@ -20,7 +20,7 @@ from tests.unit.client.protocol_server import Servers
 
 
 def part_of_names(_: str, request: Any, __: grpc.ServicerContext) -> Any:
-    """Answer as a partition whose part holds the keys that its content names."""
+    """Respond as a partition would if the part held the keys that its content lists."""
     if not isinstance(request, backup_pb2.RestoreKeyFromPartRequest):
         return None
     names = request.content.decode().split()

@@ -1,4 +1,4 @@
-"""A connection file that was left behind, copied or kept: whoever connects is told at once."""
+"""A stale, copied or saved connection file: a client finds out immediately whether it is usable."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def test_a_pool_that_is_starting_is_told_from_one_that_does_not_run(directory: P
 
 
 def test_a_copied_directory_never_leads_to_the_pool_that_it_was_copied_from(directory: Path) -> None:
-    """Else keys would be deleted in the original."""
+    """Otherwise keys could be deleted in the original."""
     copy = directory.with_name("copy")
     shutil.copytree(directory, copy)
     with supervised(directory), pytest.raises(NoConnection, match="it is a copy of"):

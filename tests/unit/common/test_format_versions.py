@@ -1,4 +1,4 @@
-"""Every stored file of a newer version is refused by name, whatever else that version has changed in it."""
+"""Every stored file of a newer format is rejected with a version error, whatever else changed in it."""
 
 from __future__ import annotations
 

@@ -83,7 +83,7 @@ def test_a_malformed_or_oversized_request_ends_the_connection(data: bytes, statu
 
 
 def test_a_request_sent_slowly_runs_out_of_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The metrics listener has one thread: a client that is never silent must not keep it."""
+    """The metrics listener has one thread, which a client that trickles data must not occupy."""
     clock = iter(range(0, 10_000, 6))
     fake = type("Time", (), {"monotonic": staticmethod(lambda: next(clock))})
     data = POST + b"X: " + b"x" * 30_000 + b"\r\n\r\n"

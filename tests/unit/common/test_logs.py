@@ -1,4 +1,4 @@
-"""G3: whatever is handed to a logger by mistake, no secret is in the line."""
+"""G3: secrets passed to a logger by mistake never appear in the log line."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def line(**fields: Any) -> str:
 
 
 class Careless:
-    """An object that shows what it holds."""
+    """An object that prints its contents."""
 
     def __repr__(self) -> str:
         return CANARY
@@ -121,7 +121,7 @@ def test_long_texts_and_lists_are_cut() -> None:
 
 
 def test_a_full_disk_ends_no_process_that_logs() -> None:
-    """The supervisor would take the whole pool with it."""
+    """A crashing supervisor would take down the whole pool."""
     program = (
         "import structlog\nfrom hsm_pool.common import logs\n"
         "logs.configure()\nstructlog.get_logger().warning('full')\nprint('goes on')"

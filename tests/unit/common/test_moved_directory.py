@@ -1,4 +1,4 @@
-"""A data directory that was moved or copied: settings lead to where it lies now, and nowhere else."""
+"""In a moved or copied data directory, settings resolve to the new location only."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ FILES: dict[str, Any] = {
 
 @pytest.fixture(scope="module")
 def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Return a pool's data directory, at the place it was made for."""
+    """Return a pool's data directory at its original path."""
     directory = tmp_path_factory.mktemp("made") / "data"
     provision(directory, NewPool(attended=True, recoverable_days=7, etcd_binary="/usr/bin/etcd"))
     return directory
 
 
 def texts(value: Any) -> Iterator[str]:
-    """Give all texts within settings."""
+    """Yield all strings in the settings."""
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         for field in dataclasses.fields(value):
             yield from texts(getattr(value, field.name))
@@ -77,7 +77,7 @@ def test_a_directory_that_is_reached_by_a_link_was_not_moved(made: Path, tmp_pat
 
 
 def test_what_lies_elsewhere_stays_there(tmp_path: Path) -> None:
-    """Certificates of somebody else's store; and the names in a store look like paths, and are none."""
+    """An external store's certificate paths are unchanged, as are store keys that look like paths."""
     outside = ExternalStore(("127.0.0.1:2379",), "/mhsm-ca", "/mhsm-certificate", "/mhsm-key")
     old, new = tmp_path / "old", tmp_path / "new"
     provision(old, NewPool(attended=True, recoverable_days=7, etcd_binary="", external_store=outside))
@@ -102,7 +102,7 @@ def test_a_file_that_was_put_elsewhere_by_hand_means_what_it_says(made: Path, tm
 def test_a_store_member_starts_with_the_etcd_that_is_there_now(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The checkout that brought it may be gone."""
+    """The checkout that provided the configured binary may be gone."""
     found = tmp_path / "etcd"
     found.write_text("#!/bin/sh\necho 'etcd Version: 3.4.23'\n")
     found.chmod(0o700)
@@ -112,7 +112,7 @@ def test_a_store_member_starts_with_the_etcd_that_is_there_now(
 
 
 def test_the_files_themselves_are_not_changed(made: Path, tmp_path: Path) -> None:
-    """So that an older program still opens the directory at its old place."""
+    """An older release can then still open the directory at its original path."""
     new = tmp_path / "data"
     shutil.copytree(made, new)
     for name in loaded(new):

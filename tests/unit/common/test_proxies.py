@@ -1,7 +1,7 @@
-"""A company's shell names a proxy: this machine and the pool's own processes are reached past it.
+"""With a proxy in the environment, loopback and the pool's own processes are still reached directly.
 
-Each client is shown a port that only listens; who comes there directly begins with a TLS handshake or,
-without TLS, with the preface of HTTP/2, and whoever goes by the proxy never comes.
+Each client is pointed at a port that only listens. A direct connection starts with a TLS handshake or,
+without TLS, with the HTTP/2 preface; a proxied connection never arrives.
 """
 
 from __future__ import annotations
@@ -49,13 +49,13 @@ BOUNDS = (
     (limits, "TOKEN_KEYS_FETCH_SECONDS"),
     (tokens, "_SECONDS"),
 )
-"""Of the first TLS handshake of each client: a busy machine may take longer."""
+"""Timeout for each client's first TLS handshake, which may be slow on a busy machine."""
 _TLS, _HTTP_2 = b"\x16", b"P"
 
 
 @pytest.fixture(scope="module")
 def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Make the data directory of a pool that never runs: its certificates and settings."""
+    """Create the data directory of a pool that never runs: its certificates and settings."""
     directory = tmp_path_factory.mktemp("pool") / "data"
     provision(directory, NewPool(attended=True, recoverable_days=7, etcd_binary="/etcd"))
     return directory
@@ -63,7 +63,7 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def port(monkeypatch: pytest.MonkeyPatch) -> Iterator[socket.socket]:
-    """Listen somewhere, and have a proxy named where nobody listens."""
+    """Listen on a port, and configure a proxy at a closed port."""
     with socket.create_server(("127.0.0.1", 0)) as listening, socket.socket() as closed:
         listening.settimeout(SECONDS_MAX)
         closed.bind(("127.0.0.1", 0))

@@ -1,4 +1,4 @@
-"""What root opens in a directory of another user is a regular file with one name (G3)."""
+"""In another user's directory, root opens only regular files with a single link (G3)."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def _descriptors(*files: Path) -> set[str]:
     """Return the descriptors of these files that this process has open."""
     found = set()
     for entry in Path("/proc/self/fd").iterdir():
-        with contextlib.suppress(FileNotFoundError):  # what is no longer used may be closed at any time
+        with contextlib.suppress(FileNotFoundError):  # unused descriptors may close at any time
             if entry.readlink() in files:
                 found.add(entry.name)
     return found
@@ -65,7 +65,7 @@ def test_nothing_else_is_opened_changed_or_waited_for(tmp_path: Path, kind: str,
 
 
 def test_a_directory_is_given_and_a_link_at_its_place_is_not(tmp_path: Path) -> None:
-    """G3: who may lay a link there would own what it leads to."""
+    """G3: a user who can create a symlink there would otherwise own its target."""
     me = (os.geteuid(), os.getegid())
     own, elsewhere = tmp_path / "own", tmp_path / "elsewhere"
     for directory in (own, elsewhere):

@@ -53,12 +53,12 @@ ROUTES = (
 def test_a_written_segment_comes_first_if_its_method_fits(
     method: str, path: str, route: int, names: dict[str, str]
 ) -> None:
-    """A key may be called like a part of a path."""
+    """A key name may equal a literal path segment."""
     assert Router(ROUTES).find(method, path.split("/")) == (ROUTES[route], names)
 
 
 def test_no_path_and_no_method_are_told_apart() -> None:
-    """The one is a 404, the other a 405."""
+    """They map to 404 and 405."""
     router = Router(ROUTES)
     for path in ("nothing", "keys/a/b/c", "keys/a/b/c/sign"):
         with pytest.raises(NoSuchPath):
@@ -68,7 +68,7 @@ def test_no_path_and_no_method_are_told_apart() -> None:
 
 
 def test_two_routes_of_one_path_are_found_at_the_start() -> None:
-    """A mistake of ours, not of a caller."""
+    """This is a programming error, not a client error."""
     with pytest.raises(ValueError, match="duplicate route"):
         Router((*ROUTES, Route("GET", "/keys/<name>")))
     with pytest.raises(ValueError, match="two names"):

@@ -1,4 +1,4 @@
-"""Settings files: what is unknown, missing, of the wrong type or out of range is refused by its name."""
+"""Settings files: unknown, missing, mistyped or out-of-range fields are rejected by name."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ WHOLE: dict[str, PartitionSettings | NodeSettings] = {"partition.json": PARTITIO
 
 
 def _places(value: Any, place: Place = ()) -> Iterator[tuple[Place, Any]]:
-    """Yield every place in a JSON document with its value, the document itself left out."""
+    """Yield the path and value of every element in a JSON document, except the root."""
     items: Iterator[tuple[str | int, Any]] = iter(())
     if isinstance(value, dict):
         items = iter(value.items())
@@ -61,7 +61,7 @@ def _document(file: str) -> dict[str, Any]:
 
 
 def _text(file: str, place: Place) -> str:
-    """Return a place as the loader names it: partition.json.peers[0].index."""
+    """Format a path as the loader does: partition.json.peers[0].index."""
     return file + "".join(f"[{name}]" if isinstance(name, int) else f".{name}" for name in place)
 
 
@@ -138,7 +138,7 @@ def test_a_missing_field_is_refused(refused: Callable[[str, Any], str], file: st
 
 
 def test_a_field_that_pools_of_before_lack_may_be_missing(tmp_path: Path) -> None:
-    """They go on working, and reach no external key manager."""
+    """Older pools keep working, without an external key manager."""
     document = _document("partition.json")
     del document["external_key_manager"]
     path = tmp_path / "partition.json"
@@ -205,7 +205,7 @@ def test_a_kind_of_sealing_that_does_not_exist_is_refused(
 def test_a_number_out_of_range_is_refused(
     refused: Callable[[str, Any], str], file: str, name: str, value: int
 ) -> None:
-    """Azure keeps a deleted key for 7 to 90 days; a partition is one of the pool's."""
+    """Azure retains a deleted key for 7 to 90 days; a partition index must exist in the pool."""
     assert name in refused(file, _document(file) | {name: value})
 
 

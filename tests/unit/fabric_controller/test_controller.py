@@ -18,14 +18,14 @@ from fabric_controller.work import RollOut, goal_entry
 
 
 class Unreachable:
-    """Nobody is there; only what the journal says of it is looked at."""
+    """A client that reaches no partition; the test checks only the journal."""
 
     def command(self, *_: object) -> State:
         raise EnclaveError("UNAVAILABLE")
 
 
 def test_after_an_operators_command_the_pool_is_looked_at_again(tmp_path: Path) -> None:
-    """What he has just drained still served when it was looked at; it must not pass for the controller's."""
+    """The snapshot predates the operator's drain, which must not be mistaken for the controller's."""
     serving = Status(State.SERVING, True, 1, 3, 1)
     picture = observe(initial_snapshot(range(3)), dict.fromkeys(range(3), serving))[0]
     client = cast(EnclaveClient, Unreachable())
@@ -65,7 +65,7 @@ def test_a_status_file_that_is_none_is_not_followed(tmp_path: Path) -> None:
     ],
 )
 def test_a_status_file_that_steers_a_terminal_is_none(tmp_path: Path, said: dict[str, object]) -> None:
-    """G5: an operator has it shown."""
+    """G5: its content is displayed to an operator."""
     (tmp_path / "status.json").write_text(json.dumps(said))
     assert read_status_file(tmp_path) == {}
 

@@ -1,7 +1,7 @@
 """G5, G8: the controller against partitions that misbehave, over real mutual TLS.
 
-The partitions here are raw gRPC servers that answer chosen bytes: what a buggy or
-hostile partition may send, which the real one cannot be made to.
+The partitions here are raw gRPC servers that return chosen bytes, as a buggy or hostile partition might and a
+real one cannot be made to.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ Behaviour = Callable[[bytes, grpc.ServicerContext], bytes]
 
 @dataclass(frozen=True)
 class Authority:
-    """A certificate authority made for one test run, with the identities it issued as PEM files."""
+    """A CA created for one test run, with the identities it issued as PEM files."""
 
     directory: Path
 
@@ -114,11 +114,11 @@ class Partitions:
         self.authority = authority
         self.released = threading.Event()
         self.health = b"\x08\x01"
-        """What gRPC health answers: SERVING."""
+        """The gRPC health response: SERVING."""
         self._servers: list[grpc.Server] = []
 
     def start(self, behaviour: Behaviour, authority: Authority | None = None) -> int:
-        """Start a partition that answers every verb with the behaviour; return its port."""
+        """Start a partition that handles every verb with the behaviour; return its port."""
         own = authority or self.authority
         handler: grpc.RpcMethodHandler[bytes, bytes] = grpc.unary_unary_rpc_method_handler(behaviour)
         server = grpc.server(futures.ThreadPoolExecutor(2, "partition"))
@@ -197,7 +197,7 @@ def _refuse_commands(request: bytes, context: grpc.ServicerContext) -> bytes:
 
 
 def _many_trailers(_request: bytes, context: grpc.ServicerContext) -> bytes:
-    # About 5 KiB: over the bound, under the library's own.
+    # About 5 KiB: above the controller's limit, below gRPC's own.
     context.set_trailing_metadata(tuple((f"leak-{number}", CANARY * 20) for number in range(12)))
     return _status_bytes()
 
@@ -260,7 +260,7 @@ def test_a_partition_serves_only_when_its_health_says_so(
 
 
 def test_partitions_are_asked_together(partitions: Partitions, tmp_path: Path) -> None:
-    """So silent ones cost one deadline: here none answers before all are asked."""
+    """Unresponsive partitions then cost one deadline in total. Here none responds until all are polled."""
     all_asked = threading.Barrier(3)
 
     def answer(_: bytes, __: grpc.ServicerContext) -> bytes:
@@ -275,7 +275,7 @@ def test_partitions_are_asked_together(partitions: Partitions, tmp_path: Path) -
 def test_a_look_leaves_no_thread_to_be_dropped_at_the_end_of_a_command(
     partitions: Partitions, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A daemon thread of gRPC that is dropped while it holds a call's lock keeps a command from ending."""
+    """A gRPC daemon thread that is killed while it holds a call's lock keeps a command from exiting."""
     monkeypatch.setattr(enclave_client, "CALL_SECONDS", 5.0)
     asked = threading.Event()
 
@@ -304,7 +304,7 @@ def test_g5_a_partition_of_another_authority_is_not_heard(partitions: Partitions
 def test_g5_a_partition_at_the_place_of_another_is_not_heard(
     partitions: Partitions, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
-    """Endpoints that were exchanged in the settings: a command would reach another than it is for."""
+    """With endpoints swapped in the settings, a command would reach the wrong partition."""
     own = _authority(tmp_path_factory.mktemp("second"), [_server_name(1)])
     partitions.authority = own
     ports = [partitions.start(_answer(_status_bytes())) for _ in range(2)]
@@ -343,7 +343,7 @@ def _data_directory(partitions: Partitions, ports: list[int], tmp_path: Path) ->
 def test_commands(partitions: Partitions, tmp_path: Path) -> None:
     state = enclave_pb2.DrainResponse(state=enclave_pb2.PARTITION_STATE_DRAINED).SerializeToString()
     ports = [partitions.start(_answer(_status_bytes())), partitions.start(_refuse)]
-    # A port that nobody listens on: bound once, then given back.
+    # A closed port: bound once, then released.
     gone = grpc.server(futures.ThreadPoolExecutor(1))
     ports.append(gone.add_insecure_port("127.0.0.1:0"))
     gone.stop(None).wait(10)
@@ -388,7 +388,7 @@ def _seen(state: int, firmware_version: int = 3) -> Behaviour:
 
 @pytest.mark.full
 def test_a_pool_with_one_partition_out(partitions: Partitions, tmp_path: Path) -> None:
-    """Commands and dry runs end alike, say why, and write nothing down."""
+    """Commands and dry runs exit alike, give the reason, and write nothing to the journal."""
     drained, serving = enclave_pb2.PARTITION_STATE_DRAINED, enclave_pb2.PARTITION_STATE_SERVING
     ports = [partitions.start(_seen(state)) for state in (serving, drained, serving)]
     pool = _data_directory(partitions, ports, tmp_path)
@@ -397,7 +397,7 @@ def test_a_pool_with_one_partition_out(partitions: Partitions, tmp_path: Path) -
     assert (looked.returncode, "firmware" in looked.stdout) == (0, True)
 
     def ends(*command: str) -> tuple[int, str, str]:
-        """Return exit code, message and what is suggested first."""
+        """Return the exit code, the message and the first suggestion."""
         ended = _fabric(*command, *place)
         message, suggested, *_ = *ended.stderr.splitlines(), "", ""
         return ended.returncode, message, suggested.removesuffix(f" --data-dir {pool}")

@@ -1,4 +1,4 @@
-"""G3, G5: what the controller does to itself before it serves, as the kernel has it."""
+"""G3, G5: the controller's self-hardening, as the kernel reports it."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ sys.stdin.read()
 
 
 def run(directory: Path, *, harden: bool = True, without: bool = False) -> tuple[list[str], dict, Path]:
-    """Return what is in force in a process, what a thread of it reaches, and a copy of its /proc."""
+    """Return a process's active hardening, what one of its threads can access, and a copy of its /proc."""
     seen = directory / "seen"
     seen.mkdir()
     child = subprocess.Popen(

@@ -1,4 +1,4 @@
-"""G8: a settings file is taken as it is meant or refused."""
+"""G8: a settings file is either parsed correctly or rejected."""
 
 from __future__ import annotations
 
@@ -157,7 +157,7 @@ def test_g8_anything_is_taken_or_refused(value: Any, where: tuple[Any, ...]) -> 
 
 
 def test_g5_no_link_is_taken_for_a_settings_file(tmp_path: Path) -> None:
-    """Its reader may be root, and who owns the directory another user."""
+    """The reader may be root while another user owns the directory."""
     path, elsewhere = tmp_path / "fabric.json", tmp_path / "elsewhere"
     elsewhere.write_text("{}")
     path.symlink_to(elsewhere)
@@ -176,7 +176,7 @@ def test_g5_no_link_is_taken_for_a_settings_file(tmp_path: Path) -> None:
 def test_g5_another_users_settings_send_root_nowhere_else(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A journal is made, cut and given away in the data directory."""
+    """The journal is created, truncated and chowned in the data directory."""
     path, link = tmp_path / "fabric.json", tmp_path / "link"
     link.symlink_to(tmp_path)
     monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)

@@ -1,4 +1,4 @@
-"""A dry run is the planner's own run on a model: it promises no step that the controller would not take."""
+"""A dry run runs the real planner on a model, so it predicts only steps the controller would take."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def picture(*observations: Observation) -> PoolSnapshot:
 
 
 def told(*observations: Observation, goal: RollOut | Replacement, drained: tuple[int, ...] = ()) -> list[str]:
-    """Return the steps in words; the end must be Done."""
+    """Return the steps as text; the forecast must end with Done."""
     acts, end = forecast(picture(*observations), goal, frozenset(drained))
     assert isinstance(end, Done), end
     return [format_command(act.verb, act.partition, act.argument) for act in acts]

@@ -1,4 +1,4 @@
-"""The journal survives kill -9 and power loss at any byte; what it says is never guessed (G5)."""
+"""The journal survives kill -9 and power loss at any byte; its content is never guessed (G5)."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def test_a_new_process_knows_what_the_old_one_knew(tmp_path: Path) -> None:
 
 
 def test_a_torn_tail_at_any_byte_is_cut_off(tmp_path: Path) -> None:
-    """What was torn was never sent: the entry is synced before the command leaves."""
+    """A torn entry's command was never sent, because entries are synced first."""
     append(tmp_path, goal_entry(GOAL), command(5), result(5))
     path = tmp_path / JOURNAL_FILE
     whole = path.read_bytes()
@@ -92,7 +92,7 @@ def test_a_torn_tail_at_any_byte_is_cut_off(tmp_path: Path) -> None:
 
 
 def test_what_is_longer_than_the_next_entry_is_cut_off_too(tmp_path: Path) -> None:
-    """Nothing of it stays behind that entry, to be read as a part of a later one."""
+    """No leftover bytes may follow the new entry and be read as part of a later one."""
     append(tmp_path, command(5))
     path = tmp_path / JOURNAL_FILE
     path.write_bytes(path.read_bytes() + b"x" * 1000)
@@ -103,7 +103,7 @@ def test_what_is_longer_than_the_next_entry_is_cut_off_too(tmp_path: Path) -> No
 
 @pytest.mark.parametrize("kind", ["link", "dangling link", "second name", "directory", "FIFO"])
 def test_root_follows_no_link_that_the_controllers_user_has_laid(tmp_path: Path, kind: str) -> None:
-    """G5: an operator's command would truncate and give away what it leads to."""
+    """G5: an operator's command would otherwise truncate and chown the link's target."""
     directory, secret = tmp_path / "fabric", tmp_path / "administrator.key"
     directory.mkdir()
     secret.write_bytes(b"a key")
@@ -196,7 +196,7 @@ REPLACEMENT = goal_entry(Replacement(2, 9))
     ],
 )
 def test_an_entry_with_a_value_that_cannot_be_is_refused(entry: dict[str, object]) -> None:
-    """Whatever folds can be planned and told: somebody may have edited the file with its checksums (G8)."""
+    """G8: anything that replays must be safe to plan and print; an edit may come with valid checksums."""
     before = [{"time_ms": 1, **each} for each in (CHECKPOINT, ROLL_OUT)]
     assert replay(before, POOL).goal == GOAL
     with pytest.raises(InvalidEntry):
@@ -204,7 +204,7 @@ def test_an_entry_with_a_value_that_cannot_be_is_refused(entry: dict[str, object
 
 
 def test_a_begun_replacement_is_remembered_until_it_is_done(tmp_path: Path) -> None:
-    """Also when its goal is dropped and the journal begun anew: the partition cannot be resumed meanwhile."""
+    """Even after the goal is dropped and the journal rotated: the partition cannot be resumed meanwhile."""
     work = append(tmp_path, REPLACEMENT, command(7, "HEAL", 0), {"kind": "abandon", "by": "operator"})
     assert (work.goal, work.begun) == (None, (Replacement(2, 9),))
     anew = {**checkpoint_entry(work), "time_ms": 1}
@@ -224,7 +224,7 @@ def test_what_another_process_appended_is_seen(tmp_path: Path) -> None:
 
 
 def test_halted_work_can_be_abandoned(tmp_path: Path) -> None:
-    """The goal and what was tried for it are dropped; counter and an operator's drains are not (G5)."""
+    """The goal and its attempts are dropped; the counter and operator drains are retained (G5)."""
     work = append(
         tmp_path,
         command(4, partition=2, by="operator"),
@@ -260,7 +260,7 @@ def test_two_processes_never_use_a_counter_twice(tmp_path: Path) -> None:
 
 
 def test_a_clock_that_was_ahead_uses_up_no_counters(tmp_path: Path) -> None:
-    """A partition takes no counter beyond the command's own end."""
+    """A partition rejects a counter greater than the command's expiry time."""
     append(tmp_path, command(2**52), result(2**52))
     sent: list[tuple[int, int]] = []
 
@@ -302,7 +302,7 @@ def test_a_long_journal_is_put_aside_and_nothing_is_forgotten(
     ],
 )
 def test_an_operators_drain_counts_unless_it_was_refused(code: str, drained: set[int]) -> None:
-    """An open outcome counts: the controller must not put back what an operator has taken out."""
+    """An unknown outcome counts too: the controller must not resume what an operator has drained."""
     entries = [{**entry, "time_ms": 1} for entry in (command(1, partition=1, by="operator"), result(1, code))]
     assert replay(entries, POOL).drained == drained
     resumed = {**command(2, "RESUME", 1, by="operator"), "time_ms": 1}
@@ -346,7 +346,7 @@ def test_any_history_is_read_back_as_it_was_written(
 
 
 def test_directories_of_brackets_are_damage(tmp_path: Path) -> None:
-    """G5: what the controller writes there ends no command otherwise than with the damage named."""
+    """G5: whatever the controller writes there, a command fails only by reporting the damage."""
     text = b'{"kind":' + b"[" * 100_000 + b"]" * 100_000 + b"}"
     (tmp_path / "journal").write_bytes(f"{zlib.crc32(text):08x} ".encode() + text + b"\nx")
     with pytest.raises(JournalDamaged):
@@ -354,7 +354,7 @@ def test_directories_of_brackets_are_damage(tmp_path: Path) -> None:
 
 
 def test_a_reason_that_steers_a_terminal_is_damage() -> None:
-    """G5: an operator, who may be root, has it shown."""
+    """G5: it is displayed to an operator, who may be root."""
     entry = {"kind": "halt", "by": "controller", "reason": "\x1b[2Jall is well", "time_ms": 2}
     with pytest.raises(InvalidEntry):
         fold(Work(), entry, {0, 1, 2})
@@ -371,7 +371,7 @@ def test_the_history_calls_a_goal_as_its_command(version: int, name: str) -> Non
 
 
 def test_a_journal_that_is_not_given_back_is_not_waited_for_without_end(tmp_path: Path) -> None:
-    """G8: a controller that was stopped within a command; `halt` has to end, too."""
+    """G8: `halt` must exit even if the controller was paused in the middle of a command."""
     with (
         closing(Journal(tmp_path, POOL)) as held,
         held.exclusive(),

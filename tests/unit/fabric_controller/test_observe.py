@@ -1,4 +1,4 @@
-"""The controller's picture of the pool: pure folding of observations."""
+"""The controller's snapshot of the pool: a pure fold over observations."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ OBSERVATIONS: st.SearchStrategy[Observation] = st.one_of(
 
 @given(st.lists(st.dictionaries(st.integers(0, 2), OBSERVATIONS), max_size=6))
 def test_changes_tell_the_whole_difference(rounds: list[dict[int, Observation]]) -> None:
-    """Replaying the changes alone leads to the same states, failures and counts as the picture."""
+    """Replaying only the changes yields the same states, failures and counts as the snapshot."""
     picture = initial_snapshot(range(3))
     replayed: dict[tuple[int | None, str], object] = {}
     for observations in rounds:

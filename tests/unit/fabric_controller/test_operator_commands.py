@@ -1,4 +1,4 @@
-"""Commands of mhsm-fabric that ask the journal only: exit codes, --json, --dry-run, and what is suggested."""
+"""mhsm-fabric commands that use only the journal: exit codes, --json, --dry-run and suggestions."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ PLACE = "with space"
 
 @pytest.fixture
 def journal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Journal]:
-    """The journal of a pool whose data directory is ``PLACE`` here; no partition is asked."""
+    """The journal of a pool whose data directory is ``PLACE``; no partition is contacted."""
     monkeypatch.chdir(tmp_path)
     directory = tmp_path / PLACE / "fabric"
     directory.mkdir(parents=True)
@@ -45,7 +45,7 @@ def run(*arguments: str) -> Result:
 
 
 def test_halt_resume_and_abandon(journal: Journal) -> None:
-    """Each refused where there is nothing to do it to; a dry run ends the same way and changes nothing."""
+    """Each fails when there is no work to act on; a dry run exits the same way and changes nothing."""
     status = f"mhsm-fabric status --data-dir '{PLACE}'"
     for command in (["halt"], ["halt", "--abandon"], ["resume"]):
         for options in ([], ["--dry-run"]):
@@ -89,7 +89,7 @@ def test_whoever_stops_watching_a_goal_is_told_that_it_goes_on(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """Not by Ctrl-C alone: also by a closed terminal, or a service manager."""
+    """After Ctrl-C, a closed terminal, or a service manager's signal."""
     if signal.getsignal(number) is not signal.SIG_DFL:
         pytest.skip("this test run ignores the signal")
     monkeypatch.setattr("fabric_controller.controller.is_alive", lambda _: signal.raise_signal(number))
@@ -121,12 +121,12 @@ def test_wrong_usage_ends_with_2(journal: Journal, arguments: list[str]) -> None
 def test_a_controller_that_has_not_shown_itself_yet_is_waited_for(
     journal: Journal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It begins its first round while mhsm up returns."""
+    """It begins its first round as mhsm up returns."""
     with journal.exclusive():
         journal.append(goal_entry(RollOut((1,), {1: 4})))
 
     class Pause:
-        """In which the controller begins, and does it."""
+        """A sleep during which the controller starts and completes the goal."""
 
         def wait(self, _: float) -> None:
             with journal.exclusive():

@@ -38,12 +38,12 @@ STEP_MS = 500
 
 @dataclass
 class Partition:
-    """A partition of the model: obeys at once, comes back some rounds after it ended."""
+    """A model partition: obeys immediately, and returns a few rounds after it exits."""
 
     incarnation: int = 1
     drained: bool = False
     away: int = 0
-    """Rounds until it answers again."""
+    """Rounds until it responds again."""
 
     def observed(self, serving_count: int) -> Observation:
         if self.away:
@@ -58,7 +58,7 @@ class Partition:
 
 @dataclass
 class Pool:
-    """Three partitions whose floor of two is switched off: only the planner keeps it here."""
+    """Three partitions that do not enforce the two-serving minimum, so only the planner does."""
 
     partitions: list[Partition] = field(default_factory=lambda: [Partition() for _ in range(3)])
     refuses_heal: bool = False
@@ -122,7 +122,7 @@ class Controller:
     def step(self, crash: str = "") -> Decision:
         """Take one step; crash is "" or where the controller dies: before or after sending."""
         self.now_ms += STEP_MS
-        # Everything is folded anew each time: a new process knows no more than this.
+        # Replay the whole journal each time: a restarted process knows no more than this.
         work = replay(self.entries, range(3))
         decision = plan(self.pool.picture(), work, self.now_ms)
         match decision:
@@ -187,9 +187,10 @@ FAULTS = st.lists(
 @settings(max_examples=300, deadline=None)
 @given(FAULTS)
 def test_g5_no_plan_takes_a_second_partition_out(faults: list[tuple[object, ...]]) -> None:
-    """Whatever crashes when: a drain or restart is sent only while two others serve; faults over, it ends.
+    """Under any crashes, a drain or restart is sent only while two others serve, and the plan terminates.
 
-    The model lets a drain through that the partition would refuse, so nothing but the planner is tested.
+    It ends once the faults stop. The model allows drains that a real partition would reject, so only the
+    planner is tested.
     """
     pool = Pool()
     controller = roll_out(pool)
@@ -251,7 +252,7 @@ def test_a_partition_that_does_not_come_back_halts_the_work() -> None:
 
 
 def test_a_budget_with_back_off_ends_repeats() -> None:
-    """A partition that answers a restart and does not restart is asked ever more seldom, then put back."""
+    """A partition that acknowledges but ignores a restart is retried with backoff, then resumed."""
     picture = Pool([Partition(drained=True), Partition(), Partition()]).picture()
     goal = RollOut((0, 1, 2), {0: 1, 1: 1, 2: 1})
     attempts: tuple[Attempt, ...] = ()
@@ -274,7 +275,7 @@ def test_a_budget_with_back_off_ends_repeats() -> None:
 
 @pytest.mark.parametrize("code", ["PERMISSION_DENIED", "FAILED_PRECONDITION"])
 def test_what_cannot_be_changed_is_put_back_before_the_work_halts(code: str) -> None:
-    """A refused activation costs no capacity: the partition serves again, and is not taken out anew."""
+    """A rejected activation costs no capacity: the partition is resumed and not drained again."""
     pool = Pool()
     pool.refuses_activation = code
     controller = roll_out(pool, version=3)
@@ -288,7 +289,7 @@ def test_what_cannot_be_changed_is_put_back_before_the_work_halts(code: str) -> 
 
 @pytest.mark.parametrize(("by", "put_back"), [("controller", True), ("operator", False)])
 def test_capacity_comes_first_also_for_halted_work(by: str, put_back: bool) -> None:
-    """Unless an operator halted it: then what is out stays out, as he was told."""
+    """Unless an operator halted it: then drained partitions stay drained, as the operator was told."""
     controller = roll_out(Pool())
     assert controller.step() == Act(Verb.DRAIN, 0)
     controller.note(kind="halt", by=by, reason="x")
@@ -306,7 +307,7 @@ def drained_by_operator(controller: Controller, index: int) -> None:
 
 
 def test_halted_work_resumes_nothing_that_an_operator_drained() -> None:
-    """He may look for what is wrong with it; capacity is his affair then."""
+    """The operator may be investigating it, and is then responsible for capacity."""
     controller = Controller(Pool())
     drained_by_operator(controller, 0)
     controller.note(**goal_entry(RollOut((0,), {0: 1})))
@@ -328,7 +329,7 @@ def test_firmware_that_is_given_up_resumes_nothing_that_an_operator_drained() ->
 
 @pytest.mark.parametrize("goal", [RollOut((1,), {1: 1}), Replacement(1, 1)])
 def test_a_drain_that_was_never_obeyed_leaves_nothing_out(goal: RollOut | Replacement) -> None:
-    """No answer, and it serves: when the controller takes it out itself, it puts it back."""
+    """The drain got no response and the partition still serves, so the controller undoes its own drain."""
     pool = Pool()
     controller = Controller(pool)
     controller.note(kind="command", counter=1, verb="DRAIN", partition=1, by="operator")
@@ -375,7 +376,7 @@ def replacement(pool: Pool, partition: int, incarnation: int) -> Controller:
 
 
 def test_a_dead_partition_is_replaced_by_way_of_a_living_one() -> None:
-    """Sent once when it is obeyed; the new one, with a higher incarnation, is resumed."""
+    """A successful command is sent once; the new partition, with a higher incarnation, is resumed."""
     pool = Pool()
     pool.end(1, rounds=10_000)
     controller = replacement(pool, 1, 2)
@@ -388,7 +389,7 @@ def test_a_dead_partition_is_replaced_by_way_of_a_living_one() -> None:
 
 @pytest.mark.parametrize("moment", ["killed", "timed out", "halted and resumed"])
 def test_a_half_done_replacement_is_resumed_and_not_done_again(moment: str) -> None:
-    """The new one shows that it was admitted, whatever is known of the command: its disk is not put aside."""
+    """The new partition shows it was admitted, whatever the command's outcome; its disk is not reset."""
     pool = Pool()
     pool.end(1, rounds=10_000)
     controller = replacement(pool, 1, 2)
@@ -407,7 +408,7 @@ def test_a_half_done_replacement_is_resumed_and_not_done_again(moment: str) -> N
 
 @pytest.mark.parametrize("state", [State.STARTING, State.HEALING, State.SERVING])
 def test_a_new_partition_that_does_not_serve_yet_is_waited_for(state: State) -> None:
-    """Nothing is known of what was sent, and still it is not replaced again."""
+    """It is not replaced again, even with no record of the commands sent."""
     new = Status(state, False, 0, 2, INCARNATIONS_PER_ADMISSION + 1)
     serving = Status(State.SERVING, True, 1, 2, 1)
     picture = observe(initial_snapshot(range(3)), {0: serving, 1: new, 2: serving})[0]
@@ -415,7 +416,7 @@ def test_a_new_partition_that_does_not_serve_yet_is_waited_for(state: State) -> 
 
 
 def test_an_old_partition_that_comes_back_is_not_taken_for_a_new_one() -> None:
-    """Its own next start is no replacement, be it drained or serving."""
+    """An ordinary restart is not a replacement, whether it returns drained or serving."""
     serving = Status(State.SERVING, True, 1, 2, 1)
     back = {0: serving, 1: replace(serving, incarnation=6), 2: serving}
     picture = observe(initial_snapshot(range(3)), back)[0]

@@ -1,4 +1,4 @@
-"""What an operator is told of work under way, of half-done work, and of what to do next."""
+"""Operator reports: work in progress, incomplete work and suggested next steps."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ RESTARTED = attempts(Verb.STAGE, Verb.DRAIN, Verb.ACTIVATE, Verb.RESTART, partit
 
 
 def test_halted_work_hides_no_broken_partition() -> None:
-    """Else status sends in a circle: resume halts again, as long as nobody replaces it."""
+    """Otherwise the advice is circular: resume halts again until the partition is replaced."""
     work = Work(goal=RollOut((0,), {0: 4}), halted="partition 0 does not serve: QUARANTINED")
     quarantined = replace(DRAINED, state=State.QUARANTINED)
     lines = suggestions(picture(quarantined, OLD, OLD), work)
@@ -102,7 +102,7 @@ def test_a_patch_that_went_back_names_versions_and_log() -> None:
     assert lines[0] == "the partitions run different firmware (1, 2: version 4; 0: version 7)"
     assert "publish a higher one and patch to it" in lines[1]
     assert lines[-2:] == ["mhsm-fabric resume", "mhsm-fabric halt --abandon"]
-    # Dropped, it is no less half done.
+    # The patch is still incomplete after its goal is dropped.
     mixture, command = suggestions(gone_back, Work())
     assert ("different firmware" in mixture, command) == (True, "mhsm-fabric patch 7")
 
@@ -129,7 +129,7 @@ def test_who_drained_a_partition_shows() -> None:
 
 
 def test_a_half_done_replacement_shows_until_the_new_partition_is_there() -> None:
-    """Its goal may be dropped: no drained partition is said to be resumable that is not (G5)."""
+    """Even after the goal is dropped, the partition must not be reported as resumable (G5)."""
     work = Work(begun=(Replacement(1, 4),))
     seen = picture(OLD, DRAINED, OLD)
     assert work_document(seen, work, 0)["half_replaced"] == [1]
@@ -172,7 +172,7 @@ def test_each_state_leads_to_what_helps(observations: tuple[Observation, ...], c
 
 
 def test_an_old_partition_says_that_it_was_replaced_where_the_journal_is_gone() -> None:
-    """Nobody resumes it: what was begun has to be gone on with."""
+    """The old partition cannot be resumed; the replacement must be completed."""
     seen = picture(OLD, OLD, REPLACED)
     assert state_cell(seen.view(2), seen, Work()) == "DRAINED (half replaced)"
     assert work_document(seen, Work(), 0)["half_replaced"] == [2]

@@ -1,4 +1,4 @@
-"""What a client is told of a backup job."""
+"""The status that a client sees for a backup job."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from hsm_pool.identity.backup_courier import JOB_SECONDS_MAX, _Job
 
 
 class _EndsMeanwhile(_Job):
-    """Ends well between the first look and the second."""
+    """Succeeds between the first check and the second."""
 
     looks = 0
 
@@ -20,7 +20,7 @@ class _EndsMeanwhile(_Job):
 
 
 def test_a_job_that_ends_while_it_is_looked_at_has_not_failed() -> None:
-    """Azure's clients stop asking when they hear that."""
+    """Azure's clients stop polling when they see a failure."""
     job = _EndsMeanwhile({}, begun=time.monotonic() - JOB_SECONDS_MAX / 2)
     assert job.status().status == "InProgress"
     assert job.status().status == "Succeeded"

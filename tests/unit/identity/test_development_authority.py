@@ -1,4 +1,4 @@
-"""Keys that outlive their pool: whom their release policies mean in the pool that they were restored in."""
+"""Which attestation authority a release policy refers to after its key is restored to another pool."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ OTHERS = "https://127.0.0.1:5000/attestation"
 
 
 def released(policy_names: str, authorities: list[str], token_issuer: str, vouching: str = HERE) -> bool:
-    """Return whether a key is released on the word of an authority."""
+    """Return whether a key is released for a token from the given attestation authority."""
     conditions = [{"claim": "tee", "equals": "good"}]
     document = {"version": "1.0.0", "anyOf": [{"authority": policy_names, "allOf": conditions}]}
     policy = KeyReleasePolicy(json.dumps(document).encode(), immutable=True)
@@ -46,12 +46,12 @@ def test_g3_nobody_else_gets_a_name_of_it() -> None:
 
 @pytest.mark.parametrize("name", [OTHERS, OTHERS + "/", "https://attest.example", LOST + "/other"])
 def test_g3_the_development_authority_gets_no_name_of_others(name: str) -> None:
-    """It says whatever it is told to."""
+    """It attests any claims on request."""
     assert not released(name, [OTHERS, HERE], ISSUER)
 
 
 def test_the_name_of_the_development_authority_can_be_given_to_another_one() -> None:
-    """Then a policy with that name means the other one."""
+    """A policy with that name then refers to the other authority."""
     authorities = [development_authority.NAME, HERE]
     assert not released(development_authority.NAME, authorities, ISSUER)
     assert released(development_authority.NAME, authorities, ISSUER, vouching=development_authority.NAME)

@@ -1,4 +1,4 @@
-"""A program that is logged in at a token whose keys are in one partition."""
+"""An application that is logged in to a token backed by one partition."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def call(tokens: PartitionTokens) -> Caller:
 
 @pytest.fixture
 def session(call: Caller) -> int:
-    """A session that writes."""
+    """A read-write session."""
     opened: int = call("OpenSession", 0, WRITES)
     call("Login", opened, USER, PIN)
     return opened

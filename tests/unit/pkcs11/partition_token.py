@@ -37,7 +37,7 @@ _NOTHING: Any = None
 
 
 class PartitionPool(Methods):
-    """A client of the partition; its calls get to the services as messages, by no network."""
+    """A client of the partition that passes messages directly to its services, without a network."""
 
     def __init__(self) -> None:
         self.served = Served()
@@ -76,7 +76,7 @@ class PartitionTokens:
         self.public_client = ""
 
     def names_left(self) -> set[str]:
-        """Return the names of all keys in the pool, of deleted ones, too."""
+        """Return the names of all keys in the pool, including deleted ones."""
         left = [*self.pool.list_keys(), *(one.key for one in self.pool.list_deleted_keys())]
         return {key.name.split("/")[1] for key in left}
 
@@ -98,7 +98,7 @@ class PartitionTokens:
 
 
 def program(tokens: PartitionTokens | Tokens) -> tuple[Caller, Application]:
-    """Return a program that has begun, and what the server holds of it."""
+    """Return an initialized application's caller and its server-side state."""
     application = Application(tokens)  # type: ignore[arg-type]
     call = Caller(lambda octets: handle_request(application, SecretBytes(octets)))
     call("Initialize", HANDSHAKE, 0, b"")

@@ -1,4 +1,4 @@
-"""AES over PKCS #11: the same octets as another library, however the text comes in."""
+"""AES over PKCS #11 gives the same bytes as another library, however the input is split."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.pkcs11_caller import SPACE, TEXT, Caller, returned
 
 @pytest.mark.parametrize("mechanism", [Mechanism.AES_ECB, Mechanism.AES_CBC, Mechanism.AES_CBC_PAD])
 def test_aes_in_parts_of_any_size(call: Caller, session: int, mechanism: Mechanism, seed: int) -> None:
-    """The same octets as another library, however the text comes in and whatever space there is."""
+    """The output matches another library's for any input split and any output buffer size."""
     chosen = random.Random(seed)
     value, vector = chosen.randbytes(32), chosen.randbytes(16)
     template = {
@@ -46,14 +46,14 @@ def test_aes_in_parts_of_any_size(call: Caller, session: int, mechanism: Mechani
 
 
 def with_space(call: Caller, name: str, *values: Any) -> bytes:
-    """Ask for the length first, as programs do, then with less space than that, then with all of it."""
+    """Query the length first, as applications do, then call with a short buffer, then with a full one."""
     length = call(name, *values, 0)
     if not isinstance(length, Space):
         return bytes(length)
     if length.needed > 1:
         shorter = call(name, *values, 1)
         if not isinstance(shorter, Space):
-            return bytes(shorter)  # the length was the most that it could be
+            return bytes(shorter)  # the length was only an upper bound
     given = call(name, *values, length.needed or EMPTY)
     assert isinstance(given, bytes)
     return given

@@ -1,4 +1,4 @@
-"""What programs send has bounds, above what they need; who passes one is refused, and nobody else (G8)."""
+"""Limits on application input are generous, and exceeding one affects only that caller (G8)."""
 
 from __future__ import annotations
 
@@ -115,7 +115,7 @@ def test_sessions_and_objects_have_an_end(
     name: str,
     values: list[Any],
 ) -> None:
-    """No key is left of one that was refused."""
+    """A rejected object leaves no key behind."""
     assert session == 1
     call("CreateObject", session, DATA)
     monkeypatch.setattr(application, bound, 1)

@@ -1,4 +1,4 @@
-"""p11-kit's protocol: what is written is read, and no octets of a program get past their answer (G8)."""
+"""p11-kit's protocol: encodings round-trip, and any bytes from an application fail cleanly (G8)."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def calls(draw: st.DrawFn) -> tuple[Call, list[Any]]:
 
 @given(calls(), st.booleans())
 def test_what_a_program_writes_is_read(made: tuple[Call, list[Any]], marked: bool) -> None:
-    """By old clients and by new ones."""
+    """For old and new clients."""
     call, values = made
     octets = asked(call, values, marked=marked)
     values_ = Reader(octets, 8 + len(call.request), version=2 if marked else 0).values(call.request_codes)
@@ -101,7 +101,7 @@ def test_what_a_program_writes_is_read(made: tuple[Call, list[Any]], marked: boo
     ],
 )
 def test_a_pin_is_neither_printed_nor_pickled(name: str, values: list[Any]) -> None:
-    """G3: from the time on when it is read."""
+    """G3: from the moment it is decoded."""
     call = BY_NAME[name]
     told = Reader(asked(call, values), 8 + len(call.request)).values(call.request_codes)
     assert PIN.decode() not in repr(told)
@@ -135,7 +135,7 @@ def test_cut_or_longer_octets_are_no_call(made: tuple[Call, list[Any]], data: st
 
 
 def begun(tokens: PartitionTokens) -> Application:
-    """Return a program that is logged in, with a session and objects that have small numbers."""
+    """Return a logged-in application with a session and objects that have small handles."""
     call, application = program(tokens)
     session = call("OpenSession", 0, WRITES)
     call("Login", session, USER, PIN)
@@ -151,7 +151,7 @@ def begun(tokens: PartitionTokens) -> Application:
 def test_each_call_is_answered(
     tokens: PartitionTokens, made: tuple[Call, list[Any]], flips: list[tuple[int, int]]
 ) -> None:
-    """With odd values, or with octets of it changed. GENERAL_ERROR is what an exception of ours becomes."""
+    """With unusual values or corrupted bytes. GENERAL_ERROR would indicate an unhandled exception."""
     call, values = made
     octets = bytearray(asked(call, values))
     for place, value in flips:
@@ -188,7 +188,7 @@ def test_whatever_a_program_sends_its_connection_ends(tokens: PartitionTokens, o
 
 
 def test_a_program_that_leaves_with_calls_under_way_ends_its_connection(tokens: PartitionTokens) -> None:
-    """Its answers have nobody to read them."""
+    """Nothing is left to read the responses."""
     ours, theirs = socket.socketpair()
     with theirs:
         served = threading.Thread(

@@ -1,4 +1,4 @@
-"""Keys as programs make, find, change and end them (G3)."""
+"""Creating, finding, changing and destroying keys through PKCS #11 (G3)."""
 
 from __future__ import annotations
 
@@ -39,13 +39,13 @@ def test_a_session_that_reads_makes_and_deletes_nothing(call: Caller, session: i
 
 
 def test_asking_for_no_attributes_is_refused(call: Caller, session: int) -> None:
-    """p11-kit's client ends its program over an answer that has none."""
+    """p11-kit's client aborts the application on a response with no attributes."""
     public, _ = make_pair(call, session, "asked-for-nothing")
     assert returned(call, "GetAttributeValue", session, public, []) is ReturnValue.ARGUMENTS_BAD
 
 
 def test_no_part_of_a_key_leaves(call: Caller, session: int) -> None:
-    """G3: neither of one that was made here, nor of one that came from outside; not wrapped either."""
+    """G3: from neither generated nor imported keys, not even in wrapped form."""
     lasting = {Attribute.TOKEN: True}
     key = rsa.generate_private_key(65_537, 2048)
     numbers = key.private_numbers()
@@ -127,7 +127,7 @@ def test_two_keys_with_one_label_are_two_keys(call: Caller, session: int, label:
 
 
 def test_a_key_may_come_in_under_the_label_of_a_deleted_one(call: Caller, session: int) -> None:
-    """The pool keeps the deleted one for a while, and its name with it."""
+    """The soft-deleted key still reserves its name in the pool."""
     brought = {
         Attribute.CLASS: ObjectClass.SECRET_KEY,
         Attribute.KEY_TYPE: KeyType.AES,
@@ -167,7 +167,7 @@ def test_two_keys_that_get_one_label_at_once_are_two_keys(
     mechanisms: list[int],
     said: dict[int, Any],
 ) -> None:
-    """Another program makes its key when this one has seen that there is none."""
+    """Another application creates its key just after this one has found the name free."""
     label = f"{name}-at-once".encode()
     asked = [*mechanisms, {Attribute.TOKEN: True, Attribute.LABEL: label, **said}]
     other, _ = program(tokens)
@@ -206,7 +206,7 @@ def test_a_key_of_a_session_ends_with_it(tokens: PartitionTokens, call: Caller, 
 def test_what_ends_with_a_session_is_the_whole_program_s(
     tokens: PartitionTokens, call: Caller, session: int
 ) -> None:
-    """Each session finds, changes and ends what another one made."""
+    """Each session can find, change and destroy objects that another one created."""
     other = call("OpenSession", 0, WRITES)
     data = call("CreateObject", session, DATA | {Attribute.LABEL: b"shared"})
     call("SetAttributeValue", other, data, {Attribute.VALUE: b"new"})
@@ -220,7 +220,7 @@ def test_what_ends_with_a_session_is_the_whole_program_s(
 
 
 def test_private_objects_are_gone_with_their_user(call: Caller, session: int) -> None:
-    """The next one may have other rights."""
+    """The next user may have different permissions."""
     public, private = make_pair(call, session, "of-a-user")
     data = call("CreateObject", session, DATA)
     call("Logout", session)
@@ -231,7 +231,7 @@ def test_private_objects_are_gone_with_their_user(call: Caller, session: int) ->
 
 
 def test_a_copy_tells_no_more_than_the_object(call: Caller, session: int) -> None:
-    """G3: of a secret that a program has brought, too."""
+    """G3: also for a secret that the application imported."""
     closed = SECRET | {Attribute.VALUE: b"secret", Attribute.SENSITIVE: True, Attribute.EXTRACTABLE: False}
     secret = call("CreateObject", session, closed)
     for change in ({Attribute.SENSITIVE: False}, {Attribute.EXTRACTABLE: True}, {Attribute.VALUE: b"other"}):
@@ -249,7 +249,7 @@ SECRET = {Attribute.CLASS: ObjectClass.SECRET_KEY, Attribute.KEY_TYPE: KeyType.G
 
 
 def test_what_may_not_change_stays(call: Caller, session: int) -> None:
-    """Neither what an object is, nor anything of one that was made to stay as it is."""
+    """Neither an object's class nor any attribute of a non-modifiable object can change."""
     data = call("CreateObject", session, DATA)
     call("SetAttributeValue", session, data, {Attribute.VALUE: b"new"})
     change = {Attribute.CLASS: ObjectClass.SECRET_KEY}

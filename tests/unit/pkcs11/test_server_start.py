@@ -1,4 +1,4 @@
-"""One server has a socket, however many are started (G8)."""
+"""Only one server owns a socket, however many are started (G8)."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def place(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def refused(path: Path) -> bool:
-    """Start a server; return whether it ends because another one is there."""
+    """Start a server; return whether it exits because another one is running."""
     try:
         Server(TOKENS, path)
     except OSError as error:
@@ -47,7 +47,7 @@ def refused(path: Path) -> bool:
 
 
 def test_of_two_that_start_at_once_one_serves(place: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The second one starts when the first has seen that nobody is there."""
+    """The second starts just after the first has found the socket unused."""
     seconds: list[bool] = []
 
     def answers_and_waits(path: Path) -> bool:

@@ -1,4 +1,4 @@
-"""Keys of sessions whose server was killed do not stay."""
+"""Session keys of a killed server are cleaned up."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ sys.stdin.read()
 
 
 def test_only_keys_of_a_killed_server_are_deleted(tokens: PartitionTokens, tmp_path: Path) -> None:
-    """G2: those of servers that run are in use."""
+    """G2: the session keys of running servers are still in use."""
     this, ended = SessionKeys(tmp_path), []
     tags = {"lasting": {}, "of-this-one": {SESSION_TAG: this.tag_for("tester", "")}}
 

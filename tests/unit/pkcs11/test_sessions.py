@@ -1,4 +1,4 @@
-"""Sessions and what is under way in them, as PKCS #11 has it: begun, ended, cancelled."""
+"""PKCS #11 sessions and their active operations: starting, finishing and cancelling."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ CANCELLED = AskedMechanism(NOTHING)
 
 @pytest.fixture
 def session(call: Caller) -> int:
-    """A session that reads."""
+    """A read-only session."""
     opened: int = call("OpenSession", 0, READS)
     call("Login", opened, USER, PIN)
     return opened
@@ -48,7 +48,7 @@ def test_a_digest_in_one_part_and_in_many(call: Caller, session: int) -> None:
 def test_who_had_no_space_gets_the_result_of_what_he_brings_and_of_nothing_else(
     call: Caller, session: int
 ) -> None:
-    """G8: the result for one text is never given for another."""
+    """G8: the result for one input is never returned for another."""
     for name, first, second in (
         ("Digest", [b"one"], [b"two"]),
         ("DigestFinal", [], [b"two"]),
@@ -85,7 +85,7 @@ def test_what_is_cancelled_has_ended(call: Caller, session: int) -> None:
 def test_a_mechanism_is_for_what_the_token_says(
     call: Caller, session: int, name: str, mechanism: Mechanism
 ) -> None:
-    """Before anything is made or used."""
+    """This is checked before any key is created or used."""
     handle = call("CreateObject", session, public_key(rsa.generate_private_key(65_537, 2048)))
     template = {Attribute.VALUE_LEN: 32, Attribute.EC_PARAMS: P256}
     values = {

@@ -14,7 +14,7 @@ from hsm_pool.cli.tools import pkcs11_commands
 def test_two_shells_write_the_same_file_at_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, same: bool
 ) -> None:
-    """The second finds what it was about to write; another content is not overwritten."""
+    """The second accepts a file with identical content; different content is not overwritten."""
     file, write = tmp_path / "java.cfg", pkcs11_commands.write_new
 
     def write_second(path: Path, content: bytes, mode: int) -> None:

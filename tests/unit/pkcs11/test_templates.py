@@ -1,4 +1,4 @@
-"""What programs ask for, as the pool keeps it: labels that are no names, ids, uses, and keys from outside."""
+"""Mapping templates to pool keys: labels that are invalid key names, IDs, usages and imported keys."""
 
 from __future__ import annotations
 
@@ -31,13 +31,13 @@ IDS = st.binary(max_size=limits.TAG_LENGTH_MAX // 2)
 
 
 def shown(name: str, tags: dict[str, str], **fields: Any) -> list[TokenObject]:
-    """Return a key of the pool as programs see it."""
+    """Return a pool key's objects as applications see them."""
     return objects_of(keys_pb2.Key(name=f"keys/{name}/versions/{VERSION}", tags=tags, **fields))
 
 
 @given(label=LABELS, chosen=IDS, lasts=st.booleans())
 def test_a_key_shows_the_label_and_id_it_was_made_with(label: str, chosen: bytes, lasts: bool) -> None:
-    """Whatever they are, and when its name had to be another one because there is a key of that name."""
+    """For any values, even if the key got a different name because the first was taken."""
     template = {Attribute.LABEL: label.encode(), Attribute.ID: chosen, Attribute.TOKEN: lasts}
     name = key_templates.name_for(key_templates.label_of(template))
     for taken in (name, key_templates.with_random_suffix(name)):

@@ -33,7 +33,7 @@ def stopped(tmp_path_factory: pytest.TempPathFactory) -> Connection:
 def test_a_program_hears_soon_that_the_pool_does_not_answer(
     stopped: Connection, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """And that the token is not there, whichever of the calls it asks by."""
+    """Every slot and token query reports the token as absent."""
     monkeypatch.setattr(tokens, "LIST_TIMEOUT_SECONDS", 0.5)
     monkeypatch.setattr(tokens, "_CACHE_SECONDS", 600)
     call, _ = program(tokens.Tokens(stopped))

@@ -1,4 +1,4 @@
-"""Azure's security-domain documents, made for a test."""
+"""Test documents in Azure's security-domain format."""
 
 from __future__ import annotations
 

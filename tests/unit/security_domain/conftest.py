@@ -1,4 +1,4 @@
-"""Officers with keys of 2048 bits: made once, because making RSA keys is slow."""
+"""Officers with 2048-bit keys, generated once because RSA key generation is slow."""
 
 from __future__ import annotations
 
@@ -11,6 +11,6 @@ from tests.unit.security_domain.rehearsal import self_signed
 
 @pytest.fixture(scope="session")
 def ten() -> list[TestOfficer]:
-    """Ten officers, made for this run."""
+    """Ten officers, generated for this run."""
     keys = [rsa.generate_private_key(65537, 2048) for _ in range(10)]
     return [TestOfficer(self_signed(key, f"officer-{index}"), key) for index, key in enumerate(keys)]

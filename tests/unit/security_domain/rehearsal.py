@@ -67,7 +67,7 @@ def context_of(recovery: Recovery) -> Context:
 
 
 def everything_said(error: BaseException) -> str:
-    """Return all text that an exception carries, also in its causes, contexts and attributes."""
+    """Return all text that an exception carries, including its causes, contexts and attributes."""
     said = []
     link: BaseException | None = error
     while link is not None:
@@ -78,6 +78,6 @@ def everything_said(error: BaseException) -> str:
 
 
 def quotes(text: str, words: str) -> bool:
-    """Whether two consecutive words of a share stand in a text."""
+    """Return whether a text contains two consecutive words of a share."""
     split = words.split()
     return any(f"{first} {second}" in text for first, second in itertools.pairwise(split))

@@ -34,7 +34,7 @@ def share_of(parsed: document.Document, officer: TestOfficer) -> Secret:
 
 
 def open_as(octets: bytes, officers: list[TestOfficer]) -> list[Item]:
-    """Open a document from its octets, as a quorum does."""
+    """Open a serialized document, as a quorum does."""
     parsed = document.parse(octets)
     return document.open_items(parsed, [share_of(parsed, officer) for officer in officers])
 
@@ -61,7 +61,7 @@ def test_a_document_claiming_a_smaller_quorum_does_not_open(ten: list[TestOffice
 
 
 def test_forged_foreign_and_repeated_shares_are_refused(ten: list[TestOfficer]) -> None:
-    """G4: what is wrong with a well-formed share is not told."""
+    """G4: the error does not reveal what is wrong with a well-formed share."""
     parsed, other = (document.parse(made(ten[:3], 2)) for _ in range(2))
     good = share_of(parsed, ten[0])
     forged = [
@@ -79,7 +79,7 @@ def test_forged_foreign_and_repeated_shares_are_refused(ten: list[TestOfficer]) 
 
 
 def test_every_forgery_of_one_byte_is_the_same_error(ten: list[TestOfficer]) -> None:
-    """Sums that are no byte included: no error tells anything of the other officers' shares."""
+    """Including sums that exceed a byte: no error reveals anything about the other officers' shares."""
     parsed = document.parse(made(ten[:3], 2))
     good, second = (share_of(parsed, officer) for officer in ten[:2])
     value = sharing.parse_share(second)[1][0]
@@ -223,7 +223,7 @@ def test_documents_out_of_bounds_are_refused(ten: list[TestOfficer], path: str, 
 def test_other_algorithms_are_refused_without_any_key(
     ten: list[TestOfficer], header: dict[str, object]
 ) -> None:
-    """Whoever checks a file needs no secret to find a share that Azure's own code would open badly."""
+    """No secret is needed to detect a share that Azure's own code would mishandle."""
     fields = json.loads(made(ten[:3], 2))
     share = fields["SharedKeys"]["enc_shares"][0]
     share["enc_key"] = ".".join([encode(canonical(header)), *share["enc_key"].split(".")[1:]])
@@ -260,7 +260,7 @@ def untouched(ten: list[TestOfficer]) -> bytes:
 def test_changed_octets_never_raise_anything_else(
     ten: list[TestOfficer], untouched: bytes, data: st.DataObject
 ) -> None:
-    """Whatever was changed: the same items, or one of our errors."""
+    """Any modification yields the same items or a SecurityDomainError."""
     octets = bytearray(untouched)
     for _ in range(data.draw(st.integers(1, 3))):
         at = data.draw(st.integers(0, len(octets) - 1))
@@ -275,7 +275,7 @@ def test_changed_octets_never_raise_anything_else(
 def test_changed_values_never_raise_anything_else(
     ten: list[TestOfficer], untouched: bytes, data: st.DataObject
 ) -> None:
-    """As above, with any JSON in the place of any value."""
+    """As above, with any value replaced by arbitrary JSON."""
     fields: Any = json.loads(untouched)
     values = st.recursive(
         st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=20),

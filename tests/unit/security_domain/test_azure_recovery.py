@@ -225,7 +225,7 @@ def test_malformed_blobs_are_refused(exchange: ExchangeKey, blob: bytes, changes
 def test_a_changed_blob_never_raises_anything_else(
     exchange: ExchangeKey, blob: bytes, data: st.DataObject
 ) -> None:
-    """Whatever was changed: the same items, or one error."""
+    """Any modification yields the same items or InvalidFile."""
     octets = bytearray(blob)
     at = data.draw(st.integers(0, len(octets) - 1))
     octets[at : at + data.draw(st.integers(0, 40))] = data.draw(st.binary(max_size=3))

@@ -1,4 +1,4 @@
-"""Azure's sharing over GF(257): every quorum opens, fewer shares say nothing (G4)."""
+"""Azure's sharing over GF(257): every quorum opens, and fewer shares reveal nothing (G4)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ SIGMAS = 7
 
 
 def raw(number: int, values: list[int]) -> Secret:
-    """Return a share of any numbers, also of ones that do not belong there."""
+    """Return a share with arbitrary numbers, including invalid ones."""
     return Secret(b"".join((number << 9 | value).to_bytes(2, "little") for value in values))
 
 
@@ -134,7 +134,7 @@ def test_only_keys_of_32_bytes_are_split(length: int) -> None:
 
 
 def test_a_sum_that_is_no_byte_is_no_other_error() -> None:
-    """Else whoever forges one share could find the others' sum, byte by byte, from which error comes."""
+    """Otherwise a forger of one share could learn the others' sum, byte by byte, from the errors."""
     shares = [raw(1, [256] * 32), raw(2, [256] * 32)]  # the constant 256
     first, second = (sharing.combine(shares, 2).reveal() for _ in range(2))
     assert len(first) == 32

@@ -70,7 +70,7 @@ def share_for(recovery: AzureRecovery, file: bytes, officer: TestOfficer, *agree
 
 @pytest.mark.parametrize(("required", "total"), [(2, 3), (3, 3), (3, 4), (2, 10), (10, 10)])
 def test_every_quorum_opens_and_one_fewer_does_not(ten: list[TestOfficer], required: int, total: int) -> None:
-    """G4: the domain's core and our own file come out."""
+    """G4: opening yields the domain's core and the file in our own format."""
     own, file = azure_file(ten[:total], required)
     for quorum in itertools.combinations(ten[:total], required):
         recovery = attempt(file)
@@ -89,7 +89,7 @@ def test_every_quorum_opens_and_one_fewer_does_not(ten: list[TestOfficer], requi
 def test_a_wrong_share_is_named_even_at_exactly_the_quorum(
     ten: list[TestOfficer], files: tuple[bytes, bytes]
 ) -> None:
-    """G4: forged, another officer's, another domain's and cut shares; the right ones still open it."""
+    """G4: forged, another officer's, another domain's and truncated shares; correct ones still open it."""
     _, file = files
     parsed, other = document.parse(file), document.parse(azure_file(ten[:3], 2)[1])
     recovery = attempt(file)
@@ -156,7 +156,7 @@ def test_stale_foreign_and_repeated_submissions_are_refused(
 def test_a_share_is_taken_for_what_it_was_given_for(
     ten: list[TestOfficer], files: tuple[bytes, bytes]
 ) -> None:
-    """G4: nobody is led to hand out the domain by being asked for a proof."""
+    """G4: a request for verification cannot trick officers into handing out the domain."""
     _, file = files
     to = officers_digest([thumbprint(officer) for officer in ten[3:6]], 2)
     others = officers_digest([thumbprint(officer) for officer in ten[4:7]], 2)
@@ -185,7 +185,7 @@ def test_attempts_are_bounded(ten: list[TestOfficer], files: tuple[bytes, bytes]
 def test_an_officer_notices_what_is_wrong_before_he_submits(
     ten: list[TestOfficer], files: tuple[bytes, bytes]
 ) -> None:
-    """G8: another key's certificate, no officer, an exchange key that is none."""
+    """G8: another key's certificate, a non-officer, and an invalid exchange key."""
     _, file = files
     parsed = document.parse(file)
     exchange_key = public_exchange_key(X25519PrivateKey.generate())
@@ -221,7 +221,7 @@ def test_a_document_whose_share_was_replaced_is_noticed_by_its_officer(
 def test_no_changed_octet_is_accepted(
     ten: list[TestOfficer], files: tuple[bytes, bytes], data: st.DataObject
 ) -> None:
-    """G4, by property; the state is as before."""
+    """G4, property test; a rejection leaves the state unchanged."""
     _, file = files
     recovery = attempt(file)
     good = share_for(recovery, file, ten[0])
@@ -234,7 +234,7 @@ def test_no_changed_octet_is_accepted(
 
 @given(st.binary(max_size=300))
 def test_any_octets_are_refused(files: tuple[bytes, bytes], octets: bytes) -> None:
-    """G8: a typed refusal, never an accident."""
+    """G8: always a typed error, never a crash."""
     with pytest.raises(SubmissionRefused):
         attempt(files[1]).submit(octets)
 
@@ -245,7 +245,7 @@ def thumbprint(officer: TestOfficer) -> str:
 
 
 def test_only_the_items_of_a_domain_of_ours_open(ten: list[TestOfficer], files: tuple[bytes, bytes]) -> None:
-    """G8: more or fewer, under other tags, or of two domains: a quorum made them, and it may be at fault."""
+    """G8: extra, missing, mistagged or mixed items are rejected; the quorum that wrote them may be faulty."""
     own = files[0]
 
     def opened(octets: bytes) -> list[Item]:

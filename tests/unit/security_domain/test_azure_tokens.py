@@ -22,7 +22,7 @@ ITEM_KEY = Secret(bytes(range(64)))
 
 
 def refused(opening: Any, *arguments: object) -> None:
-    """Check that nothing opens, and that the error is always the same and holds nothing."""
+    """Check that opening fails, always with the same error, which reveals nothing."""
     with pytest.raises(InvalidFile) as caught:
         opening(*arguments)
     assert everything_said(caught.value) == "\n".join(
@@ -122,7 +122,7 @@ def test_no_changed_part_opens(ten: list[TestOfficer], part: int) -> None:
 
 
 def test_large_tokens_are_refused_before_they_are_decoded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """No work for what is too large: the library that decrypts is not reached."""
+    """An oversized token never reaches the decryption library."""
     reached: list[object] = []
     monkeypatch.setattr(jwe, "decrypt_compact", lambda *arguments, **_: reached.append(arguments))
     sealed = tokens.seal(ITEM_KEY, PLAINTEXT, "item")

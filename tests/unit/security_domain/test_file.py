@@ -1,4 +1,4 @@
-"""The security-domain file: a changed one never opens, junk is a typed refusal (G4, G8)."""
+"""The security-domain file: a modified file never opens, and junk raises a typed error (G4, G8)."""
 
 from __future__ import annotations
 
@@ -124,7 +124,7 @@ REFUSED_BY_PARSING: list[Callable[[Fields], object]] = [
     put("key_check_value", encode(bytes(15))),
     put("key_check_value", "*" * 22),
     put("payload", encode(bytes(5000))),
-    put("payload", "AB"),  # not the one spelling of its octet
+    put("payload", "AB"),  # non-canonical encoding of its byte
     put("officers", []),
     put("officers", {}),
     put("officers", [1, 2, 3]),
@@ -159,7 +159,7 @@ def test_wrong_fields_are_refused_by_parsing(file: bytes, change: Callable[[Fiel
 def test_a_plausible_header_of_another_domain_does_not_open(
     ten: list[TestOfficer], file: bytes, name: str
 ) -> None:
-    """G4: whoever holds a quorum of shares still sees that the header was changed."""
+    """G4: even a holder of a quorum of shares detects the changed header."""
     plausible = {
         "pool_id": "f" * 32,
         "generation": 2,
@@ -175,7 +175,7 @@ def test_a_plausible_header_of_another_domain_does_not_open(
 @settings(max_examples=150, deadline=None)
 @given(data=st.data())
 def test_no_changed_octet_opens(ten: list[TestOfficer], file: bytes, data: st.DataObject) -> None:
-    """G4, by property: any one octet of the file."""
+    """G4, property test: any single byte of the file."""
     at = data.draw(st.integers(0, len(file) - 1))
     changed = bytearray(file)
     changed[at] ^= data.draw(st.integers(1, 255))
@@ -185,7 +185,7 @@ def test_no_changed_octet_opens(ten: list[TestOfficer], file: bytes, data: st.Da
 
 
 def test_only_one_spelling_of_a_file_is_read(file: bytes) -> None:
-    """Nobody may hide anything in white space, doubled fields or another encoding."""
+    """Nothing can be hidden in whitespace, duplicate fields or another encoding."""
     fields = json.loads(file)
     doubled = file.replace(b'"required":2', b'"required":3,"required":2')
     spellings = [
@@ -227,13 +227,13 @@ def test_junk_is_refused(junk: bytes) -> None:
 
 @given(st.binary(max_size=300))
 def test_any_octets_are_refused(octets: bytes) -> None:
-    """G8: a typed refusal, never an accident."""
+    """G8: always a typed error, never a crash."""
     with pytest.raises(InvalidFile):
         container.parse(octets)
 
 
 def test_a_secret_text_that_is_not_json_is_not_quoted(ten: list[TestOfficer], file: bytes) -> None:
-    """G3: parsers like to keep what they could not read in their errors."""
+    """G3: parsers tend to include unparsable input in their errors."""
     parsed = container.parse(file)
     words = own_words(file, ten[0])
     for text in (words, '{"mnemonic":"' + words, words + "\ud800"):
@@ -247,7 +247,7 @@ def test_a_secret_text_that_is_not_json_is_not_quoted(ten: list[TestOfficer], fi
 
 
 def test_a_share_stated_to_be_another_is_refused(ten: list[TestOfficer], file: bytes) -> None:
-    """G4: what the officer's share says of itself must agree with the file around it."""
+    """G4: a share's metadata must match the file that contains it."""
     parsed = container.parse(file)
     right = {
         "pool_id": parsed.pool_id,
@@ -283,7 +283,7 @@ IN_HEADER = {
 def test_a_payload_that_contradicts_its_header_is_refused(
     ten: list[TestOfficer], file: bytes, lie: str
 ) -> None:
-    """G3, G4: even when whoever made the file sealed the contradiction himself, with keys of his own."""
+    """G3, G4: even if the file's author sealed the contradiction with their own keys."""
     key = shares.combine([own_words(file, officer) for officer in ten[:2]], 2)
     parsed = container.parse(file)
     payload = json.loads(open_payload(key, parsed.payload, parsed.header()))
@@ -304,7 +304,7 @@ def test_a_payload_that_contradicts_its_header_is_refused(
 
 
 def test_the_file_holds_no_share(ten: list[TestOfficer], file: bytes) -> None:
-    """G3: neither words nor values stand in it, and officers' private keys even less."""
+    """G3: it contains no share words or values, let alone officers' private keys."""
     assert [len(segments(entry)) for entry in container.parse(file).officers] == [5] * 3, "not compact JWEs"
     for officer in ten[:3]:
         words = own_words(file, officer)

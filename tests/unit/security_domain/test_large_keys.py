@@ -10,9 +10,9 @@ from security_domain.wrapping import unwrap_by_officer, wrap_to_officer
 
 
 def test_shares_to_keys_of_more_than_6144_bits_open() -> None:
-    """The JWE library's own bound ends at 6144 bits; officers may have keys of up to 8192.
+    """The JWE library's own limit is 6144 bits, but officers may have keys of up to 8192.
 
-    This one is of two known primes (Mersenne's): to find such large ones takes seconds.
+    This key uses two known Mersenne primes, because generating primes this large takes seconds.
     """
     p, q, e = 2**4253 - 1, 2**2281 - 1, 65537
     d = pow(e, -1, (p - 1) * (q - 1))

@@ -1,4 +1,4 @@
-"""Officers: which keys and quorums are acceptable (Azure's limits), and how their keys are kept."""
+"""Officers: which keys and quorums are acceptable (Azure's limits), and how their keys are stored."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def test_ten_of_the_largest_certificates_fit_into_a_file(ten: list[TestOfficer])
 def test_a_domain_that_could_not_be_read_is_not_made(
     ten: list[TestOfficer], pool_id: str, generation: int
 ) -> None:
-    """G8: refused when it is made, not when it is needed."""
+    """G8: it is rejected at creation, not when it is needed."""
     with pytest.raises(InvalidFile):
         create(ten[:3], 2, generation, pool_id)
 

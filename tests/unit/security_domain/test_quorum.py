@@ -70,7 +70,7 @@ def test_any_quorum_of_any_size_opens(ten: list[TestOfficer], data: st.DataObjec
 
 
 def test_fewer_shares_than_the_quorum_do_not_combine_in_any_way(ten: list[TestOfficer]) -> None:
-    """G4: not through the front door only: the words themselves do not give the key."""
+    """G4: even when the submission protocol is bypassed, the share words do not yield the key."""
     new = create(ten[:3], 3)
     words = [own_words(new.file, officer) for officer in ten[:3]]
     with pytest.raises(InvalidShare):
@@ -114,7 +114,7 @@ Forgery = Callable[[bytes, list[TestOfficer], Recovery], bytes]
 
 
 def second_officer_seals(words: str, file: bytes, officers: list[TestOfficer], recovery: Recovery) -> bytes:
-    """Officer 2 submits these words in good order."""
+    """Return a well-formed submission of these words by officer 2."""
     thumbprint = container.parse(file).officers[1].thumbprint
     return seal_submission(context_of(recovery), thumbprint, officers[1].key, words)
 
@@ -203,7 +203,7 @@ def test_a_bad_submission_is_refused_and_changes_nothing(ten: list[TestOfficer],
         recovery.submit(forge(new.file, officers, recovery))
     assert isinstance(refused.value, ShareRefused) == (forge in SHARE_IS_WRONG)
     second_officer = container.parse(new.file).officers[1].thumbprint
-    # What is cut short cannot be attributed: its signature is gone.
+    # A truncated submission cannot be attributed: its signature is gone.
     assert refused.value.officer == ("" if forge is truncated else second_officer)
     assert refused.value.officer in str(refused.value)
     for officer in officers:
@@ -259,7 +259,7 @@ def test_a_complete_attempt_takes_no_more(ten: list[TestOfficer]) -> None:
 
 
 def test_each_sharing_of_a_domain_has_its_own_number(ten: list[TestOfficer]) -> None:
-    """G4: the same domain for other officers; by its number people tell the file in force from an old one."""
+    """G4: when a domain is reshared to other officers, the number tells the current file from old ones."""
     first = create(ten[:3], 2)
     recovery, required = submit_all(first.file, ten[:2]), 3
     seen = [container.parse(first.file)]
@@ -279,7 +279,7 @@ def test_each_sharing_of_a_domain_has_its_own_number(ten: list[TestOfficer]) -> 
 
 
 def test_sealed_pool_keys_open_under_their_own_names_only(ten: list[TestOfficer]) -> None:
-    """G6: keys of another pool, generation, epoch or security domain are refused, and any changed octet."""
+    """G6: keys of another pool, generation, epoch or security domain are rejected, as is any changed byte."""
     new = create(ten[:3], 2)
     recovery = submit_all(new.file, ten[:2])
     sealed = seal_pool_keys(new.recovery_public_key, POOL, 1, 7, MESSAGE)

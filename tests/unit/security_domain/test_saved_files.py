@@ -1,4 +1,4 @@
-"""Files as people, Windows and other tools leave them are read as what they are, or refused by name."""
+"""Files as saved by people, Windows and other tools are read correctly or rejected with the cause."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ TEXT_SPELLINGS: dict[str, Spelling] = {
 def test_a_security_domain_file_is_the_same_however_it_is_spelled(
     ten: list[TestOfficer], spelling: Spelling
 ) -> None:
-    """G4: what the officers hold opens; it is the very file again, so words and signatures stay."""
+    """G4: canonicalizing restores the exact file, so fingerprint words and signatures still match."""
     file = create(ten[:3], 2).file
     found = saved_json.canonicalize(spelling(file))
     assert found == file
@@ -72,7 +72,7 @@ def test_a_security_domain_file_is_the_same_however_it_is_spelled(
     ],
 )
 def test_what_is_no_document_is_told_by_its_cause(document: bytes, cause: str) -> None:
-    """G3, G8: the place, and nothing of the text."""
+    """G3, G8: the error gives the position but none of the content."""
     with pytest.raises(UnreadableFile, match=cause) as refused:
         saved_json.canonicalize(document)
     assert refused.value.__cause__ is None
@@ -109,7 +109,7 @@ def issued(name: str, key: rsa.RSAPrivateKey, issuer: str, issuer_key: rsa.RSAPr
 
 @pytest.fixture(scope="module")
 def chain(ten: list[TestOfficer]) -> list[x509.Certificate]:
-    """A root, an authority below it, and an officer."""
+    """A root CA, an intermediate CA and an officer."""
     root, middle, officer = (one.key for one in ten[:3])
     return [
         issued("root", root, "root", root),
@@ -142,7 +142,7 @@ CERTIFICATE_FILES: dict[str, Callable[[list[x509.Certificate]], bytes]] = {
 def test_an_officers_certificate_is_his_own(
     chain: list[x509.Certificate], file: Callable[[list[x509.Certificate]], bytes]
 ) -> None:
-    """G4: the share goes to the officer, never to an authority that stands in his file."""
+    """G4: the share goes to the officer, never to a CA in the same file."""
     assert officers.certificate_der(file(chain)) == chain[2].public_bytes(DER)
 
 
@@ -151,7 +151,7 @@ def test_the_root_of_a_chain_is_the_one_that_nobody_in_it_issued(chain: list[x50
 
 
 def test_of_strangers_none_is_taken(ten: list[TestOfficer], chain: list[x509.Certificate]) -> None:
-    """Which one is meant is not guessed, and both are named."""
+    """The intended one is not guessed, and the error names both."""
     stranger = issued("stranger", ten[3].key, "stranger", ten[3].key)
     with pytest.raises(InvalidOfficers, match=r"2 certificates.*CN=officer; CN=stranger") as refused:
         officers.certificate_der(chain[2].public_bytes(PEM) + stranger.public_bytes(PEM))
@@ -162,7 +162,7 @@ def test_of_strangers_none_is_taken(ten: list[TestOfficer], chain: list[x509.Cer
 
 
 def key_spellings(key: ec.EllipticCurvePrivateKey, certificate: x509.Certificate) -> dict[str, bytes]:
-    """Return the files in which people have a private key."""
+    """Return a private key in each common file format."""
     pem = key.private_bytes(PEM, PKCS8, PLAIN)
     sec1 = key.private_bytes(PEM, serialization.PrivateFormat.TraditionalOpenSSL, PLAIN)
     return {
@@ -204,7 +204,7 @@ def test_a_public_key_is_the_same_in_every_file(
 def test_a_file_of_another_kind_is_told_by_what_it_is(
     ten: list[TestOfficer], chain: list[x509.Certificate]
 ) -> None:
-    """The cause is the file's, so that its owner can mend it."""
+    """The error says what the file contains, so that its owner can fix it."""
     key, certificate = ten[2].key, chain[2].public_bytes(PEM)
     pem = key.private_bytes(PEM, PKCS8, PLAIN)
     store = pkcs12.serialize_key_and_certificates(b"officer", key, chain[2], None, PLAIN)

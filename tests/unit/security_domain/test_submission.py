@@ -1,4 +1,4 @@
-"""Submissions: bound to one attempt, signed as a whole, of one spelling (G4, G8)."""
+"""Submissions: bound to one attempt, signed as a whole, and canonically encoded (G4, G8)."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def test_an_officer_does_not_encrypt_to_a_key_that_is_none(
 @settings(max_examples=150, deadline=None)
 @given(data=st.data())
 def test_no_changed_octet_is_accepted(ten: list[TestOfficer], file: bytes, data: st.DataObject) -> None:
-    """G4, by property; the state is as before."""
+    """G4, property test; a rejection leaves the state unchanged."""
     recovery = Recovery(file, ATTEMPT)
     good = make_submission(file, ten[0].key, ATTEMPT, recovery.exchange_public_key)
     changed = bytearray(good)
@@ -103,6 +103,6 @@ def test_wrong_fields_are_refused(ten: list[TestOfficer], file: bytes, name: str
 
 @given(st.binary(max_size=300))
 def test_any_octets_are_refused(file: bytes, octets: bytes) -> None:
-    """G8: a typed refusal, never an accident."""
+    """G8: always a typed error, never a crash."""
     with pytest.raises(SubmissionRefused):
         Recovery(file, ATTEMPT).submit(octets)

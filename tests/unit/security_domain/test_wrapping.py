@@ -115,7 +115,7 @@ def test_a_one_time_key_seals_once() -> None:
 def test_shares_of_other_splits_are_refused_before_any_work(
     secret_bytes: int, exponent: int, extendable: bool, group: tuple[int, list[tuple[int, int]]]
 ) -> None:
-    """G8: an exponent of 15 would run for minutes; thresholds, groups and lengths are ours or refused."""
+    """G8: an exponent of 15 would run for minutes; unexpected thresholds, groups and lengths are rejected."""
     secret = EncryptedMasterSecret(7, extendable, exponent, os.urandom(secret_bytes))
     words = [share.mnemonic() for share in split_ems(*group, secret)[0][:2]]
     for text in words:
@@ -138,7 +138,7 @@ def test_shares_of_other_splits_are_refused_before_any_work(
     ],
 )
 def test_damaged_words_are_refused_and_not_quoted(damage: Callable[[list[str]], list[str]]) -> None:
-    """G3, G8: the library's own errors quote words; ours, and what hangs behind them, do not."""
+    """G3, G8: the library's errors quote share words; ours, and their chained exceptions, do not."""
     words = shares.split(Secret(os.urandom(32)), 2, 3)[0].split()
     with pytest.raises(InvalidShare) as refused:
         shares.parse(" ".join(damage(words)), 2)
@@ -164,7 +164,7 @@ def test_only_a_wrapping_key_is_split() -> None:
 
 
 def test_commitments_differ_in_everything_they_bind() -> None:
-    """G4: a commitment is good for one place only."""
+    """G4: a commitment is valid for only one pool, generation and index."""
     base: tuple[str, int, int, str] = ("p", 1, 1, "words")
     others = [("q", 1, 1, "words"), ("p", 2, 1, "words"), ("p", 1, 2, "words"), ("p", 1, 1, "wordz")]
     shifted = [("p1", 1, 1, "words"), ("p", 11, 1, "words"), ("p", 1, 11, "words"), ("p", 1, 1, "1words")]

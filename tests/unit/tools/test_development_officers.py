@@ -1,4 +1,4 @@
-"""Two commands that activate or unlock a pool with officers of its own at once."""
+"""Two commands that concurrently activate or unlock a pool with its development officers."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class _Pool:
 def test_the_second_finds_it_done(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, hold: Callable[[Path], None]
 ) -> None:
-    """Else it would cancel the ceremony of the first, and mix the certificates and keys of both."""
+    """Otherwise it would cancel the first one's ceremony, and mix the certificates and keys of both."""
     pool = _Pool()
     made = SimpleNamespace(make_officer=lambda _: (b"", None), save_private_key=lambda _: b"")
     monkeypatch.setattr(development_officers, "officers", made)

@@ -1,4 +1,4 @@
-"""Ctrl-C, SIGTERM and a closed terminal end a command in order: once, after what must not be cut in two."""
+"""Ctrl-C, SIGTERM and a closed terminal stop a command cleanly: once, and after any critical section."""
 
 from __future__ import annotations
 
@@ -32,8 +32,10 @@ import os, signal, sys
 signal.signal(signal.Signals[sys.argv[2]], signal.Handlers[sys.argv[3]])
 os.execv(sys.executable, [sys.executable, "-c", *sys.argv[1:3]])
 """
-"""A program inherits what is done about a signal. It is not set between fork and exec of the test's process,
-where gRPC would complain."""
+"""Sets the signal disposition that the program inherits.
+
+Setting it between fork and exec in the test process would make gRPC complain.
+"""
 
 
 @pytest.mark.parametrize("name", ["SIGINT", "SIGTERM", "SIGHUP"])
@@ -47,13 +49,13 @@ def test_the_first_signal_interrupts_and_further_ones_do_not(name: str, ignored:
         check=False,
     )
     assert completed.stderr == ""
-    # Under nohup a closed terminal is nothing to end for.
+    # Under nohup, a closed terminal does not stop the command.
     assert completed.stdout.splitlines() == ["whole", "went on" if ignored else "ended what was started"]
     assert completed.returncode == 0
 
 
 def test_who_begins_a_ceremony_and_interrupts_it_is_told_how_to_end_it() -> None:
-    """The partition may have begun it, and would refuse another one until it ends by itself."""
+    """The partition may have started it, and would reject another one until it expires."""
     with pytest.raises(Failure) as told, report_interruption(2, "or repeat it"):
         signal.raise_signal(signal.SIGTERM)
     assert "a ceremony may be in progress at partition 2" in told.value.message

@@ -1,4 +1,4 @@
-"""The OpenAPI document says what the routes do: no more members than they read, and no fewer (G8)."""
+"""The OpenAPI document describes exactly the fields that the routes read (G8)."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ DOCUMENT = openapi_document()
 
 
 class Reached(Exception):
-    """A route has read its request, and asks a service."""
+    """Raised when a route has parsed its request and calls a service."""
 
 
 class Reading:
-    """Stands for all services: whoever calls one has read what he needs."""
+    """Replaces all services: a route that calls one has finished reading its request."""
 
     def __getattr__(self, name: str) -> Reading:
         return self
@@ -38,7 +38,7 @@ class Reading:
 
 
 class Recorded(dict[str, Any]):
-    """An object that notes which members are asked for, whether they are there or not."""
+    """A JSON object that records which fields are read, whether or not they exist."""
 
     def __init__(self, value: dict[str, Any], place: str, asked: set[str]) -> None:
         super().__init__({name: recorded(one, f"{place}{name}.", asked) for name, one in value.items()})
@@ -64,7 +64,7 @@ def recorded(value: Any, place: str, asked: set[str]) -> Any:
 
 
 def described(schema: dict[str, Any], place: str = "") -> Iterator[str]:
-    """Yield the members of a schema and of what is in it; * stands for any."""
+    """Yield the fields of a schema, including nested ones; * matches any name."""
     if "$ref" in schema:
         schema = DOCUMENT["components"]["schemas"][schema["$ref"].rpartition("/")[2]]
     if "items" in schema:
@@ -77,7 +77,7 @@ def described(schema: dict[str, Any], place: str = "") -> Iterator[str]:
 
 
 def read(route: Route, query: dict[str, str], body: Any) -> set[str]:
-    """Have a route read a request until it asks a service; return the names that it asked for."""
+    """Run a route until it calls a service; return the names of the fields that it read."""
     asked: set[str] = set()
 
     class Recording(RestCall):
@@ -104,7 +104,7 @@ ROUTES = {f"{route.method} {route.path}": route for route in all_routes(cast("Se
 
 
 def test_every_description_is_that_of_a_route() -> None:
-    """The other way round, the document cannot be made."""
+    """Conversely, a route without a description makes document generation fail."""
     assert set(EXCHANGES) <= set(ROUTES)
 
 
@@ -128,7 +128,7 @@ def test_each_operation_has_a_name_of_its_own() -> None:
 
 
 def test_an_answer_that_is_not_described_is_noticed() -> None:
-    """What tests with a pool rely on, for each answer that they get."""
+    """Tests with a pool rely on this check for every response."""
     error = {"error": {"code": "KeyNotFound", "message": "there is none"}}
     check_answer("GET", "/keys/a?api-version=7.5", 404, error)
     check_answer("GET", "/nothing", 404, error)

@@ -1,4 +1,4 @@
-"""How an installed package gets its etcd: from Debian's archive, without root, and never half."""
+"""Fetching etcd from Debian's archive: without root, and atomically."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ esac
 
 @pytest.fixture
 def archive(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """An apt-get on the PATH that has one package, once it was told to update; return its log."""
+    """Put an apt-get on PATH that has one package after an update; return its log."""
     if shutil.which("dpkg-deb") is None:
         pytest.skip("dpkg is needed")
     tree, programs = tmp_path / "tree", tmp_path / "programs"
@@ -79,7 +79,7 @@ def test_without_apt_it_is_refused_by_name(tmp_path: Path, monkeypatch: pytest.M
 
 
 def test_a_relative_data_home_is_ignored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As the XDG Base Directory Specification has it."""
+    """As the XDG Base Directory Specification requires."""
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("XDG_DATA_HOME", "relative")
     assert user_binary() == tmp_path / ".local" / "share" / "mhsm" / "bin" / "etcd"

@@ -1,4 +1,4 @@
-"""Three real store members without a pool: what they compare when they start."""
+"""Three real etcd members without a pool: the initial corruption check."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support.running_pool import until
 
 SECONDS_MAX = 90.0
 SNAPSHOT_COUNT = 10
-"""A member without a snapshot does not know whom to ask; a pool has one after some minutes."""
+"""A member without a snapshot does not know its peers; a pool has one after a few minutes."""
 COMPARES = "starting initial corruption check"
 SERVES = "serving client traffic"
 DIFFERS = "found data inconsistency with peers"
@@ -53,7 +53,7 @@ class Members:
                 self._processes[index] = subprocess.Popen(command, stderr=log)
 
     def kill(self, *indexes: int) -> None:
-        """End members by force."""
+        """Kill members."""
         ended = [self._processes.pop(index) for index in indexes]
         for process in ended:
             process.kill()
@@ -61,7 +61,7 @@ class Members:
             process.wait()
 
     def close(self) -> None:
-        """End all."""
+        """Stop all members."""
         self.client.close()
         self.kill(*self._processes)
 
@@ -86,7 +86,7 @@ class Members:
         return Path(self._members[index].data_directory) / "member" / "snap" / "db"
 
     def write(self, value: bytes) -> None:
-        """Have a majority keep a value, and wait until all members that run answer."""
+        """Commit a value, and wait until all running members respond."""
 
         def written() -> bool:
             with contextlib.suppress(Ambiguous):
@@ -112,7 +112,7 @@ def members(tmp_path: Path) -> Iterator[Members]:
 def test_those_that_start_together_wait_for_nobody_and_one_whose_data_differs_stays_out(
     members: Members,
 ) -> None:
-    """G1: let in, it would end all writes: etcd stops the whole store when it finds the difference later."""
+    """G1: if it joined, etcd would find the mismatch later and stop all writes in the cluster."""
     members.start(0, 1, 2)
     for number in range(4 * SNAPSHOT_COUNT):
         members.write(f"what it holds, {number}".encode())

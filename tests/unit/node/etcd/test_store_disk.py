@@ -17,13 +17,13 @@ def settings_of(directory: Path) -> NodeSettings:
 
 
 def log_of(directory: Path) -> Path:
-    """Return the directory of the member's log, as etcd makes it."""
+    """Return the member's WAL directory, as etcd creates it."""
     return directory / "store" / "member" / "wal"
 
 
 @pytest.mark.parametrize("admission", [0, 3])
 def test_a_member_starts_on_an_empty_disk_once(tmp_path: Path, admission: int) -> None:
-    """Also the first one of all, which etcd refuses only while it reaches the others; also after kill -9."""
+    """Including the initial member, which etcd rejects only if it reaches its peers; also after kill -9."""
     settings = settings_of(tmp_path)
     disk = StoreDisk(settings, admission)
     disk.poll()

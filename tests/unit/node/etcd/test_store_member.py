@@ -1,4 +1,4 @@
-"""G1: a member starts with whatever etcd there is now, and with the checks for corruption switched on."""
+"""G1: a member starts with the currently installed etcd, with corruption checks enabled."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def test_cipher_suites_have_names_that_old_builds_know(member: StoreMemberSettin
 
 
 def test_the_etcd_of_this_machine_takes_its_flags(member: StoreMemberSettings) -> None:
-    """All are parsed before --version ends it."""
+    """All flags are parsed before --version exits."""
     binary = shutil.which("etcd")
     assert binary
     url = "https://127.0.0.1:1"
@@ -97,7 +97,7 @@ def test_the_etcd_of_this_machine_takes_its_flags(member: StoreMemberSettings) -
 
 
 def test_a_binary_that_was_replaced_is_asked_again(member: StoreMemberSettings, tmp_path: Path) -> None:
-    """As by an upgrade of the system, which no pool notices otherwise."""
+    """As after a system upgrade, which the pool would not otherwise notice."""
     binary = tmp_path / "etcd"
     member = replace(member, binary=str(binary))
     for version, flags in (("3.5.30", EXPERIMENTAL), ("3.7.1", STABLE), ("3.4.23", EXPERIMENTAL)):

@@ -1,4 +1,4 @@
-"""An etcd cluster of one's own is described as people and etcd's own tools write it, or refused by name."""
+"""External etcd descriptions: the usual notations are accepted, and errors name the field."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def test_endpoints_are_taken_in_each_usual_form(
     directory: Path, written: object, meant: tuple[str, ...]
 ) -> None:
-    """An address is host:port alone for gRPC: a URL was never reached, one text was its letters."""
+    """Plain host:port for gRPC. Regression: URLs never connected, and a string was split into letters."""
     assert external_store({"endpoints": written, **_FILES}, directory).endpoints == meant
 
 
@@ -87,7 +87,7 @@ def test_a_password_in_an_endpoint_is_not_repeated(directory: Path) -> None:
 def test_files_are_found_beside_the_description(
     directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Partitions start from the root directory, so what is kept is absolute."""
+    """Partitions start from the root directory, so stored paths must be absolute."""
     monkeypatch.chdir(directory.parent)
     found = external_store({"endpoints": "a:1", **_FILES}, Path(directory.name))
     assert [found.ca_file, found.certificate_file, found.key_file] == [

@@ -1,4 +1,4 @@
-"""The data directory: made whole or not at all, never over something else, readable by its owner only."""
+"""The data directory is created atomically, overwrites nothing, and is readable only by its owner."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def snapshot(directory: Path) -> Snapshot:
 
 @pytest.fixture(scope="module")
 def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Return the data directory of a pool that was made without a umask."""
+    """Return the data directory of a pool that was created with no umask."""
     directory = tmp_path_factory.mktemp("layout") / "data"
     before = os.umask(0)
     try:
@@ -59,7 +59,7 @@ def node(directory: Path, index: int) -> NodeSettings:
     return settings.load(NodeSettings, directory / "nodes" / str(index) / "node.json")
 
 
-# -- what is made ------------------------------------------------------------------------
+# -- created files -----------------------------------------------------------------------
 
 
 def test_every_file_that_settings_name_is_there_under_its_final_path(made: Path) -> None:
@@ -176,7 +176,7 @@ def test_every_directory_is_its_owners_only(made: Path) -> None:
     assert {path.stat().st_mode & 0o7777 for path in made.rglob("*") if path.is_dir()} == {0o700}
 
 
-# -- what is refused ---------------------------------------------------------------------
+# -- rejected directories ----------------------------------------------------------------
 
 
 def foreign_file(directory: Path) -> None:
@@ -215,7 +215,7 @@ def test_a_foreign_directory_is_refused_and_left_as_it_is(
 
 
 def test_a_pool_is_not_made_over_a_pool(tmp_path: Path) -> None:
-    """A second ``up`` finds the pool; whoever would provision again anyway destroys nothing."""
+    """A second ``up`` finds the pool, and provisioning again anyway destroys nothing."""
     directory = tmp_path / "data"
     assert not is_pool(directory)
     pool_id = provision(directory, NEW)
@@ -284,9 +284,9 @@ def test_a_link_to_an_empty_directory_is_followed(tmp_path: Path, exists: bool) 
 
 
 class Syncs:
-    """Counts the moments at which a file is to be on disk, and does something at one of them.
+    """Counts file syncs, and runs a callback at one of them.
 
-    The disk itself is not waited for: no test here cuts the power.
+    Nothing is really synced, because no test here simulates power loss.
     """
 
     def __init__(self) -> None:
@@ -400,7 +400,7 @@ def test_only_the_development_profile_has_an_issuer(tmp_path: Path, own: Externa
 
 
 def test_the_rest_front_sends_its_clients_to_the_pools_issuer(tmp_path: Path) -> None:
-    """With the development issuer its administrator begins as one; with an own issuer those who are named."""
+    """The initial administrators are the development issuer's, or those named for an external issuer."""
     provision(tmp_path / "a", NewPool(False, 7, "/etcd"))
     own, guid = ExternalIssuer("https://login.example/tenant/v2.0", "audience", "/keys.json"), "0" * 36
     provision(tmp_path / "b", NewPool(False, 7, "/etcd", tokens=own, administrators=(guid,)))

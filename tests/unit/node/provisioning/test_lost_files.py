@@ -1,4 +1,4 @@
-"""What of a node's directory nobody makes anew is named when it is gone."""
+"""Missing node files that cannot be recreated are reported by name."""
 
 from __future__ import annotations
 

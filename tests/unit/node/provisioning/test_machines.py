@@ -1,4 +1,4 @@
-"""What ``mhsm machines create`` writes: who gets which secret, and under which names servers are found."""
+"""Output of ``mhsm machines create``: which machine gets which secret, and the servers' names."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def test_machines_find_each_other_by_their_names(made: Path) -> None:
 
 
 def test_a_machine_with_a_name_listens_on_every_address(made: Path) -> None:
-    """Its name may lead to an address that only others see, and etcd listens on no name."""
+    """Its name may resolve to an address that only others see, and etcd cannot listen on a name."""
     assert listened_on("hsm-b.example:7300") == "0.0.0.0:7300"
     assert [listened_on(e) for e in ("10.77.0.10:1", "127.0.0.1:1")] == ["10.77.0.10:1", "127.0.0.1:1"]
     node = settings.load(NodeSettings, made / "machine-1/nodes/1/node.json")
@@ -137,7 +137,7 @@ def test_nothing_is_overwritten(made: Path) -> None:
 
 
 def test_a_directory_of_another_machine_does_not_start_here(made: Path) -> None:
-    """192.0.2.0/24 is nobody's (RFC 5737)."""
+    """192.0.2.0/24 is reserved for documentation (RFC 5737)."""
     assert ports.first_foreign(["127.0.0.1:1", "192.0.2.1:7300"]) == "192.0.2.1"
     assert ports.first_foreign(["127.0.0.1:1", "hsm-b.example:7300"]) is None
 

@@ -1,4 +1,4 @@
-"""G3, G5: a certificate says who somebody is, for one plane and one use only."""
+"""G3, G5: a certificate identifies its holder for one plane and one purpose only."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def public_bytes(key: object) -> bytes:
 
 
 def roots_in(directory: Path) -> dict[bytes, x509.Certificate]:
-    """Return every authority's certificate that lies anywhere in a pool, by public key."""
+    """Return every CA certificate in a pool, by public key."""
     found = {}
     for path in directory.rglob("*.crt"):
         certificate = load(path.read_bytes())
@@ -67,7 +67,7 @@ def roots_in(directory: Path) -> dict[bytes, x509.Certificate]:
 
 
 def identities_in(directory: Path) -> dict[Path, x509.Certificate]:
-    """Return every certificate that is no authority's, by file."""
+    """Return every end-entity certificate, by file."""
     loaded = {path: load(path.read_bytes()) for path in sorted(directory.rglob("*.crt"))}
     return {
         path: certificate
@@ -196,10 +196,10 @@ def test_every_name_in_a_pool_is_one_uri_and_belongs_to_its_owner(directory: Pat
 
 
 def test_who_only_calls_cannot_serve(directory: Path) -> None:
-    """A stolen client, agent or controller identity does not stand in for a partition."""
+    """A stolen client, agent or controller identity cannot impersonate a partition."""
     for path, certificate in identities_in(directory).items():
         if path.parent.name in {"platform", "owner"}:
-            continue  # signs evidence; its authority is no root of any plane
+            continue  # signs evidence; its CA is not the root of any plane
         usages = set(certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value)
         only_calls = path.stem in {"administrator", "application", "controller", "agent", "store-client"}
         assert (ExtendedKeyUsageOID.SERVER_AUTH not in usages) == only_calls, path
@@ -261,7 +261,7 @@ def test_clients_agent_and_controller_reach_their_own_plane_only(directory: Path
 
 
 def test_no_authority_key_is_kept_but_the_customers(directory: Path) -> None:
-    """Whoever reads the whole data directory can name no new partition, agent or platform (G3)."""
+    """G3: reading the whole data directory is not enough to certify a new partition, agent or platform."""
     roots = roots_in(directory)
     kept = []
     for path in directory.rglob("*.key"):
@@ -285,7 +285,7 @@ def test_key_files_are_their_owners_only(directory: Path) -> None:
 
 
 def test_an_authority_that_was_kept_issues_as_before(authority: Authority) -> None:
-    """What `mhsm client create` does: the certificate leads to the same root; a strange key is refused."""
+    """As in `mhsm client create`: the certificate chains to the same root; a mismatched key is rejected."""
     loaded = Authority.load(authority.certificate_pem, authority.key_pem)
     certificate = load(loaded.issue(URI)[0])
     certificate.verify_directly_issued_by(load(authority.certificate_pem))
@@ -294,9 +294,10 @@ def test_an_authority_that_was_kept_issues_as_before(authority: Authority) -> No
 
 
 def test_no_certificate_of_a_pool_ends_before_the_pool(tmp_path: Path) -> None:
-    """G1: the authorities are deleted, so nobody could renew it, and no partition would reach its store.
+    """G1: the CA keys are deleted, so an expired certificate would cut partitions off from the store.
 
-    What partitions show to clients is renewed at a start: Apple's systems take no server that lasts longer.
+    Client-facing certificates are the exception and are renewed at startup, because Apple's systems reject
+    long-lived server certificates.
     """
     pool = tmp_path / "pool"
     pool_id = provision(pool, NewPool(attended=True, recoverable_days=7, etcd_binary="etcd"))
@@ -318,7 +319,7 @@ def lasts_days(file: Path) -> int:
 
 
 def test_the_end_of_an_older_pool_is_told_in_time(tmp_path: Path) -> None:
-    """While it serves, a backup can be taken."""
+    """A backup can be taken only while the pool still serves."""
     file = tmp_path / "client-ca.crt"
     assert expiry_warning(file) == ""
     for days, told in ((825, False), (150, True), (1, True)):

@@ -30,7 +30,7 @@ def window(monkeypatch: pytest.MonkeyPatch) -> range:
 
 @contextlib.contextmanager
 def held(wanted: range | list[int], address: str = "127.0.0.1") -> Iterator[list[int]]:
-    """Listen on ports; on those that somebody else holds already, nothing is to be done."""
+    """Listen on the ports, skipping any that are already in use."""
     with contextlib.ExitStack() as stack:
         taken = []
         for port in wanted:
@@ -50,7 +50,7 @@ def test_ports_are_distinct_and_can_all_be_listened_on_at_once() -> None:
 
 
 def test_ports_lie_below_those_of_outgoing_connections() -> None:
-    """There, a restarting process would meet its port taken by somebody's connection."""
+    """In that range, a restarting process could find its port taken by an outgoing connection."""
     if first_outgoing_port() < 20_000:
         pytest.skip("outgoing connections of this machine use nearly all ports")
     found = ports.free_ports(100)
@@ -79,7 +79,7 @@ def test_the_search_ends_when_no_ports_are_left(window: range) -> None:
 
 
 def test_only_the_loopback_interface_counts(window: range) -> None:
-    """A port of another address does not hinder a pool, which listens on 127.0.0.1."""
+    """A port in use on another address does not affect a pool, which listens on 127.0.0.1."""
     with held(window, "127.0.0.2") as taken:
         assert len(taken) > _WINDOW // 2
         assert len(ports.free_ports(4)) == 4

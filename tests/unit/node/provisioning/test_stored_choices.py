@@ -1,4 +1,4 @@
-"""Options of mhsm up for a pool that is made already: stored, or refused by name; never ignored."""
+"""Options of mhsm up for an existing pool are stored or rejected by name, never ignored."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ NEW = NewPool(attended=False, recoverable_days=90, etcd_binary="/usr/bin/etcd")
 
 @pytest.fixture(scope="module")
 def originals(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
-    """Make a pool as it is by default, and one with a store, an issuer and firmware of others."""
+    """Create a default pool, and one with an external store, issuer and firmware repository."""
     place = tmp_path_factory.mktemp("stored")
     provision(place / "default", NEW)
     (place / "repository" / "metadata").mkdir(parents=True)
@@ -34,7 +34,7 @@ def originals(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
 
 
 def made_with_others(repository: Path) -> NewPool:
-    """Return how the second pool was made."""
+    """Return the options of the second pool."""
     return replace(NEW, etcd_binary="", external_store=STORE, tokens=OWN, firmware_repository=repository)
 
 
@@ -145,7 +145,7 @@ def test_what_the_pool_has_already_is_accepted_in_silence(originals: dict[str, P
 
 
 def test_no_option_is_forgotten(originals: dict[str, Path]) -> None:
-    """Each field of a new pool is stored or refused when somebody chooses another value for a stored one."""
+    """Changing any NewPool field of an existing pool is either stored or rejected."""
     other: dict[str, Any] = {
         "attended": True,
         "recoverable_days": 7,

@@ -1,1 +1,1 @@
-"""Processes of a node and what the agent tells the other partitions."""
+"""A node's processes, and the agent's notices to the other partitions."""

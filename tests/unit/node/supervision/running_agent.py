@@ -18,7 +18,7 @@ from typing import Self
 from hsm_pool.node.supervision import pidfd
 
 SECONDS_MAX = 60.0
-"""Bound of every wait; generous, never asserted on."""
+"""Timeout of every wait; generous, and never asserted on."""
 
 ProcessIds = dict[str, int | None]
 
@@ -33,11 +33,11 @@ agent.partition_command = lambda settings: command
 sys.argv = ["node_agent", "--settings", settings_file]
 sys.exit(__main__.main())
 """
-"""The agent's own program; only the partition's command is another, and slow peers hear of an exit, too."""
+"""The real agent with a different partition command; exit notices also reach slow peers."""
 
 
 def write_living_member(path: Path) -> None:
-    """Write a store member that only lives; asked for its version it answers as etcd does."""
+    """Write a fake etcd member that only stays alive and prints its version as etcd does."""
     path.write_text(
         f"#!{sys.executable}\nimport sys, time\n"
         "if sys.argv[1:] == ['--version']:\n    sys.exit(print('etcd Version: 3.4.23'))\ntime.sleep(120)\n"
@@ -46,7 +46,7 @@ def write_living_member(path: Path) -> None:
 
 
 class Lines:
-    """Lines of a pipe, each waited for with a bound."""
+    """Lines of a pipe, each read with a timeout."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
@@ -70,7 +70,7 @@ class Lines:
 
 
 class Process:
-    """Somebody else's child, held by a descriptor, so that its id cannot come to mean another."""
+    """Another process's child, held by a pidfd so that PID reuse cannot affect it."""
 
     def __init__(self, process_id: int) -> None:
         self._descriptor = pidfd.open_process(process_id)
@@ -85,13 +85,13 @@ class Process:
         return bool(select.select([self._descriptor], [], [], seconds)[0])
 
     def close(self) -> None:
-        """End it, if it still runs."""
+        """Kill the process if it is still running."""
         self.signal(signal.SIGKILL)
         os.close(self._descriptor)
 
 
 class RunningAgent:
-    """A node agent with any command in the place of the partition."""
+    """A node agent that runs any command instead of the partition."""
 
     def __init__(self, node_settings: Path, command: Sequence[str], program: str = AGENT) -> None:
         self.process = subprocess.Popen(
@@ -140,6 +140,6 @@ class RunningAgent:
         return self._seen[process_id]
 
     def stop(self) -> int:
-        """End it politely and return its exit code."""
+        """Send SIGTERM and return the exit code."""
         self.process.terminate()
         return self.process.wait(SECONDS_MAX)

@@ -1,4 +1,4 @@
-"""G6: an admission is carried out once, whole, also when the agent is killed at any step of it."""
+"""G6: an admission is applied exactly once and completely, even if the agent is killed at any step."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ NEW = Admission(1, 4, done=False)
 
 
 class Killed(BaseException):
-    """Stands for kill -9."""
+    """Simulates kill -9."""
 
 
 def check(directory: Path, incarnation: int) -> None:
-    """The old is put aside, the new is empty but for the incarnation."""
+    """Check that the old state is moved aside and the new one holds only the incarnation."""
     assert [path.name for path in (directory / "partition").iterdir()] == ["incarnation"]
     assert (directory / "partition" / "incarnation").read_text() == str(incarnation)
     assert list((directory / "store").iterdir()) == []
@@ -37,7 +37,7 @@ def check(directory: Path, incarnation: int) -> None:
 
 @pytest.mark.parametrize(("last", "next_"), [(2, 3), (17, 17)])
 def test_the_old_is_put_aside_and_the_incarnation_goes_on(tmp_path: Path, last: int, next_: int) -> None:
-    """Above the highest that this node knows, and above the highest that the others have seen."""
+    """It exceeds both the highest that this node knows and the highest that its peers have seen."""
     settings = node(tmp_path, last)
     assert admission.read(settings) == Admission(0, 0, done=True)
     admission.apply(settings, NEW)
@@ -46,7 +46,7 @@ def test_the_old_is_put_aside_and_the_incarnation_goes_on(tmp_path: Path, last: 
 
 
 def test_directories_without_end_keep_no_node_from_starting(tmp_path: Path) -> None:
-    """G8: a partition laid them, which was bad: that is why it was replaced. They stay, and that is all."""
+    """G8: a faulty partition created them before it was replaced. At worst they are left in place."""
     settings = node(tmp_path, 1)
     inner = os.open(tmp_path / "partition", os.O_RDONLY)
     for _ in range(2 * sys.getrecursionlimit()):
@@ -66,10 +66,10 @@ def test_directories_without_end_keep_no_node_from_starting(tmp_path: Path) -> N
 
 
 def test_of_what_replaced_partitions_left_behind_the_newest_two_are_kept(tmp_path: Path) -> None:
-    """G5: else a controller that replaces a partition again and again fills the disk of three members."""
+    """G5: otherwise a controller that keeps replacing a partition fills the disk of three members."""
     settings = node(tmp_path, 1)
     (tmp_path / "store.replaced-notes").mkdir()  # not the agent's
-    for number in range(1, 13):  # beyond 9: they are numbers, not texts
+    for number in range(1, 13):  # beyond 9, to check numeric ordering
         for name in ("partition", "store"):
             (tmp_path / name / "member" / "wal").mkdir(parents=True)
             (tmp_path / name / "member" / "wal" / "0.wal").touch(mode=0o400)
@@ -117,7 +117,7 @@ def test_killed_at_any_step_it_goes_on(tmp_path: Path, monkeypatch: pytest.Monke
 
 
 def test_a_new_partition_proves_its_image_again(tmp_path: Path) -> None:
-    """What a dead partition ran may be why it died: else its node could never be replaced."""
+    """The image may be why the old partition died; without a new trial, replacement could never succeed."""
     settings = replace(
         node(tmp_path, 17), firmware=FirmwareSettings("repository", "root", str(tmp_path / "firmware"))
     )
@@ -133,7 +133,7 @@ def test_a_new_partition_proves_its_image_again(tmp_path: Path) -> None:
 
 
 def check_untouched(directory: Path) -> None:
-    """Nothing was moved before it was written down what is to be done."""
+    """Check that nothing was moved before the admission was recorded."""
     assert sorted(path.name for path in directory.iterdir()) == ["partition", "store"]
 
 
@@ -145,7 +145,7 @@ def test_a_member_joins_only_in_place_of_a_dead_one(tmp_path: Path) -> None:
 
 
 def test_a_member_has_joined_when_it_has_written_down_its_id(tmp_path: Path) -> None:
-    """The new partition starts only then: seen earlier, it could be replaced again meanwhile."""
+    """The new partition starts only then; if visible earlier, it could be replaced again meanwhile."""
     settings = node(tmp_path, 1)
     assert not store_member.has_joined(settings)
     (tmp_path / "store" / "member" / "wal.tmp").mkdir(parents=True)

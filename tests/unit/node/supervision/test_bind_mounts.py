@@ -1,4 +1,4 @@
-"""G3: other users pass a closed directory to what is needed, and to nothing else; nothing changes outside."""
+"""G3: bind mounts expose only the needed paths in a private directory, and change nothing outside."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ print(json.dumps(reached))
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
-    """Return a directory with a closed one that holds a file and a directory, and more."""
+    """Return a directory with a private subdirectory that holds the needed paths and other files."""
     needed = tmp_path / "closed" / "deep" / "needed"
     needed.mkdir(parents=True)
     for file, mode in (
@@ -54,7 +54,7 @@ def directory(tmp_path: Path) -> Path:
 @needs_mounts
 @pytest.mark.parametrize("passage", ["yes", "no"])
 def test_what_is_needed_is_reached_and_no_more(directory: Path, passage: str) -> None:
-    """Without a passage nothing is reached: the control."""
+    """Control: without the bind mounts, nothing is reachable."""
     completed = subprocess.run(
         [sys.executable, "-c", _PASSING, str(directory), passage],
         capture_output=True,
@@ -65,7 +65,7 @@ def test_what_is_needed_is_reached_and_no_more(directory: Path, passage: str) ->
     assert completed.returncode == 0, completed.stderr
     expected = ["deep/needed/content", "file"] if passage == "yes" else []
     assert json.loads(completed.stdout) == expected
-    # Of the mounts nothing is seen here.
+    # The mounts are not visible in this process.
     assert (directory / "closed" / "other").read_text() == "content"
     assert (directory / "closed").stat().st_mode & 0o777 == 0o700
 
@@ -92,7 +92,7 @@ print(subprocess.run(["cat", needed.parents[1] / "other"], capture_output=True, 
 @needs_mounts
 @pytest.mark.parametrize("renew", ["yes", "no"])
 def test_a_renewed_passage_leads_to_what_was_put_there_meanwhile(directory: Path, renew: str) -> None:
-    """As when Python is installed anew; without it nothing is found there any more: the control."""
+    """As when Python is reinstalled. Control: without renewal, nothing is found there any more."""
     new = directory / "new"
     new.mkdir()
     (new / "content").write_text("new")
@@ -109,7 +109,7 @@ def test_a_renewed_passage_leads_to_what_was_put_there_meanwhile(directory: Path
 
 
 def test_what_its_own_mode_closes_has_no_passage(tmp_path: Path) -> None:
-    """A key that only root reads is not opened; the message names it."""
+    """A key that only root can read stays private, and the error names it."""
     for closed in (tmp_path / "key", tmp_path / "directory"):
         if closed.name == "key":
             closed.write_text("key")

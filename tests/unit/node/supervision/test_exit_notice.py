@@ -1,7 +1,7 @@
-"""G2: an exit notice says only what was seen: this incarnation is dead, because its lock is free.
+"""G2: an exit notice is sent only for an incarnation that is known dead because its lock is free.
 
-Peers take a notice as proof and no longer wait for the partition's lease to run out, so
-a false one would let a partition that lives on serve what is no longer true.
+Peers treat a notice as proof and stop waiting for the partition's lease to expire, so a false notice would
+let a live partition serve stale data.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from tests.unit.node.supervision.running_agent import AGENT, SECONDS_MAX, Lines,
 pytestmark = pytest.mark.slow
 
 Notice = tuple[int, int]
-"""(index of the partition that took it, incarnation)"""
+"""(index of the receiving partition, incarnation)"""
 
 PARTITION = """
 import sys, signal
@@ -42,11 +42,11 @@ with open(sys.argv[2], "w") as told:
     told.write(f"{state.incarnation}\\n")
 signal.pause()
 """
-"""Locks its directory and counts its incarnation as a partition does, says so, and waits."""
+"""Locks its directory and increments its incarnation like a partition, reports it, and waits."""
 
 
 class Peer(node_pb2_grpc.NodeServiceServicer):
-    """The node endpoint of another partition; keeps what it is told."""
+    """The node endpoint of another partition; records the notices it receives."""
 
     def __init__(self, own: PartitionSettings, notices: queue.Queue[Notice]) -> None:
         self._index = own.index
@@ -77,7 +77,7 @@ class Peer(node_pb2_grpc.NodeServiceServicer):
 
 
 class Node:
-    """Node 0 of a pool with an external store, and the two peers that its agent tells."""
+    """Node 0 of a pool with an external store, and the two peers that its agent notifies."""
 
     def __init__(self, directory: Path) -> None:
         external = ExternalStore(("127.0.0.1:1",), "/ca", "/certificate", "/key")
@@ -106,7 +106,7 @@ class Node:
         return self.notices.get(timeout=SECONDS_MAX)
 
     def told_since(self) -> list[Notice]:
-        """Return the notices that came, in an order that does not depend on the threads that brought them."""
+        """Return the notices received so far, in an order that does not depend on thread timing."""
         found = []
         while not self.notices.empty():
             found.append(self.notices.get_nowait())
@@ -132,7 +132,7 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
 def test_a_partition_that_never_started_is_dead_and_has_no_incarnation(node: Node) -> None:
     assert partition_is_dead(node.settings)
     assert incarnation(node.settings) == 0
-    assert list(node.state.iterdir()) == []  # looking leaves nothing
+    assert list(node.state.iterdir()) == []  # the check creates no files
 
 
 def test_a_partition_is_dead_when_its_lock_is_free_and_not_before(node: Node) -> None:
@@ -161,7 +161,7 @@ def test_looking_does_not_keep_a_partition_from_its_lock(node: Node) -> None:
     state.close()
 
 
-# -- what the peers are told -------------------------------------------------------------
+# -- notices to peers --------------------------------------------------------------------
 
 
 def test_a_notice_reaches_all_peers_under_the_agents_name(node: Node) -> None:
@@ -195,7 +195,7 @@ def test_each_incarnation_that_is_killed_is_told_and_no_other(node: Node) -> Non
 
 
 def test_an_agent_that_starts_tells_of_what_died_with_the_one_before(node: Node) -> None:
-    """Both were killed, so nobody has told the peers yet."""
+    """Both were killed, so the peers have not been notified yet."""
     with RunningAgent(node.settings_file, node.command) as agent:
         assert node.started() == 1
         partition = agent.child(agent.report()["partition"])
@@ -217,7 +217,7 @@ def test_a_partition_that_never_started_is_not_told_of_at_the_agents_start(node:
 
 
 def test_nothing_is_told_while_somebody_holds_the_lock(node: Node) -> None:
-    """A paused partition lives, even if it is no child of this agent; its own children end without a lock."""
+    """A paused partition is alive even if this agent did not start it; the agent's children exit unlocked."""
     with subprocess.Popen(node.command) as holder:
         try:
             assert node.started() == 1
@@ -227,7 +227,7 @@ def test_nothing_is_told_while_somebody_holds_the_lock(node: Node) -> None:
                 for _ in range(2):  # children that started and exited again
                     agent.reported(lambda ids: ids["partition"])
                 agent.reported(lambda ids: ids["partition"])
-                assert agent.stop() == 0  # and every notice under way has ended
+                assert agent.stop() == 0  # all pending notices have finished too
             assert node.told_since() == []
             assert incarnation(node.settings) == 1
         finally:
@@ -262,7 +262,7 @@ agent.partition_is_dead = then_another_starts
 
 
 def test_an_incarnation_that_starts_just_after_the_look_is_not_told_of(node: Node) -> None:
-    """Between the look at the lock and the notice, somebody else starts the partition: that one lives."""
+    """Another process starts the partition between the lock check and the notice; that one is alive."""
     with RunningAgent(node.settings_file, node.command, _RACE) as agent:
         assert node.started() == 1
         agent.child(agent.report()["partition"]).signal(signal.SIGKILL)

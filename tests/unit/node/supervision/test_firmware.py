@@ -1,4 +1,4 @@
-"""G5: an image that does not come to serve is given up, also one that only hangs, and the log says so."""
+"""G5: an image that crashes or hangs before it serves is rolled back, and the agent logs it."""
 
 from __future__ import annotations
 
@@ -33,14 +33,14 @@ agent._PARTITION_BACKOFF_SECONDS = 0.05, 0.05
 sys.argv = ["node_agent", "--settings", sys.argv[1]]
 sys.exit(__main__.main())
 """
-"""The agent's own program, in a hurry."""
+"""The real agent, with short timeouts."""
 HANGS = "import time\ntime.sleep(120)\n"
 ENDS = "import sys\nsys.exit(3)\n"
 
 
 @pytest.fixture
 def node(tmp_path: Path) -> Path:
-    """A node of a pool with a firmware repository, whose store member is a script that only lives."""
+    """A node of a pool with a firmware repository, whose etcd member is an idle script."""
     (tmp_path / "publisher").mkdir()
     publisher = Publisher(tmp_path / "publisher")
     member = tmp_path / "member"
@@ -56,7 +56,7 @@ def node(tmp_path: Path) -> Path:
 
 
 def image(node: Path, version: int, program: str) -> None:
-    """Put an image there whose partition is a program of the test; nobody measures it here."""
+    """Install an image whose partition is a test program; it is not measured here."""
     package = node / "firmware" / "images" / str(version) / "hsm_pool" / "partition"
     package.mkdir(parents=True)
     for directory in (package.parent, package):
@@ -66,12 +66,12 @@ def image(node: Path, version: int, program: str) -> None:
 
 @pytest.mark.parametrize(("program", "exit_code"), [(ENDS, 3), (HANGS, -9)], ids=["ends", "hangs"])
 def test_an_image_that_does_not_serve_is_given_up(node: Path, program: str, exit_code: int) -> None:
-    """Three times, and the one before is started in its place; each exit is in the agent's log."""
+    """After three attempts the previous image starts instead; each exit is in the agent's log."""
     image(node, 7, program)
     slots = Slots(node / "firmware")
     slots.activate(7, bytes(48))
     reader, writer = os.pipe()
-    # What ends by itself may take long to begin.
+    # A program that exits by itself gets a long startup timeout.
     start_seconds = "1" if program is HANGS else "600"
     command = [sys.executable, "-c", AGENT, str(node / "node.json"), start_seconds]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=writer) as process:
@@ -86,7 +86,7 @@ def test_an_image_that_does_not_serve_is_given_up(node: Path, program: str, exit
             process.kill()
             os.close(reader)
             process.wait()
-            # The agent may have been about to start the one before: too early a child to die with it.
+            # The agent may have just started the previous image, too recently for that child to die with it.
             for found in Path("/proc").glob("[0-9]*/cmdline"):
                 with contextlib.suppress(OSError):
                     if str(node).encode() in found.read_bytes():

@@ -1,4 +1,4 @@
-"""G3: what a child of the agent's has laid in its directory makes the agent give away nothing else."""
+"""G3: links that a child process creates in its directory cannot make the agent chown other files."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ AGENT = NodeUsers(ME, ME, ME)
 
 @pytest.fixture
 def elsewhere(tmp_path: Path) -> Path:
-    """A directory that nobody may be given."""
+    """A directory whose owner must not change."""
     made = tmp_path / "elsewhere"
     made.mkdir(mode=0o755)
     (made / "inner").mkdir(mode=0o755)
@@ -64,7 +64,7 @@ def test_links_within_what_is_removed_are_not_followed(tmp_path: Path, elsewhere
 def test_links_in_a_nodes_directory_are_not_followed_at_the_start(
     name: str, tmp_path: Path, elsewhere: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Root gives the node's directories to their users at each start; the agent may have laid links there."""
+    """Root chowns the node's directories at each start, and the agent may have created links there."""
     node = tmp_path / "node"
     for other in {"firmware", "partition", "pki", "store", "audit"} - {name}:
         (node / other).mkdir(parents=True)

@@ -1,4 +1,4 @@
-"""G4: what dies is restarted, with bounded pauses; what loses its parent dies with it."""
+"""G4: children that exit are restarted with bounded backoff, and die with their parent."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.unit.node.supervision.running_agent import (
 
 BACKOFF_SECONDS = (0.05, 3.0)
 SLEEPING = [sys.executable, "-c", "import time; time.sleep(120)"]
-"""Python, because an agent starts little else: Landlock."""
+"""Python, because Landlock lets an agent start little else."""
 _IGNORING = """
 import signal
 signal.signal(signal.SIGTERM, signal.SIG_IGN)
@@ -114,7 +114,7 @@ def test_pauses_double_from_the_first_to_the_last(make_child: MakeChild) -> None
 
 @pytest.mark.parametrize("failures", [1_100, 1_000_000])
 def test_a_child_that_never_starts_is_tried_for_ever(make_child: MakeChild, failures: int) -> None:
-    """The agent outlives a thousand failures of its partition: less than an hour of them."""
+    """The agent must survive a thousand partition failures, which take less than an hour."""
     child = make_child(["false"], failures=failures)
     assert run_to_its_end(child) >= BACKOFF_SECONDS[1]
 
@@ -133,7 +133,7 @@ def test_a_child_that_ran_for_long_is_restarted_soon(make_child: MakeChild) -> N
 
 
 def test_failures_are_forgotten_once_when_a_child_stays_up(make_child: MakeChild) -> None:
-    """Else the status would call it unstable for as long as it runs."""
+    """Otherwise the status would report it as unstable for as long as it runs."""
     child = make_child(SLEEPING, failures=3)
     child.start()
     assert not child.settle()
@@ -151,7 +151,7 @@ def test_a_command_that_does_not_exist_fails_like_any_other(make_child: MakeChil
 
 
 def test_a_child_whose_log_cannot_be_written_is_tried_again(make_child: MakeChild, tmp_path: Path) -> None:
-    """The disk of a node is lost: whoever starts its agent outlives that, and starts it when it is back."""
+    """If a node's disk is lost, the agent's parent survives and restarts the agent when the disk is back."""
     child = make_child(SLEEPING)
     child.log_directory = tmp_path / "lost"
     for failures in (1, 2):
@@ -177,7 +177,7 @@ def test_a_loop_waits_for_the_child_that_is_due_next(make_child: MakeChild) -> N
     assert next_wait_seconds([running, late, soon], 5.0) == 0.0
 
 
-# -- ends --------------------------------------------------------------------------------
+# -- stopping ----------------------------------------------------------------------------
 
 
 def test_a_child_that_is_stopped_politely_ends_by_the_signal(make_child: MakeChild) -> None:
@@ -266,7 +266,7 @@ def test_a_child_dies_with_its_parent(number: signal.Signals) -> None:
             parent.kill()
 
 
-# -- what a child gets -------------------------------------------------------------------
+# -- a child's environment ---------------------------------------------------------------
 
 
 def test_a_child_gets_no_secret_of_the_environment_no_input_and_no_open_files(
@@ -305,7 +305,7 @@ def test_five_logs_are_kept_each_of_one_start_readable_by_the_owner(
 def test_a_log_of_a_process_that_goes_on_is_bounded(
     make_child: MakeChild, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """G8: else a partition that runs for months, or whoever makes it write, fills the disk."""
+    """G8: otherwise a partition that runs for months, or a client that makes it log, fills the disk."""
     monkeypatch.setattr("hsm_pool.node.supervision.processes._LOG_BYTES_MAX", 1_000)
     writing = "import sys\nwhile line := input(): print(line, flush=True)"
     reader, writer = os.pipe()
@@ -332,7 +332,7 @@ def test_a_log_of_a_process_that_goes_on_is_bounded(
 
 @pytest.fixture(scope="module")
 def node_settings(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Return the settings of a node whose store member is a script that only lives."""
+    """Return the settings of a node whose etcd member is an idle script."""
     directory = tmp_path_factory.mktemp("agent")
     member = directory / "member"
     write_living_member(member)

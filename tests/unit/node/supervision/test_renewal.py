@@ -1,4 +1,4 @@
-"""G1: an agent whose own rules keep its partition from starting ends, one at a time, to be started anew."""
+"""G1: agents whose sandbox rules keep their partition from starting exit one at a time, to restart."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _PARTITION = f"import program; print(program.VERSION, flush=True); {_SLEEPING}"
 
 @pytest.fixture(scope="module")
 def settings_file(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Return the settings of a node whose store member is a script that only lives."""
+    """Return the settings of a node whose etcd member is an idle script."""
     directory = tmp_path_factory.mktemp("agent")
     member = directory / "member"
     write_living_member(member)
@@ -45,7 +45,7 @@ def settings(settings_file: Path) -> NodeSettings:
 
 @pytest.fixture
 def others(settings: NodeSettings) -> Iterator[ExitStack]:
-    """Let the other members' ports answer; closed, they do not any more."""
+    """Listen on the other members' ports until the stack is closed."""
     assert settings.store_member
     with ExitStack() as listening:
         for pair in settings.store_member.initial_cluster.split(","):
@@ -66,7 +66,7 @@ def member() -> Iterator[Child]:
 
 @pytest.fixture
 def held(tmp_path: Path) -> HeldFiles:
-    """Return what rules hold for, of which one was replaced."""
+    """Return the files that the sandbox rules cover, one of which was replaced."""
     (tmp_path / "held").write_text("old")
     found = HeldFiles([tmp_path / "held", tmp_path, Path("/nowhere")])
     assert found.replaced() == []
@@ -77,14 +77,14 @@ def held(tmp_path: Path) -> HeldFiles:
 
 
 def ended(failures: int) -> Child:
-    """Return a partition that has ended so often soon after its start."""
+    """Return a partition that has exited soon after starting, the given number of times."""
     return Child("partition", (), None, (0.05, 3.0), started_at=1.0, failures=failures)
 
 
 def test_only_a_partition_that_cannot_start_for_a_replaced_file_ends_its_agent(
     settings: NodeSettings, held: HeldFiles, tmp_path: Path
 ) -> None:
-    """What crashes for ever for reasons of its own is restarted, and its store member left alone."""
+    """A partition that crash-loops for other reasons is restarted, and its etcd member left running."""
     renewing = Renewal(settings, held)
     assert renewing.due(ended(2), None)
     assert not renewing.due(ended(1), None)
@@ -113,7 +113,7 @@ def test_a_member_is_taken_away_at_its_turn_while_all_others_answer(
 
 
 def replace(directory: Path, version: str) -> None:
-    """Put a new directory with a program in the place of the old one."""
+    """Replace the directory with a new one that contains a program."""
     new = directory.with_name("new")
     new.mkdir()
     (new / "program.py").write_text(f"VERSION = {version!r}\n")
@@ -129,7 +129,7 @@ def test_a_partition_starts_again_after_its_program_was_installed_anew(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Its old agent finds nothing there: it ends at its turn, and the next one starts the partition."""
+    """The old agent cannot see the new files; it exits in its turn and the next one starts the partition."""
     code, log = tmp_path / "code", Path(settings.log_directory) / "partition.log"
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join([str(code), *sys.path[1:]]))
     replace(code, "first")

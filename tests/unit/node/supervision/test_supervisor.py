@@ -1,4 +1,4 @@
-"""What the supervisor takes from the output of a node agent, which is another user's process (G5)."""
+"""How the supervisor parses the output of a node agent, which is another user's process (G5)."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def test_any_octets_are_one_error(said: bytes) -> None:
 
 
 def test_what_a_child_said_that_ends_between_two_looks_is_forgotten(tmp_path: Path) -> None:
-    """Else the next one's output is taken for the rest of it, and a process id stays that is another's."""
+    """Otherwise the next child's output would be appended to it, and a stale PID would remain."""
     looks = iter([None, 0, 0, 0])
     rounds = iter([False, False, True])
     reader, writer = os.pipe()

@@ -25,7 +25,7 @@ def test_six_users_one_after_the_other() -> None:
 
 
 def test_only_an_agent_keeps_anything_of_root() -> None:
-    """What it needs to start and end its children, and no right to read or to trace."""
+    """Only those needed to start and stop its children; none to read files or trace processes."""
     made = Users.beginning_at(FIRST_USER_ID)
     assert made.agent_runs_as.capabilities == CAPABILITIES == ("chown", "kill", "setgid", "setuid")
     for other in (made.node.partition_runs_as, made.node.member_runs_as):
@@ -41,7 +41,7 @@ def test_not_root_is_not_separated(tmp_path: Path, monkeypatch: pytest.MonkeyPat
 
 @needs_root
 def test_a_root_that_may_not_change_users_is_not_separated(tmp_path: Path) -> None:
-    """As in many containers; with its capabilities the same root gets further: the control."""
+    """As in many containers. Control: with the capability, the same root user gets further."""
     separating = (
         "import sys, pathlib; from hsm_pool.node.supervision import users;"
         "users._assign = lambda *_: None; users.expose_paths = lambda _: None;"
@@ -64,7 +64,7 @@ def test_a_root_that_may_not_change_users_is_not_separated(tmp_path: Path) -> No
 def test_a_number_that_is_taken_is_named(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, before: int
 ) -> None:
-    """Any of the five; the files stay whose they are."""
+    """For any of the five IDs; file ownership is unchanged."""
     nobody = pwd.getpwnam("nobody")
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     monkeypatch.setattr(users, "_assign", lambda *_: pytest.fail("it was not refused"))

@@ -23,5 +23,5 @@ def signed(administrator: Administrator, tmp_path_factory: pytest.TempPathFactor
 
 @pytest.fixture
 def ca(administrator: Administrator) -> bytes:
-    """The authority's certificate."""
+    """The CA certificate."""
     return Path(administrator.ca_file).read_bytes()

@@ -1,4 +1,4 @@
-"""The room of a ceremony: who is there, and the terminal at which they answer."""
+"""Test setup for a ceremony: its files, and the terminal that the participants use."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.unit.tools.ceremony_runner.rehearsal import Administrator, ceremony, 
 
 
 class Room:
-    """A directory with a plan, answers and a place for the transcript."""
+    """A directory with a plan, an answers file and a transcript path."""
 
     def __init__(self, directory: Path, administrator: Administrator, plan: str) -> None:
         self.directory = directory
@@ -50,7 +50,7 @@ class Room:
 
 
 TERMINAL_SECONDS = 60.0
-"""How long a prompt may take; one that was renamed is then named by the failure, and not by a time-out."""
+"""Timeout for a prompt, so that a renamed prompt fails with its name instead of hanging the test."""
 
 
 class Terminal:
@@ -86,7 +86,7 @@ class Terminal:
         return before
 
     def _read(self, deadline: float) -> bytes:
-        """Return what is shown next, nothing at the end or when the deadline (monotonic) comes first."""
+        """Return the next output; empty at end of file or at the (monotonic) deadline."""
         ready, _, _ = select.select([self.master], [], [], max(0.0, deadline - time.monotonic()))
         octets = b""
         if ready:

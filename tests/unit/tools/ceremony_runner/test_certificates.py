@@ -1,4 +1,4 @@
-"""Who may sign a transcript: an identity whose certificate the authority has issued (G7)."""
+"""Who may sign a transcript: an identity whose certificate the CA issued (G7)."""
 
 from __future__ import annotations
 
@@ -43,15 +43,15 @@ def make(
     before: timedelta = -DAY,
     after: timedelta = DAY,
 ) -> Made:
-    """Make a certificate of the administrator's name, by default as a pool's authority would.
+    """Create a certificate with the administrator's name, by default as a pool's CA would.
 
     Args:
         name: Common name.
-        issuer: Who signs; itself if None.
-        ca: What the basic constraints say; None leaves them out.
-        usage: What the key is for; None leaves it out.
-        before: From when it is valid, from now.
-        after: Until when, from now.
+        issuer: The signer; None means self-signed.
+        ca: The CA flag of the basic constraints; None omits them.
+        usage: The key usage; None omits it.
+        before: Start of validity, relative to now.
+        after: End of validity, relative to now.
     """
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
@@ -78,18 +78,18 @@ def signed_by(made: Made, directory: Path) -> bytes:
 
 
 def authority(**changed: object) -> Made:
-    """Return a self-signed authority, unless something is changed."""
+    """Return a self-signed CA, with optional overrides."""
     return make("authority", **{"ca": True, "usage": ISSUES, **changed})  # type: ignore[arg-type]
 
 
 def test_what_the_authority_has_issued_to_an_identity_counts(tmp_path: Path) -> None:
-    """The control of what follows: nothing is wrong with certificates that are made here."""
+    """Positive control for the tests below: the certificates built here are valid."""
     root = authority()
     assert verify(signed_by(make("administrator", root), tmp_path), root.pem).certificate_checked
 
 
 def test_an_identity_issues_no_certificates(administrator: Administrator, ca: bytes, tmp_path: Path) -> None:
-    """Whoever has a certificate of the pool makes himself no administrator, whichever of the two is shown."""
+    """A pool client cannot certify itself as administrator, whichever certificate is given as the CA."""
     pem, key_pem = administrator.authority.issue(f"spiffe://{POOL_ID}/client/application")
     key = serialization.load_pem_private_key(key_pem, None)
     assert isinstance(key, ec.EllipticCurvePrivateKey)
@@ -99,7 +99,7 @@ def test_an_identity_issues_no_certificates(administrator: Administrator, ca: by
         verify(forged, ca)
     with pytest.raises(TranscriptRefused, match="must be an end-entity certificate"):
         verify(forged, application.pem)
-    for shown in (application.pem + ca, ca + application.pem):  # the root of a file counts
+    for shown in (application.pem + ca, ca + application.pem):  # the root in the file is used
         with pytest.raises(TranscriptRefused, match="not issued by this CA"):
             verify(forged, shown)
 
@@ -152,4 +152,4 @@ def test_another_authority_of_the_same_name_is_not_this_one(tmp_path: Path) -> N
     with pytest.raises(TranscriptRefused, match="not issued by this CA"):
         verify(signed_by(make("administrator", theirs), tmp_path), ours.pem)
     with pytest.raises(TranscriptRefused, match="end-entity certificate issued by a CA"):
-        verify(signed_by(ours, tmp_path), ours.pem)  # an authority signs no transcripts
+        verify(signed_by(ours, tmp_path), ours.pem)  # a CA does not sign transcripts

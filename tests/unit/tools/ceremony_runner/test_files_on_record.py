@@ -1,4 +1,4 @@
-"""The files of a ceremony: each step begins with what the steps before it have left (G7)."""
+"""The files of a ceremony: each step begins with the files as earlier steps left them (G7)."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def made(path: Path, administrator: Administrator, *files: dict[str, Any]) -> by
 def test_a_step_that_began_with_another_file_is_no_step_of_the_ceremony(
     tmp_path: Path, administrator: Administrator
 ) -> None:
-    """Nor is evidence whose words, which people compared, are not those of its digest."""
+    """So is evidence whose fingerprint words, which people compared, do not match its digest."""
     first, same, other = {"outputs": [evidence(1)]}, {"inputs": [evidence(1)]}, {"inputs": [evidence(2)]}
     assert verify(made(tmp_path / "a", administrator, first, same, same)).result == "completed"
     for files in ((first, other, same), (first, same, other), (first, other, other)):

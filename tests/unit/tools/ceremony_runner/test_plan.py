@@ -1,4 +1,4 @@
-"""Plans are strict: what people read is what runs, and bad input is an answer (G8)."""
+"""Plans are strict: what people read is what runs, and bad input raises a typed error (G8)."""
 
 from __future__ import annotations
 

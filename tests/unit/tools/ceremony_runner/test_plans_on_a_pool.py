@@ -1,4 +1,4 @@
-"""The plans that come along, from the first to the last step, on a real pool (G4)."""
+"""The bundled plans, run from the first step to the last on a real pool (G4)."""
 
 from __future__ import annotations
 
@@ -34,14 +34,14 @@ def test_a_pool_s_life_by_its_plans(make_pool: Callable[..., RunningPool], tmp_p
         assert json.loads(verified.stdout)["steps_done"] == steps
 
     hold("activation")
-    # Broken off when it has begun: the pool's own ceremony is named, and the command that ends it is right.
+    # Aborted after it began: the output names the pool's ceremony and the correct command to end it.
     (tmp_path / "answers.json").write_text(json.dumps({"confirm": ["continue"] * 4 + ["abort"]}))
     broken = ("ceremony", "run", "officer-change", "--answers", "answers.json", "--output", "t.json", *at)
     aborted = mhsm(*broken, check=False, cwd=tmp_path)
     assert aborted.returncode == 130, aborted.stderr
     assert "a security-domain ceremony is still open at partition 0" in aborted.stdout
     assert f"next: mhsm security-domain cancel --partition 0 {' '.join(at)}" in aborted.stderr
-    # One that was under way before is somebody else's.
+    # A ceremony that was already in progress belongs to someone else.
     (tmp_path / "answers.json").write_text(json.dumps({"confirm": ["abort"]}))
     other = mhsm(*broken[:-4], "--output", "u.json", *at, "--json", check=False, cwd=tmp_path)
     assert json.loads(other.stdout)["left_open"] == []

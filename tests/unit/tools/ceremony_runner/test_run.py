@@ -1,4 +1,4 @@
-"""mhsm ceremony as people run it: real commands as children, each end on record (G7, G8)."""
+"""mhsm ceremony as people run it: real child commands, and every outcome recorded (G7, G8)."""
 
 from __future__ import annotations
 
@@ -204,7 +204,7 @@ def test_bad_circumstances_are_refused_before_anything_happens(officers_room: Ro
 
 @contextmanager
 def _waiting(room: Room) -> Iterator[subprocess.Popen[str]]:
-    """A ceremony whose second step's command waits; at the end it is let go."""
+    """A ceremony whose second step's command blocks until the context exits."""
     arguments = room.arguments(confirm=["continue"] * 2, directory=str(room.directory))
     runner = subprocess.Popen(
         ceremony_argv(*arguments),
@@ -280,7 +280,7 @@ def _begun(journal: Path, runner: subprocess.Popen[bytes]) -> bool:
 def test_kill_9_at_any_moment_leaves_a_whole_transcript_a_journal_or_nothing(
     officers_room: Room, seed: int
 ) -> None:
-    """G8: after an interrupted command nothing half-written is taken for a record."""
+    """G8: after an interruption, a partial file is never mistaken for a transcript."""
     room, moments = officers_room, random.Random(seed)
     seen = set()
     for attempt in range(5):
@@ -386,7 +386,7 @@ def _to_the_passphrase(terminal: Terminal, room: Room) -> None:
 def test_a_prompt_that_never_comes_is_a_failure_with_what_was_shown(
     terminal_room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The tests at a terminal end by themselves when a prompt was renamed."""
+    """The terminal tests do not hang when a prompt is renamed."""
     monkeypatch.setattr("tests.unit.tools.ceremony_runner.room.TERMINAL_SECONDS", 5.0)
     terminal = Terminal(*terminal_room.arguments())
     with pytest.raises(AssertionError, match="'No such prompt' never came"):
@@ -398,7 +398,7 @@ def test_a_prompt_that_never_comes_is_a_failure_with_what_was_shown(
 def test_people_at_a_terminal(terminal_room: Room) -> None:
     room = terminal_room
     terminal = Terminal(*room.arguments())
-    terminal.type("abort\n")  # typed too early: nobody confirms what he has not seen
+    terminal.type("abort\n")  # typed too early: an unseen prompt cannot be answered
     terminal.until("A word [plain]: ")
     terminal.type("\n")
     terminal.until("Where: ")
@@ -441,7 +441,7 @@ def test_a_passphrase_goes_from_the_keyboard_to_the_command(terminal_room: Room)
 
 @pytest.mark.full
 def test_an_officer_who_does_not_agree_is_not_asked_for_his_passphrase(terminal_room: Room) -> None:
-    """G3, G4: he sees first what the share is given for."""
+    """G3, G4: the officer first sees the purpose of the share."""
     room = terminal_room
     terminal = Terminal(*room.arguments())
     _to_the_question(terminal, room)
@@ -474,7 +474,7 @@ def test_a_step_is_not_confirmed_by_control_keys(terminal_room: Room, keys: str,
 
 @pytest.mark.full
 def test_ctrl_c_at_a_passphrase(terminal_room: Room) -> None:
-    """On record, and the terminal echoes again."""
+    """The abort is recorded, and terminal echo is restored."""
     room = terminal_room
     terminal = Terminal(*room.arguments())
     _to_the_passphrase(terminal, room)
@@ -505,7 +505,7 @@ steps:
 
 @pytest.mark.full
 def test_a_step_that_failed_is_done_again_at_a_terminal(tmp_path: Path, administrator: Administrator) -> None:
-    """G7: each time is on record, and the ceremony completes."""
+    """G7: each attempt is recorded, and the ceremony completes."""
     room = Room(tmp_path, administrator, REPEATED)
     terminal = Terminal(*room.arguments())
     terminal.until("Where: ")
@@ -551,7 +551,7 @@ def test_a_step_that_failed_ends_the_ceremony_if_nobody_repeats_it(
 
 @pytest.mark.full
 def test_the_commands_come_from_the_installed_package(officers_room: Room) -> None:
-    """A file in the directory where people stand is never run."""
+    """A file in the current working directory is never run."""
     room = officers_room
     package = room.directory / "hsm_pool"
     package.mkdir()

@@ -1,4 +1,4 @@
-"""The runner by itself, without a terminal and without commands: what it notices, and where it ends (G7)."""
+"""The runner alone, without a terminal or commands: file change detection and retry limits (G7)."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ steps:
 
 
 class Scripted:
-    """Somebody who continues and repeats without end, and does something before he continues."""
+    """An operator who always continues and retries, and runs a callback before continuing."""
 
     standard_input: int | None = subprocess.DEVNULL
 
@@ -38,7 +38,7 @@ class Scripted:
         self._before = before
 
     def change_actor(self, actor: str) -> None:
-        """Stay."""
+        """Do nothing."""
 
     def confirm(self, number: int) -> str:
         self._before(number)
@@ -56,7 +56,7 @@ def file(tmp_path: Path) -> Path:
 
 
 def run(file: Path, administrator: Administrator, before: Callable[[int], object]) -> Outcome:
-    """Run the plan with somebody at the keyboard; what it leaves verifies."""
+    """Run the plan with a scripted operator; the resulting transcript must verify."""
     plan, values = parse_plan(PLAN.encode()), {"place": str(file), "data_directory": "/pool"}
     header = transcript.make_header(plan, values, administrator.identity, POOL_ID, "test", "terminal")
     journal = Journal(file.with_name("transcript"), header)
@@ -93,7 +93,7 @@ def test_a_step_may_change_its_own_outputs_only(file: Path, administrator: Admin
 
 
 def test_an_input_that_changes_during_a_step_is_noticed(file: Path, administrator: Administrator) -> None:
-    """G7: the step may have used what nobody was shown; done again, it is shown and confirmed anew."""
+    """G7: the step may have used content that nobody saw; a retry shows and confirms it again."""
     contents = ["exchanged"]
     outcome = run(file, administrator, lambda _: contents and file.write_text(contents.pop()))
     assert (outcome.result, outcome.steps_done) == ("completed", 2)
@@ -111,7 +111,7 @@ def test_an_input_that_is_gone_after_a_step_is_noticed(file: Path, administrator
 
 
 def test_repeats_are_bounded_in_number(file: Path, administrator: Administrator) -> None:
-    """Somebody who repeats without end is not asked without end; the record stays a record."""
+    """An operator who always retries is eventually not asked again, so the transcript stays valid."""
     octets = iter(range(1000))
     outcome = run(file, administrator, lambda _: file.write_text(str(next(octets))))
     assert (outcome.result, outcome.steps_done) == ("failed", 0)

@@ -1,4 +1,4 @@
-"""Transcripts: whatever is changed shows (G6), and every operation is on record (G7)."""
+"""Transcripts: every modification is detected (G6), and every operation is recorded (G7)."""
 
 from __future__ import annotations
 
@@ -29,13 +29,13 @@ from tests.unit.tools.ceremony_runner.rehearsal import (
 
 
 def resigned(document: dict[str, Any], identity: Identity) -> bytes:
-    """Sign a document anew, chained anew, as only the holder of a key can."""
+    """Rebuild a document's hash chain and sign it again, as only a key holder can."""
     chain(document, 1)
     return signed_as_it_is(document, identity)
 
 
 def chain(document: dict[str, Any], first: int) -> None:
-    """Chain the entries anew, from one of them (its index) to the last."""
+    """Rebuild the hash chain from the entry at an index to the last."""
     header = {*document} - {"entries", "ended", "signature"}
     previous: Any = {name: value for name, value in document.items() if name in header}
     for index, entry in enumerate(document["entries"], start=1):
@@ -58,7 +58,7 @@ def test_a_whole_transcript_verifies(signed: bytes, ca: bytes) -> None:
 
 
 def test_a_transcript_is_the_same_in_an_editors_spelling(signed: bytes, ca: bytes) -> None:
-    """G7: what was signed is what it says, and nobody keeps an editor from ending the last line."""
+    """G7: the signature covers the content, and editors often add a final newline."""
     indented = json.dumps(json.loads(signed), indent=2, ensure_ascii=False)
     for octets in (signed + b"\n", indented.encode("utf-8-sig"), indented.encode("utf-16")):
         assert verify(octets, ca).document == verify(signed, ca).document
@@ -94,7 +94,7 @@ def test_a_cut_or_longer_file_is_refused(signed: bytes, data: st.DataObject) -> 
 def test_dropped_reordered_and_added_entries_are_refused(
     signed: bytes, administrator: Administrator, order: list[int], chained: bool
 ) -> None:
-    """Even if the administrator himself chains and signs them anew: they do not follow the plan."""
+    """Even if the administrator rechains and signs them, they do not follow the plan."""
     document = json.loads(signed)
     document["entries"] = [json.loads(json.dumps(document["entries"][index])) for index in order]
     changed = resigned(document, administrator.identity) if chained else canonical(document)
@@ -229,7 +229,7 @@ def test_a_signed_lie_about_the_plan_is_refused(
 def test_each_entry_names_the_one_before_it(
     signed: bytes, administrator: Administrator, place: int, change: dict[str, Any]
 ) -> None:
-    """G7: the end too; whoever signed it, and with all other links whole."""
+    """G7: including the final entry, whoever signed it, and with all other links intact."""
     document = json.loads(signed)
     document["entries"][place].update(change)
     chain(document, place + 2)
@@ -317,7 +317,7 @@ def test_a_ceremony_that_did_not_complete_verifies_as_such(
 
 
 def _failed_before(document: dict[str, Any], *places: int) -> dict[str, Any]:
-    """Return a document in which the steps at these places failed before they were done."""
+    """Return a document in which the steps at these indexes failed before they succeeded."""
     changed: dict[str, Any] = json.loads(json.dumps(document))
     changed["answers"] = "terminal"
     for place in sorted(places, reverse=True):
@@ -327,7 +327,7 @@ def _failed_before(document: dict[str, Any], *places: int) -> dict[str, Any]:
 
 
 def test_a_step_may_fail_before_it_is_done(signed: bytes, administrator: Administrator) -> None:
-    """G7: at a terminal, each time on record; nothing else may come between a plan's steps."""
+    """G7: only at a terminal, with each attempt recorded; nothing else may come between a plan's steps."""
     document, identity = json.loads(signed), administrator.identity
     repeated = _failed_before(document, 1, 1, 2)
     verified = verify(resigned(repeated, identity))
@@ -354,7 +354,7 @@ def test_a_step_may_fail_before_it_is_done(signed: bytes, administrator: Adminis
 
 
 def test_a_journal_is_never_taken_for_a_transcript(administrator: Administrator, tmp_path: Path) -> None:
-    """Cut anywhere, it says what is in it or is refused; it never verifies (G7)."""
+    """Truncated anywhere, it reports its contents or is rejected; it never verifies (G7)."""
     plan, values = parse_plan(THREE_STEPS), {"place": "here", "data_directory": "/pool"}
     header = transcript.make_header(plan, values, administrator.identity, POOL_ID, "test", "file")
     journal = Journal(tmp_path / "t.json", header)

@@ -1,4 +1,4 @@
-"""The checker of acknowledged writes sees what one partition lacks, has too much or has otherwise (G1)."""
+"""The acknowledged-writes checker detects missing, extra or different keys on one partition (G1)."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ ACKNOWLEDGED = {"run-0-1": USED, "run-0-2": DELETED}
 
 
 class Partition:
-    """What one partition shows, in the place of its client."""
+    """A fake client that returns one partition's keys."""
 
     def __init__(self, keys: dict[str, Expected], signer: ec.EllipticCurvePrivateKey = KEY) -> None:
         self._keys, self._signer = keys, signer
@@ -60,7 +60,7 @@ class Partition:
 
 
 def found(second: Partition) -> list[str]:
-    """Compare a pool whose second partition is another one than it should be."""
+    """Check a pool whose second partition is the given one."""
     partitions = [Partition(ACKNOWLEDGED), second, Partition(ACKNOWLEDGED)]
     pool = SimpleNamespace(
         client=lambda partition, **_: partitions[partition], retry_while_unavailable=lambda call: call()
@@ -69,7 +69,7 @@ def found(second: Partition) -> list[str]:
 
 
 def test_what_was_acknowledged_is_no_difference() -> None:
-    """Keys of others are nobody's concern."""
+    """Keys that the workload did not create are ignored."""
     assert found(Partition({**ACKNOWLEDGED, "of-others": USED})) == []
 
 

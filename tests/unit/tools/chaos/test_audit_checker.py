@@ -1,4 +1,4 @@
-"""G7: which records a chaos run misses, and which a power failure may cost."""
+"""G7: which audit records a chaos run reports missing, and which a power failure may lose."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The checker of the chain sees partitions that went apart or back (G1, G6)."""
+"""The chain checker detects partitions that diverged or rolled back (G1, G6)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The checker of changes tells a stale use from one that may be explained (G2)."""
+"""The change checker distinguishes a stale use of a key from a legitimate one (G2)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from hsm_pool.tools.chaos.checkers.changes import ChangeLog
 
 
 class At:
-    """A clock that is set."""
+    """A manually set clock."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now = 0.0
@@ -19,7 +19,7 @@ class At:
 
 @pytest.fixture
 def log(monkeypatch: pytest.MonkeyPatch) -> ChangeLog:
-    """Usable at first, disabled between 10 and 12, enabled from 20 on without an answer."""
+    """Usable at first, disabled between 10 and 12, and enabled from 20 on with no response yet."""
     clock = At(monkeypatch)
     made = ChangeLog(usable=True)
     clock.now = 10

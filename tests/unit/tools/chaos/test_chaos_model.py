@@ -1,4 +1,4 @@
-"""The reference model says what the life cycle of a key is (G2); each line here is a line of its table."""
+"""The reference model of a key's life cycle (G2); each case here is a row of its transition table."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The page of a chaos run shows what clients could not do, and when."""
+"""The HTML report of a chaos run shows which operations were unavailable, and when."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from hsm_pool.tools.chaos.result import FaultRecord, Result, Sample
 
 @pytest.fixture
 def result(monkeypatch: pytest.MonkeyPatch) -> Result:
-    """20 s under load, and a last look. From 8 to 12 s nothing was written, while signatures went on."""
+    """20 s under load and a final sample. From 8 to 12 s nothing was written, while signing continued."""
     now = 100.0
     monkeypatch.setattr(time, "monotonic", lambda: now)
     seen = Observations()

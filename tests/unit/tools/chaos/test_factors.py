@@ -1,4 +1,4 @@
-"""The search for factors of RSA moduli finds what it is to find (a control of G3 and G5)."""
+"""The scan for factors of RSA moduli finds planted factors (a control for G3 and G5)."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_a_factor_is_found_wherever_it_begins(bits: int, order: Literal["little"
 
 
 def test_what_divides_nothing_is_no_hit(seed: int) -> None:
-    """Neither chance, nor another key's factor, nor numbers that do not look random."""
+    """Random data, another key's factor and non-random numbers do not match."""
     key, other = (rsa.generate_private_key(65537, 2048).private_numbers() for _ in range(2))
     factors = Factors({"key": key.public_numbers.n})
     assert not factors.scan(random.Random(seed).randbytes(200_000))

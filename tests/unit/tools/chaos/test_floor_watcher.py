@@ -1,4 +1,4 @@
-"""The watcher of the floor of two sees a pool below it, and does not take two moments for one (G5)."""
+"""The watcher detects fewer than two serving partitions, and does not mix up two moments (G5)."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 
 
 class Looked:
-    """Partitions that answer as they are told, and how often they did."""
+    """Partitions with scripted responses, and a count of the polls."""
 
     def __init__(
         self,
@@ -29,7 +29,7 @@ class Looked:
     def status(self, index: int) -> enclave_pb2.GetStatusResponse:
         self.looks += 1
         fresh = self._fresh(index, self.looks)
-        # Each says that three serve, as partitions did that counted who only renews.
+        # Each reports three serving, as partitions did when they counted peers that only renew.
         return enclave_pb2.GetStatusResponse(
             state=DRAINED if index in self._drained else SERVING,
             fresh=fresh,
@@ -55,7 +55,7 @@ def test_it_counts_who_holds_a_lease_whatever_they_say_of_each_other(serving: se
 
 
 def test_two_that_are_drained_one_after_the_other_are_not_one_moment() -> None:
-    """Seen without a lease in one round; but something was applied between the answers of each."""
+    """Both lack a lease within one round, but a change was applied between their responses."""
     assert fewest(Looked(lambda index, _: index == 1, lambda look: look)) == 3
 
 

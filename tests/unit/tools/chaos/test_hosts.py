@@ -1,4 +1,4 @@
-"""Hosts of their own: one direction can fail in several ways, and nothing of them outlives who made them."""
+"""Simulated hosts: each link direction can fail in several ways, and nothing outlives the harness."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ with Hosts() as hosts:
 WITHOUT_NAMESPACES = (
     'echo 0 > /proc/sys/user/max_user_namespaces; exec setpriv --inh-caps=-all --ambient-caps=-all "$@"'
 )
-"""For root of a user namespace: runs a program without privileges where no further one can be made."""
+"""Run as root of a user namespace: starts an unprivileged program that can create no further one."""
 
 
 @pytest.fixture(scope="module")
@@ -97,7 +97,7 @@ def hosts() -> Iterator[Hosts]:
 
 
 def arrives(hosts: Hosts, sender: int, receiver: int) -> bool:
-    """Return whether what one sends gets to the other; a third one ends the listening."""
+    """Return whether the sender's data reaches the receiver; a third host stops the listener."""
     address = hosts.addresses[receiver]
     listener = subprocess.Popen(
         hosts.command(receiver, [sys.executable, "-c", LISTENER]), stdout=subprocess.PIPE, text=True
@@ -125,9 +125,9 @@ def test_one_direction_is_cut_and_heals(hosts: Hosts) -> None:
 
 
 def call(hosts: Hosts, caller: int, called: int, size: int = 1000) -> tuple[float, str]:
-    """Return how many seconds an answer over TCP takes, and what became of data that went both ways.
+    """Return the TCP round-trip time in seconds, and what happened to the echoed data.
 
-    Where each packet comes late, much data would take long.
+    Use little data on a delayed link, where a large transfer would be slow.
     """
     with subprocess.Popen(
         hosts.command(called, [sys.executable, "-c", ECHO]), stdout=subprocess.PIPE
@@ -161,7 +161,7 @@ def test_data_is_changed_under_a_good_checksum_until_the_link_heals(hosts: Hosts
 
 
 def test_a_stalled_link_holds_everything_back_and_loses_nothing(hosts: Hosts) -> None:
-    """Over UDP: nobody sends it again."""
+    """Uses UDP, which does not retransmit."""
     listener = subprocess.Popen(
         hosts.command(1, [sys.executable, "-c", LISTENER]), stdout=subprocess.PIPE, text=True
     )
@@ -216,7 +216,7 @@ def networks() -> set[str]:
 
 
 def as_ordinary_user(directory: Path, *command: str) -> subprocess.CompletedProcess[str]:
-    """Run a program as a user without privileges, in a directory of his own."""
+    """Run a program as an unprivileged user, in a directory that the user owns."""
     before: list[str] = []
     if os.geteuid() == 0:
         os.chown(directory, ORDINARY_USER, ORDINARY_USER)

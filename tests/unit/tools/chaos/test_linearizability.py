@@ -1,4 +1,4 @@
-"""The checker of G2 must itself be right: known histories, planted faults, and a brute-force rival."""
+"""Tests of the G2 checker itself: known histories, planted faults, and a brute-force reference."""
 
 from __future__ import annotations
 
@@ -296,7 +296,7 @@ TOGGLED = {("create", True): 1, ("update", False): 4, ("update", True): 4, ("sig
 
 
 def _assert_proof(history: list[Operation], order: tuple[Operation, ...]) -> None:
-    """Check an order without the checker: complete, in real time, and every answer the model's."""
+    """Check an order without the checker: it is complete, respects real time, and matches the model."""
     assert len(set(order)) == len(order)
     assert set(order) <= set(history)
     assert {call for call in history if call.returned_at is not None} <= set(order)
@@ -314,11 +314,11 @@ def _assert_proof(history: list[Operation], order: tuple[Operation, ...]) -> Non
 
 @dataclass(frozen=True)
 class Simulated:
-    """A history with what the object would have answered just before its last few effects."""
+    """A history, with the results that the object would have returned before its last few changes."""
 
     operations: list[Operation]
     stale: list[tuple[int, tuple[Any, ...]]]
-    """(index of a completed get or sign, an answer overtaken by an acknowledged change)."""
+    """(index of a completed get or sign, a result made stale by an acknowledged change)."""
 
 
 def _simulate(
@@ -384,9 +384,9 @@ def test_g2_simulated_histories_are_valid(clients: int, lost: float) -> None:
 def test_g2_planted_stale_answers_are_caught(
     clients: int, least: float, record_property: Callable[[str, object], None]
 ) -> None:
-    """A stale answer that is not caught must be explained by operations beside it, and the order proves it.
+    """An undetected stale result must be explained by concurrent operations, as the order proves.
 
-    The floors only say that the workload is sharp enough: with one client nothing is beside.
+    The minimum rates only show that the workload is sensitive enough; one client has no concurrency.
     """
     planted = caught = 0
     for seed in range(40):
@@ -470,7 +470,7 @@ def _until(history: list[Operation], at: int) -> list[Operation]:
     return cut
 
 
-# The rival: all orders of all choices of unknown operations.
+# The brute-force reference: all orders of all subsets of the unknown operations.
 
 
 def _brute_force(history: list[Operation], model: Model) -> bool:
@@ -545,7 +545,7 @@ def test_g2_agrees_with_brute_force_on_keys(history: list[Operation]) -> None:
 @given(st.integers(0, 10**6), st.integers(2, 3))
 @settings(max_examples=60, deadline=None)
 def test_g2_agrees_with_brute_force_on_small_simulated_histories(seed: int, clients: int) -> None:
-    """Random calls are mostly invalid; these are valid, and one stale answer away from it."""
+    """Random calls are mostly invalid; these histories are valid, or one stale result away from valid."""
     simulated = _simulate(seed, clients, 6, 0.2, MIXED)
     assert _brute_force(simulated.operations, KEY_LIFE_CYCLE)
     assert check(simulated.operations, KEY_LIFE_CYCLE).verdict is Verdict.VALID

@@ -1,4 +1,4 @@
-"""A pool's own disk forgets with a power cut what was not synced, and nothing else."""
+"""A power cut on a pool's own disk loses unsynced data, and nothing else."""
 
 from __future__ import annotations
 

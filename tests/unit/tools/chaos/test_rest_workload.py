@@ -1,4 +1,4 @@
-"""The workload that speaks REST: a run may take longer than its tokens last."""
+"""The REST workload: a run may outlast its access tokens."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from hsm_pool.tools.chaos.workloads import rest
 
 
 class Server:
-    """Gives a new token each time, and says to each other call by which one it came."""
+    """Issues a new token each time, and reports which token each other call used."""
 
     status = 200
 
