@@ -12,7 +12,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "        if self._final_error and not self._in_flight:\n",
         "        if self._final_error:\n",
         (
-            "tests/unit/client/test_late_answers.py::test_a_refusal_is_not_definite_while_another_try_is_under_way",
+            "tests/unit/client/test_late_answers.py::test_a_rejection_is_indefinite_while_another_attempt_is_in_flight",
         ),
         fails_with="^KeyExists",
     ),
@@ -22,6 +22,6 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/client/hedging.py",
         "        self._credit -= 1.0\n",
         "",
-        ("tests/unit/client/test_late_answers.py::test_a_pool_where_nothing_is_wrong_gets_few_extra_calls",),
+        ("tests/unit/client/test_late_answers.py::test_a_healthy_pool_gets_few_hedged_calls",),
     ),
 )

@@ -13,6 +13,6 @@ MUTANTS = (
         "hsm_pool/partition/tokens/attestation.py",
         'if name.removesuffix("/") in self._configured or not',
         "if not",
-        (f"{_AUTHORITY}::test_g3_the_development_authority_gets_no_name_of_others",),
+        (f"{_AUTHORITY}::test_g3_the_development_authority_matches_no_other_name",),
     ),
 )

@@ -14,7 +14,7 @@ MUTANTS = (
         "security_domain/certificates.py",
         "    return _select_one(load_all(content), lambda entry, other: other.issuer == entry.subject)\n",
         "    return load_all(content)[0]\n",
-        (f"{_SAVED}::test_an_officers_certificate_is_his_own",),
+        (f"{_SAVED}::test_the_officers_leaf_certificate_is_selected_from_a_chain",),
     ),
     Mutant(
         "of two strangers in a file one becomes the officer",
@@ -22,7 +22,7 @@ MUTANTS = (
         "security_domain/certificates.py",
         "    if len(candidates) == 1:\n",
         "    if candidates:\n",
-        (f"{_SAVED}::test_of_strangers_none_is_taken",),
+        (f"{_SAVED}::test_a_file_with_unrelated_certificates_is_rejected",),
     ),
     Mutant(
         "hex text of 32 letters is a key of 256 bits",
@@ -30,7 +30,7 @@ MUTANTS = (
         "hsm_pool/client/key_material.py",
         "        if RAW in readings and len(readings) > 1:\n",
         "        if False:\n",
-        (f"{_MATERIAL}::test_text_that_could_be_a_key_by_itself_is_not_guessed",),
+        (f"{_MATERIAL}::test_an_ambiguous_encoding_is_not_guessed",),
     ),
     Mutant(
         "key_ops of a JWK are read as none",
@@ -38,7 +38,7 @@ MUTANTS = (
         "hsm_pool/common/jwk.py",
         "    return list(dict.fromkeys(known))\n",
         "    return []\n",
-        (f"{_MATERIAL}::test_a_jwk_says_what_its_key_is_for",),
+        (f"{_MATERIAL}::test_jwk_key_ops_map_to_key_operations",),
     ),
     Mutant(
         "of a member that stands twice in a document the last one counts",
@@ -46,6 +46,6 @@ MUTANTS = (
         "security_domain/saved_json.py",
         "    if len(fields) != len(pairs):\n",
         "    if False:\n",
-        (f"{_SAVED}::test_what_is_no_document_is_told_by_its_cause",),
+        (f"{_SAVED}::test_an_unreadable_document_is_rejected_with_its_cause",),
     ),
 )

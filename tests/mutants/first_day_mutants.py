@@ -14,7 +14,7 @@ MUTANTS = (
         "hsm_pool/common/moved_directory.py",
         "or _is_same(home, written_for):",
         "or written_for.exists():",
-        (f"{_MOVED}::test_settings_lead_to_where_the_directory_lies_now",),
+        (f"{_MOVED}::test_settings_resolve_to_the_current_directory_location",),
     ),
     Mutant(
         "a command at a copied directory reaches the pool that it was copied from",

@@ -278,7 +278,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/node/supervision/partition_admission.py",
         "        _remove_older(directory, users)\n",
         "",
-        (f"{_LEFT_BEHIND}::test_of_what_replaced_partitions_left_behind_the_newest_two_are_kept",),
+        (f"{_LEFT_BEHIND}::test_only_the_newest_two_replaced_directories_are_retained",),
     ),
     Mutant(
         "a quarantined partition renews as if it held a lease",
@@ -730,7 +730,7 @@ MUTANTS: tuple[Mutant, ...] = (
         """                    ("grpc.ssl_target_name_override", f"partition-{partition.index}.{settings.pool_id}"),\n""",
         """                    ("grpc.ssl_target_name_override", f"partition-1.{settings.pool_id}"),\n""",
         (
-            "tests/unit/fabric_controller/test_enclave_client.py::test_g5_a_partition_at_the_place_of_another_is_not_heard",
+            "tests/unit/fabric_controller/test_enclave_client.py::test_g5_a_partition_at_another_partitions_endpoint_is_rejected",
         ),
     ),
     Mutant(
@@ -750,7 +750,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "            if failed and index in work.drained:\n",
         "            if failed:\n",
         (
-            "tests/unit/fabric_controller/test_planner.py::test_what_cannot_be_changed_is_put_back_before_the_work_halts",
+            "tests/unit/fabric_controller/test_planner.py::test_a_partition_that_rejects_activation_is_resumed_before_the_halt",
         ),
     ),
     Mutant(
@@ -760,7 +760,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "            os.ftruncate(self._descriptor, self._offset)\n",
         "",
         (
-            "tests/unit/fabric_controller/test_journal.py::test_what_is_longer_than_the_next_entry_is_cut_off_too",
+            "tests/unit/fabric_controller/test_journal.py::test_a_torn_tail_longer_than_the_next_entry_is_truncated",
         ),
     ),
     Mutant(
@@ -770,7 +770,7 @@ MUTANTS: tuple[Mutant, ...] = (
         " | os.O_NOFOLLOW | os.O_NONBLOCK, mode)\n",
         ", mode)\n",
         (
-            "tests/unit/fabric_controller/test_journal.py::test_root_follows_no_link_that_the_controllers_user_has_laid",
+            "tests/unit/fabric_controller/test_journal.py::test_root_follows_no_link_created_by_the_controller_user",
         ),
     ),
     Mutant(
@@ -779,9 +779,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "fabric_controller/work.py",
         "    if _integer(value, max(pool)) not in pool:\n",
         "    if False:\n",
-        (
-            "tests/unit/fabric_controller/test_journal.py::test_an_entry_with_a_value_that_cannot_be_is_refused",
-        ),
+        ("tests/unit/fabric_controller/test_journal.py::test_an_entry_with_an_impossible_value_is_rejected",),
     ),
     Mutant(
         "roles are not decided again in the commit",
@@ -985,7 +983,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/node/supervision/agent.py",
         "        partition.kill()\n",
         "        pass\n",
-        ("tests/unit/node/supervision/test_firmware.py::test_an_image_that_does_not_serve_is_given_up",),
+        ("tests/unit/node/supervision/test_firmware.py::test_an_image_that_does_not_serve_is_rolled_back",),
     ),
     Mutant(
         "an image is kept because the one before it served",
@@ -1428,7 +1426,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "            if failed and index in work.drained:\n                return failed\n",
         "",
         (
-            "tests/unit/fabric_controller/test_planner.py::test_firmware_that_is_given_up_resumes_nothing_that_an_operator_drained",
+            "tests/unit/fabric_controller/test_planner.py::test_a_failed_patch_resumes_nothing_that_an_operator_drained",
         ),
     ),
     Mutant(
@@ -1463,7 +1461,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/client/backups.py",
         "    except (ValueError, KeyError, TypeError, RecursionError):\n        raise _unreadable(file)",
         "    except KeyError:\n        raise _unreadable(file)",
-        ("tests/unit/cli/test_exit_codes.py::test_a_broken_file_of_a_backup_is_an_answer",),
+        ("tests/unit/cli/test_exit_codes.py::test_a_corrupt_backup_file_is_reported_as_an_error",),
         fails_with="^JSONDecodeError",
     ),
     Mutant(
@@ -1633,7 +1631,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "fabric_controller/hardening.py",
         "    _libc.prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0)\n",
         "",
-        (f"{_CONTROLLER_HARDENING}::test_what_the_controller_says_is_what_the_kernel_has",),
+        (f"{_CONTROLLER_HARDENING}::test_reported_hardening_matches_the_kernel_state",),
     ),
     Mutant(
         "the controller says that it is hardened whatever the kernel has",
@@ -1649,7 +1647,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "fabric_controller/hardening.py",
         "        system_calls.deny(system_calls.FABRIC_CONTROLLER)\n",
         "        system_calls.deny(system_calls.PARTITION)\n",
-        (f"{_CONTROLLER_HARDENING}::test_it_starts_no_program_takes_no_connection_and_reads_no_memory",),
+        (f"{_CONTROLLER_HARDENING}::test_hardening_blocks_exec_incoming_connections_and_memory_reads",),
     ),
     Mutant(
         "node agents are not hardened",
@@ -1724,7 +1722,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/cli/security_domain/submit_share_command.py",
         "    if not yes and sys.stdin.isatty() and",
         "    if False and",
-        (f"{_RUNNER}::test_an_officer_who_does_not_agree_is_not_asked_for_his_passphrase",),
+        (f"{_RUNNER}::test_an_officer_who_declines_is_not_asked_for_a_passphrase",),
     ),
     Mutant(
         "the officers of a change are checked when the old quorum is complete",
@@ -2004,7 +2002,9 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/common/regular_files.py",
         "flags | os.O_NOFOLLOW | os.O_NONBLOCK",
         "flags | os.O_NONBLOCK",
-        ("tests/unit/common/test_regular_files.py::test_nothing_else_is_opened_changed_or_waited_for",),
+        (
+            "tests/unit/common/test_regular_files.py::test_links_and_special_files_are_rejected_without_blocking",
+        ),
     ),
     Mutant(
         "root takes a second name of a file for another file",
@@ -2012,7 +2012,9 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/common/regular_files.py",
         "    if os.fstat(descriptor).st_nlink == 1:\n",
         "    if True:\n",
-        ("tests/unit/common/test_regular_files.py::test_nothing_else_is_opened_changed_or_waited_for",),
+        (
+            "tests/unit/common/test_regular_files.py::test_links_and_special_files_are_rejected_without_blocking",
+        ),
     ),
     Mutant(
         "the supervisor takes any number from a node agent for a process",
@@ -2020,7 +2022,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/node/supervisor.py",
         "type(process_id) is not int or not 1 < process_id < 2**31",
         "False",
-        ("tests/unit/node/supervision/test_supervisor.py::test_anything_else_is_one_error",),
+        ("tests/unit/node/supervision/test_supervisor.py::test_an_invalid_agent_report_raises_value_error",),
     ),
     Mutant(
         "an agent whose disk is gone ends whoever starts it",
@@ -2037,7 +2039,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/client/messages.py",
         "    except (TypeError, ValueError):\n        # protobuf's own",
         "    except KeyError:\n        # protobuf's own",
-        ("tests/unit/client/test_fields.py::test_what_does_not_fit_is_refused_by_name",),
+        ("tests/unit/client/test_fields.py::test_invalid_arguments_raise_an_error_that_names_the_field",),
         fails_with="^TypeError",
     ),
     Mutant(

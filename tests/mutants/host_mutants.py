@@ -16,7 +16,7 @@ MUTANTS = (
         "hsm_pool/node/supervision/agent.py",
         "while not signals.stopping and not renewing.due(partition, member):",
         "while not signals.stopping:",
-        (f"{_RENEWAL}::test_a_partition_starts_again_after_its_program_was_installed_anew",),
+        (f"{_RENEWAL}::test_a_partition_starts_again_after_its_program_is_reinstalled",),
         fails_with="^TimeoutExpired",
     ),
     Mutant(
@@ -25,7 +25,7 @@ MUTANTS = (
         "hsm_pool/node/supervision/renewal.py",
         "not (self._is_its_turn() and self._other_members_respond())",
         "not self._other_members_respond()",
-        (f"{_RENEWAL}::test_a_member_is_taken_away_at_its_turn_while_all_others_answer",),
+        (f"{_RENEWAL}::test_a_member_stops_only_in_its_time_slot_while_all_others_respond",),
     ),
     Mutant(
         "an agent ends for a partition that crashes for reasons of its own",
@@ -33,7 +33,7 @@ MUTANTS = (
         "hsm_pool/node/supervision/renewal.py",
         " and bool(self._held.replaced())",
         "",
-        (f"{_RENEWAL}::test_only_a_partition_that_cannot_start_for_a_replaced_file_ends_its_agent",),
+        (f"{_RENEWAL}::test_the_agent_exits_only_if_a_replaced_file_blocks_its_partition",),
     ),
     Mutant(
         "what is started again is led to a Python that was removed",
@@ -41,7 +41,7 @@ MUTANTS = (
         "hsm_pool/node/supervision/bind_mounts.py",
         "    expose_paths(_mount_state.needed)\n",
         "",
-        (f"{_PASSAGE}::test_a_renewed_passage_leads_to_what_was_put_there_meanwhile",),
+        (f"{_PASSAGE}::test_renewed_bind_mounts_expose_a_replaced_directory",),
     ),
     Mutant(
         "who may become root is given all of /etc",

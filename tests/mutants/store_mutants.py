@@ -65,9 +65,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/node/etcd/etcd_binary.py",
         "    if fault and fault.refused:\n",
         "    if fault and fault.defragmenting:\n",
-        (
-            "tests/unit/node/etcd/test_store_member.py::test_one_that_must_not_carry_a_pool_says_so_in_the_log",
-        ),
+        ("tests/unit/node/etcd/test_store_member.py::test_an_unusable_etcd_is_reported_in_the_member_log",),
     ),
     Mutant(
         "a member whose data differs joins the others, which ends all writes",
@@ -75,7 +73,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/node/etcd/store_member.py",
         "    return all(_listens(url) for url in urls if url != settings.peer_url)\n",
         "    return False\n",
-        (f"{_MEMBERS}::test_those_that_start_together_wait_for_nobody_and_one_whose_data_differs_stays_out",),
+        (f"{_MEMBERS}::test_members_start_together_without_waiting_and_a_corrupt_one_stays_out",),
     ),
     Mutant(
         "a partition that has started again does not know what it answered before",

@@ -76,7 +76,7 @@ def test_firmware_below_the_floor_of_any_node_is_refused(
     assert admitted(pool, elsewhere) == [1, 2], "without the directory the policy says it all"
 
 
-def test_a_floor_that_is_not_readable_is_said_so(directory: Path) -> None:
+def test_an_unreadable_firmware_floor_is_reported(directory: Path) -> None:
     (directory / "nodes/1/firmware/floor").write_text("two")
     with pytest.raises(FirmwareRefused, match="must contain an integer"):
         Anchors.load(directory, None, None, None)

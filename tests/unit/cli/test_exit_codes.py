@@ -63,7 +63,7 @@ def test_every_error_has_its_exit_code(reason: str) -> None:
 
 
 @pytest.mark.parametrize("reason", ["KEY_EXISTS", "POOL_LOCKED", "NOT_FRESH", "COMMIT_UNKNOWN", "INTERNAL"])
-def test_a_refused_command_ends_with_the_code_and_prints_no_result(servers: Servers, reason: str) -> None:
+def test_a_rejected_command_exits_with_its_code_and_prints_no_result(servers: Servers, reason: str) -> None:
     servers.script(refuse(BY_REASON[reason]))
     ended = run(servers, "key", "create", "k", "--type", "oct", "--timeout", "1", "--json")
     assert sum(servers.count("CreateKey")) > 0
@@ -72,7 +72,7 @@ def test_a_refused_command_ends_with_the_code_and_prints_no_result(servers: Serv
     assert ended.stderr.startswith("mhsm: ")
 
 
-def test_the_request_id_to_repeat_with_is_shown_when_the_outcome_is_unknown(servers: Servers) -> None:
+def test_an_unknown_outcome_prints_the_request_id_for_a_retry(servers: Servers) -> None:
     """G1: the caller can only retry with a request ID that was printed."""
     servers.script(fail_with(grpc.StatusCode.UNAVAILABLE))
     create = ("key", "create", "k", "--type", "oct", "--timeout", "1")
@@ -88,14 +88,14 @@ def test_the_request_id_to_repeat_with_is_shown_when_the_outcome_is_unknown(serv
     assert "--request-id" not in reading.stderr, "a read has none"
 
 
-def test_a_signature_that_does_not_verify_ends_with_6(servers: Servers, tmp_path: Path) -> None:
+def test_an_invalid_signature_exits_with_6(servers: Servers, tmp_path: Path) -> None:
     (tmp_path / "text").write_text("text")
     (tmp_path / "signature").write_bytes(bytes(64))
     options = ("--file", str(tmp_path / "text"), "--signature", str(tmp_path / "signature"))
     assert run(servers, "crypto", "verify", "k", "--algorithm", "ES256", *options).exit_code == 6
 
 
-def test_without_a_pool_a_command_ends_with_5(tmp_path: Path) -> None:
+def test_commands_exit_with_5_without_a_pool(tmp_path: Path) -> None:
     for arguments in (("key", "list"), ("status",), ("status", "--json")):
         ended = CliRunner().invoke(mhsm, [*arguments, "--data-dir", str(tmp_path)])
         assert ended.exit_code == 5
@@ -103,13 +103,13 @@ def test_without_a_pool_a_command_ends_with_5(tmp_path: Path) -> None:
         assert "next: mhsm up" in ended.stderr
 
 
-def test_status_of_partitions_that_serve_nothing_ends_with_5(servers: Servers) -> None:
+def test_status_exits_with_5_when_no_partition_serves(servers: Servers) -> None:
     ended = run(servers, "status", "--json")
     assert ended.exit_code == 5
     assert len(json.loads(ended.stdout)["partitions"]) == 3
 
 
-def test_an_interrupted_command_ends_with_130(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_interrupted_command_exits_with_130(monkeypatch: pytest.MonkeyPatch) -> None:
     @click.command()
     def interrupted() -> None:
         raise KeyboardInterrupt
@@ -148,7 +148,7 @@ _CREATE = ("backup", "create", "--output")
         ),
     ],
 )
-def test_a_broken_file_of_a_backup_is_an_answer(
+def test_a_corrupt_backup_file_is_reported_as_an_error(
     servers: Servers,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -210,7 +210,7 @@ def test_no_command_overwrites_a_file(servers: Servers, tmp_path: Path, name: st
 
 
 @pytest.mark.parametrize("name", WRITERS)
-def test_a_place_that_cannot_be_written_is_said_in_words(servers: Servers, tmp_path: Path, name: str) -> None:
+def test_an_unwritable_output_path_is_reported(servers: Servers, tmp_path: Path, name: str) -> None:
     """G8: no traceback, nothing half-written."""
     arguments, method = writers(tmp_path)[name]
     before = sorted(tmp_path.iterdir())
@@ -221,7 +221,7 @@ def test_a_place_that_cannot_be_written_is_said_in_words(servers: Servers, tmp_p
     assert sorted(tmp_path.iterdir()) == before
 
 
-def test_files_are_written_whole_and_for_the_owner_only(servers: Servers, tmp_path: Path) -> None:
+def test_output_files_are_complete_and_owner_only(servers: Servers, tmp_path: Path) -> None:
     """G3: only the owner can read an unwrapped key, whatever the umask."""
     (tmp_path / "wrapped").write_bytes(b"k" * 40)
     opened = tmp_path / "opened"
@@ -236,7 +236,7 @@ def test_files_are_written_whole_and_for_the_owner_only(servers: Servers, tmp_pa
     assert sorted(path.name for path in tmp_path.iterdir()) == ["opened", "wrapped"]
 
 
-def test_a_link_to_nowhere_is_not_followed(servers: Servers, tmp_path: Path) -> None:
+def test_a_dangling_output_symlink_is_not_followed(servers: Servers, tmp_path: Path) -> None:
     (tmp_path / "link").symlink_to(tmp_path / "elsewhere")
     ended = run(servers, "crypto", "random", "8", "--output", str(tmp_path / "link"))
     assert ended.exit_code == 1
@@ -254,7 +254,7 @@ def test_a_link_to_nowhere_is_not_followed(servers: Servers, tmp_path: Path) -> 
     ],
 )
 @pytest.mark.parametrize("endless", [False, True])
-def test_a_file_without_end_is_refused(
+def test_oversized_or_endless_input_files_are_rejected(
     servers: Servers, tmp_path: Path, arguments: tuple[str, ...], endless: bool
 ) -> None:
     """G8: every input is limited, including devices, which report no size."""
@@ -271,7 +271,7 @@ def test_a_file_without_end_is_refused(
 @pytest.mark.parametrize(
     ("algorithm", "exit_code"), [("ESfoo", 2), ("ES257", 2), ("HS256", 1), ("256", 2), ("", 2)]
 )
-def test_an_algorithm_that_is_none_is_an_answer(
+def test_an_unknown_or_unsupported_algorithm_is_a_clean_error(
     servers: Servers, tmp_path: Path, algorithm: str, exit_code: int
 ) -> None:
     """G8: an unknown algorithm is a usage error and an unsupported one a pool error; no traceback."""
@@ -314,7 +314,7 @@ def test_purge_asks_for_the_name(servers: Servers) -> None:
     assert sum(servers.count("PurgeDeletedKey")) == 1
 
 
-def test_the_codes_of_the_table_are_those_of_the_errors() -> None:
+def test_the_exit_code_table_matches_the_error_classes() -> None:
     """A reason that is renamed or added shows up here."""
     unavailable = {kind.reason for kind in BY_REASON.values() if issubclass(kind, errors.AvailabilityError)}
     indefinite = {kind.reason for kind in BY_REASON.values() if not kind.definite}
@@ -326,7 +326,7 @@ def test_the_codes_of_the_table_are_those_of_the_errors() -> None:
     assert all(issubclass(kind, MHSMError) for kind in BY_REASON.values())
 
 
-def test_an_interrupted_change_names_the_request_id_that_makes_a_repeat_no_second_change() -> None:
+def test_an_interrupted_mutation_prints_the_request_id_for_a_safe_retry() -> None:
     @runner.typed_errors
     def interrupted(**_: object) -> None:
         raise KeyboardInterrupt

@@ -42,7 +42,7 @@ def test_a_damaged_image_is_not_published(of_repository: list[str]) -> None:
     assert json.loads(firmware("list", "--repository", "repository", "--json").stdout)["images"] == []
 
 
-def test_renewals_say_until_when_the_repository_holds(
+def test_renew_reports_when_the_repository_metadata_expires(
     of_repository: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     renewed = json.loads(firmware("renew", *of_repository, "--json").stdout)

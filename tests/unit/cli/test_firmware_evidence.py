@@ -53,7 +53,7 @@ def test_the_repository_vouches_for_the_firmware_of_a_patched_pool(elsewhere: El
     assert Path(tempfile.gettempdir()).is_dir(), "whoever needs a temporary file next finds a directory"
 
 
-def test_without_it_the_refusal_says_how_to_verify_another_version(elsewhere: Elsewhere) -> None:
+def test_without_a_repository_the_error_explains_how_to_verify_other_versions(elsewhere: Elsewhere) -> None:
     with pytest.raises(EvidenceRefused) as refused:
         elsewhere.anchors(None).verifier.verify(elsewhere.evidence[1], EXPECTED)
     failure = failure_of(refused.value)
@@ -63,7 +63,7 @@ def test_without_it_the_refusal_says_how_to_verify_another_version(elsewhere: El
     assert "--firmware-repository" not in failure_of(EvidenceRefused("a chain does not verify")).next_steps
 
 
-def test_a_repository_whose_metadata_was_changed_vouches_for_nothing(elsewhere: Elsewhere) -> None:
+def test_a_repository_with_tampered_metadata_is_rejected(elsewhere: Elsewhere) -> None:
     """G5: its signatures are verified under its root, also on an auditor's machine."""
     (targets,) = (elsewhere.publisher.directory / "metadata").glob("2.targets.json")
     targets.write_text(targets.read_text().replace("01" * 48, "02" * 48))

@@ -74,7 +74,9 @@ def test_every_command_that_calls_the_pool_takes_a_client(group: str, default: s
 @pytest.mark.parametrize(
     ("named", "client"), [((), "application"), (("--as", "administrator"), "administrator")]
 )
-def test_the_named_client_calls(servers: Servers, named: tuple[str, ...], client: str) -> None:
+def test_the_as_option_selects_the_client_certificate(
+    servers: Servers, named: tuple[str, ...], client: str
+) -> None:
     callers: list[Any] = []
 
     def note(method: str, _: Any, context: grpc.ServicerContext) -> None:
@@ -86,7 +88,7 @@ def test_the_named_client_calls(servers: Servers, named: tuple[str, ...], client
     assert callers == [f"spiffe://{POOL_ID}/client/{client}".encode()]
 
 
-def test_a_suggestion_is_for_the_named_client(servers: Servers) -> None:
+def test_suggested_commands_keep_the_as_option(servers: Servers) -> None:
     """They keep --data-dir too. A suggestion that needs a different client is the exception."""
     shown = run(servers, "key", "create", "k", "--type", "oct", "--as", "administrator")
     at = f"--data-dir {servers.directory} --as administrator"
@@ -107,7 +109,7 @@ def test_a_suggestion_is_for_the_named_client(servers: Servers) -> None:
         ((f"vaults/versions/{'0' * 32}",), "", f"keys/vaults/versions/{'0' * 32}", ""),
     ],
 )
-def test_a_key_is_looked_for_where_it_is_said_to_be(
+def test_keys_are_looked_up_in_the_selected_vault(
     servers: Servers,
     monkeypatch: pytest.MonkeyPatch,
     arguments: tuple[str, ...],
@@ -124,7 +126,7 @@ def test_a_key_is_looked_for_where_it_is_said_to_be(
     assert f"next: mhsm key list{at} --data-dir {servers.directory}\n" in shown.stderr
 
 
-def test_a_client_that_is_none_is_an_answer(servers: Servers) -> None:
+def test_an_unknown_client_is_reported(servers: Servers) -> None:
     ended = run(servers, "crypto", "random", "8", "--output", "-", "--as", "nobody")
     assert ended.exit_code == 1
     assert "the pool has no client nobody" in ended.stderr
@@ -146,7 +148,7 @@ def test_a_client_that_is_none_is_an_answer(servers: Servers) -> None:
         (("AKP-HSM",), KeyType.AKP, Curve.NONE, 15_616),
     ],
 )
-def test_azure_s_types_and_defaults(
+def test_key_types_and_defaults_match_azure(
     servers: Servers, arguments: tuple[str, ...], key_type: KeyType, curve: Curve, size_bits: int
 ) -> None:
     """Arguments from scripts written for Managed HSM create the same keys here."""
@@ -159,20 +161,20 @@ def test_azure_s_types_and_defaults(
     "written",
     ["2030-01-31", "2030-01-31T00:00:00Z", "2030-01-31T00:00:00", "2030-01-31T02:00:00+02:00"],
 )
-def test_a_time_is_the_same_however_it_is_written(servers: Servers, written: str) -> None:
+def test_equivalent_time_formats_give_the_same_timestamp(servers: Servers, written: str) -> None:
     """Formats used by people, date(1), Python and Azure's tools; the default time zone is UTC."""
     assert run(servers, "key", "create", "k", "--type", "oct", "--expires", written).exit_code == 0
     (sent,) = [request for p in servers.partitions for request in p.requests("CreateKey")]
     assert sent.attributes.expires.ToJsonString() == "2030-01-31T00:00:00Z"
 
 
-def test_an_update_of_nothing_is_wrong_usage(servers: Servers) -> None:
+def test_an_update_without_changes_is_a_usage_error(servers: Servers) -> None:
     ended = run(servers, "key", "update", "k")
     assert (ended.exit_code, "nothing to change" in ended.stderr) == (2, True)
     assert all(not p.calls for p in servers.partitions)
 
 
-def test_a_key_that_is_made_expired_is_said_to_be(servers: Servers) -> None:
+def test_creating_an_expired_key_prints_a_warning(servers: Servers) -> None:
     """Azure also accepts a past date; the warning catches a mistyped year."""
 
     def expiring(method: str, request: Any, _: grpc.ServicerContext) -> keys_pb2.CreateKeyResponse | None:
@@ -236,7 +238,7 @@ def refuse(error: MHSMError) -> Script:
         (errors.PoolLocked("why"), ["next: mhsm security-domain init-recovery --output attempt.json"]),
     ],
 )
-def test_a_refusal_says_what_to_do(servers: Servers, error: MHSMError, next_steps: list[str]) -> None:
+def test_errors_suggest_next_steps(servers: Servers, error: MHSMError, next_steps: list[str]) -> None:
     """The remedy includes a command, not just a description."""
     servers.script(refuse(error))
     ended = run(servers, "key", "show", "k")
@@ -246,13 +248,13 @@ def test_a_refusal_says_what_to_do(servers: Servers, error: MHSMError, next_step
     assert ended.stderr.splitlines() == ["mhsm: why", *wanted]
 
 
-def test_a_refusal_of_a_version_names_the_key_where_only_keys_are(servers: Servers) -> None:
+def test_an_error_on_a_key_version_suggests_a_command_for_the_key(servers: Servers) -> None:
     servers.script(refuse(errors.KeySoftDeleted("why")))
     shown = run(servers, "key", "show", f"k/versions/{'0' * 32}").stderr
     assert "next: mhsm key recover k " in shown
 
 
-def test_overload_says_when_to_come_back(
+def test_an_overload_error_says_when_to_retry(
     servers: Servers, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The pool is serving, so the remedy is to wait rather than to check its status."""
@@ -271,7 +273,7 @@ def test_overload_says_when_to_come_back(
 # -- files --------------------------------------------------------------------------------
 
 
-def test_a_file_that_is_no_signature_accuses_nobody(servers: Servers, tmp_path: Path) -> None:
+def test_a_malformed_signature_file_is_not_a_verification_failure(servers: Servers, tmp_path: Path) -> None:
     """Exit code 6 is reserved for well-formed signatures; a forgotten --der is a different error."""
     text, signature = tmp_path / "text", tmp_path / "signature"
     text.write_text("text")
@@ -299,7 +301,7 @@ def test_a_file_that_is_no_signature_accuses_nobody(servers: Servers, tmp_path: 
     ("algorithm", "octets", "warned"),
     [("A256CBC", 11, True), ("A256CBC", 32, False), ("A256CBCPAD", 11, False), ("A256GCM", 11, False)],
 )
-def test_zeros_that_stay_are_said(
+def test_cbc_zero_padding_prints_a_warning(
     servers: Servers, tmp_path: Path, algorithm: str, octets: int, warned: bool
 ) -> None:
     """A*CBC decrypts to more bytes than were encrypted. Azure does the same, which surprises users."""
@@ -317,7 +319,7 @@ def test_zeros_that_stay_are_said(
 
 
 @pytest.mark.parametrize(("age", "life", "warned"), [("P400D", "P1Y", True), ("P90D", "P1Y", False)])
-def test_a_policy_that_leaves_a_gap_is_said(age: str, life: str, warned: bool) -> None:
+def test_a_policy_that_expires_keys_before_rotation_is_detected(age: str, life: str, warned: bool) -> None:
     assert rotation_commands.expires_before_it_is_rotated(age, life) == warned
     assert not rotation_commands.expires_before_it_is_rotated(age, "")
     assert not rotation_commands.expires_before_it_is_rotated("", life)

@@ -38,7 +38,7 @@ pytestmark = pytest.mark.slow
 OTHER_POOL = "f" * 32
 
 
-def test_a_pool_that_was_unlocked_at_a_drained_partition_serves_nobody(
+def test_unlocking_at_a_drained_partition_is_reported_as_a_failure(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """It holds the keys but shares them with no peer, so the officers must not leave yet."""
@@ -110,7 +110,7 @@ def desk(
     return Desk(tmp_path, officers)
 
 
-def test_a_new_generation_is_agreed_to_with_its_officers(desk: Desk) -> None:
+def test_submit_share_shows_the_officers_of_a_new_generation(desk: Desk) -> None:
     """G4: each new officer's fingerprint words and the quorum are shown before the share is given."""
     made = desk.share("--security-domain", "domain-1", "--officer-key", "1.key", "--output", "submission")
     assert made.exit_code == 0, made.output
@@ -120,7 +120,7 @@ def test_a_new_generation_is_agreed_to_with_its_officers(desk: Desk) -> None:
     assert words(desk.officers[3].certificate_der) not in made.stderr.split("this share is")[1]
 
 
-def test_an_encrypted_key_without_a_terminal_is_wrong_usage(desk: Desk) -> None:
+def test_an_encrypted_key_without_a_terminal_is_a_usage_error(desk: Desk) -> None:
     """Python prints no raw warning, and no passphrase is read from an input that would echo it."""
     files = ("--security-domain", "domain-1", "--officer-key", "encrypted.key", "--output", "submission")
     ended = subprocess.run(
@@ -149,7 +149,7 @@ def test_an_encrypted_key_without_a_terminal_is_wrong_usage(desk: Desk) -> None:
         (("azure-1", "1.key", "2.crt"), "2.crt is not the certificate of 1.key"),
     ],
 )
-def test_a_wrong_file_or_officer_ends_with_4(desk: Desk, files: tuple[str, ...], said: str) -> None:
+def test_a_wrong_file_or_officer_exits_with_4(desk: Desk, files: tuple[str, ...], said: str) -> None:
     names = ("--security-domain", "--officer-key", "--officer-certificate")
     options = [part for pair in zip(names, files, strict=False) for part in pair]
     ended = desk.share(*options, "--output", "submission")
@@ -168,7 +168,7 @@ def test_a_wrong_file_or_officer_ends_with_4(desk: Desk, files: tuple[str, ...],
         (("1.crt", "1.key", "1.crt", "1.key"), "azure-1, 1.crt: this officer is listed twice"),
     ],
 )
-def test_a_restore_blob_of_wrong_officers_ends_with_4(desk: Desk, pairs: tuple[str, ...], said: str) -> None:
+def test_restore_blob_with_wrong_officers_exits_with_4(desk: Desk, pairs: tuple[str, ...], said: str) -> None:
     officers = [*("--officer", *pairs[:2]), *("--officer", *pairs[2:])]
     options = desk.options("restore-blob", "--azure-file", "azure-1", *officers, "--output", "blob")
     ended = CliRunner().invoke(mhsm, ["security-domain", *options])
@@ -184,7 +184,7 @@ def test_a_restore_blob_of_wrong_officers_ends_with_4(desk: Desk, pairs: tuple[s
         ("submit-share", "--submission", "azure-1"),
     ],
 )
-def test_an_attempt_of_another_pool_is_told_from_one_that_has_ended(
+def test_an_attempt_of_another_pool_is_distinguished_from_an_ended_one(
     desk: Desk, servers: Servers, arguments: tuple[str, ...]
 ) -> None:
     servers.write_connection_file()

@@ -86,7 +86,7 @@ def is_alive(process_id: int) -> bool:
 
 
 @pytest.mark.parametrize("supervised", [True, False])
-def test_a_stranger_that_has_a_recorded_id_gets_no_signal(tmp_path: Path, supervised: bool) -> None:
+def test_an_unrelated_process_with_a_recorded_pid_gets_no_signal(tmp_path: Path, supervised: bool) -> None:
     """The kernel reuses PIDs: a process is ours only if the supervisor or a node agent started it."""
     with (
         waiting_process(grandchild=False) as stranger,

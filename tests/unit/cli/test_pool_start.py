@@ -75,7 +75,7 @@ def supervised(directory: Path) -> Iterator[None]:
         os.close(lock)
 
 
-def test_a_pool_that_was_just_being_stopped_is_started(directory: Path, started: list[Any]) -> None:
+def test_up_starts_a_pool_that_was_still_stopping(directory: Path, started: list[Any]) -> None:
     """For example after an interrupted mhsm down, while the supervisor is still stopping its processes."""
     with ExitStack() as stopping:
         stopping.enter_context(supervised(directory))
@@ -88,7 +88,7 @@ def test_a_pool_that_was_just_being_stopped_is_started(directory: Path, started:
 
 
 @pytest.mark.parametrize("listens", [False, True])
-def test_of_two_that_start_a_pool_the_second_waits_for_the_first(
+def test_a_second_concurrent_start_waits_for_the_first(
     directory: Path, started: list[Any], listens: bool
 ) -> None:
     start = PoolStart(directory, print)
@@ -103,7 +103,7 @@ def test_of_two_that_start_a_pool_the_second_waits_for_the_first(
         assert (directory / "connection.json").exists(), "nobody would write it again"
 
 
-def test_what_is_left_of_a_killed_pool_is_waited_for(
+def test_up_waits_for_leftover_processes_of_a_killed_pool(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """However long it takes: a killed etcd member exits only after its pending disk writes finish."""
@@ -127,7 +127,7 @@ def test_what_is_left_of_a_killed_pool_is_waited_for(
 
 
 @pytest.mark.parametrize("begins_later", [False, True])
-def test_of_two_that_make_a_pool_the_second_takes_that_of_the_first(
+def test_a_second_concurrent_create_uses_the_first_pool(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, begins_later: bool
 ) -> None:
     """Whether the first finishes before the second begins or while the second is still provisioning."""

@@ -26,7 +26,7 @@ sys.stdin.read()
 """
 
 
-def test_who_has_taken_a_port_is_named() -> None:
+def test_the_process_that_holds_a_port_is_named() -> None:
     (free,) = ports.free_ports(1)
     with subprocess.Popen(
         [sys.executable, "-c", _LISTENS, "x" * 200], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
@@ -42,7 +42,7 @@ def test_who_has_taken_a_port_is_named() -> None:
         other.communicate()
 
 
-def test_a_port_whose_connections_are_only_being_forgotten_is_free() -> None:
+def test_a_port_in_time_wait_counts_as_free() -> None:
     """A stopped pool can restart immediately."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         endpoint = f"127.0.0.1:{listener.getsockname()[1]}"
@@ -75,20 +75,20 @@ def test_a_port_whose_connections_are_only_being_forgotten_is_free() -> None:
     ],
     ids=range(7),
 )
-def test_the_last_words_of_a_log(tmp_path: Path, lines: list[str], said: str) -> None:
+def test_the_last_error_is_extracted_from_a_log(tmp_path: Path, lines: list[str], said: str) -> None:
     log = tmp_path / "a.log"
     log.write_text("\n".join(lines))
     assert start_failures.last_error(log) == said
     assert start_failures.last_error(log, begin=log.stat().st_size) == ""
 
 
-def test_a_log_that_is_something_else_says_nothing(tmp_path: Path) -> None:
+def test_a_missing_or_special_log_file_yields_no_error_text(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "a.log")
     (tmp_path / "b.log").symlink_to("/etc/passwd")
     assert [start_failures.last_error(tmp_path / name) for name in ("a.log", "b.log", "c.log")] == [""] * 3
 
 
-def test_a_process_that_does_not_stay_up_is_named_with_its_reason(tmp_path: Path) -> None:
+def test_a_crash_looping_process_is_named_with_its_reason(tmp_path: Path) -> None:
     """The store is reported before its dependents; an older log is used if the newest has no error."""
     servers = Servers(tmp_path)
     try:

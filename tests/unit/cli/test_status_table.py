@@ -102,14 +102,14 @@ def answers(**of_two: Any) -> list[dict[str, Any]]:
     return rows_of(cast("Pool", pool), cast("Connection", connection))
 
 
-def test_a_partition_that_does_not_answer_has_the_same_fields_in_json() -> None:
+def test_an_unreachable_partition_has_the_same_json_fields() -> None:
     serving, _, silent = answers()
     assert set(silent) == set(serving)
     assert silent["applied_sequence"] is None
     assert (silent["state"], silent["reason"]) == ("UNREACHABLE", "it does not respond")
 
 
-def test_a_process_that_does_not_stay_up_is_named_with_its_log() -> None:
+def test_a_crash_looping_process_is_named_with_its_log() -> None:
     """One exit may be a kill; after two in a row, the reason is in the log."""
     (row, *_) = answers()
     row["failures"] = {"node_agent": 0, "partition": 1, "store_member": 4}
@@ -136,9 +136,7 @@ QUARANTINED = enclave_pb2.PARTITION_STATE_QUARANTINED
         ({}, False),
     ],
 )
-def test_what_comes_next_is_a_replacement_where_nothing_else_helps(
-    of_two: dict[str, Any], helps: bool
-) -> None:
+def test_replace_is_suggested_only_when_nothing_else_helps(of_two: dict[str, Any], helps: bool) -> None:
     """Two others serve, so neither officers nor an impossible resume are suggested."""
     found = answers(**of_two)
     assert list(repair_commands(found)) == (["mhsm-fabric replace 2"] if helps else [])
@@ -147,7 +145,9 @@ def test_what_comes_next_is_a_replacement_where_nothing_else_helps(
     assert list(repair_commands(found)) == [], "it would be refused"
 
 
-def test_a_drained_partition_brings_back_those_that_are_locked(capsys: pytest.CaptureFixture[str]) -> None:
+def test_resuming_a_drained_partition_is_suggested_to_unlock_the_others(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     """It holds the keys and shares them once it is resumed, so no officer is needed."""
     found = answers(state=LOCKED)
     for state, next_steps in (("DRAINED", "mhsm-fabric resume 0"), ("LOCKED", "mhsm security-domain init-")):
@@ -171,7 +171,7 @@ def test_a_narrow_terminal_shows_whole_columns_and_says_how_many_are_missing(wid
         assert len(lines) == 5
 
 
-def test_an_activation_under_way_is_told_from_a_pool_without_a_download() -> None:
+def test_status_distinguishes_an_activation_in_progress_from_no_download() -> None:
     """Only one partition knows of the ceremony, so the status command annotates the other rows."""
     begun = security_domain_pb2.Ceremony(
         purpose=security_domain_pb2.CEREMONY_PURPOSE_ACTIVATION, required=3, accepted=2

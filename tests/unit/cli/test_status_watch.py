@@ -14,7 +14,7 @@ from tests.unit.client.protocol_server import Servers
 
 
 @pytest.mark.parametrize("options", [["--json"], []])
-def test_it_shows_the_process_ids_of_now(
+def test_watch_shows_the_current_process_ids(
     servers: Servers, monkeypatch: pytest.MonkeyPatch, options: list[str]
 ) -> None:
     """The old PIDs are gone, or reused by other programs."""

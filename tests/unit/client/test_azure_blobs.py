@@ -56,14 +56,14 @@ def test_an_emulator_has_the_account_in_its_path(url: str, blob: str) -> None:
         "https://one/two" + "/a" * 20,
     ],
 )
-def test_what_is_no_container_is_refused(url: str) -> None:
+def test_a_url_that_is_not_a_container_is_rejected(url: str) -> None:
     """Before any request is sent."""
     with pytest.raises(InvalidField, match="must be a blob container URL"):
         folder(url)
 
 
 @pytest.mark.full
-def test_a_storage_that_is_not_there_is_named_soon_and_without_the_signature(tmp_path: Path) -> None:
+def test_unreachable_storage_fails_fast_without_leaking_the_signature(tmp_path: Path) -> None:
     """The error includes the operating system's cause."""
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
@@ -109,7 +109,7 @@ class _Storage(BaseHTTPRequestHandler):
         """Suppress logging."""
 
 
-def test_a_blob_whose_first_answer_was_lost_is_written() -> None:
+def test_a_blob_write_succeeds_when_the_first_response_is_lost() -> None:
     """The SDK retries and is told that the blob exists, because its first request wrote it."""
     with HTTPServer(("127.0.0.1", 0), _Storage) as server:
         thread = threading.Thread(target=server.serve_forever)

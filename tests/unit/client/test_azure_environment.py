@@ -13,7 +13,7 @@ _AT_ONCE = 8
 _ROUNDS = 10
 
 
-def test_many_write_the_authorities_at_once(tmp_path: Path) -> None:
+def test_concurrent_writers_produce_a_complete_ca_bundle(tmp_path: Path) -> None:
     """As when several shells run mhsm env; a reader always sees the complete file."""
     authority, end = tmp_path / "ca.crt", b"the pool's authority"
     authority.write_bytes(end)

@@ -90,13 +90,13 @@ def test_errors_without_a_reason_are_definite_only_when_nothing_was_done(
     assert error.definite is definite
 
 
-def test_a_partition_that_is_not_there_was_sent_nothing() -> None:
+def test_a_refused_connection_raises_pool_unreachable() -> None:
     with grpc.insecure_channel("127.0.0.1:1") as channel, pytest.raises(grpc.RpcError) as failed:
         channel.unary_unary("/test.Service/Call")(b"", timeout=60)
     assert type(from_rpc(failed.value)) is PoolUnreachable
 
 
-def test_what_is_tried_again() -> None:
+def test_only_availability_and_internal_errors_are_retriable() -> None:
     """Checks every error class."""
     expected = {kind for kind in BY_REASON.values() if issubclass(kind, errors.AvailabilityError)}
     expected.add(errors.InternalError)
@@ -106,7 +106,7 @@ def test_what_is_tried_again() -> None:
     assert not retriable(CallRefused("x"))
 
 
-def test_a_locked_pool_is_told_when_all_partitions_say_so() -> None:
+def test_pool_locked_is_raised_once_all_partitions_report_it() -> None:
     attempts = Attempts(deadline=100.0, mutation=False)
     for index in range(2):
         attempts.backoff(make(errors.PoolLocked), index, 3, 0.0)
@@ -114,7 +114,7 @@ def test_a_locked_pool_is_told_when_all_partitions_say_so() -> None:
         attempts.backoff(make(errors.PoolLocked), 2, 3, 0.0)
 
 
-def test_a_refusal_after_an_unknown_try_of_a_mutation_stays_unknown() -> None:
+def test_a_rejection_after_an_indefinite_mutation_attempt_stays_indefinite() -> None:
     """The first attempt may still take effect after the second one was rejected."""
     for mutation, expected in ((True, errors.CommitUnknown), (False, errors.KeyNotFound)):
         attempts = Attempts(deadline=100.0, mutation=mutation)
@@ -123,7 +123,7 @@ def test_a_refusal_after_an_unknown_try_of_a_mutation_stays_unknown() -> None:
             attempts.backoff(make(errors.KeyNotFound), 1, 3, 0.0)
 
 
-def test_tries_end_at_the_deadline_with_the_first_unknown_error() -> None:
+def test_retries_end_at_the_deadline_with_the_first_indefinite_error() -> None:
     attempts = Attempts(deadline=1.0, mutation=True)
     attempts.backoff(make(errors.NotFresh), 0, 3, 0.0)
     attempts.backoff(make(errors.CommitUnknown), 1, 3, 0.1)
@@ -131,14 +131,14 @@ def test_tries_end_at_the_deadline_with_the_first_unknown_error() -> None:
         attempts.backoff(make(errors.NotFresh), 2, 3, 1.0)
 
 
-def test_pauses_come_after_a_whole_round_and_are_bounded() -> None:
+def test_backoff_follows_each_full_round_and_is_bounded() -> None:
     attempts = Attempts(deadline=1e9, mutation=False)
     pauses = [attempts.backoff(make(errors.NotFresh), n % 3, 3, 0.0) for n in range(60)]
     assert all(pause == 0.0 for n, pause in enumerate(pauses) if n % 3 != 2)
     assert all(0.0 < pause <= 0.5 for pause in pauses[2::3])
 
 
-def test_a_call_is_tried_until_its_time_is_over_however_much_it_has() -> None:
+def test_retries_continue_until_a_long_deadline() -> None:
     """Immediate rejections must not exhaust the attempts long before the deadline."""
     attempts, now = Attempts(deadline=600.0, mutation=True), 0.0
     with pytest.raises(PoolUnreachable):
@@ -147,7 +147,7 @@ def test_a_call_is_tried_until_its_time_is_over_however_much_it_has() -> None:
     assert now > 599
 
 
-def test_an_overload_is_waited_for_longer_each_time_and_counted() -> None:
+def test_overload_backoff_grows_and_is_counted() -> None:
     """The pause is at least the round's longest RetryInfo delay, grows, and is capped by the deadline."""
     counts = RetryCounts()
     attempts = Attempts(100.0, mutation=False, counts=counts)
@@ -174,7 +174,7 @@ def test_the_delay_of_an_overload_crosses_the_wire_within_its_bounds(
     assert error.retry_seconds == pytest.approx(seen)
 
 
-def test_partitions_take_turns_and_a_silent_one_is_asked_last() -> None:
+def test_partitions_rotate_and_an_unhealthy_one_is_tried_last() -> None:
     rotation = Rotation(3)
     assert [rotation.choose(set()) for _ in range(6)] == [0, 1, 2, 0, 1, 2]
     rotation.unhealthy(1, 0.0)
@@ -188,7 +188,7 @@ def test_partitions_take_turns_and_a_silent_one_is_asked_last() -> None:
     assert 1 in [rotation.choose(set()) for _ in range(3)]
 
 
-def test_mutations_begin_at_the_first_partition_that_answers() -> None:
+def test_mutations_start_at_the_first_healthy_partition() -> None:
     """Concurrent mutations can then share one transaction; other calls still rotate."""
     rotation = Rotation(3)
     assert rotation.choose(set()) == 0
@@ -210,7 +210,9 @@ def test_both_clients_have_the_same_methods() -> None:
     assert public(Pool) == public(AsyncPool)
 
 
-def test_connection_files_that_are_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_or_invalid_connection_files_are_rejected(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for content in (None, "junk", "[]", "{}", json.dumps({"format": 99})):
         path = tmp_path / "connection.json"
         if content is not None:

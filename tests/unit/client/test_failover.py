@@ -43,7 +43,7 @@ def test_partitions_take_turns(servers: Servers, open_client: Callable[..., Call
     assert servers.count("Sign") == [2, 2, 2]
 
 
-def test_a_request_id_is_the_same_over_all_tries_of_one_call_and_of_no_other(
+def test_a_request_id_is_stable_across_retries_and_unique_per_call(
     servers: Servers, open_client: Callable[..., Call]
 ) -> None:
     """G1/G2: this is what makes it safe to retry a mutation whose outcome is unknown."""
@@ -65,7 +65,7 @@ def test_a_request_id_is_the_same_over_all_tries_of_one_call_and_of_no_other(
     assert ids["given"] == {"d9b0f1a8-0000-4000-8000-000000000000"}
 
 
-def test_an_error_that_leaves_a_change_open_names_its_request_id(
+def test_an_indefinite_error_carries_the_request_id(
     servers: Servers, open_client: Callable[..., Call]
 ) -> None:
     servers.script(refuse(errors.KeyExists))
@@ -77,7 +77,7 @@ def test_an_error_that_leaves_a_change_open_names_its_request_id(
 
 
 @pytest.mark.parametrize("reason", sorted(BY_REASON))
-def test_only_what_another_partition_may_answer_otherwise_is_tried_again(
+def test_only_errors_that_may_differ_on_another_partition_are_retried(
     servers: Servers, open_client: Callable[..., Call], reason: str
 ) -> None:
     """For every reason: 1 attempt for a rejection, 3 for a pool-wide state, more for the rest."""
@@ -95,7 +95,7 @@ def test_only_what_another_partition_may_answer_otherwise_is_tried_again(
     assert sum(servers.count("CreateKey")) == (3 if kind in {errors.NotActivated, errors.PoolLocked} else 1)
 
 
-def test_an_overloaded_pool_is_left_alone_as_long_as_it_asks(
+def test_the_client_honors_the_retry_delay_of_an_overloaded_pool(
     servers: Servers, open_client: Callable[..., Call]
 ) -> None:
     """Each partition rejects once with RetryInfo; none is retried before that delay."""
@@ -124,7 +124,7 @@ def test_a_call_ends_at_its_deadline(servers: Servers, open_client: Callable[...
     assert sum(servers.count("Sign")) < 60, "tries are spaced by growing pauses"
 
 
-def test_a_partition_that_cannot_serve_is_asked_for_its_health_before_it_is_used_again(
+def test_an_unavailable_partition_is_health_checked_before_reuse(
     servers: Servers, open_client: Callable[..., Call]
 ) -> None:
     sick = servers.partitions[1]
@@ -160,7 +160,7 @@ def test_a_partition_without_a_handshake_was_sent_nothing(
         open_client(everywhere, timeout_seconds=1.5)("create_key", "k", **AES)
 
 
-def test_an_identity_of_another_authority_is_not_let_in(
+def test_a_client_certificate_from_another_ca_is_rejected(
     servers: Servers, open_client: Callable[..., Call]
 ) -> None:
     with pytest.raises((PoolUnreachable, CallIndefinite)):
@@ -201,7 +201,7 @@ class _Cutter:
             end.close()
 
 
-def test_a_connection_cut_after_the_request_leaves_the_outcome_open(
+def test_a_connection_reset_after_the_request_is_indefinite(
     servers: Servers, open_client: Callable[..., Call]
 ) -> None:
     """A definite error would be wrong, because the server has the request (Jepsen's rule)."""
@@ -222,7 +222,7 @@ def test_a_connection_cut_after_the_request_leaves_the_outcome_open(
     assert servers.count("CreateKey") == [1, 0, 0]
 
 
-def test_a_ceremony_is_begun_once_at_one_partition(
+def test_starting_a_ceremony_is_not_retried_or_failed_over(
     servers: Servers, open_client: Callable[..., Call]
 ) -> None:
     """G4: a ceremony lives in one partition; after a lost response the caller must check its status."""
@@ -268,7 +268,7 @@ def test_a_signature_that_does_not_verify_is_an_error_after_one_try(
     assert call("verify_batch", "k", "ES256", [(DIGEST, bytes(64))] * 2) == [False, False]
 
 
-def test_an_answer_with_too_few_items_never_verifies(
+def test_a_verify_response_with_the_wrong_item_count_never_verifies(
     servers: Servers, open_client: Callable[..., Call]
 ) -> None:
     for valid in ([], [True, True], [True, False]):
@@ -291,7 +291,7 @@ def _endless() -> Iterator[crypto_pb2.StreamOperationsRequest]:
         yield crypto_pb2.StreamOperationsRequest(correlation_id=number)
 
 
-def test_a_stream_that_is_left_early_ends_at_the_server(servers: Servers) -> None:
+def test_closing_a_stream_early_ends_it_at_the_server(servers: Servers) -> None:
     """An open stream occupies one of the partition's few stream threads."""
     with Pool(servers.connection) as pool:
         stream = pool.stream(_endless(), partition=0)

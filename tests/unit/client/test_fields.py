@@ -34,14 +34,14 @@ NAMES = {
 
 
 @pytest.mark.parametrize("value_of", NAMES, ids=["key type", "curve", "operation"])
-def test_the_names_are_those_of_azure_and_the_values_those_of_the_contract(value_of: Any) -> None:
+def test_azure_names_map_to_the_proto_enum_values(value_of: Any) -> None:
     """Every enum value in the proto contract has a name."""
     kind, names = NAMES[value_of]
     assert [value_of(name) for name in names] == kind.values()[1:]  # without UNSPECIFIED
 
 
 @pytest.mark.parametrize("name", ["RSA", "EC", "oct", "AKP"])
-def test_a_key_type_is_a_name_of_azure_or_a_value(name: str) -> None:
+def test_key_type_accepts_an_azure_name_or_an_enum_value(name: str) -> None:
     """RSA-HSM is what Managed HSM returns and what its users write."""
     value = getattr(keys_pb2, f"KEY_TYPE_{name.upper()}")
     for given in (name, f"{name}-HSM", value):
@@ -49,7 +49,7 @@ def test_a_key_type_is_a_name_of_azure_or_a_value(name: str) -> None:
         assert (request.key_type, request.curve) == (value, keys_pb2.CURVE_P256K)
 
 
-def test_operations_are_names_of_azure_or_values() -> None:
+def test_operations_accept_azure_names_or_enum_values() -> None:
     wanted = [keys_pb2.KEY_OPERATION_WRAP_KEY, keys_pb2.KEY_OPERATION_SIGN]
     for given in (["wrapKey", "sign"], wanted, ["wrapKey", keys_pb2.KEY_OPERATION_SIGN]):
         assert calls.create_key("k", **AES, key_operations=given).request.key_operations == wanted
@@ -107,7 +107,9 @@ WRONG: dict[str, tuple[str, Callable[[Any], Any]]] = {
 
 @pytest.mark.parametrize("case", WRONG)
 @pytest.mark.parametrize("kind", ["sync", "asyncio"])
-def test_what_does_not_fit_is_refused_by_name(servers: Servers, kind: str, case: str) -> None:
+def test_invalid_arguments_raise_an_error_that_names_the_field(
+    servers: Servers, kind: str, case: str
+) -> None:
     """G8: InvalidField with the field's name, before anything is sent; never ValueError or TypeError."""
     field, call = WRONG[case]
 
@@ -126,7 +128,7 @@ def test_what_does_not_fit_is_refused_by_name(servers: Servers, kind: str, case:
     assert [partition.calls for partition in servers.partitions] == [[], [], []]
 
 
-def test_refusals_do_not_hold_the_value() -> None:
+def test_validation_errors_do_not_contain_the_value() -> None:
     """G3: what was meant for another field may be a secret."""
     secret = "0123456789abcdef"
     for build in (
@@ -161,7 +163,7 @@ def test_import_key_rejects_both_keywords_before_sending(servers: Servers, key: 
     assert [partition.calls for partition in servers.partitions] == [[], [], []]
 
 
-def test_an_unknown_keyword_is_told_with_those_that_there_are() -> None:
+def test_an_unknown_keyword_error_lists_the_valid_keywords() -> None:
     with pytest.raises(InvalidField, match="update_key has no field enabled; it has name, key_attributes, "):
         calls.update_key("keys/k", enabled=False)  # type: ignore[call-arg]
     with pytest.raises(InvalidField, match="no field role; it has principal_id, "):

@@ -22,7 +22,7 @@ def fields(key: Any, **changes: Any) -> dict[str, Any]:
 
 @pytest.mark.parametrize("suffix", ["", "-HSM"])
 @pytest.mark.parametrize("curve", CURVES)
-def test_an_elliptic_curve_key_is_the_same_key(curve: str, suffix: str) -> None:
+def test_an_ec_jwk_converts_to_the_same_key(curve: str, suffix: str) -> None:
     made = ECKey.generate_key(CURVES[curve])
     found = jwk.material(fields(made, kty=f"EC{suffix}", crv=curve, kid="ignored", key_ops=["sign"]))
     loaded = serialization.load_der_private_key(found["pkcs8_der"], None)
@@ -32,7 +32,7 @@ def test_an_elliptic_curve_key_is_the_same_key(curve: str, suffix: str) -> None:
 
 
 @pytest.mark.parametrize("kind", ["RSA", "RSA-HSM"])
-def test_an_rsa_key_is_the_same_key(kind: str) -> None:
+def test_an_rsa_jwk_converts_to_the_same_key(kind: str) -> None:
     made = RSAKey.generate_key(2048)
     found = jwk.material(json.dumps(fields(made, kty=kind)).encode())
     loaded = serialization.load_der_private_key(found["pkcs8_der"], None)
@@ -42,7 +42,7 @@ def test_an_rsa_key_is_the_same_key(kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", ["oct", "oct-HSM"])
-def test_octets_are_the_same_octets(kind: str) -> None:
+def test_an_oct_jwk_converts_to_the_same_bytes(kind: str) -> None:
     made = OctKey.generate_key(256)
     assert jwk.material(fields(made, kty=kind)) == {"octets": made.raw_value}
 
@@ -62,7 +62,7 @@ JUNK: list[Any] = [
 
 
 @pytest.mark.parametrize("junk", JUNK, ids=range(len(JUNK)))
-def test_anything_else_is_refused_without_a_word_of_it(junk: Any) -> None:
+def test_an_invalid_jwk_is_rejected_without_quoting_it(junk: Any) -> None:
     """G3, G8: one typed error, whatever is wrong."""
     with pytest.raises(InvalidField) as refused:
         jwk.material(junk)
@@ -71,13 +71,13 @@ def test_anything_else_is_refused_without_a_word_of_it(junk: Any) -> None:
 
 
 @pytest.mark.parametrize("name", ["n", "d", "p"])
-def test_numbers_that_no_key_has_are_refused_before_anything_is_computed(name: str) -> None:
+def test_oversized_rsa_numbers_are_rejected_before_any_computation(name: str) -> None:
     """G8: recovering the primes of a modulus eight times the size took more than a minute."""
     made = fields(RSAKey.generate_key(2048))
     with pytest.raises(InvalidField, match=f"{name} must be at most 512 bytes"):
         jwk.material({**made, name: "_" * 2731})
 
 
-def test_zeros_before_a_number_do_not_make_it_larger() -> None:
+def test_leading_zeros_do_not_count_toward_the_size_limit() -> None:
     made = fields(RSAKey.generate_key(2048))
     assert jwk.material({**made, "e": "A" * 4000 + "AQAB"}) == jwk.material(made)

@@ -41,11 +41,11 @@ HEX, BASE64 = KEY.hex().encode(), base64.b64encode(KEY)
         (codecs.BOM_UTF16_LE + HEX[:32].decode().encode("utf-16-le"), KEY[:16]),
     ],
 )
-def test_octets_are_the_ones_that_are_written_there(file: bytes, octets: bytes) -> None:
+def test_symmetric_key_files_decode_to_the_stored_bytes(file: bytes, octets: bytes) -> None:
     assert key_material.material_of(file).material == {"octets": octets}
 
 
-def test_text_that_could_be_a_key_by_itself_is_not_guessed() -> None:
+def test_an_ambiguous_encoding_is_not_guessed() -> None:
     """32 characters are a raw 256-bit key or a hex 128-bit key; the caller must say which."""
     for text, ways in (
         (HEX[:32], "raw .256 bits. or hex .128 bits."),
@@ -72,7 +72,7 @@ def test_text_that_could_be_a_key_by_itself_is_not_guessed() -> None:
     ],
     ids=["PKCS#8", "a blank line before it", "openssl pkcs12 -nodes", "OpenSSH"],
 )
-def test_a_private_key_is_the_one_that_is_written_there(
+def test_private_key_files_decode_to_the_stored_key(
     spell: Callable[[bytes, ec.EllipticCurvePrivateKey], bytes],
 ) -> None:
     key = ec.generate_private_key(ec.SECP256R1())
@@ -86,7 +86,7 @@ def numbers(material: dict[str, bytes]) -> ec.EllipticCurvePrivateNumbers:
     return loaded.private_numbers()
 
 
-def test_a_jwk_is_the_same_key_however_another_library_writes_it() -> None:
+def test_jwk_variants_of_other_libraries_give_the_same_key() -> None:
     made = ECKey.generate_key("P-256")
     assert made.private_key
     fields: dict[str, Any] = made.as_dict(private=True)
@@ -103,7 +103,7 @@ def test_a_jwk_is_the_same_key_however_another_library_writes_it() -> None:
             assert numbers(found.material) == made.private_key.private_numbers()
 
 
-def test_a_jwk_says_what_its_key_is_for() -> None:
+def test_jwk_key_ops_map_to_key_operations() -> None:
     fields = {"kty": "oct", "k": "AAAA"}
     assert jwk.operations(fields) == []
     named = {**fields, "key_ops": ["wrapKey", "unwrapkey"]}
@@ -123,7 +123,7 @@ def test_a_jwk_says_what_its_key_is_for() -> None:
         ({"d": None}, "d must be a base64url string"),
     ],
 )
-def test_a_jwk_that_is_refused_is_told_its_cause(changes: dict[str, Any], cause: str) -> None:
+def test_a_rejected_jwk_error_states_the_cause(changes: dict[str, Any], cause: str) -> None:
     fields = {**ECKey.generate_key("P-256").as_dict(private=True), **changes}
     with pytest.raises(InvalidField, match=cause):
         jwk.material(fields)

@@ -86,7 +86,9 @@ def open_connected(open_client: Open) -> Open:
     return open_
 
 
-def test_a_silent_partition_gives_up_what_changes_nothing(servers: Servers, open_connected: Open) -> None:
+def test_read_only_calls_fail_over_from_an_unresponsive_partition(
+    servers: Servers, open_connected: Open
+) -> None:
     for partition in servers.partitions[:2]:
         partition.script = silent(partition)
     for method, arguments in (("sign", SIGN), ("get_key", ("keys/k",))):
@@ -97,9 +99,7 @@ def test_a_silent_partition_gives_up_what_changes_nothing(servers: Servers, open
         assert servers.count(method) == [1, 1, 6], "who was silent is asked last"
 
 
-def test_a_change_is_given_to_a_second_partition_under_the_same_request_id(
-    servers: Servers, open_connected: Open
-) -> None:
+def test_a_hedged_mutation_uses_the_same_request_id(servers: Servers, open_connected: Open) -> None:
     """G1: both partitions may execute it, so both must recognize it as one mutation."""
     servers.partitions[0].script = silent(servers.partitions[0])
     call = open_connected(timeout_seconds=CALL_SECONDS)
@@ -110,7 +110,7 @@ def test_a_change_is_given_to_a_second_partition_under_the_same_request_id(
     assert asked[0] == asked[1]
 
 
-def test_a_refusal_is_not_definite_while_another_try_is_under_way(
+def test_a_rejection_is_indefinite_while_another_attempt_is_in_flight(
     servers: Servers, open_client: Open, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """G8: the unresponsive partition may still execute what the other one rejected."""
@@ -124,7 +124,9 @@ def test_a_refusal_is_not_definite_while_another_try_is_under_way(
 
 
 @pytest.mark.parametrize("first", ["refuses", "does it"])
-def test_a_slow_partition_has_the_last_word(servers: Servers, open_client: Open, first: str) -> None:
+def test_the_slow_first_attempt_decides_a_hedged_mutation(
+    servers: Servers, open_client: Open, first: str
+) -> None:
     refused = threading.Event()
     refusal = refuse(errors.KeyExists)
     servers.partitions[1].script = noting(refused, refusal)
@@ -138,14 +140,16 @@ def test_a_slow_partition_has_the_last_word(servers: Servers, open_client: Open,
     assert servers.count("CreateKey") == [1, 1, 0]
 
 
-def test_what_one_partition_does_not_know_is_asked_of_the_next(servers: Servers, open_client: Open) -> None:
+def test_an_unimplemented_method_is_retried_on_the_next_partition(
+    servers: Servers, open_client: Open
+) -> None:
     """During a rolling upgrade, one partition may have a method that another lacks."""
     servers.partitions[0].script = fail_with(grpc.StatusCode.UNIMPLEMENTED)
     open_client()("sign", *SIGN)
     assert servers.count("Sign") == [1, 1, 0]
 
 
-def test_a_client_of_one_partition_waits_for_it(servers: Servers, open_client: Open) -> None:
+def test_a_pinned_client_does_not_hedge(servers: Servers, open_client: Open) -> None:
     servers.script(lambda *_: time.sleep(2 * FIRST_SECONDS))
     pinned = open_client(partition=1, timeout_seconds=CALL_SECONDS)
     pinned("sign", *SIGN)
@@ -203,9 +207,7 @@ def create() -> calls.Call[Any]:
 
 @pytest.mark.parametrize("make_call", [sign, create])
 @pytest.mark.parametrize("seed", range(5))
-def test_a_pool_where_nothing_is_wrong_gets_few_extra_calls(
-    make_call: Callable[[], calls.Call[Any]], seed: int
-) -> None:
+def test_a_healthy_pool_gets_few_hedged_calls(make_call: Callable[[], calls.Call[Any]], seed: int) -> None:
     """Most responses take 5 ms and one in ten much longer; later all take ten times as long."""
     chosen = random.Random(seed)
     client = Simulated()
@@ -217,7 +219,7 @@ def test_a_pool_where_nothing_is_wrong_gets_few_extra_calls(
     assert client.asked - count <= EXTRA_SHARE * count + 10
 
 
-def test_an_overloaded_pool_gets_no_extra_calls() -> None:
+def test_an_overloaded_pool_gets_no_hedged_calls() -> None:
     """OVERLOADED is a timely response, so it does not trigger hedging."""
     client = Simulated()
     client.balancer.hedging.record_response("CreateKey", 0.01)
@@ -227,7 +229,7 @@ def test_an_overloaded_pool_gets_no_extra_calls() -> None:
     assert client.balancer.counts.late == 0
 
 
-def test_patience_follows_what_answers_take() -> None:
+def test_the_hedging_delay_follows_observed_latency() -> None:
     hedging = HedgingPolicy()
     assert hedging.seconds("Sign") == FIRST_SECONDS
     for _ in range(50):
@@ -241,7 +243,7 @@ def test_patience_follows_what_answers_take() -> None:
     assert hedging.seconds("CreateKey") == FIRST_SECONDS
 
 
-def test_a_partition_that_cannot_serve_is_left_alone_until_it_says_that_it_does() -> None:
+def test_an_unavailable_partition_is_skipped_until_it_is_healthy() -> None:
     client = Simulated()
     sick = make(errors.NotFresh)
     asked: list[int] = []

@@ -35,7 +35,7 @@ def test_objects_are_written_once_and_read_back(location: Location) -> None:
     assert location.read("part-00000", 5) == b"first"
 
 
-def test_what_is_missing_or_too_large_is_refused(location: Location) -> None:
+def test_missing_or_oversized_objects_are_rejected(location: Location) -> None:
     with pytest.raises(InvalidField):
         location.read("manifest.json", 10)
     location.write("part-00000", b"0123456789x")
@@ -54,7 +54,7 @@ def test_an_object_that_is_not_listed_yet_is_not_overwritten(monkeypatch: pytest
     assert open_location(place).read("part-00000", 10) == b"first"
 
 
-def test_an_object_whose_driver_has_repeated_itself_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_write_retried_by_the_driver_succeeds(monkeypatch: pytest.MonkeyPatch) -> None:
     """The first response was lost; the retry finds what the first request wrote."""
     write = MemoryFileSystem.pipe_file
 
@@ -68,7 +68,7 @@ def test_an_object_whose_driver_has_repeated_itself_is_written(monkeypatch: pyte
     assert location.read("part-00000", 10) == b"first"
 
 
-def test_what_a_driver_says_is_shown_in_one_line_without_a_signature(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_driver_errors_are_one_line_without_the_url_signature(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*arguments: object, **options: object) -> None:
         raise RuntimeError("GET http://store/x?sig=secret refused\nmore")
 
@@ -78,12 +78,12 @@ def test_what_a_driver_says_is_shown_in_one_line_without_a_signature(monkeypatch
 
 
 @pytest.mark.parametrize("url", ["nonsense://bucket/x", "s3-not-installed://x"])
-def test_an_unknown_store_is_said_in_words(url: str) -> None:
+def test_an_unknown_url_scheme_is_reported(url: str) -> None:
     with pytest.raises(InvalidField, match=url.partition(":")[0]):
         open_location(url)
 
 
-def test_files_are_the_owners_only_and_leave_nothing_beside_them(tmp_path: Path) -> None:
+def test_backup_files_are_owner_only_and_leave_no_temporary_files(tmp_path: Path) -> None:
     place = open_location(str(tmp_path / "backup"))
     place.write("manifest.json", b"{}")
     assert stat.S_IMODE((tmp_path / "backup").stat().st_mode) == 0o700

@@ -84,7 +84,7 @@ def test_a_write_that_fails_leaves_nothing(place: Path, monkeypatch: pytest.Monk
     assert not list(place.iterdir())
 
 
-def test_without_hard_links_it_is_said_in_words(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_hard_link_support_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """As on FAT: link(2) is not permitted."""
     refuse_tmpfile(monkeypatch, errno.EOPNOTSUPP)
 

@@ -43,7 +43,7 @@ def test_a_pool_whose_supervisor_was_killed_is_not_waited_for(directory: Path) -
             Pool.connect(path)
 
 
-def test_a_pool_that_is_starting_is_told_from_one_that_does_not_run(directory: Path) -> None:
+def test_a_starting_pool_is_distinguished_from_a_stopped_one(directory: Path) -> None:
     (directory / "connection.json").unlink()
     with supervised(directory), pytest.raises(PoolStarting, match="the pool is starting"):
         load_running(directory)
@@ -60,7 +60,7 @@ def test_a_copied_directory_never_leads_to_the_pool_that_it_was_copied_from(dire
         load_running(copy)
 
 
-def test_a_connection_file_that_was_kept_elsewhere_is_believed(directory: Path, tmp_path: Path) -> None:
+def test_a_connection_file_saved_elsewhere_is_trusted(directory: Path, tmp_path: Path) -> None:
     """For a pool without a supervisor (deploy/README.md), or on another machine."""
     with supervised(directory):
         pass
@@ -68,7 +68,7 @@ def test_a_connection_file_that_was_kept_elsewhere_is_believed(directory: Path, 
     assert load_running(kept).data_directory == str(directory)
 
 
-def test_two_that_ask_at_once_do_not_take_each_other_for_a_supervisor(directory: Path) -> None:
+def test_concurrent_lock_checks_are_not_mistaken_for_a_supervisor(directory: Path) -> None:
     with supervised(directory):
         pass
     with (directory / "supervisor.lock").open() as asking:

@@ -204,7 +204,7 @@ def test_idle_connections_make_room_for_a_complete_request(running, monkeypatch)
     assert status(idle[0]) == 408
 
 
-def test_tunnels_are_limited_and_a_closed_one_frees_its_place(running):
+def test_tunnels_are_limited_and_a_closed_one_frees_its_slot(running):
     clients = [running.connect(VAULT) for _ in range(3)]
     assert list(map(status, clients)) == [200] * 3
     assert status(running.connect(VAULT)) == 503

@@ -244,7 +244,7 @@ def test_a_name_that_azure_rejects_is_rejected(cloud, name):
     ("old", "new", "message"),
     [('"hsm1"', '"../x"', "damaged"), ("{", "[", "damaged"), ('"format": 1', '"format": 2', "newer")],
 )
-def test_a_damaged_file_is_not_taken_for_an_empty_one(cloud, tmp_path, old, new, message):
+def test_a_damaged_file_is_not_treated_as_empty(cloud, tmp_path, old, new, message):
     cloud.create("hsm1")
     file = tmp_path / "resources.json"
     file.write_text(file.read_text().replace(old, new))
@@ -252,7 +252,7 @@ def test_a_damaged_file_is_not_taken_for_an_empty_one(cloud, tmp_path, old, new,
         cloud.create("hsm2")
 
 
-def test_what_is_not_simulated_is_named(cloud):
+def test_unsimulated_resources_return_specific_errors(cloud):
     assignment = f"{GROUP}/providers/Microsoft.Authorization/roleAssignments/{ADMIN}"
     assert cloud.code("PUT", assignment, {}) == "InvalidRoleAssignmentScope"
     assert (

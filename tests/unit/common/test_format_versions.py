@@ -53,7 +53,7 @@ READERS: dict[str, tuple[str | int, Callable[[Path, bytes], object]]] = {
 
 
 @pytest.mark.parametrize("name", READERS)
-def test_a_newer_file_is_refused_by_name(name: str, tmp_path: Path) -> None:
+def test_a_newer_file_format_is_rejected_with_a_version_error(name: str, tmp_path: Path) -> None:
     newer, read = READERS[name]
     with pytest.raises(
         Exception, match=r"made by a newer version: format \d, this program knows up to \d; use"
@@ -61,7 +61,7 @@ def test_a_newer_file_is_refused_by_name(name: str, tmp_path: Path) -> None:
         read(tmp_path, canonical({"format": newer, "unknown": "member"}))
 
 
-def test_versions_of_one_format_are_told_apart() -> None:
+def test_older_and_newer_format_versions_are_distinguished() -> None:
     assert "older version: format 4" in (other_version(4, 5) or "")
     assert "newer version: format 10" in (other_version("mhsm-backup/10", "mhsm-backup/9") or "")
     for same_or_none in (5, "5", None, 5.5, True, "mhsm-backup/6", [5], -6):

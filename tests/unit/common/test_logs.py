@@ -78,7 +78,7 @@ def test_a_field_of_a_forbidden_name_is_redacted(name: str) -> None:
     ],
     ids=lambda value: type(value).__name__,
 )
-def test_what_is_no_plain_value_shows_its_type_alone(value: Any) -> None:
+def test_non_primitive_values_are_logged_as_their_type_only(value: Any) -> None:
     for written in (line(value=value), line(value=[value]), line(value={"inner": (value,)})):
         assert CANARY not in written
 
@@ -93,7 +93,7 @@ def test_texts_that_look_like_secrets_are_redacted() -> None:
         assert "PRIVATE" not in written
 
 
-def test_the_exception_under_way_is_not_written() -> None:
+def test_the_active_exception_is_not_logged() -> None:
     try:
         raise ValueError(CANARY)
     except ValueError as error:
@@ -116,11 +116,11 @@ def test_harmless_fields_are_written_as_they_are() -> None:
     assert written["level"] == "warning"
 
 
-def test_long_texts_and_lists_are_cut() -> None:
+def test_long_strings_and_lists_are_truncated() -> None:
     assert len(line(reason="x" * 100_000, items=["y" * 100_000] * 1_000)) < 200_000
 
 
-def test_a_full_disk_ends_no_process_that_logs() -> None:
+def test_logging_to_a_full_disk_does_not_crash_the_process() -> None:
     """A crashing supervisor would take down the whole pool."""
     program = (
         "import structlog\nfrom hsm_pool.common import logs\n"

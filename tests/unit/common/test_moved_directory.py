@@ -50,7 +50,7 @@ def loaded(directory: Path) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("original_stays", [True, False], ids=["copied", "moved"])
-def test_settings_lead_to_where_the_directory_lies_now(
+def test_settings_resolve_to_the_current_directory_location(
     made: Path, tmp_path: Path, original_stays: bool
 ) -> None:
     """A pool that was moved starts, and a copy never writes into its original."""
@@ -71,12 +71,12 @@ def test_settings_lead_to_where_the_directory_lies_now(
         assert any(text.startswith(str(new)) for text in now), name
 
 
-def test_a_directory_that_is_reached_by_a_link_was_not_moved(made: Path, tmp_path: Path) -> None:
+def test_a_directory_reached_by_a_symlink_does_not_count_as_moved(made: Path, tmp_path: Path) -> None:
     (tmp_path / "link").symlink_to(made)
     assert loaded(tmp_path / "link") == loaded(made)
 
 
-def test_what_lies_elsewhere_stays_there(tmp_path: Path) -> None:
+def test_paths_outside_the_directory_are_not_rewritten(tmp_path: Path) -> None:
     """An external store's certificate paths are unchanged, as are store keys that look like paths."""
     outside = ExternalStore(("127.0.0.1:2379",), "/mhsm-ca", "/mhsm-certificate", "/mhsm-key")
     old, new = tmp_path / "old", tmp_path / "new"
@@ -91,7 +91,7 @@ def test_what_lies_elsewhere_stays_there(tmp_path: Path) -> None:
     assert read.store.prefix.startswith("/mhsm/")
 
 
-def test_a_file_that_was_put_elsewhere_by_hand_means_what_it_says(made: Path, tmp_path: Path) -> None:
+def test_a_settings_file_copied_elsewhere_is_read_literally(made: Path, tmp_path: Path) -> None:
     shutil.copy(made / "nodes/2/partition.json", tmp_path)
     shutil.copy(made / "fabric/fabric.json", tmp_path)
     found = settings.load(PartitionSettings, tmp_path / "partition.json")
@@ -99,7 +99,7 @@ def test_a_file_that_was_put_elsewhere_by_hand_means_what_it_says(made: Path, tm
     assert load_fabric(tmp_path / "fabric.json") == loaded(made)["fabric/fabric.json"]
 
 
-def test_a_store_member_starts_with_the_etcd_that_is_there_now(
+def test_a_missing_configured_etcd_falls_back_to_the_path(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The checkout that provided the configured binary may be gone."""

@@ -172,7 +172,7 @@ def by_token_request(made: Path, endpoint: str) -> None:
         (by_token_request, _TLS),
     ],
 )
-def test_no_proxy_stands_before_loopback(
+def test_loopback_connections_bypass_the_proxy(
     made: Path, port: socket.socket, call: Callable[[Path, str], Any], begins: bytes
 ) -> None:
     endpoint = f"127.0.0.1:{port.getsockname()[1]}"
@@ -199,5 +199,5 @@ def test_no_proxy_stands_before_loopback(
         ("pool.example:1", False),
     ],
 )
-def test_a_pool_elsewhere_may_lie_behind_a_proxy(endpoint: str, direct: bool) -> None:
+def test_a_remote_pool_may_be_reached_through_a_proxy(endpoint: str, direct: bool) -> None:
     assert (("grpc.enable_http_proxy", 0) in channels.options_for(endpoint)) == direct

@@ -19,7 +19,7 @@ _FLAGS = (
 )
 
 
-def test_a_regular_file_is_opened_made_and_read(tmp_path: Path) -> None:
+def test_a_regular_file_is_created_and_read(tmp_path: Path) -> None:
     file = tmp_path / "file"
     descriptor = open_own_file(file, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o640)
     os.write(descriptor, b"content")
@@ -42,7 +42,7 @@ def _descriptors(*files: Path) -> set[str]:
 
 @pytest.mark.parametrize("kind", ["link", "dangling link", "second name", "pipe", "directory", "device"])
 @pytest.mark.parametrize("flags", _FLAGS)
-def test_nothing_else_is_opened_changed_or_waited_for(tmp_path: Path, kind: str, flags: int) -> None:
+def test_links_and_special_files_are_rejected_without_blocking(tmp_path: Path, kind: str, flags: int) -> None:
     target, file = tmp_path / "target", tmp_path / "file"
     if kind != "dangling link":
         target.write_bytes(b"secret")
@@ -64,7 +64,7 @@ def test_nothing_else_is_opened_changed_or_waited_for(tmp_path: Path, kind: str,
     assert target.exists() is (kind != "dangling link")
 
 
-def test_a_directory_is_given_and_a_link_at_its_place_is_not(tmp_path: Path) -> None:
+def test_set_directory_owner_does_not_follow_a_symlink(tmp_path: Path) -> None:
     """G3: a user who can create a symlink there would otherwise own its target."""
     me = (os.geteuid(), os.getegid())
     own, elsewhere = tmp_path / "own", tmp_path / "elsewhere"

@@ -50,14 +50,14 @@ ROUTES = (
         ("GET", "keys/issuers/Versions", 7, {"name": "Versions"}),
     ],
 )
-def test_a_written_segment_comes_first_if_its_method_fits(
+def test_a_literal_segment_wins_if_its_method_matches(
     method: str, path: str, route: int, names: dict[str, str]
 ) -> None:
     """A key name may equal a literal path segment."""
     assert Router(ROUTES).find(method, path.split("/")) == (ROUTES[route], names)
 
 
-def test_no_path_and_no_method_are_told_apart() -> None:
+def test_unknown_paths_and_unknown_methods_raise_different_errors() -> None:
     """They map to 404 and 405."""
     router = Router(ROUTES)
     for path in ("nothing", "keys/a/b/c", "keys/a/b/c/sign"):
@@ -67,7 +67,7 @@ def test_no_path_and_no_method_are_told_apart() -> None:
         router.find("DELETE", ["keys", "a"])
 
 
-def test_two_routes_of_one_path_are_found_at_the_start() -> None:
+def test_conflicting_routes_are_rejected_at_construction() -> None:
     """This is a programming error, not a client error."""
     with pytest.raises(ValueError, match="duplicate route"):
         Router((*ROUTES, Route("GET", "/keys/<name>")))

@@ -113,7 +113,7 @@ def _holder(document: Any, place: Place) -> Any:
 
 
 @pytest.mark.parametrize("file", WHOLE)
-def test_what_was_dumped_is_loaded_again(tmp_path: Path, file: str) -> None:
+def test_settings_round_trip_through_dump_and_load(tmp_path: Path, file: str) -> None:
     whole = WHOLE[file]
     path = tmp_path / file
     path.write_text(settings.dump(whole))
@@ -137,7 +137,7 @@ def test_a_missing_field_is_refused(refused: Callable[[str, Any], str], file: st
     assert refused(file, document) == f"{_text(file, place[:-1])}: unknown [], missing ['{place[-1]}']"
 
 
-def test_a_field_that_pools_of_before_lack_may_be_missing(tmp_path: Path) -> None:
+def test_a_field_that_older_pools_lack_is_optional(tmp_path: Path) -> None:
     """Older pools keep working, without an external key manager."""
     document = _document("partition.json")
     del document["external_key_manager"]
@@ -183,9 +183,7 @@ def test_a_field_of_another_type_is_refused(
 
 
 @pytest.mark.parametrize("value", ["", "Platform", "attended", "none "])
-def test_a_kind_of_sealing_that_does_not_exist_is_refused(
-    refused: Callable[[str, Any], str], value: str
-) -> None:
+def test_an_unknown_sealing_mode_is_rejected(refused: Callable[[str, Any], str], value: str) -> None:
     reason = refused("partition.json", _document("partition.json") | {"sealing": value})
     assert reason == "partition.json.sealing must be one of ('platform', 'none')"
 
@@ -212,21 +210,21 @@ def test_a_number_out_of_range_is_refused(
 @pytest.mark.parametrize(
     "endpoint", ["", "127.0.0.1", "127.0.0.1:0", "0.0.0.0:9", "10.0.0.1:9", "127.0.0.1:x"]
 )
-def test_what_has_no_tls_stays_on_this_machine(refused: Callable[[str, Any], str], endpoint: str) -> None:
+def test_endpoints_without_tls_must_be_loopback(refused: Callable[[str, Any], str], endpoint: str) -> None:
     document = _document("partition.json")
     assert "loopback" in refused("partition.json", document | {"metrics_endpoint": endpoint})
     assert "loopback" in refused("partition.json", document | {"traces": {"endpoint": endpoint}})
 
 
 @pytest.mark.parametrize("text", ["", "{", "null", "[]", '"partition"', "{} {}"])
-def test_what_is_no_object_in_json_is_refused(tmp_path: Path, text: str) -> None:
+def test_settings_that_are_not_a_json_object_are_rejected(tmp_path: Path, text: str) -> None:
     path = tmp_path / "partition.json"
     path.write_text(text)
     with pytest.raises(ValueError):
         settings.load(PartitionSettings, path)
 
 
-def test_what_is_no_text_is_refused_and_a_file_that_is_not_there_is_an_oserror(tmp_path: Path) -> None:
+def test_binary_settings_are_rejected_and_a_missing_file_raises_oserror(tmp_path: Path) -> None:
     path = tmp_path / "partition.json"
     path.write_bytes(b"\xff\xfe")
     with pytest.raises(ValueError):

@@ -24,7 +24,7 @@ class Unreachable:
         raise EnclaveError("UNAVAILABLE")
 
 
-def test_after_an_operators_command_the_pool_is_looked_at_again(tmp_path: Path) -> None:
+def test_the_controller_observes_again_after_an_operator_command(tmp_path: Path) -> None:
     """The snapshot predates the operator's drain, which must not be mistaken for the controller's."""
     serving = Status(State.SERVING, True, 1, 3, 1)
     picture = observe(initial_snapshot(range(3)), dict.fromkeys(range(3), serving))[0]
@@ -41,7 +41,7 @@ def test_after_an_operators_command_the_pool_is_looked_at_again(tmp_path: Path) 
         assert [entry["by"] for entry in journal.history()[1:] if "by" in entry] == ["operator", "controller"]
 
 
-def test_a_status_file_that_is_none_is_not_followed(tmp_path: Path) -> None:
+def test_a_status_file_that_is_not_a_regular_file_is_ignored(tmp_path: Path) -> None:
     """G5: its reader may be root, its writer is not."""
     elsewhere, path = tmp_path / "elsewhere", tmp_path / "status.json"
     elsewhere.write_text('{"controller": {}}')
@@ -64,14 +64,14 @@ def test_a_status_file_that_is_none_is_not_followed(tmp_path: Path) -> None:
         {"\x1b[2J": 1},
     ],
 )
-def test_a_status_file_that_steers_a_terminal_is_none(tmp_path: Path, said: dict[str, object]) -> None:
+def test_a_status_file_with_terminal_escapes_is_ignored(tmp_path: Path, said: dict[str, object]) -> None:
     """G5: its content is displayed to an operator."""
     (tmp_path / "status.json").write_text(json.dumps(said))
     assert read_status_file(tmp_path) == {}
 
 
 @pytest.mark.parametrize("hardening", [[1], 1, None, {"a": 1}, "seccomp"])
-def test_what_the_controller_says_of_itself_has_its_shape(tmp_path: Path, hardening: object) -> None:
+def test_mistyped_controller_status_fields_are_dropped(tmp_path: Path, hardening: object) -> None:
     said = {"controller": {"user_id": "root", "hardening": hardening}, "time": "now"}
     (tmp_path / "status.json").write_text(json.dumps(said))
     told = running_controller(tmp_path)

@@ -238,7 +238,7 @@ def test_g5_a_reply_is_a_status_or_a_code(name: str, partitions: Partitions, tmp
     assert _observe(partitions, [partitions.start(behaviour)], tmp_path) == {0: expected}
 
 
-def test_g5_no_text_of_a_refusal_survives(partitions: Partitions, tmp_path: Path) -> None:
+def test_g5_partition_error_text_is_discarded(partitions: Partitions, tmp_path: Path) -> None:
     port = partitions.start(_refuse)
     settings = parse(_settings_text(partitions.authority, [port], tmp_path))
     with EnclaveClient(settings) as client, pytest.raises(EnclaveError) as caught:
@@ -259,7 +259,7 @@ def test_a_partition_serves_only_when_its_health_says_so(
     assert not observe(initial_snapshot([0]), observed)[0].partitions[0].serving
 
 
-def test_partitions_are_asked_together(partitions: Partitions, tmp_path: Path) -> None:
+def test_partitions_are_polled_concurrently(partitions: Partitions, tmp_path: Path) -> None:
     """Unresponsive partitions then cost one deadline in total. Here none responds until all are polled."""
     all_asked = threading.Barrier(3)
 
@@ -272,7 +272,7 @@ def test_partitions_are_asked_together(partitions: Partitions, tmp_path: Path) -
 
 
 @pytest.mark.full
-def test_a_look_leaves_no_thread_to_be_dropped_at_the_end_of_a_command(
+def test_polling_leaves_no_thread_running_at_command_exit(
     partitions: Partitions, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A gRPC daemon thread that is killed while it holds a call's lock keeps a command from exiting."""
@@ -294,14 +294,16 @@ def test_a_look_leaves_no_thread_to_be_dropped_at_the_end_of_a_command(
         assert look.result(60) == {0: Failure("DEADLINE_EXCEEDED")}
 
 
-def test_g5_a_partition_of_another_authority_is_not_heard(partitions: Partitions, tmp_path: Path) -> None:
+def test_g5_a_partition_certificate_from_another_ca_is_rejected(
+    partitions: Partitions, tmp_path: Path
+) -> None:
     stranger = tmp_path / "stranger"
     stranger.mkdir()
     port = partitions.start(_answer(_status_bytes()), _authority(stranger))
     assert _observe(partitions, [port], tmp_path) == {0: Failure("UNAVAILABLE")}
 
 
-def test_g5_a_partition_at_the_place_of_another_is_not_heard(
+def test_g5_a_partition_at_another_partitions_endpoint_is_rejected(
     partitions: Partitions, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     """With endpoints swapped in the settings, a command would reach the wrong partition."""
@@ -450,7 +452,7 @@ def test_a_command_is_in_the_journal_before_it_arrives(partitions: Partitions, t
     assert (b'"verb":"DRAIN"' in journal, b'"kind":"result"' in journal) == (True, False)
 
 
-def test_a_controller_that_hangs_shows(partitions: Partitions, tmp_path: Path) -> None:
+def test_status_shows_a_hung_controller(partitions: Partitions, tmp_path: Path) -> None:
     ports = [partitions.start(_answer(_status_bytes())) for _ in range(3)]
     place = ("--data-dir", str(_data_directory(partitions, ports, tmp_path)))
     (tmp_path / "state").mkdir()
@@ -483,7 +485,7 @@ def test_a_damaged_journal_does_not_hide_the_partitions(partitions: Partitions, 
     assert (served.returncode, "Traceback" in served.stderr) == (1, False)
 
 
-def test_status_fails_when_nobody_answers(partitions: Partitions, tmp_path: Path) -> None:
+def test_status_fails_when_no_partition_responds(partitions: Partitions, tmp_path: Path) -> None:
     gone = grpc.server(futures.ThreadPoolExecutor(1))
     port = gone.add_insecure_port("127.0.0.1:0")
     gone.stop(None).wait(10)

@@ -79,7 +79,7 @@ def field(seen: Path, name: str) -> str:
     return line.split(":")[1].strip()
 
 
-def test_what_the_controller_says_is_what_the_kernel_has(tmp_path: Path) -> None:
+def test_reported_hardening_matches_the_kernel_state(tmp_path: Path) -> None:
     named, _, seen = run(tmp_path)
     assert named[:3] == FROM_THE_START
     assert field(seen, "NoNewPrivs") == "1"
@@ -89,7 +89,7 @@ def test_what_the_controller_says_is_what_the_kernel_has(tmp_path: Path) -> None
 
 @needs_seccomp
 @needs_landlock
-def test_it_starts_no_program_takes_no_connection_and_reads_no_memory(tmp_path: Path) -> None:
+def test_hardening_blocks_exec_incoming_connections_and_memory_reads(tmp_path: Path) -> None:
     """The process that is not hardened is the positive control."""
     named, tried, seen = run(tmp_path)
     assert named == [*FROM_THE_START, "system_call_filter", "landlock"]

@@ -146,7 +146,7 @@ JSON = st.recursive(
 
 
 @given(JSON, st.sampled_from([(), ("partitions",), ("partitions", 0), ("identity",), ("data_directory",)]))
-def test_g8_anything_is_taken_or_refused(value: Any, where: tuple[Any, ...]) -> None:
+def test_g8_arbitrary_values_are_accepted_or_raise_settings_error(value: Any, where: tuple[Any, ...]) -> None:
     settings: Any = copy.deepcopy(VALID)
     if where:
         _set(*where, value=value)(settings)
@@ -156,7 +156,7 @@ def test_g8_anything_is_taken_or_refused(value: Any, where: tuple[Any, ...]) -> 
         parse(json.dumps(settings))
 
 
-def test_g5_no_link_is_taken_for_a_settings_file(tmp_path: Path) -> None:
+def test_g5_a_linked_settings_file_is_rejected(tmp_path: Path) -> None:
     """The reader may be root while another user owns the directory."""
     path, elsewhere = tmp_path / "fabric.json", tmp_path / "elsewhere"
     elsewhere.write_text("{}")
@@ -173,7 +173,7 @@ def test_g5_no_link_is_taken_for_a_settings_file(tmp_path: Path) -> None:
         load(path)
 
 
-def test_g5_another_users_settings_send_root_nowhere_else(
+def test_g5_another_users_settings_cannot_redirect_root(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The journal is created, truncated and chowned in the data directory."""

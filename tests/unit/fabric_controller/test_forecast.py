@@ -41,13 +41,13 @@ def test_a_healthy_pool_takes_every_step_in_turn() -> None:
     assert told(*healthy, goal=RollOut((0, 1, 2), ALL.incarnations, 2)) == []
 
 
-def test_what_an_operator_drained_is_restarted_and_not_resumed() -> None:
+def test_an_operator_drained_partition_is_restarted_but_not_resumed() -> None:
     goal = RollOut((1,), {1: 4})
     assert told(SERVING, DRAINED, SERVING, goal=goal, drained=(1,)) == ["restart 1"]
     assert told(SERVING, DRAINED, SERVING, goal=goal) == ["restart 1", "resume 1"]
 
 
-def test_what_cannot_be_done_now_is_said_with_its_reason() -> None:
+def test_a_blocked_goal_is_reported_with_its_reason() -> None:
     acts, end = forecast(picture(SERVING, DRAINED, SERVING), ALL, frozenset({1}))
     reason = "partition 0 cannot be drained while fewer than two others serve: partition 1 is DRAINED"
     assert (acts, end) == ((), Wait(reason))
@@ -56,7 +56,7 @@ def test_what_cannot_be_done_now_is_said_with_its_reason() -> None:
     assert (acts, end) == ((), Wait("partition 0 does not serve: PROVISIONED"))
 
 
-def test_a_replacement_is_foreseen() -> None:
+def test_the_steps_of_a_replacement_are_forecast() -> None:
     gone = Failure("UNAVAILABLE")
     assert told(SERVING, SERVING, gone, goal=Replacement(2, 0)) == ["heal 2 by way of 0", "resume 2"]
     assert told(SERVING, SERVING, DRAINED, goal=Replacement(2, 4)) == ["heal 2 by way of 0", "resume 2"]

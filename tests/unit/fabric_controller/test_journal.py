@@ -62,7 +62,7 @@ def append(directory: Path, *entries: dict[str, object]) -> Work:
     return journal.work
 
 
-def test_a_new_process_knows_what_the_old_one_knew(tmp_path: Path) -> None:
+def test_a_reopened_journal_restores_the_same_state(tmp_path: Path) -> None:
     work = append(tmp_path, goal_entry(GOAL), command(5), result(5), command(6, "RESTART"))
     assert work.goal == GOAL
     assert [(a.counter, a.verb, a.code) for a in work.attempts] == [
@@ -91,7 +91,7 @@ def test_a_torn_tail_at_any_byte_is_cut_off(tmp_path: Path) -> None:
         journal.close()
 
 
-def test_what_is_longer_than_the_next_entry_is_cut_off_too(tmp_path: Path) -> None:
+def test_a_torn_tail_longer_than_the_next_entry_is_truncated(tmp_path: Path) -> None:
     """No leftover bytes may follow the new entry and be read as part of a later one."""
     append(tmp_path, command(5))
     path = tmp_path / JOURNAL_FILE
@@ -102,7 +102,7 @@ def test_what_is_longer_than_the_next_entry_is_cut_off_too(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("kind", ["link", "dangling link", "second name", "directory", "FIFO"])
-def test_root_follows_no_link_that_the_controllers_user_has_laid(tmp_path: Path, kind: str) -> None:
+def test_root_follows_no_link_created_by_the_controller_user(tmp_path: Path, kind: str) -> None:
     """G5: an operator's command would otherwise truncate and chown the link's target."""
     directory, secret = tmp_path / "fabric", tmp_path / "administrator.key"
     directory.mkdir()
@@ -145,7 +145,7 @@ def append_length(whole: bytes) -> int:
     return len(whole) - len(whole.splitlines(keepends=True)[-1])
 
 
-def test_a_last_line_of_zeros_or_rubbish_is_torn_too(tmp_path: Path) -> None:
+def test_a_last_line_of_zeros_or_garbage_counts_as_torn(tmp_path: Path) -> None:
     append(tmp_path, command(5))
     path = tmp_path / JOURNAL_FILE
     whole = path.read_bytes()
@@ -156,7 +156,7 @@ def test_a_last_line_of_zeros_or_rubbish_is_torn_too(tmp_path: Path) -> None:
         path.write_bytes(whole)
 
 
-def test_damage_in_the_middle_is_said_and_nothing_is_cut_off(tmp_path: Path) -> None:
+def test_damage_in_the_middle_is_reported_and_not_truncated(tmp_path: Path) -> None:
     append(tmp_path, command(5), command(6))
     path = tmp_path / JOURNAL_FILE
     damaged = path.read_bytes().replace(b'"counter":5', b'"counter":1')
@@ -195,7 +195,7 @@ REPLACEMENT = goal_entry(Replacement(2, 9))
         {"kind": "halt", "by": "operator", "reason": 1},
     ],
 )
-def test_an_entry_with_a_value_that_cannot_be_is_refused(entry: dict[str, object]) -> None:
+def test_an_entry_with_an_impossible_value_is_rejected(entry: dict[str, object]) -> None:
     """G8: anything that replays must be safe to plan and print; an edit may come with valid checksums."""
     before = [{"time_ms": 1, **each} for each in (CHECKPOINT, ROLL_OUT)]
     assert replay(before, POOL).goal == GOAL
@@ -212,7 +212,7 @@ def test_a_begun_replacement_is_remembered_until_it_is_done(tmp_path: Path) -> N
     assert append(tmp_path, REPLACEMENT, command(8, "HEAL", 0), {"kind": "done"}).begun == ()
 
 
-def test_what_another_process_appended_is_seen(tmp_path: Path) -> None:
+def test_entries_appended_by_another_process_are_seen(tmp_path: Path) -> None:
     reader = opened(tmp_path)
     append(tmp_path, goal_entry(GOAL))
     assert reader.refresh().goal == GOAL
@@ -276,7 +276,7 @@ def test_a_clock_that_was_ahead_uses_up_no_counters(tmp_path: Path) -> None:
     assert first < second < end
 
 
-def test_a_long_journal_is_put_aside_and_nothing_is_forgotten(
+def test_a_long_journal_is_rotated_without_losing_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(journal_module, "JOURNAL_BYTES_MAX", 200)
@@ -345,7 +345,7 @@ def test_any_history_is_read_back_as_it_was_written(
     assert all(isinstance(attempt, Attempt) for attempt in written.attempts)
 
 
-def test_directories_of_brackets_are_damage(tmp_path: Path) -> None:
+def test_deeply_nested_json_is_reported_as_damage(tmp_path: Path) -> None:
     """G5: whatever the controller writes there, a command fails only by reporting the damage."""
     text = b'{"kind":' + b"[" * 100_000 + b"]" * 100_000 + b"}"
     (tmp_path / "journal").write_bytes(f"{zlib.crc32(text):08x} ".encode() + text + b"\nx")
@@ -353,7 +353,7 @@ def test_directories_of_brackets_are_damage(tmp_path: Path) -> None:
         Journal(tmp_path, {0, 1, 2})
 
 
-def test_a_reason_that_steers_a_terminal_is_damage() -> None:
+def test_a_reason_with_terminal_escapes_is_invalid() -> None:
     """G5: it is displayed to an operator, who may be root."""
     entry = {"kind": "halt", "by": "controller", "reason": "\x1b[2Jall is well", "time_ms": 2}
     with pytest.raises(InvalidEntry):
@@ -362,7 +362,7 @@ def test_a_reason_that_steers_a_terminal_is_damage() -> None:
 
 
 @pytest.mark.parametrize(("version", "name"), [(0, "restart"), (7, "patch")])
-def test_the_history_calls_a_goal_as_its_command(version: int, name: str) -> None:
+def test_history_names_a_goal_after_its_command(version: int, name: str) -> None:
     goal = RollOut((0, 1), {0: 1, 1: 4}, version)
     entry = {**goal_entry(goal), "time_ms": 1}
     assert entry["goal"] == name
@@ -370,7 +370,7 @@ def test_the_history_calls_a_goal_as_its_command(version: int, name: str) -> Non
     assert fold(Work(), {**entry, "goal": "restart"}, {0, 1, 2}).goal == goal, "as older journals have it"
 
 
-def test_a_journal_that_is_not_given_back_is_not_waited_for_without_end(tmp_path: Path) -> None:
+def test_waiting_for_a_locked_journal_times_out(tmp_path: Path) -> None:
     """G8: `halt` must exit even if the controller was paused in the middle of a command."""
     with (
         closing(Journal(tmp_path, POOL)) as held,

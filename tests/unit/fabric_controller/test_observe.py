@@ -27,7 +27,7 @@ def _all_serving() -> PoolSnapshot:
     return observe(initial_snapshot(range(3)), dict.fromkeys(range(3), SERVING))[0]
 
 
-def test_the_first_round_says_what_each_partition_is() -> None:
+def test_the_first_round_reports_every_partitions_state() -> None:
     picture, changes = observe(initial_snapshot([1, 0]), {0: SERVING, 1: Failure("UNAVAILABLE")})
     assert changes == [
         Change(0, "state", None, State.SERVING),
@@ -43,13 +43,13 @@ def test_the_first_round_says_what_each_partition_is() -> None:
     assert (picture.serving_count, picture.responding_count) == (1, 1)
 
 
-def test_nothing_new_is_no_change_and_a_moving_sequence_is_none_either() -> None:
+def test_an_unchanged_status_or_advancing_sequence_is_no_change() -> None:
     picture, changes = observe(_all_serving(), {0: SERVING, 1: Status(State.SERVING, True, 900, 3)})
     assert changes == []
     assert picture.partitions[1].status == Status(State.SERVING, True, 900, 3)
 
 
-def test_silence_is_one_change_and_keeps_what_was_known() -> None:
+def test_a_timeout_is_one_change_and_retains_the_last_status() -> None:
     picture, changes = observe(_all_serving(), {2: Failure("DEADLINE_EXCEEDED")})
     assert changes == [
         Change(2, "failure", None, "DEADLINE_EXCEEDED"),
@@ -59,7 +59,7 @@ def test_silence_is_one_change_and_keeps_what_was_known() -> None:
     assert not picture.partitions[2].serving
 
 
-def test_the_return_of_a_partition_tells_only_what_differs() -> None:
+def test_a_returning_partition_reports_only_changed_fields() -> None:
     silent, _ = observe(_all_serving(), {2: Failure("UNAVAILABLE")})
     _, changes = observe(silent, {2: Status(State.HEALING, False, 0, 3)})
     assert changes == [
@@ -92,7 +92,7 @@ OBSERVATIONS: st.SearchStrategy[Observation] = st.one_of(
 
 
 @given(st.lists(st.dictionaries(st.integers(0, 2), OBSERVATIONS), max_size=6))
-def test_changes_tell_the_whole_difference(rounds: list[dict[int, Observation]]) -> None:
+def test_changes_describe_the_whole_difference(rounds: list[dict[int, Observation]]) -> None:
     """Replaying only the changes yields the same states, failures and counts as the snapshot."""
     picture = initial_snapshot(range(3))
     replayed: dict[tuple[int | None, str], object] = {}

@@ -83,7 +83,7 @@ def test_halt_resume_and_abandon(journal: Journal) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
-def test_whoever_stops_watching_a_goal_is_told_that_it_goes_on(
+def test_an_interrupted_watch_says_that_the_goal_continues(
     journal: Journal,
     number: signal.Signals,
     monkeypatch: pytest.MonkeyPatch,
@@ -102,7 +102,7 @@ def test_whoever_stops_watching_a_goal_is_told_that_it_goes_on(
     assert signal.getsignal(number) is signal.SIG_DFL
 
 
-def test_words_are_no_commands(journal: Journal) -> None:
+def test_hints_are_labelled_separately_from_commands(journal: Journal) -> None:
     with journal.exclusive():
         journal.append(goal_entry(RollOut((1,), {1: 4})))
     said = run("halt", "--abandon").stderr.splitlines()
@@ -112,13 +112,13 @@ def test_words_are_no_commands(journal: Journal) -> None:
 @pytest.mark.parametrize(
     "arguments", [["drain"], ["drain", "3"], ["restart"], ["restart", "1", "1"], ["patch", "0"], ["unknown"]]
 )
-def test_wrong_usage_ends_with_2(journal: Journal, arguments: list[str]) -> None:
+def test_usage_errors_exit_with_2(journal: Journal, arguments: list[str]) -> None:
     assert not journal.history()
     refused = CliRunner().invoke(cli, [*arguments, "--data-dir", PLACE])
     assert refused.exit_code == 2, refused.output
 
 
-def test_a_controller_that_has_not_shown_itself_yet_is_waited_for(
+def test_commands_wait_for_a_controller_that_is_still_starting(
     journal: Journal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It begins its first round as mhsm up returns."""

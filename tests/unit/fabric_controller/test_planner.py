@@ -218,7 +218,7 @@ def test_g5_no_plan_takes_a_second_partition_out(faults: list[tuple[object, ...]
     assert all(partition.incarnation > 1 for partition in pool.partitions)
 
 
-def test_a_partition_that_is_out_is_put_back_when_another_one_dies() -> None:
+def test_a_drained_partition_is_resumed_when_another_one_dies() -> None:
     """Capacity first: the drained partition returns to service, the work goes on later."""
     controller = roll_out(Pool())
     assert controller.step() == Act(Verb.DRAIN, 0)
@@ -231,7 +231,7 @@ def test_a_partition_that_is_out_is_put_back_when_another_one_dies() -> None:
     assert isinstance(run(controller), Done)
 
 
-def test_it_halts_and_says_why_when_two_cannot_be_kept() -> None:
+def test_work_halts_with_a_reason_when_two_cannot_keep_serving() -> None:
     pool = Pool()
     pool.end(2, rounds=10_000)
     controller = roll_out(pool)
@@ -251,7 +251,7 @@ def test_a_partition_that_does_not_come_back_halts_the_work() -> None:
     assert run(controller, 2 * STALL_TIMEOUT_MS // STEP_MS) == Halt("partition 0 does not serve: UNREACHABLE")
 
 
-def test_a_budget_with_back_off_ends_repeats() -> None:
+def test_retries_back_off_and_end_when_the_budget_is_spent() -> None:
     """A partition that acknowledges but ignores a restart is retried with backoff, then resumed."""
     picture = Pool([Partition(drained=True), Partition(), Partition()]).picture()
     goal = RollOut((0, 1, 2), {0: 1, 1: 1, 2: 1})
@@ -274,7 +274,7 @@ def test_a_budget_with_back_off_ends_repeats() -> None:
 
 
 @pytest.mark.parametrize("code", ["PERMISSION_DENIED", "FAILED_PRECONDITION"])
-def test_what_cannot_be_changed_is_put_back_before_the_work_halts(code: str) -> None:
+def test_a_partition_that_rejects_activation_is_resumed_before_the_halt(code: str) -> None:
     """A rejected activation costs no capacity: the partition is resumed and not drained again."""
     pool = Pool()
     pool.refuses_activation = code
@@ -317,7 +317,7 @@ def test_halted_work_resumes_nothing_that_an_operator_drained() -> None:
     assert controller.pool.partitions[0].drained
 
 
-def test_firmware_that_is_given_up_resumes_nothing_that_an_operator_drained() -> None:
+def test_a_failed_patch_resumes_nothing_that_an_operator_drained() -> None:
     pool = Pool()
     pool.refuses_activation = "PERMISSION_DENIED"
     controller = Controller(pool)
@@ -328,7 +328,7 @@ def test_firmware_that_is_given_up_resumes_nothing_that_an_operator_drained() ->
 
 
 @pytest.mark.parametrize("goal", [RollOut((1,), {1: 1}), Replacement(1, 1)])
-def test_a_drain_that_was_never_obeyed_leaves_nothing_out(goal: RollOut | Replacement) -> None:
+def test_an_unexecuted_operator_drain_leaves_no_partition_drained(goal: RollOut | Replacement) -> None:
     """The drain got no response and the partition still serves, so the controller undoes its own drain."""
     pool = Pool()
     controller = Controller(pool)
@@ -375,7 +375,7 @@ def replacement(pool: Pool, partition: int, incarnation: int) -> Controller:
     return controller
 
 
-def test_a_dead_partition_is_replaced_by_way_of_a_living_one() -> None:
+def test_a_dead_partition_is_replaced_through_a_live_one() -> None:
     """A successful command is sent once; the new partition, with a higher incarnation, is resumed."""
     pool = Pool()
     pool.end(1, rounds=10_000)
@@ -415,7 +415,7 @@ def test_a_new_partition_that_does_not_serve_yet_is_waited_for(state: State) -> 
     assert isinstance(plan(picture, Work(goal=Replacement(1, 5)), 0), Wait)
 
 
-def test_an_old_partition_that_comes_back_is_not_taken_for_a_new_one() -> None:
+def test_a_returning_old_partition_is_not_mistaken_for_a_new_one() -> None:
     """An ordinary restart is not a replacement, whether it returns drained or serving."""
     serving = Status(State.SERVING, True, 1, 2, 1)
     back = {0: serving, 1: replace(serving, incarnation=6), 2: serving}
@@ -426,7 +426,7 @@ def test_an_old_partition_that_comes_back_is_not_taken_for_a_new_one() -> None:
     assert plan(picture, Work(goal=Replacement(1, 5)), 0) == Act(Verb.HEAL, 0, 1)
 
 
-def test_a_replacement_that_fails_is_asked_of_another_one_and_halts_in_the_end() -> None:
+def test_a_failing_replacement_tries_another_partition_and_then_halts() -> None:
     pool = Pool()
     pool.end(1, rounds=10_000)
     pool.refuses_heal = True

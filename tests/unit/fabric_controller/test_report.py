@@ -61,7 +61,7 @@ def test_halted_work_hides_no_broken_partition() -> None:
     ]
 
 
-def test_a_patch_under_way_shows_goal_version_and_progress() -> None:
+def test_a_running_patch_shows_goal_version_and_progress() -> None:
     work = Work(goal=PATCH, attempts=RESTARTED)
     document = work_document(picture(NEW, SILENT, OLD), work, 0)
     assert document == {
@@ -88,12 +88,12 @@ def test_a_patch_under_way_shows_goal_version_and_progress() -> None:
     ("status", "words"),
     [(replace(OLD, fresh=False), "without a lease"), (replace(OLD, healthy=False), "unhealthy")],
 )
-def test_a_partition_is_never_said_not_to_serve_because_it_is_serving(status: Status, words: str) -> None:
+def test_a_serving_state_is_qualified_when_the_partition_does_not_serve(status: Status, words: str) -> None:
     reason = work_document(picture(status, OLD, OLD), Work(goal=PATCH), 0)["reason"]
     assert reason == f"partition 0 does not serve: SERVING, but {words}"
 
 
-def test_a_patch_that_went_back_names_versions_and_log() -> None:
+def test_a_rolled_back_patch_names_versions_and_log() -> None:
     gone_back = picture(NEW, replace(OLD, incarnation=9), OLD)
     reason = work_document(gone_back, Work(goal=PATCH, attempts=RESTARTED), 0)["reason"]
     assert "partition 1 failed to start version 7 and rolled back to version 4" in reason
@@ -108,9 +108,7 @@ def test_a_patch_that_went_back_names_versions_and_log() -> None:
 
 
 @pytest.mark.parametrize(("runs", "said"), [(0, True), (4, False)])
-def test_a_refused_image_sends_to_the_log_and_blames_the_repository_only_if_it_may(
-    runs: int, said: bool
-) -> None:
+def test_a_rejected_image_points_to_the_log_and_if_relevant_the_repository(runs: int, said: bool) -> None:
     status = replace(OLD, firmware_version=runs)
     refused = Work(goal=PATCH, attempts=attempts(Verb.STAGE, partition=0, code=REFUSED))
     reason = work_document(picture(status, status, status), refused, 0)["reason"]
@@ -118,7 +116,7 @@ def test_a_refused_image_sends_to_the_log_and_blames_the_repository_only_if_it_m
     assert ("--firmware-repository" in reason) is said
 
 
-def test_who_drained_a_partition_shows() -> None:
+def test_the_state_cell_shows_who_drained_a_partition() -> None:
     seen = picture(OLD, DRAINED, OLD)
     view = seen.view(1)
     assert state_cell(view, seen, Work()) == "DRAINED"
@@ -142,7 +140,7 @@ def test_a_half_done_replacement_shows_until_the_new_partition_is_there() -> Non
     assert resume_blocker(seen.view(1), work) == ""
 
 
-def test_what_stands_in_the_way_of_halted_work_is_suggested_first() -> None:
+def test_the_blocker_of_halted_work_is_suggested_first() -> None:
     work = Work(goal=RollOut((0, 1, 2), PATCH.incarnations), halted="x", drained=frozenset({1}))
     lines = suggestions(picture(OLD, DRAINED, OLD), work)
     assert lines[0] == "mhsm-fabric resume 1"
@@ -167,11 +165,11 @@ QUARANTINED = replace(OLD, state=State.QUARANTINED, fresh=False)
         ((OLD, OLD, replace(OLD, state=State.HEALING)), "mhsm-fabric status --watch"),
     ],
 )
-def test_each_state_leads_to_what_helps(observations: tuple[Observation, ...], command: str) -> None:
+def test_each_state_suggests_its_remedy(observations: tuple[Observation, ...], command: str) -> None:
     assert suggestions(picture(*observations), Work())[-1] == command
 
 
-def test_an_old_partition_says_that_it_was_replaced_where_the_journal_is_gone() -> None:
+def test_a_half_done_replacement_is_reported_without_the_journal() -> None:
     """The old partition cannot be resumed; the replacement must be completed."""
     seen = picture(OLD, OLD, REPLACED)
     assert state_cell(seen.view(2), seen, Work()) == "DRAINED (half replaced)"
@@ -179,12 +177,12 @@ def test_an_old_partition_says_that_it_was_replaced_where_the_journal_is_gone() 
     assert "its replacement is incomplete" in resume_blocker(seen.view(2), Work())
 
 
-def test_a_pool_that_is_well_needs_nothing() -> None:
+def test_a_healthy_pool_gets_no_suggestions() -> None:
     assert suggestions(picture(OLD, OLD, OLD), Work()) == []
     assert "nodes/2/logs/partition.log" in suggestions(picture(OLD, OLD, SILENT), Work())[0]
 
 
-def test_refusals_of_drain_and_resume_say_why() -> None:
+def test_blocked_drain_and_resume_give_a_reason() -> None:
     seen = picture(OLD, DRAINED, OLD)
     expected = "partition 2 cannot be drained while fewer than two others serve: partition 1 is DRAINED"
     assert drain_blocker(seen, 2) == expected

@@ -19,7 +19,7 @@ class _EndsMeanwhile(_Job):
         return None if _EndsMeanwhile.looks == 1 else time.time()
 
 
-def test_a_job_that_ends_while_it_is_looked_at_has_not_failed() -> None:
+def test_a_job_that_finishes_during_a_status_check_is_not_failed() -> None:
     """Azure's clients stop polling when they see a failure."""
     job = _EndsMeanwhile({}, begun=time.monotonic() - JOB_SECONDS_MAX / 2)
     assert job.status().status == "InProgress"

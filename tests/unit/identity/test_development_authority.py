@@ -34,18 +34,18 @@ def released(policy_names: str, authorities: list[str], token_issuer: str, vouch
 
 
 @pytest.mark.parametrize("name", [development_authority.NAME, development_authority.NAME + "/", LOST, HERE])
-def test_a_policy_of_any_development_profile_means_that_of_the_pool(name: str) -> None:
+def test_any_development_authority_name_resolves_to_this_pools(name: str) -> None:
     assert released(name, [OTHERS, HERE], ISSUER)
 
 
-def test_g3_nobody_else_gets_a_name_of_it() -> None:
+def test_g3_no_other_authority_matches_a_development_name() -> None:
     assert not released(LOST, [HERE], "https://login.example"), "a pool without the development profile"
     assert not released(LOST, [OTHERS], "", vouching=OTHERS)
     assert not released(LOST, [OTHERS, HERE], ISSUER, vouching=OTHERS), "another authority of the pool"
 
 
 @pytest.mark.parametrize("name", [OTHERS, OTHERS + "/", "https://attest.example", LOST + "/other"])
-def test_g3_the_development_authority_gets_no_name_of_others(name: str) -> None:
+def test_g3_the_development_authority_matches_no_other_name(name: str) -> None:
     """It attests any claims on request."""
     assert not released(name, [OTHERS, HERE], ISSUER)
 

@@ -59,7 +59,7 @@ def with_space(call: Caller, name: str, *values: Any) -> bytes:
     return given
 
 
-def test_cut_or_changed_ciphertexts_are_refused(call: Caller, session: int) -> None:
+def test_truncated_or_modified_ciphertexts_are_rejected(call: Caller, session: int) -> None:
     key = call(
         "GenerateKey", session, Mechanism.AES_KEY_GEN, {Attribute.VALUE_LEN: 16, Attribute.TOKEN: False}
     )
@@ -75,7 +75,7 @@ def test_cut_or_changed_ciphertexts_are_refused(call: Caller, session: int) -> N
         assert refused in {ReturnValue.ENCRYPTED_DATA_INVALID, ReturnValue.ENCRYPTED_DATA_LEN_RANGE}
 
 
-def test_only_keys_of_aes_encrypt_with_it(call: Caller, session: int) -> None:
+def test_aes_mechanisms_require_an_aes_key(call: Caller, session: int) -> None:
     template = {
         Attribute.CLASS: ObjectClass.SECRET_KEY,
         Attribute.KEY_TYPE: KeyType.GENERIC_SECRET,

@@ -41,7 +41,7 @@ def serve(tokens: PartitionTokens, tmp_path_factory: pytest.TempPathFactory) -> 
         yield start
 
 
-def test_too_large_a_call_is_refused_and_its_program_goes_on(
+def test_an_oversized_call_is_rejected_and_the_application_continues(
     serve: Callable[[], Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     call = SocketCaller(serve())
@@ -56,7 +56,7 @@ def test_too_large_a_call_is_refused_and_its_program_goes_on(
         assert call("Digest", session, b"", SPACE) == hashlib.sha256().digest()
 
 
-def test_who_falls_silent_in_a_call_is_left_and_who_rests_is_not(
+def test_a_stalled_call_is_disconnected_but_an_idle_client_is_not(
     serve: Callable[[], Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     place = serve()
@@ -74,7 +74,7 @@ def test_who_falls_silent_in_a_call_is_left_and_who_rests_is_not(
         assert resting("GetSlotList", 1, 10) == [0]
 
 
-def test_a_program_too_many_waits_until_another_one_leaves(
+def test_an_application_over_the_limit_waits_for_a_free_slot(
     serve: Callable[[], Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server, "APPLICATIONS_MAX", 2)
@@ -105,7 +105,7 @@ def test_a_program_too_many_waits_until_another_one_leaves(
         ),
     ],
 )
-def test_sessions_and_objects_have_an_end(
+def test_session_and_object_counts_are_limited(
     tokens: PartitionTokens,
     call: Caller,
     session: int,
@@ -125,7 +125,7 @@ def test_sessions_and_objects_have_an_end(
     call(name, *values)
 
 
-def test_lists_and_texts_have_an_end(call: Caller, session: int) -> None:
+def test_list_lengths_and_value_sizes_are_limited(call: Caller, session: int) -> None:
     most = {0x80000000 + number: b"" for number in range(encoding.ITEMS_MAX)}
     more = most | {Attribute.LABEL: b""}
     call("FindObjectsInit", session, most)
@@ -143,7 +143,7 @@ def test_lists_and_texts_have_an_end(call: Caller, session: int) -> None:
     assert returned(call, "GenerateRandom", session, count + 1) is ReturnValue.ARGUMENTS_BAD
 
 
-def test_a_text_in_parts_has_an_end_where_the_pool_needs_all_of_it(call: Caller, session: int) -> None:
+def test_multipart_input_is_limited_when_it_must_be_buffered(call: Caller, session: int) -> None:
     key = call("GenerateKey", session, Mechanism.AES_KEY_GEN, {Attribute.VALUE_LEN: 16})
     for data, refused in ((bytes(SPACE), ReturnValue.MECHANISM_PARAM_INVALID), (b"", ReturnValue.OK)):
         sealing = AskedMechanism(Mechanism.AES_GCM, (0, 128), (b"", data))

@@ -78,7 +78,7 @@ def calls(draw: st.DrawFn) -> tuple[Call, list[Any]]:
 
 
 @given(calls(), st.booleans())
-def test_what_a_program_writes_is_read(made: tuple[Call, list[Any]], marked: bool) -> None:
+def test_requests_round_trip(made: tuple[Call, list[Any]], marked: bool) -> None:
     """For old and new clients."""
     call, values = made
     octets = asked(call, values, marked=marked)
@@ -110,7 +110,7 @@ def test_a_pin_is_neither_printed_nor_pickled(name: str, values: list[Any]) -> N
 
 
 @given(TEMPLATES, OCTETS | LENGTHS.map(Space), st.lists(NUMBERS, max_size=5) | LENGTHS.map(Space))
-def test_what_the_server_writes_is_read(template: Any, octets: Any, numbers: Any) -> None:
+def test_responses_round_trip(template: Any, octets: Any, numbers: Any) -> None:
     for name, values in {
         "GetAttributeValue": (list(template.items()), 0),
         "Sign": (octets,),
@@ -123,7 +123,9 @@ def test_what_the_server_writes_is_read(template: Any, octets: Any, numbers: Any
 
 
 @given(calls(), st.data())
-def test_cut_or_longer_octets_are_no_call(made: tuple[Call, list[Any]], data: st.DataObject) -> None:
+def test_truncated_or_extended_requests_are_rejected(
+    made: tuple[Call, list[Any]], data: st.DataObject
+) -> None:
     call, values = made
     octets = asked(call, values)[8 + len(call.request) :]
     if octets:
@@ -148,7 +150,7 @@ def begun(tokens: PartitionTokens) -> Application:
 
 @given(made=calls(), flips=st.lists(st.tuples(st.integers(0, 200), st.integers(0, 255)), max_size=3))
 @example(made=(BY_NAME["GenerateRandom"], [1, 2**32 - 1]), flips=[])
-def test_each_call_is_answered(
+def test_every_call_gets_a_response(
     tokens: PartitionTokens, made: tuple[Call, list[Any]], flips: list[tuple[int, int]]
 ) -> None:
     """With unusual values or corrupted bytes. GENERAL_ERROR would indicate an unhandled exception."""
@@ -175,7 +177,7 @@ FRAMES = st.one_of(
 
 
 @given(octets=st.lists(FRAMES, max_size=3).map(b"".join))
-def test_whatever_a_program_sends_its_connection_ends(tokens: PartitionTokens, octets: bytes) -> None:
+def test_the_connection_terminates_on_arbitrary_input(tokens: PartitionTokens, octets: bytes) -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs:
         stream = Stream(theirs.fileno(), theirs.fileno())
@@ -187,7 +189,7 @@ def test_whatever_a_program_sends_its_connection_ends(tokens: PartitionTokens, o
         assert not served.is_alive()
 
 
-def test_a_program_that_leaves_with_calls_under_way_ends_its_connection(tokens: PartitionTokens) -> None:
+def test_a_disconnect_with_calls_in_flight_ends_the_connection(tokens: PartitionTokens) -> None:
     """Nothing is left to read the responses."""
     ours, theirs = socket.socketpair()
     with theirs:

@@ -25,7 +25,7 @@ from tests.support.pkcs11_caller import (
 from tests.unit.pkcs11.partition_token import PIN, PartitionTokens, program
 
 
-def test_a_session_that_reads_makes_and_deletes_nothing(call: Caller, session: int) -> None:
+def test_a_read_only_session_cannot_create_or_destroy_keys(call: Caller, session: int) -> None:
     _, private = make_pair(call, session, "read-only")
     reads = call("OpenSession", 0, READS)
     lasting = {Attribute.TOKEN: True}
@@ -44,7 +44,7 @@ def test_asking_for_no_attributes_is_refused(call: Caller, session: int) -> None
     assert returned(call, "GetAttributeValue", session, public, []) is ReturnValue.ARGUMENTS_BAD
 
 
-def test_no_part_of_a_key_leaves(call: Caller, session: int) -> None:
+def test_key_material_cannot_be_extracted(call: Caller, session: int) -> None:
     """G3: from neither generated nor imported keys, not even in wrapped form."""
     lasting = {Attribute.TOKEN: True}
     key = rsa.generate_private_key(65_537, 2048)
@@ -87,7 +87,7 @@ def test_no_part_of_a_key_leaves(call: Caller, session: int) -> None:
     assert asked is ReturnValue.TEMPLATE_INCONSISTENT
 
 
-def test_a_secret_that_was_wrapped_for_a_key_of_the_token_comes_in(call: Caller, session: int) -> None:
+def test_a_secret_wrapped_with_a_token_key_can_be_unwrapped(call: Caller, session: int) -> None:
     way, value = Mechanism.RSA_PKCS, b"0123456789abcdef"
     size = {Attribute.MODULUS_BITS: 2048}
     public, private = call("GenerateKeyPair", session, Mechanism.RSA_PKCS_KEY_PAIR_GEN, size, {})
@@ -126,7 +126,7 @@ def test_two_keys_with_one_label_are_two_keys(call: Caller, session: int, label:
     assert set(found(call, session, label=label.encode())) == set(pairs[1])
 
 
-def test_a_key_may_come_in_under_the_label_of_a_deleted_one(call: Caller, session: int) -> None:
+def test_a_key_can_be_imported_under_the_label_of_a_deleted_one(call: Caller, session: int) -> None:
     """The soft-deleted key still reserves its name in the pool."""
     brought = {
         Attribute.CLASS: ObjectClass.SECRET_KEY,
@@ -203,7 +203,7 @@ def test_a_key_of_a_session_ends_with_it(tokens: PartitionTokens, call: Caller, 
     assert "passing" not in tokens.names_left()
 
 
-def test_what_ends_with_a_session_is_the_whole_program_s(
+def test_session_objects_are_shared_by_all_sessions_of_an_application(
     tokens: PartitionTokens, call: Caller, session: int
 ) -> None:
     """Each session can find, change and destroy objects that another one created."""
@@ -219,7 +219,7 @@ def test_what_ends_with_a_session_is_the_whole_program_s(
     assert "shared" not in tokens.names_left()
 
 
-def test_private_objects_are_gone_with_their_user(call: Caller, session: int) -> None:
+def test_private_object_handles_are_invalid_after_logout(call: Caller, session: int) -> None:
     """The next user may have different permissions."""
     public, private = make_pair(call, session, "of-a-user")
     data = call("CreateObject", session, DATA)
@@ -230,7 +230,7 @@ def test_private_objects_are_gone_with_their_user(call: Caller, session: int) ->
     assert call("GetObjectSize", session, public)
 
 
-def test_a_copy_tells_no_more_than_the_object(call: Caller, session: int) -> None:
+def test_a_copy_reveals_no_more_than_the_original(call: Caller, session: int) -> None:
     """G3: also for a secret that the application imported."""
     closed = SECRET | {Attribute.VALUE: b"secret", Attribute.SENSITIVE: True, Attribute.EXTRACTABLE: False}
     secret = call("CreateObject", session, closed)
@@ -248,7 +248,7 @@ DATA = {Attribute.CLASS: ObjectClass.DATA, Attribute.VALUE: b"0123456789"}
 SECRET = {Attribute.CLASS: ObjectClass.SECRET_KEY, Attribute.KEY_TYPE: KeyType.GENERIC_SECRET}
 
 
-def test_what_may_not_change_stays(call: Caller, session: int) -> None:
+def test_read_only_attributes_cannot_be_changed(call: Caller, session: int) -> None:
     """Neither an object's class nor any attribute of a non-modifiable object can change."""
     data = call("CreateObject", session, DATA)
     call("SetAttributeValue", session, data, {Attribute.VALUE: b"new"})
@@ -273,13 +273,13 @@ def test_what_may_not_change_stays(call: Caller, session: int) -> None:
         (DATA | {Attribute.TRUSTED: True}, ReturnValue.ATTRIBUTE_READ_ONLY),
     ],
 )
-def test_what_contradicts_itself_is_not_made(
+def test_inconsistent_templates_are_rejected(
     call: Caller, session: int, template: dict[int, Any], refused: ReturnValue
 ) -> None:
     assert returned(call, "CreateObject", session, template) is refused
 
 
-def test_an_attribute_for_which_there_is_no_space_or_no_way_is_left_out(call: Caller, session: int) -> None:
+def test_unavailable_attributes_and_those_that_do_not_fit_are_omitted(call: Caller, session: int) -> None:
     handle = call("CreateObject", session, DATA | {ALLOWED_MECHANISMS: [1, 2]})
     told = call("GetAttributeValue", session, handle, [WRAP_TEMPLATE, ALLOWED_MECHANISMS])
     assert told == [{ALLOWED_MECHANISMS: [1, 2]}, ReturnValue.ATTRIBUTE_TYPE_INVALID]

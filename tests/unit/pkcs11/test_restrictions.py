@@ -249,7 +249,7 @@ def test_a_subject_reads_back_and_can_be_changed(call: Caller, session: int, way
     assert key in found(call, session, subject=short)
 
 
-def test_what_the_tags_cannot_hold_is_rejected(call: Caller, session: int) -> None:
+def test_attributes_too_large_for_tags_are_rejected(call: Caller, session: int) -> None:
     for extra in ({A.SUBJECT: bytes(577)}, {A.ALLOWED_MECHANISMS: list(range(0x1000, 0x1040))}):
         assert (
             returned(create, call, session, "generated private", extra) is ReturnValue.ATTRIBUTE_VALUE_INVALID

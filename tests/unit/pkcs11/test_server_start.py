@@ -46,7 +46,9 @@ def refused(path: Path) -> bool:
     return False
 
 
-def test_of_two_that_start_at_once_one_serves(place: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_one_of_two_concurrently_started_servers_serves(
+    place: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The second starts just after the first has found the socket unused."""
     seconds: list[bool] = []
 
@@ -65,7 +67,7 @@ def test_of_two_that_start_at_once_one_serves(place: Path, monkeypatch: pytest.M
     assert list(place.parent.iterdir()) == []
 
 
-def test_a_server_that_was_killed_while_it_started_hinders_nobody(place: Path) -> None:
+def test_a_server_killed_during_startup_does_not_block_the_next(place: Path) -> None:
     killed = subprocess.run(
         [sys.executable, "-c", KILLED_WHILE_IT_STARTS, str(place)], cwd=ROOT, timeout=300, check=False
     )

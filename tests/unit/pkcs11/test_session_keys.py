@@ -55,6 +55,6 @@ def test_only_keys_of_a_killed_server_are_deleted(tokens: PartitionTokens, tmp_p
         assert tokens.names_left() & tags.keys() == {"lasting", "of-this-one"}
 
 
-def test_a_directory_that_takes_no_file_is_no_hindrance(tmp_path: Path) -> None:
+def test_an_unwritable_session_directory_is_tolerated(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     assert SessionKeys(tmp_path / "file" / "sessions").tag_for("tester", "")

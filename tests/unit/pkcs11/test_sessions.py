@@ -25,7 +25,7 @@ def session(call: Caller) -> int:
     return opened
 
 
-def test_nothing_works_before_the_beginning_or_after_the_end(call: Caller) -> None:
+def test_calls_fail_when_cryptoki_is_not_initialized(call: Caller) -> None:
     session = call("OpenSession", 0, READS)
     call("Finalize")
     assert returned(call, "GetSessionInfo", session) is ReturnValue.CRYPTOKI_NOT_INITIALIZED
@@ -45,9 +45,7 @@ def test_a_digest_in_one_part_and_in_many(call: Caller, session: int) -> None:
     assert call("DigestFinal", session, SPACE) == hashlib.sha256(b"abc").digest()
 
 
-def test_who_had_no_space_gets_the_result_of_what_he_brings_and_of_nothing_else(
-    call: Caller, session: int
-) -> None:
+def test_a_retry_after_a_short_buffer_rejects_different_input(call: Caller, session: int) -> None:
     """G8: the result for one input is never returned for another."""
     for name, first, second in (
         ("Digest", [b"one"], [b"two"]),
@@ -61,7 +59,7 @@ def test_who_had_no_space_gets_the_result_of_what_he_brings_and_of_nothing_else(
         assert returned(call, "Digest", session, *first or [b""], 32) is ReturnValue.OPERATION_NOT_INITIALIZED
 
 
-def test_what_is_cancelled_has_ended(call: Caller, session: int) -> None:
+def test_a_cancelled_operation_is_no_longer_active(call: Caller, session: int) -> None:
     call("DigestInit", session, Mechanism.SHA256)
     call("DigestInit", session, CANCELLED)
     assert returned(call, "DigestUpdate", session, b"") is ReturnValue.OPERATION_NOT_INITIALIZED
@@ -82,7 +80,7 @@ def test_what_is_cancelled_has_ended(call: Caller, session: int) -> None:
         ("UnwrapKey", Mechanism.SHA256_RSA_PKCS),
     ],
 )
-def test_a_mechanism_is_for_what_the_token_says(
+def test_a_mechanism_is_usable_only_for_its_advertised_functions(
     call: Caller, session: int, name: str, mechanism: Mechanism
 ) -> None:
     """This is checked before any key is created or used."""
@@ -98,7 +96,7 @@ def test_a_mechanism_is_for_what_the_token_says(
     assert returned(call, name, session, mechanism, *values) is ReturnValue.MECHANISM_INVALID
 
 
-def test_an_operation_of_each_kind_at_once_and_none_after_an_error(call: Caller, session: int) -> None:
+def test_operations_of_different_kinds_coexist_and_an_error_ends_one(call: Caller, session: int) -> None:
     key = rsa.generate_private_key(65_537, 2048)
     handle = call("CreateObject", session, public_key(key))
     call("DigestInit", session, Mechanism.SHA256)
@@ -114,7 +112,7 @@ def test_an_operation_of_each_kind_at_once_and_none_after_an_error(call: Caller,
     assert key.decrypt(call("Encrypt", session, b"text", SPACE), padding.PKCS1v15()) == b"text"
 
 
-def test_a_session_takes_with_it_what_is_its_own(call: Caller, session: int) -> None:
+def test_closing_a_session_destroys_its_objects_and_operations(call: Caller, session: int) -> None:
     other = call("OpenSession", 0, READS)
     handle = call("CreateObject", session, public_key(ec.generate_private_key(ec.SECP256R1())))
     call("VerifyInit", session, Mechanism.ECDSA, handle)
@@ -145,7 +143,7 @@ def test_all_sessions_of_a_token_have_one_user(call: Caller) -> None:
     assert call("GetSessionInfo", again)[1] == 0, "the last session took the user with it"
 
 
-def test_a_session_that_reads_changes_nothing_in_the_token(call: Caller, session: int) -> None:
+def test_a_read_only_session_cannot_change_token_objects(call: Caller, session: int) -> None:
     lasting = {**public_key(ec.generate_private_key(ec.SECP256R1())), Attribute.TOKEN: True}
     assert returned(call, "CreateObject", session, lasting) is ReturnValue.SESSION_READ_ONLY
     writes = call("OpenSession", 0, WRITES)

@@ -36,7 +36,7 @@ def shown(name: str, tags: dict[str, str], **fields: Any) -> list[TokenObject]:
 
 
 @given(label=LABELS, chosen=IDS, lasts=st.booleans())
-def test_a_key_shows_the_label_and_id_it_was_made_with(label: str, chosen: bytes, lasts: bool) -> None:
+def test_a_key_shows_the_label_and_id_it_was_created_with(label: str, chosen: bytes, lasts: bool) -> None:
     """For any values, even if the key got a different name because the first was taken."""
     template = {Attribute.LABEL: label.encode(), Attribute.ID: chosen, Attribute.TOKEN: lasts}
     name = key_templates.name_for(key_templates.label_of(template))
@@ -55,7 +55,7 @@ def test_a_label_that_is_a_name_needs_no_tag() -> None:
     assert key_templates.tags_for({Attribute.LABEL: b"web-1", Attribute.TOKEN: True}, "web-1") == {}
 
 
-def test_changed_tags_keep_what_else_they_say() -> None:
+def test_updating_tags_preserves_the_other_tags() -> None:
     before = key_templates.tags_for({Attribute.LABEL: b"old one", Attribute.ID: b"\1"}, "old-one", {"a": "b"})
     after = key_templates.tags_for({Attribute.TOKEN: True}, "old-one", before | {SESSION_TAG: "yes"})
     assert after == before
@@ -63,13 +63,13 @@ def test_changed_tags_keep_what_else_they_say() -> None:
 
 
 @pytest.mark.parametrize("label", [b"\xff", b"x" * (limits.TAG_LENGTH_MAX + 1)])
-def test_a_label_that_no_tag_holds_is_refused(label: bytes) -> None:
+def test_a_label_that_does_not_fit_a_tag_is_rejected(label: bytes) -> None:
     with pytest.raises(Refused) as refused:
         key_templates.label_of({Attribute.LABEL: label})
     assert refused.value.value is ReturnValue.ATTRIBUTE_VALUE_INVALID
 
 
-def test_uses_are_what_the_kind_can_less_what_is_ruled_out() -> None:
+def test_operations_are_those_of_the_key_type_minus_the_disabled_ones() -> None:
     assert set(key_templates.operations_for(KeyType.EC)) == {"sign", "verify"}
     assert key_templates.operations_for(KeyType.EC, {Attribute.SIGN: True, Attribute.VERIFY: False}) == [
         "sign"
@@ -84,7 +84,7 @@ def test_uses_are_what_the_kind_can_less_what_is_ruled_out() -> None:
 
 
 @pytest.mark.parametrize("with_primes", [True, False])
-def test_an_rsa_key_comes_in_by_its_numbers(with_primes: bool) -> None:
+def test_an_rsa_key_is_imported_from_its_numbers(with_primes: bool) -> None:
     key = rsa.generate_private_key(65_537, 2048)
     numbers = key.private_numbers()
     template = {
@@ -110,7 +110,7 @@ def test_an_rsa_key_comes_in_by_its_numbers(with_primes: bool) -> None:
         assert refused.value.value is ReturnValue.ATTRIBUTE_VALUE_INVALID
 
 
-def test_an_ec_key_comes_in_by_its_number_and_shows_its_public_half() -> None:
+def test_an_ec_key_is_imported_from_its_scalar_and_shows_its_public_key() -> None:
     key = ec.generate_private_key(ec.SECP384R1())
     der = key.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
     private, public = shown("x", {}, key_type=PoolKeyType.EC, public_key_der=der)

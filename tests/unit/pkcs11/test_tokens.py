@@ -30,7 +30,7 @@ def stopped(tmp_path_factory: pytest.TempPathFactory) -> Connection:
     )
 
 
-def test_a_program_hears_soon_that_the_pool_does_not_answer(
+def test_an_unresponsive_pool_is_reported_quickly(
     stopped: Connection, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Every slot and token query reports the token as absent."""
@@ -47,7 +47,7 @@ def test_a_program_hears_soon_that_the_pool_does_not_answer(
     assert call("OpenSession", 0, READS), "its calls wait for the pool"
 
 
-def test_a_token_that_is_there_is_found_by_the_same_calls(call: Caller) -> None:
+def test_a_present_token_is_found_by_the_same_calls(call: Caller) -> None:
     assert call("GetSlotList", 1, 10) == call("GetSlotList", 0, 10) == [0]
     assert call("GetSlotInfo", 0)[2] & SLOT_TOKEN_PRESENT
     assert call("GetTokenInfo", 0)[0].decode().strip() == tokens.LABEL

@@ -100,7 +100,7 @@ def test_a_share_opens_with_its_officers_key_only(ten: list[TestOfficer]) -> Non
 
 
 @pytest.mark.parametrize("plaintext", [b"", bytes(63), bytes(64), bytes(65)], ids=len)
-def test_what_opens_must_be_a_share(ten: list[TestOfficer], plaintext: bytes) -> None:
+def test_a_decrypted_value_must_be_a_valid_share(ten: list[TestOfficer], plaintext: bytes) -> None:
     fields = json.loads(made(ten[:3], 2))
     token = tokens.wrap(ten[0].key.public_key(), Secret(plaintext), "any")
     fields["SharedKeys"]["enc_shares"][0]["enc_key"] = token
@@ -108,7 +108,7 @@ def test_what_opens_must_be_a_share(ten: list[TestOfficer], plaintext: bytes) ->
         share_of(document.parse(canonical(fields)), ten[0])
 
 
-def test_it_is_spelled_as_azure_spells_it(ten: list[TestOfficer]) -> None:
+def test_serialization_matches_azure(ten: list[TestOfficer]) -> None:
     octets = made(ten[:3], 2)
     fields = json.loads(octets)
     assert json.dumps(fields, separators=(",", ":")).encode() == octets
@@ -257,7 +257,7 @@ def untouched(ten: list[TestOfficer]) -> bytes:
 
 @given(data=st.data())
 @settings(max_examples=100, deadline=None)
-def test_changed_octets_never_raise_anything_else(
+def test_modified_bytes_raise_only_typed_errors(
     ten: list[TestOfficer], untouched: bytes, data: st.DataObject
 ) -> None:
     """Any modification yields the same items or a SecurityDomainError."""
@@ -272,7 +272,7 @@ def test_changed_octets_never_raise_anything_else(
 
 @given(data=st.data())
 @settings(max_examples=60, deadline=None)
-def test_changed_values_never_raise_anything_else(
+def test_modified_values_raise_only_typed_errors(
     ten: list[TestOfficer], untouched: bytes, data: st.DataObject
 ) -> None:
     """As above, with any value replaced by arbitrary JSON."""

@@ -53,7 +53,7 @@ def blob_of(
     return restore_blob.make_restore_blob(parsed, pairs(present), exchange.certificate_der)
 
 
-def test_the_exchange_certificate_is_as_azure_makes_it(exchange: ExchangeKey) -> None:
+def test_the_exchange_certificate_matches_azures(exchange: ExchangeKey) -> None:
     certificate = x509.load_der_x509_certificate(exchange.certificate_der)
     assert certificate.subject == certificate.issuer
     assert certificate.subject.rfc4514_string() == "CN=pool.example"
@@ -103,16 +103,14 @@ def test_the_transfer_key_is_a_jwk_of_the_certificate(exchange: ExchangeKey) -> 
     ],
     ids=str,
 )
-def test_a_transfer_key_that_disagrees_with_itself_is_refused(
-    exchange: ExchangeKey, changes: dict[str, Any]
-) -> None:
+def test_an_inconsistent_transfer_key_is_rejected(exchange: ExchangeKey, changes: dict[str, Any]) -> None:
     fields = json.loads(transfer_key.transfer_key(exchange.certificate_der)) | changes
     with pytest.raises(InvalidFile):
         transfer_key.parse_transfer_key(json.dumps(fields))
 
 
 @pytest.mark.parametrize("text", ["", "null", "[]", "{}", "\ud800", "{" * 5000, "ä"])
-def test_what_is_no_transfer_key_is_refused(text: str) -> None:
+def test_a_malformed_transfer_key_is_rejected(text: str) -> None:
     with pytest.raises(InvalidFile):
         transfer_key.parse_transfer_key(text)
 
@@ -222,7 +220,7 @@ def test_malformed_blobs_are_refused(exchange: ExchangeKey, blob: bytes, changes
 
 @given(data=st.data())
 @settings(max_examples=200, deadline=None)
-def test_a_changed_blob_never_raises_anything_else(
+def test_a_modified_blob_raises_only_invalid_file(
     exchange: ExchangeKey, blob: bytes, data: st.DataObject
 ) -> None:
     """Any modification yields the same items or InvalidFile."""

@@ -51,7 +51,7 @@ def test_any_quorum_opens_and_one_fewer_does_not(data: st.DataObject, key: bytes
 
 
 @pytest.mark.parametrize("number", [1, 2, 10, 126])
-def test_one_share_of_two_says_nothing_about_the_byte(number: int) -> None:
+def test_one_share_of_two_reveals_nothing_about_the_byte(number: int) -> None:
     """G4, exhaustively: every secret byte leads to every value exactly once."""
     for octet in (0, 1, 128, 255):
         values = [
@@ -133,7 +133,7 @@ def test_only_keys_of_32_bytes_are_split(length: int) -> None:
         sharing.split(Secret(bytes(length)), 2, 3)
 
 
-def test_a_sum_that_is_no_byte_is_no_other_error() -> None:
+def test_a_sum_that_exceeds_a_byte_raises_no_distinct_error() -> None:
     """Otherwise a forger of one share could learn the others' sum, byte by byte, from the errors."""
     shares = [raw(1, [256] * 32), raw(2, [256] * 32)]  # the constant 256
     first, second = (sharing.combine(shares, 2).reveal() for _ in range(2))

@@ -153,7 +153,7 @@ def test_stale_foreign_and_repeated_submissions_are_refused(
     assert recovery.submit(share_for(recovery, file, ten[2])).complete
 
 
-def test_a_share_is_taken_for_what_it_was_given_for(
+def test_a_share_is_accepted_only_for_its_agreed_purpose(
     ten: list[TestOfficer], files: tuple[bytes, bytes]
 ) -> None:
     """G4: a request for verification cannot trick officers into handing out the domain."""
@@ -182,7 +182,7 @@ def test_attempts_are_bounded(ten: list[TestOfficer], files: tuple[bytes, bytes]
     assert recovery.accepted_officers == []
 
 
-def test_an_officer_notices_what_is_wrong_before_he_submits(
+def test_officer_inputs_are_validated_before_submission(
     ten: list[TestOfficer], files: tuple[bytes, bytes]
 ) -> None:
     """G8: another key's certificate, a non-officer, and an invalid exchange key."""
@@ -218,7 +218,7 @@ def test_a_document_whose_share_was_replaced_is_noticed_by_its_officer(
 
 @settings(max_examples=100, deadline=None)
 @given(data=st.data())
-def test_no_changed_octet_is_accepted(
+def test_no_modified_byte_is_accepted(
     ten: list[TestOfficer], files: tuple[bytes, bytes], data: st.DataObject
 ) -> None:
     """G4, property test; a rejection leaves the state unchanged."""
@@ -233,7 +233,7 @@ def test_no_changed_octet_is_accepted(
 
 
 @given(st.binary(max_size=300))
-def test_any_octets_are_refused(files: tuple[bytes, bytes], octets: bytes) -> None:
+def test_arbitrary_bytes_are_rejected(files: tuple[bytes, bytes], octets: bytes) -> None:
     """G8: always a typed error, never a crash."""
     with pytest.raises(SubmissionRefused):
         attempt(files[1]).submit(octets)
@@ -244,7 +244,9 @@ def thumbprint(officer: TestOfficer) -> str:
     return parse_officer(officer.certificate_der).thumbprint
 
 
-def test_only_the_items_of_a_domain_of_ours_open(ten: list[TestOfficer], files: tuple[bytes, bytes]) -> None:
+def test_only_documents_with_the_expected_items_open(
+    ten: list[TestOfficer], files: tuple[bytes, bytes]
+) -> None:
     """G8: extra, missing, mistagged or mixed items are rejected; the quorum that wrote them may be faulty."""
     own = files[0]
 

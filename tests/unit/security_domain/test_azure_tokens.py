@@ -81,7 +81,7 @@ def test_only_one_kind_of_item_opens(changes: dict[str, Any]) -> None:
     refused(tokens.unseal, ITEM_KEY, token, "item")
 
 
-def test_what_was_encrypted_opens_with_the_same_key_only(ten: list[TestOfficer]) -> None:
+def test_tokens_decrypt_only_with_the_same_key(ten: list[TestOfficer]) -> None:
     wrapped = tokens.wrap(ten[0].key.public_key(), PLAINTEXT, "any")
     assert tokens.unwrap(ten[0].key, wrapped).reveal() == PLAINTEXT.reveal()
     refused(tokens.unwrap, ten[1].key, wrapped)
@@ -138,14 +138,14 @@ def test_large_tokens_are_refused_before_they_are_decoded(monkeypatch: pytest.Mo
     assert not reached
 
 
-def test_an_item_that_is_too_large_is_refused_though_it_is_well_encrypted() -> None:
+def test_an_oversized_item_is_rejected_even_if_validly_encrypted() -> None:
     header = {"alg": "dir", "enc": "A256CBC-HS512", "kid": "item"}
     key = OctKey.import_key(ITEM_KEY.reveal())
     token = jwe.encrypt_compact(header, bytes(40_000), key, algorithms=["dir", "A256CBC-HS512"])
     refused(tokens.unseal, ITEM_KEY, token, "item")
 
 
-def test_the_largest_item_opens_and_a_larger_one_is_not_made() -> None:
+def test_the_largest_item_opens_and_a_larger_one_cannot_be_sealed() -> None:
     largest = Secret(os.urandom(tokens.ITEM_BYTES_MAX))
     token = tokens.seal(ITEM_KEY, largest, "x" * 64)
     assert tokens.unseal(ITEM_KEY, token, "x" * 64).reveal() == largest.reveal()

@@ -174,7 +174,7 @@ def test_a_plausible_header_of_another_domain_does_not_open(
 
 @settings(max_examples=150, deadline=None)
 @given(data=st.data())
-def test_no_changed_octet_opens(ten: list[TestOfficer], file: bytes, data: st.DataObject) -> None:
+def test_no_modified_byte_opens(ten: list[TestOfficer], file: bytes, data: st.DataObject) -> None:
     """G4, property test: any single byte of the file."""
     at = data.draw(st.integers(0, len(file) - 1))
     changed = bytearray(file)
@@ -184,7 +184,7 @@ def test_no_changed_octet_opens(ten: list[TestOfficer], file: bytes, data: st.Da
     assert not quotes(everything_said(refused.value), own_words(file, ten[0]))
 
 
-def test_only_one_spelling_of_a_file_is_read(file: bytes) -> None:
+def test_only_the_canonical_encoding_is_parsed(file: bytes) -> None:
     """Nothing can be hidden in whitespace, duplicate fields or another encoding."""
     fields = json.loads(file)
     doubled = file.replace(b'"required":2', b'"required":3,"required":2')
@@ -226,7 +226,7 @@ def test_junk_is_refused(junk: bytes) -> None:
 
 
 @given(st.binary(max_size=300))
-def test_any_octets_are_refused(octets: bytes) -> None:
+def test_arbitrary_bytes_are_rejected(octets: bytes) -> None:
     """G8: always a typed error, never a crash."""
     with pytest.raises(InvalidFile):
         container.parse(octets)
@@ -246,7 +246,7 @@ def test_a_secret_text_that_is_not_json_is_not_quoted(ten: list[TestOfficer], fi
         assert not quotes(everything_said(refused.value), words)
 
 
-def test_a_share_stated_to_be_another_is_refused(ten: list[TestOfficer], file: bytes) -> None:
+def test_a_share_with_mismatched_metadata_is_rejected(ten: list[TestOfficer], file: bytes) -> None:
     """G4: a share's metadata must match the file that contains it."""
     parsed = container.parse(file)
     right = {

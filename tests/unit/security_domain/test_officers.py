@@ -89,15 +89,13 @@ def test_ten_of_the_largest_certificates_fit_into_a_file(ten: list[TestOfficer])
         ("p", 1_000_001),
     ],
 )
-def test_a_domain_that_could_not_be_read_is_not_made(
-    ten: list[TestOfficer], pool_id: str, generation: int
-) -> None:
+def test_an_unreadable_domain_is_not_created(ten: list[TestOfficer], pool_id: str, generation: int) -> None:
     """G8: it is rejected at creation, not when it is needed."""
     with pytest.raises(InvalidFile):
         create(ten[:3], 2, generation, pool_id)
 
 
-def test_made_officers_are_acceptable() -> None:
+def test_generated_officers_are_acceptable() -> None:
     certificate_pem, key = officers.make_officer("officer-1")
     parsed = officers.parse_officer(officers.certificate_der(certificate_pem))
     assert parsed.public_key.key_size == 3072
@@ -113,7 +111,7 @@ def test_junk_is_refused_as_a_certificate_and_as_a_key(pem: bytes) -> None:
         officers.load_private_key(pem)
 
 
-def test_a_private_key_is_kept_under_a_passphrase(ten: list[TestOfficer]) -> None:
+def test_a_private_key_is_stored_under_a_passphrase(ten: list[TestOfficer]) -> None:
     """G3: the passphrase is asked for only when it is needed, and nothing opens without it."""
     asked = []
 

@@ -239,7 +239,7 @@ def test_a_foreign_officer_has_no_share(ten: list[TestOfficer]) -> None:
         recovery.submit(make_submission(foreign.file, ten[3].key, ATTEMPT, recovery.exchange_public_key))
 
 
-def test_an_attempt_takes_a_bounded_number_of_submissions(ten: list[TestOfficer]) -> None:
+def test_an_attempt_accepts_a_bounded_number_of_submissions(ten: list[TestOfficer]) -> None:
     new = create(ten[:3], 2)
     recovery = Recovery(new.file, ATTEMPT)
     for _ in range(SUBMISSIONS_MAX):
@@ -250,7 +250,7 @@ def test_an_attempt_takes_a_bounded_number_of_submissions(ten: list[TestOfficer]
         recovery.submit(good)
 
 
-def test_a_complete_attempt_takes_no_more(ten: list[TestOfficer]) -> None:
+def test_a_complete_attempt_accepts_no_more_submissions(ten: list[TestOfficer]) -> None:
     new = create(ten[:3], 2)
     recovery = submit_all(new.file, ten[:2])
     third = make_submission(new.file, ten[2].key, ATTEMPT, recovery.exchange_public_key)

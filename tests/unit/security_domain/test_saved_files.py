@@ -48,7 +48,7 @@ TEXT_SPELLINGS: dict[str, Spelling] = {
     ],
     ids=[*TEXT_SPELLINGS, "indented", "other order"],
 )
-def test_a_security_domain_file_is_the_same_however_it_is_spelled(
+def test_a_reformatted_security_domain_file_is_canonicalized(
     ten: list[TestOfficer], spelling: Spelling
 ) -> None:
     """G4: canonicalizing restores the exact file, so fingerprint words and signatures still match."""
@@ -71,7 +71,7 @@ def test_a_security_domain_file_is_the_same_however_it_is_spelled(
         (b'{"a": ' + b"9" * 5000 + b"}", "number"),
     ],
 )
-def test_what_is_no_document_is_told_by_its_cause(document: bytes, cause: str) -> None:
+def test_an_unreadable_document_is_rejected_with_its_cause(document: bytes, cause: str) -> None:
     """G3, G8: the error gives the position but none of the content."""
     with pytest.raises(UnreadableFile, match=cause) as refused:
         saved_json.canonicalize(document)
@@ -139,7 +139,7 @@ CERTIFICATE_FILES: dict[str, Callable[[list[x509.Certificate]], bytes]] = {
 
 
 @pytest.mark.parametrize("file", CERTIFICATE_FILES.values(), ids=CERTIFICATE_FILES)
-def test_an_officers_certificate_is_his_own(
+def test_the_officers_leaf_certificate_is_selected_from_a_chain(
     chain: list[x509.Certificate], file: Callable[[list[x509.Certificate]], bytes]
 ) -> None:
     """G4: the share goes to the officer, never to a CA in the same file."""
@@ -150,7 +150,9 @@ def test_the_root_of_a_chain_is_the_one_that_nobody_in_it_issued(chain: list[x50
     assert certificates.root(with_text(chain[::-1])) == chain[0]
 
 
-def test_of_strangers_none_is_taken(ten: list[TestOfficer], chain: list[x509.Certificate]) -> None:
+def test_a_file_with_unrelated_certificates_is_rejected(
+    ten: list[TestOfficer], chain: list[x509.Certificate]
+) -> None:
     """The intended one is not guessed, and the error names both."""
     stranger = issued("stranger", ten[3].key, "stranger", ten[3].key)
     with pytest.raises(InvalidOfficers, match=r"2 certificates.*CN=officer; CN=stranger") as refused:
@@ -201,7 +203,7 @@ def test_a_public_key_is_the_same_in_every_file(
         assert key_files.public_key(file) == key
 
 
-def test_a_file_of_another_kind_is_told_by_what_it_is(
+def test_a_file_of_the_wrong_kind_is_identified_in_the_error(
     ten: list[TestOfficer], chain: list[x509.Certificate]
 ) -> None:
     """The error says what the file contains, so that its owner can fix it."""

@@ -49,7 +49,7 @@ def test_an_attempt_id_has_one_length(ten: list[TestOfficer], file: bytes, attem
 
 
 @pytest.mark.parametrize("exchange_key", [b"", bytes(31), bytes(33), bytes(32), b"\x01" + bytes(31)])
-def test_an_officer_does_not_encrypt_to_a_key_that_is_none(
+def test_an_officer_does_not_encrypt_to_an_invalid_exchange_key(
     ten: list[TestOfficer], file: bytes, exchange_key: bytes
 ) -> None:
     """G3: with a point of small order (RFC 7748 section 6.1) anybody could open the share."""
@@ -60,7 +60,7 @@ def test_an_officer_does_not_encrypt_to_a_key_that_is_none(
 
 @settings(max_examples=150, deadline=None)
 @given(data=st.data())
-def test_no_changed_octet_is_accepted(ten: list[TestOfficer], file: bytes, data: st.DataObject) -> None:
+def test_no_modified_byte_is_accepted(ten: list[TestOfficer], file: bytes, data: st.DataObject) -> None:
     """G4, property test; a rejection leaves the state unchanged."""
     recovery = Recovery(file, ATTEMPT)
     good = make_submission(file, ten[0].key, ATTEMPT, recovery.exchange_public_key)
@@ -71,7 +71,7 @@ def test_no_changed_octet_is_accepted(ten: list[TestOfficer], file: bytes, data:
     assert recovery.submit(good).accepted == 1
 
 
-def test_only_one_spelling_is_accepted(ten: list[TestOfficer], file: bytes) -> None:
+def test_only_the_canonical_encoding_is_accepted(ten: list[TestOfficer], file: bytes) -> None:
     recovery = Recovery(file, ATTEMPT)
     good = make_submission(file, ten[0].key, ATTEMPT, recovery.exchange_public_key)
     fields = json.loads(good)
@@ -102,7 +102,7 @@ def test_wrong_fields_are_refused(ten: list[TestOfficer], file: bytes, name: str
 
 
 @given(st.binary(max_size=300))
-def test_any_octets_are_refused(file: bytes, octets: bytes) -> None:
+def test_arbitrary_bytes_are_rejected(file: bytes, octets: bytes) -> None:
     """G8: always a typed error, never a crash."""
     with pytest.raises(SubmissionRefused):
         Recovery(file, ATTEMPT).submit(octets)

@@ -48,7 +48,7 @@ class _Pool:
 
 
 @pytest.mark.parametrize("hold", [development_officers.activate, development_officers.unlock])
-def test_the_second_finds_it_done(
+def test_the_second_concurrent_command_finds_the_ceremony_done(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, hold: Callable[[Path], None]
 ) -> None:
     """Otherwise it would cancel the first one's ceremony, and mix the certificates and keys of both."""

@@ -54,7 +54,7 @@ def test_the_first_signal_interrupts_and_further_ones_do_not(name: str, ignored:
     assert completed.returncode == 0
 
 
-def test_who_begins_a_ceremony_and_interrupts_it_is_told_how_to_end_it() -> None:
+def test_an_interrupted_ceremony_start_explains_how_to_cancel() -> None:
     """The partition may have started it, and would reject another one until it expires."""
     with pytest.raises(Failure) as told, report_interruption(2, "or repeat it"):
         signal.raise_signal(signal.SIGTERM)

@@ -127,7 +127,7 @@ def test_each_operation_has_a_name_of_its_own() -> None:
     assert json.loads(json.dumps(DOCUMENT)) == DOCUMENT
 
 
-def test_an_answer_that_is_not_described_is_noticed() -> None:
+def test_an_undescribed_response_is_detected() -> None:
     """Tests with a pool rely on this check for every response."""
     error = {"error": {"code": "KeyNotFound", "message": "there is none"}}
     check_answer("GET", "/keys/a?api-version=7.5", 404, error)

@@ -45,7 +45,7 @@ def test_versions_that_lose_data_are_refused(script: Script, version: str) -> No
 
 
 @pytest.mark.parametrize("version", ["3.4.8", "3.4.23", "3.4.36", "3.5.6", "3.5.10", "3.5.27", "3.6.8"])
-def test_versions_past_their_support_are_warned_of(script: Script, version: str) -> None:
+def test_unsupported_versions_get_a_warning(script: Script, version: str) -> None:
     """Includes 3.5.10: versions are compared numerically."""
     found, warning = check_version(script(printing(version)))
     assert found == version
@@ -73,7 +73,7 @@ def test_versions_that_may_lose_data_are_never_called_fine(
 
 
 @pytest.mark.parametrize("version", ["3.5.28", "3.5.101", "3.6.9", "3.6.10", "3.7.0"])
-def test_supported_versions_pass_in_silence(script: Script, version: str) -> None:
+def test_supported_versions_pass_without_a_warning(script: Script, version: str) -> None:
     assert check_version(script(printing(version))) == (version, "")
 
 
@@ -106,7 +106,7 @@ def test_junk_is_not_etcd(script: Script, body: str) -> None:
     ["printf '\\377\\376'", f"echo etcd Version: 3.6.{'9' * 5000}"],
     ids=["not UTF-8", "a number of 5000 digits"],
 )
-def test_junk_that_is_no_text_or_no_version_is_not_etcd(script: Script, body: str) -> None:
+def test_binary_output_or_an_oversized_version_is_not_etcd(script: Script, body: str) -> None:
     with pytest.raises(EtcdUnusable, match="is not etcd"):
         check_version(script(body))
 
@@ -117,9 +117,7 @@ def test_a_binary_that_fails_does_not_run(script: Script, body: str) -> None:
         check_version(script(body))
 
 
-def test_a_binary_that_hangs_is_ended_in_time(
-    script: Script, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_hanging_binary_times_out(script: Script, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The version check's timeout is verified, then shortened for the test."""
     run = subprocess.run
 
@@ -134,7 +132,7 @@ def test_a_binary_that_hangs_is_ended_in_time(
     assert not is_running(int(process_id.read_text()))
 
 
-def test_what_cannot_be_executed_does_not_run(tmp_path: Path) -> None:
+def test_a_file_that_cannot_be_executed_is_reported(tmp_path: Path) -> None:
     no_program = tmp_path / "text"
     no_program.write_text("etcd Version: 3.6.9")
     for mode in (0o600, 0o700):
@@ -159,7 +157,7 @@ def elsewhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @pytest.mark.usefixtures("elsewhere")
-def test_what_was_configured_is_taken_or_refused_and_nothing_else(
+def test_a_configured_etcd_is_used_or_rejected_without_fallback(
     script: Script, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     found = script("true")

@@ -63,7 +63,7 @@ def test_etcd_is_unpacked_where_it_is_found_again(
     assert etcd_binary.find_etcd(None) == str(user_binary())
 
 
-def test_what_cannot_be_fetched_is_refused_and_leaves_nothing(archive: Path, tmp_path: Path) -> None:
+def test_a_failed_fetch_is_reported_and_leaves_nothing(archive: Path, tmp_path: Path) -> None:
     apt = tmp_path / "programs" / "apt-get"
     apt.write_text("#!/bin/sh\necho 'E: Unable to locate package etcd-server' >&2\nexit 100\n")
     with pytest.raises(NotFetched, match="cannot be fetched: E: Unable to locate"):
@@ -71,7 +71,7 @@ def test_what_cannot_be_fetched_is_refused_and_leaves_nothing(archive: Path, tmp
     assert not (tmp_path / "new").exists()
 
 
-def test_without_apt_it_is_refused_by_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_apt_get_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setattr(platform, "machine", lambda: "riscv64")
     with pytest.raises(NotFetched, match="apt-get was not found"):

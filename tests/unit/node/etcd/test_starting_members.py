@@ -109,7 +109,7 @@ def members(tmp_path: Path) -> Iterator[Members]:
         yield started
 
 
-def test_those_that_start_together_wait_for_nobody_and_one_whose_data_differs_stays_out(
+def test_members_start_together_without_waiting_and_a_corrupt_one_stays_out(
     members: Members,
 ) -> None:
     """G1: if it joined, etcd would find the mismatch later and stop all writes in the cluster."""

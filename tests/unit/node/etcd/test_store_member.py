@@ -70,7 +70,7 @@ def test_the_flags_that_were_removed_are_not_given(member: StoreMemberSettings, 
         ((3, 6, 0), STABLE, EXPERIMENTAL),
     ],
 )
-def test_corruption_is_looked_for_in_the_words_of_each_version(
+def test_corruption_checks_use_the_flags_of_each_version(
     member: StoreMemberSettings, version: Version, checks: set[str], others: set[str]
 ) -> None:
     given = set(command_of(member, version, joining=False, comparing=True))
@@ -86,7 +86,7 @@ def test_cipher_suites_have_names_that_old_builds_know(member: StoreMemberSettin
     assert all(name.startswith("TLS_ECDHE_ECDSA_WITH_AES_") and "_GCM_" in name for name in suites.split(","))
 
 
-def test_the_etcd_of_this_machine_takes_its_flags(member: StoreMemberSettings) -> None:
+def test_the_installed_etcd_accepts_the_flags(member: StoreMemberSettings) -> None:
     """All flags are parsed before --version exits."""
     binary = shutil.which("etcd")
     assert binary
@@ -96,7 +96,9 @@ def test_the_etcd_of_this_machine_takes_its_flags(member: StoreMemberSettings) -
     assert (run.returncode, run.stdout[:13]) == (0, b"etcd Version:"), run.stderr
 
 
-def test_a_binary_that_was_replaced_is_asked_again(member: StoreMemberSettings, tmp_path: Path) -> None:
+def test_the_version_of_a_replaced_binary_is_checked_again(
+    member: StoreMemberSettings, tmp_path: Path
+) -> None:
     """As after a system upgrade, which the pool would not otherwise notice."""
     binary = tmp_path / "etcd"
     member = replace(member, binary=str(binary))
@@ -109,7 +111,7 @@ def test_a_binary_that_was_replaced_is_asked_again(member: StoreMemberSettings, 
 @pytest.mark.parametrize(
     ("says", "cause"), [("3.5.1", "loses data"), ("3.3.27", "too old"), ("", "not etcd")]
 )
-def test_one_that_must_not_carry_a_pool_says_so_in_the_log(
+def test_an_unusable_etcd_is_reported_in_the_member_log(
     member: StoreMemberSettings, tmp_path: Path, says: str, cause: str
 ) -> None:
     binary = tmp_path / "etcd"

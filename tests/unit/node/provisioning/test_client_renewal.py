@@ -81,7 +81,7 @@ def test_an_expired_certificate_names_the_remedy_and_the_remedy_works(directory:
     ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(file, file.with_suffix(".key"))  # the key fits
 
 
-def test_all_renews_what_would_last_longer(directory: Path) -> None:
+def test_renew_all_renews_only_certificates_it_can_extend(directory: Path) -> None:
     issue(directory, "reports", timedelta(days=30))
     issue(directory, "not-trusted", EXPIRED)
     for renewed in ({"client/not-trusted", "client/reports"}, set()):
@@ -100,7 +100,7 @@ def test_all_renews_what_would_last_longer(directory: Path) -> None:
         ("expired CA", "client CA expired on"),
     ],
 )
-def test_what_cannot_be_renewed_changes_nothing(directory: Path, case: str, message: str) -> None:
+def test_a_failed_renewal_changes_nothing(directory: Path, case: str, message: str) -> None:
     other = issue(directory, "other", EXPIRED)
     ca = Authority("other", EXPIRED) if case.endswith("CA") else None
     file = issue(directory, "reports", EXPIRED, ca)

@@ -47,7 +47,7 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
         ("https://[::1]:2379", ("[::1]:2379",)),
     ],
 )
-def test_endpoints_are_taken_in_each_usual_form(
+def test_endpoints_are_accepted_in_each_usual_form(
     directory: Path, written: object, meant: tuple[str, ...]
 ) -> None:
     """Plain host:port for gRPC. Regression: URLs never connected, and a string was split into letters."""
@@ -73,12 +73,12 @@ def test_endpoints_are_taken_in_each_usual_form(
         ({"a": 2379}, "a list"),
     ],
 )
-def test_what_is_no_endpoint_is_refused_by_name(directory: Path, written: object, cause: str) -> None:
+def test_an_invalid_endpoint_is_rejected_with_its_cause(directory: Path, written: object, cause: str) -> None:
     with pytest.raises(StoreRefused, match=f"^endpoints: .*{cause}"):
         external_store({"endpoints": written, **_FILES}, directory)
 
 
-def test_a_password_in_an_endpoint_is_not_repeated(directory: Path) -> None:
+def test_a_password_in_an_endpoint_is_not_echoed(directory: Path) -> None:
     with pytest.raises(StoreRefused) as refused:
         external_store({"endpoints": "https://me:hidden@a:2379", **_FILES}, directory)
     assert "hidden" not in str(refused.value)
@@ -119,6 +119,6 @@ def test_the_file_that_is_wrong_is_named(directory: Path, member: str, file: obj
 
 
 @pytest.mark.parametrize("description", [None, [], "a:1", 3])
-def test_what_is_no_object_is_refused(directory: Path, description: object) -> None:
+def test_a_description_that_is_not_an_object_is_rejected(directory: Path, description: object) -> None:
     with pytest.raises(StoreRefused, match="a JSON object"):
         external_store(description, directory)

@@ -166,13 +166,13 @@ def test_only_the_owner_enters_the_directory_or_reads_a_file_whatever_the_umask(
     assert {path.stat().st_mode & 0o7777 for path in files} == {0o600}
 
 
-def test_directories_with_keys_are_their_owners_only(made: Path) -> None:
+def test_directories_with_keys_are_owner_only(made: Path) -> None:
     holders = {path.parent for path in made.rglob("*.key")} | set(made.glob("nodes/*/partition"))
     assert len(holders) == 4 + 3 * 4
     assert {path.stat().st_mode & 0o7777 for path in holders} == {0o700}
 
 
-def test_every_directory_is_its_owners_only(made: Path) -> None:
+def test_every_directory_is_owner_only(made: Path) -> None:
     assert {path.stat().st_mode & 0o7777 for path in made.rglob("*") if path.is_dir()} == {0o700}
 
 
@@ -214,7 +214,7 @@ def test_a_foreign_directory_is_refused_and_left_as_it_is(
     assert snapshot(tmp_path) == before
 
 
-def test_a_pool_is_not_made_over_a_pool(tmp_path: Path) -> None:
+def test_provisioning_does_not_overwrite_a_pool(tmp_path: Path) -> None:
     """A second ``up`` finds the pool, and provisioning again anyway destroys nothing."""
     directory = tmp_path / "data"
     assert not is_pool(directory)
@@ -256,13 +256,13 @@ def test_a_pool_of_another_format_is_refused(tmp_path: Path, changed: dict[str, 
 
 
 @pytest.mark.parametrize("days", [-1, 6, 91])
-def test_a_retention_that_azure_does_not_have_makes_nothing(tmp_path: Path, days: int) -> None:
+def test_retention_outside_azures_range_creates_nothing(tmp_path: Path, days: int) -> None:
     with pytest.raises(DirectoryRefused, match="--recoverable-days must be from 7 to 90"):
         provision(tmp_path / "data", NewPool(attended=True, recoverable_days=days, etcd_binary="/etcd"))
     assert list(tmp_path.iterdir()) == []
 
 
-def test_an_empty_directory_is_taken_and_closed_to_others(tmp_path: Path) -> None:
+def test_an_empty_directory_is_used_and_made_owner_only(tmp_path: Path) -> None:
     (tmp_path / "data").mkdir(mode=0o755)
     provision(tmp_path / "data", NEW)
     assert is_pool(tmp_path / "data")
@@ -317,7 +317,7 @@ def _interrupted() -> None:
 
 @pytest.mark.parametrize("existing", [False, True])
 @pytest.mark.parametrize("failure", [_full, _interrupted])
-def test_a_failure_on_the_way_leaves_nothing(
+def test_a_failure_during_provisioning_leaves_nothing(
     tmp_path: Path, syncs: Syncs, failure: Callable[[], None], existing: bool
 ) -> None:
     """Tried at the first file and at the last one, pool.json."""
@@ -348,7 +348,7 @@ def test_a_failure_after_the_last_step_leaves_a_whole_pool(tmp_path: Path, syncs
     assert snapshot(tmp_path / "parent" / "data").keys() == snapshot(tmp_path / "counted").keys()
 
 
-def test_of_two_that_make_the_same_pool_at_once_one_wins_whole(tmp_path: Path, syncs: Syncs) -> None:
+def test_exactly_one_of_two_concurrent_provisions_succeeds(tmp_path: Path, syncs: Syncs) -> None:
     winners = []
     syncs.at, syncs.then = 50, lambda: winners.append(provision(tmp_path / "data", NEW))
     with pytest.raises((OSError, DirectoryRefused)):
@@ -374,9 +374,7 @@ provision(Path(sys.argv[1]), NewPool(False, 7, "/etcd"))
 """
 
 
-def test_a_kill_on_the_way_leaves_no_pool_and_does_not_hinder_the_next_try(
-    tmp_path: Path, syncs: Syncs
-) -> None:
+def test_a_kill_during_provisioning_leaves_no_pool_and_allows_a_retry(tmp_path: Path, syncs: Syncs) -> None:
     provision(tmp_path / "counted", NEW)
     directory = tmp_path / "data"
     completed = subprocess.run(
@@ -399,7 +397,7 @@ def test_only_the_development_profile_has_an_issuer(tmp_path: Path, own: Externa
         assert (found is None) if own is None else (found and found.issuer == "https://issuer")
 
 
-def test_the_rest_front_sends_its_clients_to_the_pools_issuer(tmp_path: Path) -> None:
+def test_the_rest_api_directs_clients_to_the_pools_issuer(tmp_path: Path) -> None:
     """The initial administrators are the development issuer's, or those named for an external issuer."""
     provision(tmp_path / "a", NewPool(False, 7, "/etcd"))
     own, guid = ExternalIssuer("https://login.example/tenant/v2.0", "audience", "/keys.json"), "0" * 36

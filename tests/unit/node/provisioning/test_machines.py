@@ -57,7 +57,7 @@ def test_g3_no_machine_has_a_secret_of_another_one_or_of_the_pools_users(made: P
     assert not any(b'"d":' in text for text in texts[1:]), "keys of the issuer are public there"
 
 
-def test_each_machine_has_its_own_node_and_the_first_what_a_pool_has_once(made: Path) -> None:
+def test_each_machine_has_one_node_and_the_first_has_the_shared_services(made: Path) -> None:
     for index in range(3):
         machine = made / f"machine-{index}"
         assert local_nodes(pool_settings(machine)) == [index]
@@ -92,7 +92,7 @@ def test_a_machine_with_a_name_listens_on_every_address(made: Path) -> None:
     assert "--initial-advertise-peer-urls=https://hsm-b.example:7305" in words
 
 
-def test_the_operators_directory_can_lie_anywhere(made: Path, tmp_path: Path) -> None:
+def test_the_operator_directory_is_relocatable(made: Path, tmp_path: Path) -> None:
     moved = tmp_path / "laptop"
     moved.symlink_to(made / "operator")
     for directory in (made / "operator", moved):
@@ -112,7 +112,7 @@ def test_the_operators_directory_can_lie_anywhere(made: Path, tmp_path: Path) ->
         *["fd00::1", "a" * 64, ".".join(["a" * 63] * 4), "é"],
     ],
 )
-def test_what_names_no_machine_is_refused(text: str, tmp_path: Path) -> None:
+def test_an_invalid_machine_address_is_rejected(text: str, tmp_path: Path) -> None:
     assert not is_host(text)
     output = tmp_path / "pool"
     words = ["machines", "create", "--output-dir", str(output)]

@@ -94,7 +94,7 @@ def test_an_identity_has_exactly_one_uri(authority: Authority, server: bool) -> 
     assert names.get_values_for_type(x509.UniformResourceIdentifier) == [URI]
 
 
-def test_only_a_server_is_named_for_this_machine_and_for_nothing_else(authority: Authority) -> None:
+def test_only_server_certificates_have_local_host_names(authority: Authority) -> None:
     client, server = (
         names_of(load(authority.issue(URI, server=is_server)[0])) for is_server in (False, True)
     )
@@ -119,7 +119,7 @@ def test_extended_key_usages_are_those_that_were_asked_for(
     assert list(certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value) == expected
 
 
-def test_an_authority_signs_certificates_of_identities_only() -> None:
+def test_a_ca_signs_end_entity_certificates_only() -> None:
     certificate = load(Authority("a plane").certificate_pem)
     constraints = certificate.extensions.get_extension_for_class(x509.BasicConstraints)
     usage = certificate.extensions.get_extension_for_class(x509.KeyUsage)
@@ -130,7 +130,7 @@ def test_an_authority_signs_certificates_of_identities_only() -> None:
     assert not usage.value.digital_signature
 
 
-def test_an_identity_signs_no_certificates_and_leads_to_its_authority(authority: Authority) -> None:
+def test_an_identity_cannot_sign_certificates_and_chains_to_its_ca(authority: Authority) -> None:
     certificate, root = load(authority.issue(URI)[0]), load(authority.certificate_pem)
     constraints = certificate.extensions.get_extension_for_class(x509.BasicConstraints)
     usage = certificate.extensions.get_extension_for_class(x509.KeyUsage)
@@ -161,7 +161,7 @@ def test_every_identity_has_its_own_key_and_serial_number_and_is_valid_now(autho
 # -- in a pool ---------------------------------------------------------------------------
 
 
-def test_eight_authorities_and_each_identity_leads_to_one_of_them(directory: Path) -> None:
+def test_a_pool_has_eight_cas_and_each_identity_chains_to_one(directory: Path) -> None:
     """Client, peer, fabric and node plane, store clients, store members, platform and owner (G5)."""
     roots = roots_in(directory)
     assert len(roots) == 8
@@ -195,7 +195,7 @@ def test_every_name_in_a_pool_is_one_uri_and_belongs_to_its_owner(directory: Pat
     assert len(pool_ids) == 1
 
 
-def test_who_only_calls_cannot_serve(directory: Path) -> None:
+def test_client_only_identities_lack_server_auth(directory: Path) -> None:
     """A stolen client, agent or controller identity cannot impersonate a partition."""
     for path, certificate in identities_in(directory).items():
         if path.parent.name in {"platform", "owner"}:
@@ -260,7 +260,7 @@ def test_clients_agent_and_controller_reach_their_own_plane_only(directory: Path
         assert served == [own]
 
 
-def test_no_authority_key_is_kept_but_the_customers(directory: Path) -> None:
+def test_only_the_client_ca_key_is_stored(directory: Path) -> None:
     """G3: reading the whole data directory is not enough to certify a new partition, agent or platform."""
     roots = roots_in(directory)
     kept = []
@@ -275,7 +275,7 @@ def test_no_authority_key_is_kept_but_the_customers(directory: Path) -> None:
     assert kept == [Path("pki/client-ca.key")]
 
 
-def test_key_files_are_their_owners_only(directory: Path) -> None:
+def test_key_files_are_owner_only(directory: Path) -> None:
     keys = list(directory.rglob("*.key"))
     assert len(keys) == 1 + 4 + 3 * 11
     assert {path.stat().st_mode & 0o7777 for path in keys} == {0o600}
@@ -284,7 +284,7 @@ def test_key_files_are_their_owners_only(directory: Path) -> None:
             assert b"PRIVATE KEY" not in path.read_bytes(), path
 
 
-def test_an_authority_that_was_kept_issues_as_before(authority: Authority) -> None:
+def test_a_reloaded_ca_issues_as_before(authority: Authority) -> None:
     """As in `mhsm client create`: the certificate chains to the same root; a mismatched key is rejected."""
     loaded = Authority.load(authority.certificate_pem, authority.key_pem)
     certificate = load(loaded.issue(URI)[0])
@@ -293,7 +293,7 @@ def test_an_authority_that_was_kept_issues_as_before(authority: Authority) -> No
         Authority.load(authority.certificate_pem, Authority("another").key_pem)
 
 
-def test_no_certificate_of_a_pool_ends_before_the_pool(tmp_path: Path) -> None:
+def test_pool_certificates_do_not_expire_during_the_pools_lifetime(tmp_path: Path) -> None:
     """G1: the CA keys are deleted, so an expired certificate would cut partitions off from the store.
 
     Client-facing certificates are the exception and are renewed at startup, because Apple's systems reject
@@ -318,7 +318,7 @@ def lasts_days(file: Path) -> int:
     return (ends - datetime.now(UTC)).days
 
 
-def test_the_end_of_an_older_pool_is_told_in_time(tmp_path: Path) -> None:
+def test_an_older_pool_warns_before_its_certificates_expire(tmp_path: Path) -> None:
     """A backup can be taken only while the pool still serves."""
     file = tmp_path / "client-ca.crt"
     assert expiry_warning(file) == ""

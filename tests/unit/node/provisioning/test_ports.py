@@ -49,7 +49,7 @@ def test_ports_are_distinct_and_can_all_be_listened_on_at_once() -> None:
         assert taken == found
 
 
-def test_ports_lie_below_those_of_outgoing_connections() -> None:
+def test_ports_are_below_the_ephemeral_range() -> None:
     """In that range, a restarting process could find its port taken by an outgoing connection."""
     if first_outgoing_port() < 20_000:
         pytest.skip("outgoing connections of this machine use nearly all ports")

@@ -63,7 +63,7 @@ def partitions(directory: Path) -> list[PartitionSettings]:
     ],
     ids=str,
 )
-def test_what_a_start_reads_is_changed_for_good(
+def test_options_read_at_startup_are_changed_persistently(
     pools: dict[str, Path], pool: str, choice: dict[str, Any]
 ) -> None:
     directory, wanted = pools[pool], replace(NEW, **choice)
@@ -129,7 +129,7 @@ def test_what_a_start_reads_is_changed_for_good(
     ],
     ids=str,
 )
-def test_what_only_a_new_pool_can_have_is_refused_by_name(
+def test_immutable_options_are_rejected_by_name(
     originals: dict[str, Path], pool: str, choice: dict[str, Any], said: str
 ) -> None:
     with pytest.raises(ImmutableOption) as refused:
@@ -137,7 +137,7 @@ def test_what_only_a_new_pool_can_have_is_refused_by_name(
     assert said in str(refused.value)
 
 
-def test_what_the_pool_has_already_is_accepted_in_silence(originals: dict[str, Path]) -> None:
+def test_unchanged_options_are_accepted_without_changes(originals: dict[str, Path]) -> None:
     every = {field.name for field in fields(NewPool)}
     assert not changed_files(originals["default"], NEW, every - {"external_store", "firmware_repository"})
     others = made_with_others(originals["others"].with_name("repository"))

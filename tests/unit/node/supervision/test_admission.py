@@ -36,7 +36,9 @@ def check(directory: Path, incarnation: int) -> None:
 
 
 @pytest.mark.parametrize(("last", "next_"), [(2, 3), (17, 17)])
-def test_the_old_is_put_aside_and_the_incarnation_goes_on(tmp_path: Path, last: int, next_: int) -> None:
+def test_old_state_is_moved_aside_and_the_incarnation_increases(
+    tmp_path: Path, last: int, next_: int
+) -> None:
     """It exceeds both the highest that this node knows and the highest that its peers have seen."""
     settings = node(tmp_path, last)
     assert admission.read(settings) == Admission(0, 0, done=True)
@@ -45,7 +47,7 @@ def test_the_old_is_put_aside_and_the_incarnation_goes_on(tmp_path: Path, last: 
     assert admission.read(settings) == Admission(1, 4, done=True)
 
 
-def test_directories_without_end_keep_no_node_from_starting(tmp_path: Path) -> None:
+def test_deeply_nested_directories_do_not_block_a_node_start(tmp_path: Path) -> None:
     """G8: a faulty partition created them before it was replaced. At worst they are left in place."""
     settings = node(tmp_path, 1)
     inner = os.open(tmp_path / "partition", os.O_RDONLY)
@@ -65,7 +67,7 @@ def test_directories_without_end_keep_no_node_from_starting(tmp_path: Path) -> N
         subprocess.run(["rm", "-rf", tmp_path / "partition.replaced-1"], check=True)
 
 
-def test_of_what_replaced_partitions_left_behind_the_newest_two_are_kept(tmp_path: Path) -> None:
+def test_only_the_newest_two_replaced_directories_are_retained(tmp_path: Path) -> None:
     """G5: otherwise a controller that keeps replacing a partition fills the disk of three members."""
     settings = node(tmp_path, 1)
     (tmp_path / "store.replaced-notes").mkdir()  # not the agent's
@@ -81,7 +83,9 @@ def test_of_what_replaced_partitions_left_behind_the_newest_two_are_kept(tmp_pat
 
 
 @pytest.mark.parametrize("step", range(8))
-def test_killed_at_any_step_it_goes_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: int) -> None:
+def test_an_admission_resumes_after_a_kill_at_any_step(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: int
+) -> None:
     settings = node(tmp_path, 17)
     steps = 0
 
@@ -144,7 +148,7 @@ def test_a_member_joins_only_in_place_of_a_dead_one(tmp_path: Path) -> None:
     assert "--initial-cluster-state=existing" in store_member.command(settings, joining=True)
 
 
-def test_a_member_has_joined_when_it_has_written_down_its_id(tmp_path: Path) -> None:
+def test_a_member_has_joined_once_it_has_persisted_its_id(tmp_path: Path) -> None:
     """The new partition starts only then; if visible earlier, it could be replaced again meanwhile."""
     settings = node(tmp_path, 1)
     assert not store_member.has_joined(settings)

@@ -53,7 +53,7 @@ def directory(tmp_path: Path) -> Path:
 
 @needs_mounts
 @pytest.mark.parametrize("passage", ["yes", "no"])
-def test_what_is_needed_is_reached_and_no_more(directory: Path, passage: str) -> None:
+def test_only_the_needed_paths_are_reachable(directory: Path, passage: str) -> None:
     """Control: without the bind mounts, nothing is reachable."""
     completed = subprocess.run(
         [sys.executable, "-c", _PASSING, str(directory), passage],
@@ -91,7 +91,7 @@ print(subprocess.run(["cat", needed.parents[1] / "other"], capture_output=True, 
 
 @needs_mounts
 @pytest.mark.parametrize("renew", ["yes", "no"])
-def test_a_renewed_passage_leads_to_what_was_put_there_meanwhile(directory: Path, renew: str) -> None:
+def test_renewed_bind_mounts_expose_a_replaced_directory(directory: Path, renew: str) -> None:
     """As when Python is reinstalled. Control: without renewal, nothing is found there any more."""
     new = directory / "new"
     new.mkdir()
@@ -108,7 +108,7 @@ def test_a_renewed_passage_leads_to_what_was_put_there_meanwhile(directory: Path
     assert completed.stdout.split() == (["new", "1"] if renew == "yes" else ["1"])
 
 
-def test_what_its_own_mode_closes_has_no_passage(tmp_path: Path) -> None:
+def test_a_path_private_by_its_own_mode_is_not_exposed(tmp_path: Path) -> None:
     """A key that only root can read stays private, and the error names it."""
     for closed in (tmp_path / "key", tmp_path / "directory"):
         if closed.name == "key":

@@ -152,7 +152,7 @@ def test_a_partition_is_dead_when_its_lock_is_free_and_not_before(node: Node) ->
     assert incarnation(node.settings) == 1
 
 
-def test_looking_does_not_keep_a_partition_from_its_lock(node: Node) -> None:
+def test_checking_the_lock_does_not_block_a_partition(node: Node) -> None:
     StateDirectory(node.state).close()
     for _ in range(3):
         assert partition_is_dead(node.settings)
@@ -173,7 +173,7 @@ def test_a_notice_reaches_all_peers_under_the_agents_name(node: Node) -> None:
         assert peer.names == {f"spiffe://{node.pool_id}/node/0"}
 
 
-def test_a_peer_that_is_gone_does_not_keep_the_others_from_it(node: Node) -> None:
+def test_an_unreachable_peer_does_not_block_notices_to_the_others(node: Node) -> None:
     node.peers[0].stop()
     notices = ExitNotices(node.settings)
     notices.send(5)
@@ -181,7 +181,7 @@ def test_a_peer_that_is_gone_does_not_keep_the_others_from_it(node: Node) -> Non
     assert node.told_since() == [(2, 5)]
 
 
-def test_each_incarnation_that_is_killed_is_told_and_no_other(node: Node) -> None:
+def test_exactly_the_killed_incarnations_are_announced(node: Node) -> None:
     with RunningAgent(node.settings_file, node.command) as agent:
         for number in (1, 2):
             assert node.started() == number
@@ -194,7 +194,7 @@ def test_each_incarnation_that_is_killed_is_told_and_no_other(node: Node) -> Non
     assert node.told_since() == []
 
 
-def test_an_agent_that_starts_tells_of_what_died_with_the_one_before(node: Node) -> None:
+def test_a_new_agent_announces_the_partition_that_died_with_the_old_one(node: Node) -> None:
     """Both were killed, so the peers have not been notified yet."""
     with RunningAgent(node.settings_file, node.command) as agent:
         assert node.started() == 1
@@ -209,14 +209,14 @@ def test_an_agent_that_starts_tells_of_what_died_with_the_one_before(node: Node)
     assert node.told_since() == []
 
 
-def test_a_partition_that_never_started_is_not_told_of_at_the_agents_start(node: Node) -> None:
+def test_a_partition_that_never_started_is_not_announced(node: Node) -> None:
     with RunningAgent(node.settings_file, node.command) as agent:
         assert node.started() == 1
         assert agent.stop() == 0
     assert node.told_since() == []
 
 
-def test_nothing_is_told_while_somebody_holds_the_lock(node: Node) -> None:
+def test_no_notice_is_sent_while_the_lock_is_held(node: Node) -> None:
     """A paused partition is alive even if this agent did not start it; the agent's children exit unlocked."""
     with subprocess.Popen(node.command) as holder:
         try:
@@ -234,7 +234,7 @@ def test_nothing_is_told_while_somebody_holds_the_lock(node: Node) -> None:
             holder.kill()
 
 
-def test_the_same_children_are_told_of_once_the_lock_is_free(node: Node) -> None:
+def test_the_same_exits_are_announced_once_the_lock_is_free(node: Node) -> None:
     """The positive control of the test above: nothing differs but the lock."""
     StateDirectory(node.state).close()
     with RunningAgent(node.settings_file, ["false"]) as agent:
@@ -261,7 +261,7 @@ agent.partition_is_dead = then_another_starts
 """
 
 
-def test_an_incarnation_that_starts_just_after_the_look_is_not_told_of(node: Node) -> None:
+def test_an_incarnation_started_just_after_the_lock_check_is_not_announced(node: Node) -> None:
     """Another process starts the partition between the lock check and the notice; that one is alive."""
     with RunningAgent(node.settings_file, node.command, _RACE) as agent:
         assert node.started() == 1

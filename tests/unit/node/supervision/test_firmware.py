@@ -65,7 +65,7 @@ def image(node: Path, version: int, program: str) -> None:
 
 
 @pytest.mark.parametrize(("program", "exit_code"), [(ENDS, 3), (HANGS, -9)], ids=["ends", "hangs"])
-def test_an_image_that_does_not_serve_is_given_up(node: Path, program: str, exit_code: int) -> None:
+def test_an_image_that_does_not_serve_is_rolled_back(node: Path, program: str, exit_code: int) -> None:
     """After three attempts the previous image starts instead; each exit is in the agent's log."""
     image(node, 7, program)
     slots = Slots(node / "firmware")
@@ -102,7 +102,7 @@ def test_an_image_that_does_not_serve_is_given_up(node: Path, program: str, exit
     assert (slots.active().version, slots.active().failed) == (INSTALLED, 7)
 
 
-def test_only_what_had_time_to_serve_or_to_say_that_it_waits_hangs(node: Path) -> None:
+def test_a_partition_hangs_only_if_it_neither_serves_nor_waits_in_time(node: Path) -> None:
     """A locked or drained partition, or one without a store, is left alone however long that takes."""
     settings = settings_module.load(NodeSettings, node / "node.json")
     image(node, 7, HANGS)

@@ -41,7 +41,7 @@ def untouched(directory: Path) -> bool:
         (ownership.claim_tree, "node"),
     ],
 )
-def test_a_link_is_refused_and_what_it_leads_to_keeps_its_owner(
+def test_a_symlink_is_rejected_and_its_target_keeps_its_owner(
     give: Callable[[Path, NodeUsers], None], place: str, tmp_path: Path, elsewhere: Path
 ) -> None:
     if place != "node":
@@ -52,7 +52,7 @@ def test_a_link_is_refused_and_what_it_leads_to_keeps_its_owner(
     assert untouched(elsewhere)
 
 
-def test_links_within_what_is_removed_are_not_followed(tmp_path: Path, elsewhere: Path) -> None:
+def test_symlinks_in_a_tree_being_removed_are_not_followed(tmp_path: Path, elsewhere: Path) -> None:
     (tmp_path / "old" / "deep").mkdir(parents=True)
     (tmp_path / "old" / "deep" / "link").symlink_to(elsewhere)
     ownership.claim_tree(tmp_path / "old", AGENT)

@@ -87,7 +87,7 @@ def test_a_child_is_due_at_once_and_not_while_it_runs(make_child: MakeChild) -> 
     assert is_running(child.process_id)
 
 
-def test_a_killed_child_is_reaped_once_and_planned_anew(make_child: MakeChild) -> None:
+def test_a_killed_child_is_reaped_once_and_rescheduled(make_child: MakeChild) -> None:
     child = make_child(SLEEPING)
     child.start()
     assert child.process
@@ -102,7 +102,7 @@ def test_a_killed_child_is_reaped_once_and_planned_anew(make_child: MakeChild) -
     assert child.process_id not in {None, killed}
 
 
-def test_pauses_double_from_the_first_to_the_last(make_child: MakeChild) -> None:
+def test_restart_backoff_doubles_up_to_the_maximum(make_child: MakeChild) -> None:
     child = make_child(["false"])
     first, last = BACKOFF_SECONDS
     for expected in (first, 2 * first, 4 * first, 8 * first, 16 * first, 32 * first, last, last):
@@ -113,7 +113,7 @@ def test_pauses_double_from_the_first_to_the_last(make_child: MakeChild) -> None
 
 
 @pytest.mark.parametrize("failures", [1_100, 1_000_000])
-def test_a_child_that_never_starts_is_tried_for_ever(make_child: MakeChild, failures: int) -> None:
+def test_a_child_that_never_starts_is_retried_indefinitely(make_child: MakeChild, failures: int) -> None:
     """The agent must survive a thousand partition failures, which take less than an hour."""
     child = make_child(["false"], failures=failures)
     assert run_to_its_end(child) >= BACKOFF_SECONDS[1]
@@ -180,7 +180,7 @@ def test_a_loop_waits_for_the_child_that_is_due_next(make_child: MakeChild) -> N
 # -- stopping ----------------------------------------------------------------------------
 
 
-def test_a_child_that_is_stopped_politely_ends_by_the_signal(make_child: MakeChild) -> None:
+def test_a_child_is_stopped_gracefully_with_sigterm(make_child: MakeChild) -> None:
     child = make_child(["sh", "-c", 'trap "exit 0" TERM; echo ready; while :; do :; done'], pipe_output=True)
     child.start()
     process = child.process
@@ -194,7 +194,7 @@ def test_a_child_that_is_stopped_politely_ends_by_the_signal(make_child: MakeChi
     child.stop(SECONDS_MAX)  # nothing is left to stop
 
 
-def test_a_child_that_does_not_heed_is_killed(make_child: MakeChild) -> None:
+def test_a_child_that_ignores_sigterm_is_killed(make_child: MakeChild) -> None:
     child = make_child(IGNORING_SIGNALS, pipe_output=True)
     child.start()
     process = child.process
@@ -217,7 +217,7 @@ def test_a_paused_child_is_killed(make_child: MakeChild) -> None:
     assert process.returncode == -signal.SIGKILL
 
 
-def test_a_process_that_awaits_its_parent_does_not_run() -> None:
+def test_a_zombie_does_not_count_as_running() -> None:
     process = subprocess.Popen(["true"])
     assert os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
     assert Path(f"/proc/{process.pid}").exists()
@@ -290,9 +290,7 @@ def test_a_child_gets_no_secret_of_the_environment_no_input_and_no_open_files(
     assert line.endswith(" / True ['0', '1', '2', '3']")
 
 
-def test_five_logs_are_kept_each_of_one_start_readable_by_the_owner(
-    make_child: MakeChild, tmp_path: Path
-) -> None:
+def test_five_owner_only_logs_are_retained_one_per_start(make_child: MakeChild, tmp_path: Path) -> None:
     for number in range(8):
         run_to_its_end(make_child(["sh", "-c", f"echo out {number}; echo err {number} >&2"]))
     names = ["child.log", *(f"child.{older}.log" for older in range(1, 5))]
@@ -302,7 +300,7 @@ def test_five_logs_are_kept_each_of_one_start_readable_by_the_owner(
         assert (tmp_path / name).stat().st_mode & 0o7777 == 0o600
 
 
-def test_a_log_of_a_process_that_goes_on_is_bounded(
+def test_the_log_of_a_long_running_process_is_bounded(
     make_child: MakeChild, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """G8: otherwise a partition that runs for months, or a client that makes it log, fills the disk."""
@@ -369,7 +367,7 @@ def test_an_agent_that_is_stopped_leaves_no_child(node_settings: Path) -> None:
         assert all(child.exits(0) for child in children)
 
 
-def test_a_partition_that_never_starts_is_tried_with_growing_pauses(node_settings: Path) -> None:
+def test_a_partition_that_never_starts_is_retried_with_backoff(node_settings: Path) -> None:
     """The time between two starts is at least the pause before the second, whatever the machine's load."""
     with RunningAgent(node_settings, ["false"]) as agent:
         began = time.monotonic()

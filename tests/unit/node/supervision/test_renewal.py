@@ -81,7 +81,7 @@ def ended(failures: int) -> Child:
     return Child("partition", (), None, (0.05, 3.0), started_at=1.0, failures=failures)
 
 
-def test_only_a_partition_that_cannot_start_for_a_replaced_file_ends_its_agent(
+def test_the_agent_exits_only_if_a_replaced_file_blocks_its_partition(
     settings: NodeSettings, held: HeldFiles, tmp_path: Path
 ) -> None:
     """A partition that crash-loops for other reasons is restarted, and its etcd member left running."""
@@ -93,13 +93,15 @@ def test_only_a_partition_that_cannot_start_for_a_replaced_file_ends_its_agent(
     assert renewing.wait_seconds(ended(2), 5.0) < renewing.wait_seconds(ended(1), 5.0) == 5.0
 
 
-def test_a_partition_that_runs_is_never_ended(settings: NodeSettings, held: HeldFiles, member: Child) -> None:
+def test_an_agent_never_exits_while_its_partition_runs(
+    settings: NodeSettings, held: HeldFiles, member: Child
+) -> None:
     """It may be the last one that has the keys."""
     running = Child("partition", (), None, (0.05, 3.0), started_at=1.0, failures=9, process=member.process)
     assert not Renewal(settings, held).due(running, None)
 
 
-def test_a_member_is_taken_away_at_its_turn_while_all_others_answer(
+def test_a_member_stops_only_in_its_time_slot_while_all_others_respond(
     settings: NodeSettings, held: HeldFiles, member: Child, others: ExitStack
 ) -> None:
     """Two at once would stop the store."""
@@ -122,7 +124,7 @@ def replace(directory: Path, version: str) -> None:
 
 
 @needs_landlock
-def test_a_partition_starts_again_after_its_program_was_installed_anew(
+def test_a_partition_starts_again_after_its_program_is_reinstalled(
     settings_file: Path,
     settings: NodeSettings,
     others: ExitStack,

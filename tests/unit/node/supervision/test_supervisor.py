@@ -28,7 +28,7 @@ def line(**changes: Any) -> bytes:
     return json.dumps({**event, **changes}).encode()
 
 
-def test_what_an_agent_says_is_taken() -> None:
+def test_a_valid_agent_report_is_parsed() -> None:
     process_ids, hardening, failures, lost = parse_agent_report(line())
     assert not lost
     assert parse_agent_report(line(store_disk_lost=True)).store_disk_lost
@@ -49,18 +49,18 @@ def test_what_an_agent_says_is_taken() -> None:
     ],
     ids=lambda said: said[:40].decode(errors="replace"),
 )
-def test_anything_else_is_one_error(said: bytes) -> None:
+def test_an_invalid_agent_report_raises_value_error(said: bytes) -> None:
     with pytest.raises(ValueError):
         parse_agent_report(said)
 
 
 @given(said=st.binary(max_size=200))
-def test_any_octets_are_one_error(said: bytes) -> None:
+def test_arbitrary_bytes_raise_value_error(said: bytes) -> None:
     with pytest.raises(ValueError):
         parse_agent_report(said)
 
 
-def test_what_a_child_said_that_ends_between_two_looks_is_forgotten(tmp_path: Path) -> None:
+def test_partial_output_of_a_child_that_exits_between_polls_is_discarded(tmp_path: Path) -> None:
     """Otherwise the next child's output would be appended to it, and a stale PID would remain."""
     looks = iter([None, 0, 0, 0])
     rounds = iter([False, False, True])

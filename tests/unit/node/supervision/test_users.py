@@ -17,14 +17,14 @@ from hsm_pool.node.supervision.users import NotSeparated, Users, separate
 from tests.support.kernel import needs_root
 
 
-def test_six_users_one_after_the_other() -> None:
+def test_six_users_get_consecutive_ids() -> None:
     made = Users.beginning_at(FIRST_USER_ID)
     numbers = [getattr(made, name) for name in Users.__slots__]
     assert numbers == list(range(FIRST_USER_ID, FIRST_USER_ID + 6))
     assert made.node.partition == made.partition != made.node.node_agent
 
 
-def test_only_an_agent_keeps_anything_of_root() -> None:
+def test_only_the_agent_retains_capabilities() -> None:
     """Only those needed to start and stop its children; none to read files or trace processes."""
     made = Users.beginning_at(FIRST_USER_ID)
     assert made.agent_runs_as.capabilities == CAPABILITIES == ("chown", "kill", "setgid", "setuid")
@@ -33,7 +33,7 @@ def test_only_an_agent_keeps_anything_of_root() -> None:
         assert "-all" in other.options()
 
 
-def test_not_root_is_not_separated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_users_are_not_separated_without_root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     with pytest.raises(NotSeparated, match="not root"):
         separate(tmp_path, FIRST_USER_ID, "", [])
@@ -61,7 +61,7 @@ def test_a_root_that_may_not_change_users_is_not_separated(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("before", range(5))
-def test_a_number_that_is_taken_is_named(
+def test_a_user_id_that_is_in_use_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, before: int
 ) -> None:
     """For any of the five IDs; file ownership is unchanged."""

@@ -82,7 +82,7 @@ def authority(**changed: object) -> Made:
     return make("authority", **{"ca": True, "usage": ISSUES, **changed})  # type: ignore[arg-type]
 
 
-def test_what_the_authority_has_issued_to_an_identity_counts(tmp_path: Path) -> None:
+def test_an_identity_issued_by_the_ca_is_accepted(tmp_path: Path) -> None:
     """Positive control for the tests below: the certificates built here are valid."""
     root = authority()
     assert verify(signed_by(make("administrator", root), tmp_path), root.pem).certificate_checked
@@ -117,7 +117,7 @@ def test_an_identity_issues_no_certificates(administrator: Administrator, ca: by
     ],
     ids=["no authority", "silent", "no usage", "signs data", "for nothing", "expired", "not yet valid"],
 )
-def test_an_authority_that_may_not_issue_is_none(
+def test_a_ca_that_may_not_issue_certificates_is_rejected(
     changed: dict[str, object], said: str, tmp_path: Path
 ) -> None:
     root = authority(**changed)
@@ -138,7 +138,7 @@ def test_an_authority_that_may_not_issue_is_none(
     ],
     ids=["an authority", "silent", "no usage", "issues", "for nothing", "expired", "not yet valid"],
 )
-def test_a_certificate_that_may_not_sign_signs_nothing(
+def test_a_certificate_that_may_not_sign_is_rejected(
     changed: dict[str, object], said: str, tmp_path: Path
 ) -> None:
     root = authority()
@@ -147,7 +147,7 @@ def test_a_certificate_that_may_not_sign_signs_nothing(
         verify(signed_by(made, tmp_path), root.pem)
 
 
-def test_another_authority_of_the_same_name_is_not_this_one(tmp_path: Path) -> None:
+def test_another_ca_with_the_same_name_is_rejected(tmp_path: Path) -> None:
     ours, theirs = authority(), authority()
     with pytest.raises(TranscriptRefused, match="not issued by this CA"):
         verify(signed_by(make("administrator", theirs), tmp_path), ours.pem)

@@ -45,7 +45,7 @@ def made(path: Path, administrator: Administrator, *files: dict[str, Any]) -> by
     return octets
 
 
-def test_a_step_that_began_with_another_file_is_no_step_of_the_ceremony(
+def test_a_transcript_whose_file_changed_between_steps_is_rejected(
     tmp_path: Path, administrator: Administrator
 ) -> None:
     """So is evidence whose fingerprint words, which people compared, do not match its digest."""

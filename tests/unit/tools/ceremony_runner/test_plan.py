@@ -79,7 +79,7 @@ def test_placeholders_are_filled_once_and_argument_by_argument() -> None:
         ("{actor: 2001-99-99, action: b, expected: c}", "not readable"),
     ],
 )
-def test_a_refusal_names_the_step_or_the_line(step: str, said: str) -> None:
+def test_a_plan_error_names_the_step_or_the_line(step: str, said: str) -> None:
     with pytest.raises(PlanRefused) as refused:
         parse_plan(plan_with(step))
     assert said in str(refused.value)
@@ -153,7 +153,7 @@ def test_bounds() -> None:
         ),
     )
 )
-def test_anything_is_a_plan_or_refused(octets: bytes) -> None:
+def test_arbitrary_input_parses_or_raises_plan_refused(octets: bytes) -> None:
     try:
         plan = parse_plan(octets)
     except PlanRefused:
@@ -176,7 +176,7 @@ def _command_of(argv: tuple[str, ...]) -> click.Command | None:
 
 
 @pytest.mark.parametrize("path", sorted(PLANS.glob("*.yaml")), ids=lambda path: path.stem)
-def test_the_plans_that_come_along_use_only_options_that_exist(path: Path) -> None:
+def test_bundled_plans_use_only_existing_options(path: Path) -> None:
     steps = [step for step in read_plan(path).steps if step.command]
     commands = [_command_of(step.command) for step in steps]
     missing = {
@@ -193,7 +193,7 @@ def test_the_plans_that_come_along_use_only_options_that_exist(path: Path) -> No
         assert needed <= used, step.command
 
 
-def test_four_plans_come_along() -> None:
+def test_four_plans_are_bundled() -> None:
     assert {path.stem for path in PLANS.glob("*.yaml")} == {
         "activation",
         "recovery",

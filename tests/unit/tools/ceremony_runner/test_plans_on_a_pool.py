@@ -16,7 +16,9 @@ from tests.unit.tools.ceremony_runner.rehearsal import ceremony
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 
 
-def test_a_pool_s_life_by_its_plans(make_pool: Callable[..., RunningPool], tmp_path: Path) -> None:
+def test_a_pools_life_cycle_runs_from_the_bundled_plans(
+    make_pool: Callable[..., RunningPool], tmp_path: Path
+) -> None:
     pool = make_pool(attended=True)
     at = ("--data-dir", str(pool.directory))
     for directory in ("officers", "new"):

@@ -116,7 +116,7 @@ def test_a_completed_ceremony(officers_room: Room) -> None:
     assert "not overwritten" in again.stderr
 
 
-def test_a_failed_step_ends_the_ceremony_on_record(officers_room: Room) -> None:
+def test_a_failed_step_ends_the_ceremony_and_is_recorded(officers_room: Room) -> None:
     room = officers_room
     completed = room.run("--json", confirm=["continue"] * 3, directory=str(room.directory / "m"), count=1)
     assert completed.returncode == 1
@@ -139,7 +139,7 @@ def test_a_missing_input_and_a_wrong_exit_code_fail(officers_room: Room) -> None
 
 
 @pytest.mark.full
-def test_an_abort_ends_the_ceremony_on_record(officers_room: Room) -> None:
+def test_an_abort_ends_the_ceremony_and_is_recorded(officers_room: Room) -> None:
     room = officers_room
     completed = room.run(confirm=["continue", "abort"], directory=str(room.directory / "m"))
     assert completed.returncode == 130
@@ -185,7 +185,7 @@ def test_bad_answers_are_refused_before_anything_happens(
 
 
 @pytest.mark.full
-def test_bad_circumstances_are_refused_before_anything_happens(officers_room: Room, tmp_path: Path) -> None:
+def test_preconditions_are_checked_before_anything_happens(officers_room: Room, tmp_path: Path) -> None:
     room = officers_room
     without_terminal = room.run()
     assert without_terminal.returncode == 2
@@ -259,7 +259,7 @@ def test_kill_9_within_a_step_leaves_a_journal(waiting_room: Room) -> None:
 
 @pytest.mark.full
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
-def test_an_interrupt_ends_the_ceremony_on_record(waiting_room: Room, number: signal.Signals) -> None:
+def test_an_interrupt_ends_the_ceremony_and_is_recorded(waiting_room: Room, number: signal.Signals) -> None:
     room = waiting_room
     with _waiting(room) as runner:
         # As a terminal does it: to the runner and to the command.
@@ -383,7 +383,7 @@ def _to_the_passphrase(terminal: Terminal, room: Room) -> None:
 
 
 @pytest.mark.full
-def test_a_prompt_that_never_comes_is_a_failure_with_what_was_shown(
+def test_a_missing_prompt_fails_the_test_with_the_terminal_output(
     terminal_room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The terminal tests do not hang when a prompt is renamed."""
@@ -440,7 +440,7 @@ def test_a_passphrase_goes_from_the_keyboard_to_the_command(terminal_room: Room)
 
 
 @pytest.mark.full
-def test_an_officer_who_does_not_agree_is_not_asked_for_his_passphrase(terminal_room: Room) -> None:
+def test_an_officer_who_declines_is_not_asked_for_a_passphrase(terminal_room: Room) -> None:
     """G3, G4: the officer first sees the purpose of the share."""
     room = terminal_room
     terminal = Terminal(*room.arguments())
@@ -504,7 +504,7 @@ steps:
 
 
 @pytest.mark.full
-def test_a_step_that_failed_is_done_again_at_a_terminal(tmp_path: Path, administrator: Administrator) -> None:
+def test_a_failed_step_can_be_retried_at_a_terminal(tmp_path: Path, administrator: Administrator) -> None:
     """G7: each attempt is recorded, and the ceremony completes."""
     room = Room(tmp_path, administrator, REPEATED)
     terminal = Terminal(*room.arguments())
@@ -536,7 +536,7 @@ def test_a_step_that_failed_is_done_again_at_a_terminal(tmp_path: Path, administ
 
 @pytest.mark.full
 @pytest.mark.parametrize("keys", ["abort\n", "\x03", "\x04"])
-def test_a_step_that_failed_ends_the_ceremony_if_nobody_repeats_it(
+def test_a_failed_step_ends_the_ceremony_unless_it_is_retried(
     tmp_path: Path, administrator: Administrator, keys: str
 ) -> None:
     room = Room(tmp_path, administrator, REPEATED)

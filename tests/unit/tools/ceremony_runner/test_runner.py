@@ -110,7 +110,7 @@ def test_an_input_that_is_gone_after_a_step_is_noticed(file: Path, administrator
     assert {entry["result"] for entry in entries(outcome)[:-1]} == {"failed"}
 
 
-def test_repeats_are_bounded_in_number(file: Path, administrator: Administrator) -> None:
+def test_the_number_of_retries_is_limited(file: Path, administrator: Administrator) -> None:
     """An operator who always retries is eventually not asked again, so the transcript stays valid."""
     octets = iter(range(1000))
     outcome = run(file, administrator, lambda _: file.write_text(str(next(octets))))
@@ -118,7 +118,7 @@ def test_repeats_are_bounded_in_number(file: Path, administrator: Administrator)
     assert len(entries(outcome)) == 1 + REPEATS_MAX + 1
 
 
-def test_repeats_are_bounded_in_length(
+def test_the_total_size_of_retried_steps_is_limited(
     file: Path, administrator: Administrator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     length = sum(map(len, parse_plan(PLAN.encode()).fill_steps({"place": str(file)})[0].texts()))

@@ -57,7 +57,7 @@ def test_a_whole_transcript_verifies(signed: bytes, ca: bytes) -> None:
     assert not verify(signed).certificate_checked
 
 
-def test_a_transcript_is_the_same_in_an_editors_spelling(signed: bytes, ca: bytes) -> None:
+def test_a_transcript_reformatted_by_an_editor_still_verifies(signed: bytes, ca: bytes) -> None:
     """G7: the signature covers the content, and editors often add a final newline."""
     indented = json.dumps(json.loads(signed), indent=2, ensure_ascii=False)
     for octets in (signed + b"\n", indented.encode("utf-8-sig"), indented.encode("utf-16")):
@@ -83,7 +83,7 @@ def test_any_changed_bit_is_refused(signed: bytes, data: st.DataObject) -> None:
 
 
 @given(st.data())
-def test_a_cut_or_longer_file_is_refused(signed: bytes, data: st.DataObject) -> None:
+def test_a_truncated_or_extended_file_is_rejected(signed: bytes, data: st.DataObject) -> None:
     length = data.draw(st.integers(0, len(signed) - 1))
     for changed in (signed[:length], signed + signed[length:]):
         with pytest.raises(TranscriptRefused):
@@ -212,7 +212,7 @@ def _lone_surrogate(document: dict[str, Any]) -> None:
         _lone_surrogate,
     ],
 )
-def test_a_signed_lie_about_the_plan_is_refused(
+def test_a_signed_transcript_that_contradicts_its_plan_is_rejected(
     signed: bytes, administrator: Administrator, change: Callable[[dict[str, Any]], None]
 ) -> None:
     document = json.loads(signed)
@@ -237,7 +237,7 @@ def test_each_entry_names_the_one_before_it(
         verify(signed_as_it_is(document, administrator.identity))
 
 
-def test_what_else_a_transcript_may_say(signed: bytes, administrator: Administrator) -> None:
+def test_optional_transcript_content_is_accepted(signed: bytes, administrator: Administrator) -> None:
     """Positive control: checkpoints, more output than was asked for, and more than is recorded as text."""
     document, identity = json.loads(signed), administrator.identity
     document["entries"][-1]["audit_checkpoints"] = ["a checkpoint", "another"]
@@ -247,7 +247,7 @@ def test_what_else_a_transcript_may_say(signed: bytes, administrator: Administra
     assert verify(resigned(document, identity)).result == "completed"
 
 
-def test_an_entry_that_is_no_object_is_refused(signed: bytes, administrator: Administrator) -> None:
+def test_a_non_object_entry_is_rejected(signed: bytes, administrator: Administrator) -> None:
     document = json.loads(signed)
     for entries in (["x"] * 4, [None] * 4, [[]] * 2, [], [{}] * 4):
         body = {**document, "entries": entries}
@@ -257,7 +257,7 @@ def test_an_entry_that_is_no_object_is_refused(signed: bytes, administrator: Adm
             verify(canonical({**body, "signature": encode(signature)}))
 
 
-def test_only_the_administrator_under_the_authority_counts(
+def test_only_the_administrator_under_the_given_ca_is_accepted(
     administrator: Administrator, ca: bytes, tmp_path: Path
 ) -> None:
     impostor = make_administrator(tmp_path / "impostor")
@@ -296,7 +296,7 @@ def test_the_certificate_must_have_been_valid_then(
 @pytest.mark.parametrize(
     "ca_pem", [b"", b"x", b"-----BEGIN CERTIFICATE-----\nAA==\n-----END CERTIFICATE-----"]
 )
-def test_an_unreadable_authority_is_refused(signed: bytes, ca_pem: bytes) -> None:
+def test_an_unreadable_ca_is_rejected(signed: bytes, ca_pem: bytes) -> None:
     with pytest.raises(TranscriptRefused):
         verify(signed, ca_pem)
 
@@ -353,7 +353,7 @@ def test_a_step_may_fail_before_it_is_done(signed: bytes, administrator: Adminis
     assert verify(resigned(as_many, identity)).result == "completed"
 
 
-def test_a_journal_is_never_taken_for_a_transcript(administrator: Administrator, tmp_path: Path) -> None:
+def test_a_journal_is_never_mistaken_for_a_transcript(administrator: Administrator, tmp_path: Path) -> None:
     """Truncated anywhere, it reports its contents or is rejected; it never verifies (G7)."""
     plan, values = parse_plan(THREE_STEPS), {"place": "here", "data_directory": "/pool"}
     header = transcript.make_header(plan, values, administrator.identity, POOL_ID, "test", "file")

@@ -68,7 +68,7 @@ def found(second: Partition) -> list[str]:
     return differences(cast("PoolUnderTest", pool), ACKNOWLEDGED, "run")
 
 
-def test_what_was_acknowledged_is_no_difference() -> None:
+def test_matching_partitions_report_no_difference() -> None:
     """Keys that the workload did not create are ignored."""
     assert found(Partition({**ACKNOWLEDGED, "of-others": USED})) == []
 
@@ -86,7 +86,7 @@ def test_what_was_acknowledged_is_no_difference() -> None:
     ],
     ids=["lost", "older", "disabled", "deleted", "recovered", "purged", "never-made"],
 )
-def test_g1_whatever_one_partition_shows_otherwise_is_found(key_id: str, shown: Expected | None) -> None:
+def test_g1_any_difference_on_one_partition_is_found(key_id: str, shown: Expected | None) -> None:
     keys = {name: key for name, key in {**ACKNOWLEDGED, key_id: shown}.items() if key}
     (difference,) = found(Partition(keys))
     assert difference.startswith(f"partition 1, {key_id}: acknowledged ")

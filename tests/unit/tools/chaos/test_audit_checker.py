@@ -9,11 +9,11 @@ from hsm_pool.tools.chaos.checkers.audit import Refused, missing
 RECORDED = {("KeyCreate", "a"), ("KeyGet", "x")}
 
 
-def test_what_is_on_record_is_not_missing() -> None:
+def test_audited_requests_are_not_reported_missing() -> None:
     assert missing(RECORDED, ["a"], [Refused("x", 1.0)]) == []
 
 
-def test_whatever_else_was_answered_is_missing() -> None:
+def test_completed_requests_without_a_record_are_reported_missing() -> None:
     lacking = [("KeyCreate", "b"), ("KeyCreate", "x"), ("KeyGet", "a"), ("KeyGet", "y")]
     assert missing(RECORDED, ["a", "b", "x"], [Refused(name, 1.0) for name in "axy"]) == lacking
 
@@ -21,7 +21,7 @@ def test_whatever_else_was_answered_is_missing() -> None:
 @pytest.mark.parametrize(
     ("cut_at", "may_be_lost"), [(50.0, False), (100.0, True), (100.9, True), (102.0, False)]
 )
-def test_a_power_failure_may_cost_the_newest_refusals_and_no_change(cut_at: float, may_be_lost: bool) -> None:
+def test_a_power_failure_may_lose_recent_denials_but_no_mutation(cut_at: float, may_be_lost: bool) -> None:
     lacking = missing(RECORDED, ["b"], [Refused("y", 100.0)], [cut_at])
     assert ("KeyCreate", "b") in lacking
     assert (("KeyGet", "y") not in lacking) == may_be_lost

@@ -51,7 +51,7 @@ def test_g2_a_use_is_explained_by_a_state_that_was_in_force(
     assert log.explains(used=False, **at) == may_be_refused
 
 
-def test_g2_after_an_answer_only_the_new_state_counts(
+def test_g2_after_the_response_only_the_new_state_counts(
     log: ChangeLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     At(monkeypatch).now = 25

@@ -69,7 +69,7 @@ def test_the_table_covers_every_operation_in_every_phase() -> None:
     assert len(covered) == 3 * 7
 
 
-def test_the_name_of_a_lost_create_is_settled_once() -> None:
+def test_the_version_of_an_indefinite_create_is_resolved_once() -> None:
     assert step(ABSENT, ("create", True), None) == [NAMELESS]
     (settled,) = step(NAMELESS, ("sign",), ("ok", "v1"))
     assert settled == ACTIVE
@@ -84,7 +84,9 @@ def test_the_name_of_a_lost_create_is_settled_once() -> None:
     ("operation", "result"),
     [(("wrap",), None), (("sign",), ("error", "NOT_FRESH")), (("sign",), ("error", "COMMIT_UNKNOWN"))],
 )
-def test_what_is_not_the_models_is_refused(operation: tuple[Any, ...], result: Any) -> None:
+def test_operations_and_results_outside_the_model_are_rejected(
+    operation: tuple[Any, ...], result: Any
+) -> None:
     with pytest.raises(ValueError, match="of the model"):
         step(ACTIVE, operation, result)
 

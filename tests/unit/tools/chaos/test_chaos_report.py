@@ -47,5 +47,5 @@ def test_the_timeline_has_latency_availability_and_serving_partitions_under_the_
     assert len(drawn.findall("polyline")) == 3
 
 
-def test_available_are_the_seconds_under_load_in_which_something_succeeded(result: Result) -> None:
+def test_availability_is_the_share_of_loaded_seconds_with_a_success(result: Result) -> None:
     assert result.as_document()["availability"] == {"cryptography": 1.0, "write": 0.8}

@@ -50,11 +50,11 @@ def fewest(looked: Looked) -> int:
 
 
 @pytest.mark.parametrize("serving", [{0, 1, 2}, {0, 2}, {1}, set()])
-def test_it_counts_who_holds_a_lease_whatever_they_say_of_each_other(serving: set[int]) -> None:
+def test_the_watcher_counts_lease_holders_and_ignores_reported_counts(serving: set[int]) -> None:
     assert fewest(Looked(lambda index, _: index in serving, lambda _: 7)) == len(serving)
 
 
-def test_two_that_are_drained_one_after_the_other_are_not_one_moment() -> None:
+def test_consecutive_drains_are_not_counted_as_simultaneous() -> None:
     """Both lack a lease within one round, but a change was applied between their responses."""
     assert fewest(Looked(lambda index, _: index == 1, lambda look: look)) == 3
 

@@ -142,7 +142,7 @@ def call(hosts: Hosts, caller: int, called: int, size: int = 1000) -> tuple[floa
 
 @pytest.mark.full
 @pytest.mark.parametrize("caller", [0, BRIDGE])
-def test_what_is_sent_comes_late_until_the_link_heals(hosts: Hosts, caller: int) -> None:
+def test_packets_are_delayed_until_the_link_heals(hosts: Hosts, caller: int) -> None:
     hosts.delay(caller, 1, 0.4)
     hosts.delay(1, caller, 0.6)
     seconds, became = call(hosts, caller, 1, size=1)
@@ -230,12 +230,12 @@ def as_ordinary_user(directory: Path, *command: str) -> subprocess.CompletedProc
     )
 
 
-def test_everybody_can_have_hosts(tmp_path: Path) -> None:
+def test_an_unprivileged_user_can_create_hosts(tmp_path: Path) -> None:
     done = as_ordinary_user(tmp_path, sys.executable, "-c", MAKER)
     assert "10.77.0.10/24" in done.stdout, done.stderr
 
 
-def test_what_is_missing_is_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_missing_prerequisites_are_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     without = [
         "unshare",
         "--user",

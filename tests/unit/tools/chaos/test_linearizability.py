@@ -381,7 +381,7 @@ def test_g2_simulated_histories_are_valid(clients: int, lost: float) -> None:
 
 
 @pytest.mark.parametrize(("clients", "least"), [(1, 1.0), (3, 0.7), (6, 0.7)])
-def test_g2_planted_stale_answers_are_caught(
+def test_g2_planted_stale_results_are_caught(
     clients: int, least: float, record_property: Callable[[str, object], None]
 ) -> None:
     """An undetected stale result must be explained by concurrent operations, as the order proves.

@@ -44,7 +44,7 @@ def test_a_disk_that_was_full_has_room_after_a_power_cut(disk: OwnDisk) -> None:
     assert _free_bytes(disk) > before / 2
 
 
-def test_a_power_cut_takes_what_was_not_synced(disk: OwnDisk) -> None:
+def test_a_power_cut_loses_unsynced_data(disk: OwnDisk) -> None:
     (disk.directory / "synced").write_text("text")
     os.sync()
     (disk.directory / "not-synced").write_text("text")

@@ -39,7 +39,7 @@ class Server:
         pass
 
 
-def test_a_token_is_replaced_before_it_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_token_is_refreshed_before_it_expires(monkeypatch: pytest.MonkeyPatch) -> None:
     server, now = Server(), [1000.0]
     monkeypatch.setattr(ssl, "create_default_context", lambda **_: None)
     monkeypatch.setattr(rest.time, "monotonic", lambda: now[0])
