@@ -1,4 +1,4 @@
-"""G3, G5: evidence of a real pool: for clients, for peers, and for officers before they open a share."""
+"""G3, G5: attestation evidence of a real pool for clients, peers, and officers about to decrypt a share."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def verifier_of(pool: RunningPool) -> Verifier:
 
 @pytest.mark.parametrize("client", ["administrator", "application"])
 def test_a_client_gets_fresh_evidence_of_every_partition(pool: RunningPool, client: str) -> None:
-    """Under both roots, for the client's nonce; it says what runs and which keys are whose."""
+    """Evidence verifies under both roots for the client's nonce, and names the firmware and TLS keys."""
     verifier = verifier_of(pool)
     with pool.client(client) as connected:
         for index in range(3):
@@ -88,7 +88,7 @@ def test_a_client_gets_fresh_evidence_of_every_partition(pool: RunningPool, clie
 
 
 def test_evidence_is_asked_for_without_threads_too(pool: RunningPool) -> None:
-    """The asyncio client asks the same partition the same question."""
+    """The asyncio client gets valid evidence from the requested partition."""
 
     async def ask() -> Any:
         async with aio.AsyncPool(pool.connection, "application") as connected:
@@ -99,7 +99,7 @@ def test_evidence_is_asked_for_without_threads_too(pool: RunningPool) -> None:
 
 
 def test_attest_shows_keeps_and_verifies(pool: RunningPool, tmp_path: Path) -> None:
-    """The command on a pool, and on a machine that has nothing but two roots and a file."""
+    """The command works against a pool, and offline with only the two roots and an evidence file."""
     kept, data_dir = tmp_path / "evidence.json", ("--data-dir", str(pool.directory))
     made = json.loads(mhsm("attest", "--json", "--output", str(kept), *data_dir).stdout)
     assert [entry["claims"]["sub"][-1] for entry in made["partitions"]] == ["0", "1", "2"]
@@ -137,7 +137,7 @@ def test_attest_shows_keeps_and_verifies(pool: RunningPool, tmp_path: Path) -> N
 
 
 def test_what_a_key_is_can_be_proved_without_the_pool(pool: RunningPool, tmp_path: Path) -> None:
-    """G3, G6: the commands on a pool, and on a machine that has nothing but two roots and a file."""
+    """G3, G6: the commands work against a pool, and offline with only the two roots and a file."""
     data_dir = ("--data-dir", str(pool.directory))
     with pool.client("application") as client:
         made = client.create_key("attested", key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P384)
@@ -195,7 +195,7 @@ def test_what_a_key_is_can_be_proved_without_the_pool(pool: RunningPool, tmp_pat
 
 
 def test_a_partition_attests_a_key_the_same_after_an_update(pool: RunningPool) -> None:
-    """Whichever partition is asked, the claims are the same; an ordinary read has no attestation."""
+    """Every partition returns the same claims; an ordinary read includes no attestation."""
     anchors = TrustAnchors.load(
         pool.directory / "pki/platform-root.crt", pool.directory / "pki/owner-root.crt"
     )
@@ -225,7 +225,7 @@ def test_a_partition_attests_a_key_the_same_after_an_update(pool: RunningPool) -
 
 
 def test_a_stolen_peer_identity_alone_is_given_nothing(pool: RunningPool, tmp_path: Path) -> None:
-    """G3: TLS as partition 2 is not enough: without its platform's and owner's keys nobody is admitted."""
+    """G3: partition 2's TLS identity is not enough: admission also needs its platform and owner keys."""
     chosen = settings.load(PartitionSettings, pool.directory / "nodes/2/partition.json")
     identity = chosen.peer_plane
     certificate = Path(identity.certificate_file).read_bytes()
@@ -235,9 +235,9 @@ def test_a_stolen_peer_identity_alone_is_given_nothing(pool: RunningPool, tmp_pa
     thief = TestPool(tmp_path / "thief", chosen.pool_id).nodes[2]
     verifier, tls_key = verifier_of(pool), certificate_key(certificate)
     genuine = Attester(chosen, 99, debug=lambda: DebugStatus.DISABLED_SINCE_BOOT)
-    # Partition 2 was seen at its first start at least: a disk that was put back comes before that.
+    # Peers have seen at least the first start of partition 2; a rolled-back disk predates that.
     rolled_back = Attester(chosen, 0, debug=lambda: DebugStatus.DISABLED_SINCE_BOOT)
-    debugged = Attester(chosen, 99)  # of this process, to which the kernel lets others attach
+    debugged = Attester(chosen, 99)  # attests this process, which the kernel lets others trace
 
     def heal(attester: Attester, change: Callable[[peer_pb2.HealRequest], None]) -> peer_pb2.HealResponse:
         with grpc.secure_channel(pool.connection.partitions[0].peer_endpoint, credentials) as channel:
@@ -265,12 +265,12 @@ def test_a_stolen_peer_identity_alone_is_given_nothing(pool: RunningPool, tmp_pa
         info = error_details_pb2.ErrorInfo()
         status.details[0].Unpack(info)
         assert (refused.value.code(), info.reason) == (grpc.StatusCode.PERMISSION_DENIED, "EVIDENCE_REFUSED")
-    # Control: the very same request with all of its keys is answered, so the keys were the reason.
+    # Control: the same request with all the right keys succeeds, so the keys caused the rejections.
     assert heal(genuine, lambda _: None).sealed_pool_keys
 
 
 def test_the_admission_policy_of_the_pool_decides(pool: RunningPool) -> None:
-    """G5: a partition whose policy no peer meets stays without keys; with the policy gone it heals."""
+    """G5: a partition gets no keys while no peer meets its policy; it heals once the policy is removed."""
     policy = pool.directory / "policy/admission-policy.json"
     strict = json.loads(admission.default_document())
     strict["anyOf"][0]["allOf"].append({"claim": "mhsm.security_version", "greaterOrEquals": 99})
@@ -279,7 +279,7 @@ def test_the_admission_policy_of_the_pool_decides(pool: RunningPool) -> None:
     try:
         mhsm("kill", "1", "--data-dir", str(pool.directory))
         pool.await_states(["SERVING", "LOCKED", "SERVING"])
-        with pool.client() as connected:  # who has no keys can say what he is, too
+        with pool.client() as connected:  # a partition without keys still provides evidence
             expected = Expected(NONCE, client_report_data(NONCE), partition_index=1)
             assert verifier_of(pool).verify(connected.evidence(1, NONCE), expected)
         until(lambda: "greaterOrEquals 99" in log.read_text(), 10, "the log says why")
@@ -298,9 +298,9 @@ def test_the_admission_policy_of_the_pool_decides(pool: RunningPool) -> None:
 def test_a_share_is_opened_for_an_attested_exchange_key_only(
     pool: RunningPool, officers: list[TestOfficer], tmp_path: Path
 ) -> None:
-    """G4: whoever puts his own exchange key into the attempt file learns no share.
+    """G4: an attacker who puts their own exchange key into the attempt file learns no share.
 
-    The officer's key file holds no key in the refused cases: the command ends before it is read.
+    In the rejected cases the officer's key file holds no key: the command exits before reading it.
     """
     attempt, domain, key, no_key = (tmp_path / name for name in ("attempt", "domain", "key", "no-key"))
     domain.write_bytes(pool.file)
@@ -362,7 +362,7 @@ def test_a_share_is_opened_for_an_attested_exchange_key_only(
         for part in (f"--{name}", _written(tmp_path / f"{name}.crt", root.certificate_pem))
     ]
     assert submit(genuine, no_key, *wrong_pool)[0] == REFUSED, "another pool"
-    # Controls: the genuine file comes as far as the key, and with the right key to a submission.
+    # Controls: the genuine file gets as far as loading the key, and the right key yields a submission.
     assert submit(genuine, no_key)[0] == 1
     code, stderr, output = submit(genuine, key)
     assert (code, output.exists()) == (0, True), stderr

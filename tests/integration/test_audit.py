@@ -1,4 +1,4 @@
-"""G7 on a real pool: every operation is on record, and what is done to a log afterwards shows."""
+"""G7 on a real pool: every operation is audited, and later tampering with a log is detected."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ DIGEST = hashlib.sha256(b"text").digest()
 
 
 def records(pool: RunningPool, index: int) -> list[dict[str, Any]]:
-    """Return the records of a partition's log as they lie on its disk."""
+    """Return the records of a partition's log, read from its disk."""
     directory = pool.directory / f"nodes/{index}/audit"
     lines = [record for _, record in query.records_from(directory, 0)]
     assert all(lines), "the log contains an empty record"
@@ -57,7 +57,7 @@ def matching(pool: RunningPool, index: int, **fields: Any) -> list[dict[str, Any
 
 
 def on_chain(found: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Return the records of changes: a call that was repeated is on record, too, and changed nothing."""
+    """Return the records of committed changes; a retried call is audited too, but changed nothing."""
     return [record for record in found if "sequence" in record["properties"]]
 
 
@@ -70,7 +70,7 @@ def _created(pool: RunningPool, index: int) -> dict[str, Any] | None:
 
 
 def test_who_was_given_which_role_and_what_was_changed_is_on_record(pool: RunningPool) -> None:
-    """G7: names of principals, roles and fields; no value of a key's attributes or tags."""
+    """G7: records name principals, roles and fields, but no values of a key's attributes or tags."""
     with pool.client("administrator") as administrator:
         given = administrator.create_role_assignment(
             "client/recorded", CRYPTO_USER.role_definition_id, "/keys/some"
@@ -99,7 +99,7 @@ def test_who_was_given_which_role_and_what_was_changed_is_on_record(pool: Runnin
 
 
 def test_a_call_whose_request_never_came_is_on_record(pool: RunningPool) -> None:
-    """Without a message, too large for us, too large for gRPC: what failed is on record, too (G7, G8)."""
+    """G7, G8: calls with no message, or one too large for the pool or for gRPC, are audited."""
     connection = pool.connection
     entry = connection.partitions[1]
     tls = credentials(connection, "application")
@@ -112,7 +112,7 @@ def test_a_call_whose_request_never_came_is_on_record(pool: RunningPool) -> None
         sign: Any = channel.stream_unary("/mhsm.crypto.v1.CryptoService/Sign", request_serializer=bytes)
 
         def reason(request: list[bytes]) -> str | None:
-            """Call; return the reason on its one record, None if the partition had no lease just then."""
+            """Call Sign; return the reason in its audit record, or None if the partition had no lease."""
             before = len(matching(pool, 1, operationName="KeySign"))
             with pytest.raises(grpc.RpcError):
                 sign(iter(request), timeout=60)
@@ -131,14 +131,14 @@ def only(found: list[dict[str, Any]]) -> dict[str, Any]:
 
 
 def test_every_operation_is_on_record_before_its_answer(pool: RunningPool) -> None:
-    """No waiting anywhere: when the answer is here the record is there."""
+    """The audit record exists by the time the response arrives, without any waiting."""
     with pool.client(partition=1) as client:
         version = client.create_key("recorded", **EC).name.rpartition("/")[2]
         created = _created(pool, 1)
         assert created
         assert created["properties"]["keyVersion"] == version
         for index in range(3):
-            # On record everywhere, unless a partition was silent for T: it reads the chain when it is back.
+            # Audited at every partition. One that was unresponsive for T reads the chain when it returns.
             created = until(lambda at=index: _created(pool, at), 20, "the record at every partition")
             assert created["properties"]["partition"] == 1
             assert created["identity"].endswith("/client/application")
@@ -230,12 +230,13 @@ def test_proofs_verify_against_a_cosigned_checkpoint(pool: RunningPool) -> None:
 def test_the_commands_prove_a_record_and_that_the_log_continues_a_checkpoint(
     pool: RunningPool, tmp_path: Path
 ) -> None:
-    """What the first one writes the second one verifies without the pool; nothing is overwritten."""
+    """``verify-proof`` verifies the output of ``prove`` offline; no file is overwritten."""
     directory = ("--data-dir", str(pool.directory))
     (tmp_path / "kept").write_text(_note(pool, 1).text)
     with pool.client(partition=1) as client, pytest.raises(KeyNotFound):
         client.get_key("keys/to-be-proved")
-    # At once: the command waits for the checkpoint that covers the record. A repeated call has two.
+    # No wait is needed: the command waits for a checkpoint covering the record. A retried call has two
+    # records.
     found = next(
         n for n, r in enumerate(records(pool, 1)) if r["properties"].get("keyName") == "to-be-proved"
     )
@@ -256,7 +257,7 @@ def test_the_commands_prove_a_record_and_that_the_log_continues_a_checkpoint(
     output = ("--output", str(tmp_path / "refused.json"), *directory)
     for refused in (("1000000000", "--partition", "1"), (*kept, "--partition", "2")):
         assert mhsm("audit", "prove", *refused, *output, check=False).returncode == 1
-    # A checkpoint of a longer log, or of another history: what there is now was cut, or rewritten.
+    # A checkpoint of a longer log or another history means the current log was truncated or rewritten.
     checkpoint = Note.parse((tmp_path / "kept").read_text()).checkpoint
     longer, another = (
         dataclasses.replace(checkpoint, size=10**9),
@@ -352,7 +353,7 @@ steps:
 
 
 def _forget_all_witnesses(export: Path, index: int, size: int) -> None:
-    """Cut a log and its checkpoints to a size that fits, everywhere: what only an anchor can contradict."""
+    """Truncate a log and its checkpoints consistently everywhere, so only an anchor can reveal it."""
     for peers in export.glob("partition-*/peers*.json"):
         peers.unlink()
     for checkpoints in export.glob("partition-*/checkpoints-*"):
@@ -374,7 +375,7 @@ def _forget_all_witnesses(export: Path, index: int, size: int) -> None:
 
 @pytest.mark.full
 def test_backups_and_ceremony_records_anchor_the_logs(pool: RunningPool, tmp_path: Path) -> None:
-    """Even if all three disks are made to agree on a shorter log, a backup kept elsewhere says no."""
+    """Even if all three disks agree on a shorter log, a backup stored elsewhere reveals the truncation."""
     directory = ("--data-dir", str(pool.directory))
     size = _note(pool, 0).checkpoint.size
     with pool.client(partition=0) as client:
@@ -391,7 +392,7 @@ def test_backups_and_ceremony_records_anchor_the_logs(pool: RunningPool, tmp_pat
     answers = ("--answers", str(tmp_path / "answers.json"))
 
     def held() -> bool:
-        """Hold the ceremony; return whether all partitions gave their checkpoints for its record in time."""
+        """Run the ceremony; return whether its record got the checkpoints of all partitions in time."""
         record.unlink(missing_ok=True)
         mhsm("ceremony", "run", str(tmp_path / "plan.yaml"), *answers, "--output", str(record), *directory)
         return len(json.loads(record.read_bytes())["entries"][-1]["audit_checkpoints"]) == 3
@@ -412,7 +413,7 @@ def test_backups_and_ceremony_records_anchor_the_logs(pool: RunningPool, tmp_pat
 @pytest.mark.full
 @pytest.mark.slow
 def test_the_chain_takes_note_of_checkpoints(pool: RunningPool) -> None:
-    """A log whose own disk and both witnesses are lost still contradicts the chain."""
+    """The chain still has a log's checkpoint if its own disk and both witnesses are lost."""
 
     def noted() -> set[int]:
         with pool.client("administrator") as client:
@@ -469,14 +470,14 @@ def test_a_full_disk_stops_one_partition_and_costs_no_record(small_disk_pool: Ru
         except AuditUnavailable as error:
             assert error.definite
             status = pool.status(0)
-            # A shorter record may still have room: then the partition goes on, until the next longer one.
+            # A shorter record may still fit; the partition then keeps serving until the next longer one.
             return status is not None and "No space left" in status.audit_failure
         except MHSMError:
             return False
         return False
 
     until(refused, 30, "partition 0 refuses operations, and says why")
-    # The pool goes on, at the other two, and no write waits for partition 0 for longer than a lease.
+    # The other two keep serving, and no write waits for partition 0 for longer than a lease.
     with pool.client() as client:
         client.create_key("made-meanwhile", **EC)
     assert matching(pool, 1, key="made-meanwhile")

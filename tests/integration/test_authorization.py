@@ -1,6 +1,6 @@
-"""Default-deny: every identity on every method of every listener equals the tables.
+"""Default deny: every identity gets the result in the tables, on every method of every listener.
 
-What each role allows on each method is shown in test_roles.py; here it is who has any role at all.
+test_roles.py checks what each role allows on each method; this module checks who has any role at all.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ ROLES_OF = {
     "administrator": [roles.ADMINISTRATOR],
     "application": [roles.CRYPTO_USER, roles.CRYPTO_OFFICER],
 }
-"""The roles that a pool begins with; every other name that the customer puts into a certificate has none."""
+"""The initial role assignments of a pool; any other name in a customer's certificate has no role."""
 
 PLANES = ("client", "peer", "enclave", "node")
 
@@ -44,20 +44,20 @@ FOREIGN_METHODS = (
 )
 NOBODY = "unauthenticated"
 LISTENER = 0
-"""The partition that is called; a drain by the fabric's identity is followed by its resume."""
+"""The partition that is called; a drain by the controller's identity is followed by a resume."""
 
 
-# -- who calls ---------------------------------------------------------------------------
+# -- callers -----------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """A certificate, the plane whose authority issued it, and what it stands for there."""
+    """A certificate, the plane whose CA issued it, and the kind of caller it represents there."""
 
     certificate: bytes | None
     key: bytes | None
     plane: str | None
-    """None: no listener's authority issued it (or it is out of date)."""
+    """None if no listener's CA issued it, or if it has expired."""
     kind: Kind | str
     name: str
 
@@ -74,7 +74,7 @@ FILES_OF_POOL: dict[str, tuple[str, str | None, Kind]] = {
     "store client": ("nodes/1/pki/store-client", None, Kind.PARTITION),
     "store member": ("nodes/1/pki/store-peer", None, Kind.PARTITION),
 }
-"""The identities that provisioning made: file, plane of their authority, kind."""
+"""The identities that provisioning created: file, plane of the issuing CA, kind."""
 
 MADE: dict[str, tuple[list[str], Kind | str]] = {
     "another application": (["client/reports"], Kind.CLIENT),
@@ -92,7 +92,7 @@ MADE: dict[str, tuple[list[str], Kind | str]] = {
     "fabric with a name": (["fabric/x"], NOBODY),
     "partition without a number": (["partition/x"], NOBODY),
 }
-"""Names that the customer could put into a certificate of his own authority."""
+"""Names that the customer could put into a certificate issued by their own CA."""
 
 
 @pytest.fixture(scope="module")
@@ -133,7 +133,7 @@ NAMES = [*FILES_OF_POOL, *MADE, *OTHERS, "expired", "foreign authority", "office
 
 @pytest.fixture(scope="module")
 def authorities(pool: RunningPool) -> dict[str, bytes]:
-    """The server side's authority of each plane."""
+    """The server CA of each plane."""
     pki = pool.directory / f"nodes/{LISTENER}/pki"
     files = {"client": "client", "peer": "peer", "enclave": "fabric", "node": "node"}
     return {plane: (pki / f"{name}-trusted.crt").read_bytes() for plane, name in files.items()}
@@ -145,11 +145,11 @@ def endpoint(pool: RunningPool, plane: str) -> str:
     return found
 
 
-# -- what is answered --------------------------------------------------------------------
+# -- expected results --------------------------------------------------------------------
 
 
 def expected(identity: Identity, plane: str, method: str) -> str:
-    """Return what the table says."""
+    """Return the result that the tables prescribe."""
     if identity.plane != plane:
         return "no connection"
     service = method.split("/")[1]
@@ -174,7 +174,7 @@ def test_an_identity_on_every_method_of_a_listener(
     name: str,
     plane: str,
 ) -> None:
-    """Design, section 3: all services, also those of other planes, answer as the table says."""
+    """Design, section 3: all services, including those of other planes, respond as in the table."""
     identity = identities[name]
     credentials = grpc.ssl_channel_credentials(authorities[plane], identity.key, identity.certificate)
     methods = {**described_methods(), **dict.fromkeys(FOREIGN_METHODS, False)}
@@ -188,13 +188,13 @@ def test_an_identity_on_every_method_of_a_listener(
 def test_the_store_answers_partitions_only(
     pool: RunningPool, identities: dict[str, Identity], name: str
 ) -> None:
-    """G3, G5: etcd asks for a certificate of an authority that signs for nothing else."""
+    """G3, G5: etcd requires a certificate from a CA that is used for nothing else."""
     identity = identities[name]
     ca = Path(pool.connection.store["ca_file"]).read_bytes()
     credentials = grpc.ssl_channel_credentials(ca, identity.key, identity.certificate)
     with grpc.secure_channel(pool.connection.partitions[LISTENER].store_endpoint, credentials) as channel:
         try:
-            # Of this member's own data: for others it needs a leader, which there may be none of just then.
+            # Serializable read of the member's own data: other reads need a leader, and there may be none.
             rpc_pb2_grpc.KVStub(channel).Range(rpc_pb2.RangeRequest(key=b"x", serializable=True), timeout=60)
             answered = True
         except grpc.RpcError as error:
@@ -206,7 +206,7 @@ def test_the_store_answers_partitions_only(
 def test_a_client_that_balances_by_health_connects(
     pool: RunningPool, identities: dict[str, Identity], authorities: dict[str, bytes]
 ) -> None:
-    """Clients of many languages are told so by a service config; they waited for ever."""
+    """Clients in many languages enable this through a service config; they used to wait forever."""
     identity = identities["application"]
     credentials = grpc.ssl_channel_credentials(authorities["client"], identity.key, identity.certificate)
     config = {"loadBalancingConfig": [{"round_robin": {}}], "healthCheckConfig": {"serviceName": ""}}
@@ -220,7 +220,7 @@ def test_a_client_that_balances_by_health_connects(
 
 
 def test_the_attempts_left_the_pool_as_it_was(pool: RunningPool) -> None:
-    """After all of the above: no key was made, everybody serves."""
+    """After all the tests above, no key was created and every partition is serving."""
     pool.await_states(["SERVING"] * 3)
     with pool.client() as client:
         assert list(client.list_keys()) == []
@@ -230,7 +230,7 @@ def test_the_attempts_left_the_pool_as_it_was(pool: RunningPool) -> None:
 
 
 def test_every_service_of_ours_is_tried() -> None:
-    """A service that a new file of the contract brings is not forgotten here; etcd's are not ours."""
+    """A service added in a new proto file must be covered here; etcd's services are excluded."""
     declared = {
         f"mhsm.{path.parent.parent.name}.{path.parent.name}.{name}"
         for path in (ROOT / "proto" / "mhsm").rglob("*.proto")
@@ -247,7 +247,7 @@ def test_the_table_names_every_method_and_no_other() -> None:
 
 
 def test_the_table_says_what_each_service_is_for() -> None:
-    """The table against its second copy: a row that is changed alone shows."""
+    """The table is compared with a second copy, so changing a row in only one of them fails."""
     for method, kinds in PERMISSIONS.items():
         # Of the health service, the controller may call only Check.
         clients_only = method in HEALTH and not method.endswith("/Check")
@@ -255,7 +255,7 @@ def test_the_table_says_what_each_service_is_for() -> None:
 
 
 def test_every_method_of_the_client_plane_has_its_data_action_or_none() -> None:
-    """A method that is missing in both tables of data actions could be called by nobody."""
+    """Nobody could call a method that is missing from both data action tables."""
     of_clients = {method for method in PERMISSIONS if "client" in SERVICES[method.split("/")[1]][0]}
     assert set(DATA_ACTIONS) | FREE_OF_DATA == of_clients
     assert not set(DATA_ACTIONS) & FREE_OF_DATA
@@ -267,7 +267,7 @@ def test_no_identity_is_left_out(identities: dict[str, Identity]) -> None:
 
 
 def authority_keys(directory: Path) -> Iterator[str]:
-    """Yield the name of every private key in a directory whose certificate is an authority's."""
+    """Yield the name of every CA private key in a directory."""
     for path in directory.rglob("*.key"):
         if path.name == "sealing.key":
             continue
@@ -277,5 +277,5 @@ def authority_keys(directory: Path) -> Iterator[str]:
 
 
 def test_an_authority_key_is_kept_for_the_customers_plane_only(pool: RunningPool) -> None:
-    """The keys of the other planes' authorities are gone: nobody can make a partition's identity."""
+    """The CA keys of the other planes are discarded, so nobody can issue a partition's identity."""
     assert sorted(authority_keys(pool.directory)) == ["client-ca.key", "cloud-ca.key"]

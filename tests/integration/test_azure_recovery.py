@@ -31,7 +31,7 @@ DIGEST = bytes(32)
 
 
 def blob_for(ceremony: security_domain_pb2.Ceremony, azure_file: bytes, officers: list[TestOfficer]) -> bytes:
-    """Make a restore blob as one workstation with these officers' keys does."""
+    """Create a restore blob, as a single workstation holding these officers' keys does."""
     pairs = [(officer.key, officer.certificate_der) for officer in officers]
     certificate = transfer_key.parse_transfer_key(ceremony.transfer_key)
     return make_restore_blob(document.parse(azure_file), pairs, certificate)
@@ -106,7 +106,7 @@ def test_a_restore_blob_unlocks_and_recovers(
 def test_a_new_pool_takes_no_file_that_the_quorum_has_not_vouched_for(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
 ) -> None:
-    """G1, G4: with a changed file, or one of an earlier sharing, the officers could never unlock the pool."""
+    """G1, G4: with a modified file, or one of another sharing, the officers could never unlock the pool."""
     pool, found = make_pool(attended=True), make_pool(attended=True)
     azure_file, first = activate(pool, officers), pool.file
     with pool.client("administrator") as client:
@@ -158,7 +158,7 @@ def test_a_rotation_makes_a_new_azure_file(
 def test_the_commands_of_the_one_workstation_way(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer], tmp_path: Path
 ) -> None:
-    """docs/ceremonies.md by commands: download --azure-output, init-recovery, restore-blob, upload."""
+    """The CLI flow of docs/ceremonies.md: download --azure-output, init-recovery, restore-blob, upload."""
     pool = make_pool(attended=True)
     at = ("--data-dir", str(pool.directory))
     certificates: list[str] = []
@@ -219,9 +219,9 @@ def test_the_commands_of_the_one_workstation_way(
 def test_officers_submit_shares_of_azures_format_one_by_one(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer], tmp_path: Path
 ) -> None:
-    """G4: a proof, an unlock, a change of officers and a recovery from the document alone, by commands.
+    """G4: the CLI verifies, unlocks, changes officers and recovers with only the Azure document.
 
-    Shares of the two formats do not go together; a false one is refused and names its officer.
+    Shares of the two formats cannot be mixed; a forged share is rejected and its officer is named.
     """
     pool = make_pool(attended=True)
     azure = tmp_path / "azure.json"

@@ -50,7 +50,7 @@ def contents(pool: Pool) -> dict[str, list[keys_pb2.Key]]:
 
 
 def fill(user: Pool, count: int) -> None:
-    """Make keys of each kind, some with versions, attributes and tags, one soft-deleted."""
+    """Create keys of each type, some with versions, attributes and tags, and one soft-deleted."""
     for number in range(count):
         user.create_key(f"ec-{number}", **EC, tags={"number": str(number)})
     user.create_key("ec-0", **EC)
@@ -63,7 +63,7 @@ def fill(user: Pool, count: int) -> None:
 
 @pytest.fixture
 def filled(pool: RunningPool, officers: list[TestOfficer]) -> RunningPool:
-    """The module's pool with a few keys, and none of those of the test before."""
+    """The module's pool with a few keys, and none left from the previous test."""
     if "LOCKED" in pool.states():
         pool.unlock(officers[:2])
     pool.await_states(["SERVING"] * 3)
@@ -80,7 +80,7 @@ def take(pool: RunningPool, place: Path) -> None:
 
 
 def test_a_restore_is_all_or_nothing(filled: RunningPool, tmp_path: Path) -> None:
-    """G1, G2: nothing is served while it runs; a cancelled one changes nothing; a done one, everything."""
+    """G1, G2: nothing is served during a restore; a cancel changes nothing; a commit replaces all keys."""
     take(filled, tmp_path / "backup")
     place = open_location(str(tmp_path / "backup"))
     with filled.client() as user, filled.client("administrator") as administrator:
@@ -131,7 +131,7 @@ def before_version(seen: dict[str, list[keys_pb2.Key]], key_id: str) -> str:
 def test_a_restore_that_dies_undecided_is_repeated_or_cancelled(
     filled: RunningPool, tmp_path: Path, then: str, officers: list[TestOfficer]
 ) -> None:
-    """G1: all partitions are killed before the commit; a repeat has the backup, a cancel what was before."""
+    """G1: all partitions die before the commit; a retry restores the backup, a cancel the old state."""
     place = open_location(str(tmp_path / "backup"))
     with filled.client() as user:
         at_backup = contents(user)
@@ -160,7 +160,7 @@ def test_a_restore_that_dies_undecided_is_repeated_or_cancelled(
 def test_partitions_die_in_the_middle_of_a_restore(
     filled: RunningPool, tmp_path: Path, phase: str, victims: str, officers: list[TestOfficer]
 ) -> None:
-    """G1: killed between two batches; what was decided goes on, and nothing of before is left."""
+    """G1: after a kill between two batches, the committed restore continues and leaves no old data."""
     place = open_location(str(tmp_path / "backup"))
     with filled.client() as user:
         for number in range(200):
@@ -211,9 +211,9 @@ def stage(administrator: Pool, place: Location) -> None:
 
 
 def killed_while_it_works(pool: RunningPool, place: Location, phase: str, *, everybody: bool) -> bool:
-    """Kill partition 0, which does the work, or all, between two batches of a phase.
+    """Kill partition 0, which runs the restore, or all partitions, between two batches of a phase.
 
-    It is stopped as soon as another one sees the phase, and killed if the phase is not over then.
+    It is paused as soon as another partition sees the phase, and killed if the phase has not ended by then.
 
     Returns:
         Whether it was killed. If not, the restore has come to its end.
@@ -240,9 +240,9 @@ def killed_while_it_works(pool: RunningPool, place: Location, phase: str, *, eve
         thread.start()
         deadline = time.monotonic() + 60
         while now().phase not in {wanted, over} and time.monotonic() < deadline:
-            pass  # each look is a call
+            pass  # each poll is an RPC
         assert pool.signal(0, "partition", signal.SIGSTOP)
-        seen = now()  # as of now, but told when the stopped one's lease is over
+        seen = now()  # current state, returned once the paused partition's lease expires
         landed = seen.phase == wanted and seen.records_left > 0
         if landed and everybody:
             pool.kill_everything()
@@ -250,7 +250,7 @@ def killed_while_it_works(pool: RunningPool, place: Location, phase: str, *, eve
             assert pool.signal(0, "partition", signal.SIGKILL if landed else signal.SIGCONT)
         thread.join(90)
         assert not thread.is_alive()
-    # Whoever waits for a pool that is locked meanwhile is told so.
+    # A caller that is waiting when the pool becomes locked gets an error.
     assert ended == [over] or (landed and everybody and isinstance(ended[0], MHSMError))
     return landed
 
@@ -307,7 +307,7 @@ def test_a_backup_of_another_domain_is_refused(
 
 
 def test_a_backup_holds_no_plaintext(filled: RunningPool, tmp_path: Path) -> None:
-    """G3: neither key material nor a key's name is found in what the administrator takes."""
+    """G3: the administrator's backup contains neither key material nor key names."""
     known = os.urandom(32)
     with filled.client() as user:
         user.import_key("known-by-name", octets=known)
@@ -323,7 +323,7 @@ def test_a_backup_holds_no_plaintext(filled: RunningPool, tmp_path: Path) -> Non
 
 @pytest.mark.full
 def test_an_interrupted_backup_is_gone_on_with_or_refused(filled: RunningPool, tmp_path: Path) -> None:
-    """G8: without its manifest a backup is none; a repeat completes it; nothing is overwritten."""
+    """G8: a backup without a manifest is invalid; a retry completes it; nothing is overwritten."""
     place = open_location(str(tmp_path / "backup"))
 
     class Interrupted(Exception):
@@ -348,7 +348,10 @@ def test_an_interrupted_backup_is_gone_on_with_or_refused(filled: RunningPool, t
 
 @pytest.mark.full
 def test_a_partition_dies_while_a_backup_is_taken_from_it(filled: RunningPool, tmp_path: Path) -> None:
-    """G8: the place is known as incomplete and never mixed; a new place at once, also at that partition."""
+    """G8: the location is reported incomplete and never mixed with another snapshot.
+
+    A backup to a new location works immediately, even from the same partition.
+    """
     at = ("--data-dir", str(filled.directory))
     place = str(tmp_path / "backup")
 
@@ -375,7 +378,7 @@ def test_a_partition_dies_while_a_backup_is_taken_from_it(filled: RunningPool, t
 
 @pytest.mark.full
 def test_a_part_of_another_snapshot_is_never_taken_for_this_one(filled: RunningPool, tmp_path: Path) -> None:
-    """G8: the partition was restarted unnoticed, or somebody changed the place."""
+    """G8: covers an unnoticed restart of the partition, and a modified backup location."""
     place = open_location(str(tmp_path / "backup"))
 
     def interrupt(what: str, done: int, total: int) -> None:
@@ -395,10 +398,10 @@ def test_a_part_of_another_snapshot_is_never_taken_for_this_one(filled: RunningP
 
 
 def interrupt_a_restore(place: Path, at: tuple[str, str]) -> None:
-    """Each command says that no key is served, and how that is ended."""
+    """Interrupt a restore; check that each command reports that no key is served, and the remedy."""
     part = place / "part-00000"
     part.rename(place.parent / "part")
-    os.mkfifo(part)  # the command waits for it for ever
+    os.mkfifo(part)  # the command blocks on it forever
     command = begun("hsm_pool.cli", "backup", "restore", "--yes", "--from", str(place), *at)
 
     def reads() -> int | None:
@@ -430,7 +433,7 @@ def interrupt_a_restore(place: Path, at: tuple[str, str]) -> None:
 def test_the_backup_commands(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer], tmp_path: Path
 ) -> None:
-    """The way of docs/backup.md, by commands and their exit codes, at a pool that never saw a restore."""
+    """The commands of docs/backup.md and their exit codes, on a pool that was never restored."""
     new = make_pool(attended=True)
     new.activate(officers, 2)
     with new.client() as user:

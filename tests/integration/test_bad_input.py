@@ -1,4 +1,4 @@
-"""G8: bad input is a typed answer; nothing changes, nothing crashes, nothing internal is told."""
+"""G8: bad input gets a typed error; nothing changes, crashes or leaks internal details."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ CEREMONIES = "/mhsm.security_domain.v1.SecurityDomainService/"
 
 @dataclass(frozen=True)
 class Case:
-    """A request that must be refused; a callable makes it when the test runs."""
+    """A request that must be rejected; a callable builds it when the test runs."""
 
     name: str
     method: str
@@ -74,7 +74,7 @@ def request_id() -> str:
     return str(uuid.uuid4())
 
 
-# -- what is looked at before and after every case ---------------------------------------
+# -- state compared before and after every case ------------------------------------------
 
 
 class Watched:
@@ -83,7 +83,7 @@ class Watched:
     def __init__(self, pool: RunningPool) -> None:
         self.pool = pool
         self.last: list[tuple[object, ...]] = []
-        """What the last of the bad requests left: hundreds follow each other, and nothing comes between."""
+        """The snapshot after the last bad request; reused because hundreds run back to back."""
         self._changes, self._decided = 0, 0
         self._operator = pool.client("administrator")
         self.channels = {
@@ -99,10 +99,10 @@ class Watched:
         return grpc.secure_channel(connection.partitions[0].endpoint, credentials, options=UNLIMITED)
 
     def snapshot(self) -> list[tuple[object, ...]]:
-        """Return changes of the chain, incarnation and state of each partition, and all process ids.
+        """Return each partition's chain change count, incarnation and state, and all process ids.
 
-        A partition that stood still may apply a change after it was acknowledged: all have to be as far. An
-        entry that only decides whether another one was committed is no change.
+        A stalled partition may apply a change after it was acknowledged, so wait until all have caught up. An
+        entry that only decides whether another one was committed does not count as a change.
         """
 
         def settled() -> list[Any] | None:
@@ -137,7 +137,7 @@ def watched(pool: RunningPool) -> Iterator[Watched]:
         client.create_key("p384", key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P384)
         client.create_key("rsa", key_type=keys_pb2.KEY_TYPE_RSA, size_bits=2048)
         client.create_key("oct", **OCT)
-        # Under one key of 256 that are drawn, any octets end like good padding; not under this one.
+        # With 1 random key in 256, arbitrary bytes decrypt to valid padding; not with this key.
         client.import_key("known", octets=bytes(32))
         client.create_key("verifier", **EC, key_operations=[keys_pb2.KEY_OPERATION_VERIFY])
         client.create_key("decrypter", **OCT, key_operations=[keys_pb2.KEY_OPERATION_DECRYPT])
@@ -154,11 +154,11 @@ def watched(pool: RunningPool) -> Iterator[Watched]:
     made.close()
 
 
-# -- what a refusal looks like -----------------------------------------------------------
+# -- error checks ------------------------------------------------------------------------
 
 
 def refused(call: Callable[[], object]) -> grpc.RpcError:
-    """Return how a call is refused, by a partition that has a lease."""
+    """Return the error of a call, retrying until the partition has a lease."""
 
     def told() -> grpc.RpcError | None:
         with pytest.raises(grpc.RpcError) as caught:
@@ -169,7 +169,7 @@ def refused(call: Callable[[], object]) -> grpc.RpcError:
 
 
 def check_texts(error: Any) -> None:
-    """Assert that neither the message nor a trailer tells anything internal."""
+    """Assert that neither the message nor a trailer leaks internal details."""
     texts = [error.details() or ""]
     for _, value in error.trailing_metadata() or ():
         texts.append(value.decode("latin-1") if isinstance(value, bytes) else value)
@@ -189,7 +189,7 @@ def check_status(status: status_pb2.Status | None, expected: type[MHSMError]) ->
 
 
 def check_error(error: Any, expected: type[MHSMError]) -> None:
-    """Assert code, the one ErrorInfo, its domain and reason, and the class the client makes of it."""
+    """Assert the code, the single ErrorInfo, its domain and reason, and the client's error class."""
     assert error.code().name == expected.code, error
     check_status(rpc_status.from_call(error), expected)
     check_texts(error)
@@ -197,7 +197,7 @@ def check_error(error: Any, expected: type[MHSMError]) -> None:
 
 
 def raw(channel: grpc.Channel, method: str, octets: bytes) -> object:
-    """Call with these very octets."""
+    """Call a method with exactly these bytes."""
     if method.endswith("/StreamOperations"):
         return list(channel.stream_stream(method)(iter([octets]), timeout=60))
     return channel.unary_unary(method)(octets, timeout=60)
@@ -828,7 +828,7 @@ def client_plane_methods() -> list[str]:
 def malformed_cases() -> Iterator[Case]:
     for method in client_plane_methods():
         for what, octets in MALFORMED.items():
-            # A message without fields keeps any field it does not know, so only broken octets count.
+            # A message without fields preserves unknown fields, so only malformed bytes are an error.
             if what == "not UTF-8" and method.rpartition("/")[2] not in {"Sign", "GetKey", "CreateKey"}:
                 continue
             yield Case(f"{method}: {what}", method, octets, errors.InvalidField)
@@ -859,7 +859,7 @@ def identity_of(method: str) -> str:
 
 @pytest.mark.parametrize("case", CASES, ids=[case.name.encode("unicode_escape").decode() for case in CASES])
 def test_a_bad_request_is_refused_and_changes_nothing(watched: Watched, case: Case) -> None:
-    """G8, with the very octets on the wire."""
+    """G8, checked with raw bytes on the wire."""
     before, watched.last = watched.last or watched.snapshot(), []
     error = refused(lambda: raw(watched.channels[identity_of(case.method)], case.method, case.octets()))
     check_error(error, case.error)
@@ -869,7 +869,7 @@ def test_a_bad_request_is_refused_and_changes_nothing(watched: Watched, case: Ca
 
 @pytest.mark.parametrize("state", ["disabled", "early", "expired"])
 def test_a_version_out_of_time_still_verifies_decrypts_and_unwraps(watched: Watched, state: str) -> None:
-    """Azure's exemptions: what was signed, encrypted or wrapped stays usable; a disabled key does not."""
+    """As in Azure, signed, encrypted or wrapped data stays usable, unless the key is disabled."""
     name, oct_name = f"was-{state}", f"was-{state}-oct"
     out_of_use = {
         "disabled": calls.attributes(enabled=False),
@@ -925,7 +925,7 @@ CLIENT_CALLS: dict[str, tuple[Callable[[Pool], object], type[MHSMError]]] = {
 
 @pytest.mark.parametrize("name", CLIENT_CALLS)
 def test_the_client_raises_the_typed_error(watched: Watched, name: str) -> None:
-    """G8 through the client: one class a reason, never a gRPC error, no second try."""
+    """G8 through the client: one error class per reason, never a raw gRPC error, and no retry."""
     call, expected = CLIENT_CALLS[name]
     before = watched.snapshot()
     with watched.pool.client() as client, pytest.raises(MHSMError) as caught:
@@ -939,7 +939,7 @@ def test_the_client_raises_the_typed_error(watched: Watched, name: str) -> None:
 
 
 def test_a_message_over_4_mib_is_refused_by_the_transport(watched: Watched) -> None:
-    """G8: it is refused before it is read, so there is a code and no ErrorInfo."""
+    """G8: it is rejected before it is read, so there is a status code but no ErrorInfo."""
     before = watched.snapshot()
     octets = sign(digests=(bytes(limits.MESSAGE_BYTES_MAX),)).SerializeToString()
     error: Any = refused(lambda: raw(watched.channels["application"], f"{CRYPTO}Sign", octets))
@@ -950,7 +950,7 @@ def test_a_message_over_4_mib_is_refused_by_the_transport(watched: Watched) -> N
 
 
 def test_a_method_that_does_not_exist_is_unimplemented(watched: Watched) -> None:
-    """G8: and it tells nothing."""
+    """G8: the error leaks no internal details."""
     for method in (f"{KEYS}ExportKey", "/mhsm.keys.v1.Nothing/GetKey", "/nonsense"):
         error: Any = refused(lambda method=method: raw(watched.channels["application"], method, b""))
         assert error.code() is grpc.StatusCode.UNIMPLEMENTED
@@ -958,7 +958,7 @@ def test_a_method_that_does_not_exist_is_unimplemented(watched: Watched) -> None
 
 
 def stream_answers(watched: Watched, messages: list[bytes]) -> tuple[list[Any], grpc.RpcError | None]:
-    """Send octets on one stream; return the answers and the error that ended it, if one did."""
+    """Send raw messages on one stream; return the responses and the error that ended it, if any."""
     stream = watched.channels["application"].stream_stream(
         f"{CRYPTO}StreamOperations",
         response_deserializer=crypto_pb2.StreamOperationsResponse.FromString,
@@ -977,7 +977,7 @@ def stream_answers(watched: Watched, messages: list[bytes]) -> tuple[list[Any], 
 
 
 def test_bad_messages_on_a_stream(watched: Watched) -> None:
-    """G8: a bad batch is answered and the stream goes on; octets that are no message end it, typed."""
+    """G8: a bad batch gets an error and the stream continues; malformed bytes end it with a typed error."""
     request = crypto_pb2.StreamOperationsRequest
     messages = [
         request(correlation_id=1),
@@ -1003,7 +1003,7 @@ def test_bad_messages_on_a_stream(watched: Watched) -> None:
 
 
 def test_a_request_id_is_good_for_one_request(watched: Watched) -> None:
-    """A repeat returns the first answer, on any partition, and is no second change."""
+    """A retry returns the first response on any partition, and causes no second change."""
     pool, chosen = watched.pool, request_id()
     with pool.client(partition=0) as first, pool.client(partition=1) as second:
         made = first.create_key("once", **EC, request_id=chosen)
@@ -1020,7 +1020,7 @@ def test_a_request_id_is_good_for_one_request(watched: Watched) -> None:
 
 
 def expired_certificate(directory: Path, uri: str) -> tuple[bytes, bytes]:
-    """Issue a certificate that ended an hour ago, with the customer's own authority."""
+    """Issue a certificate from the customer's own CA that expired an hour ago."""
     authority = x509.load_pem_x509_certificate((directory / "pki/client-ca.crt").read_bytes())
     authority_key = serialization.load_pem_private_key((directory / "pki/client-ca.key").read_bytes(), None)
     assert isinstance(authority_key, ec.EllipticCurvePrivateKey)
@@ -1066,7 +1066,7 @@ def transport_credentials(pool: RunningPool, kind: str) -> grpc.ChannelCredentia
     ["no certificate", "expired", "foreign authority", "plaintext", "peer", "fabric", "node", "store-client"],
 )
 def test_a_bad_transport_reaches_no_service(watched: Watched, kind: str) -> None:
-    """G8: such a caller is stopped in the handshake, and the client says that nothing was sent."""
+    """G8: such a caller fails the handshake, and the client reports that nothing was sent."""
     before = watched.snapshot()
     endpoint = watched.pool.connection.partitions[0].endpoint
     credentials = transport_credentials(watched.pool, kind)
@@ -1191,7 +1191,7 @@ def bad_submissions(good: bytes, stale: bytes) -> dict[str, bytes]:
 
 @pytest.mark.full
 def test_bad_input_to_ceremonies(make_pool: Callable[..., RunningPool], officers: list[TestOfficer]) -> None:
-    """G4, G8: before activation and in an unlock; the pool's next right step still works."""
+    """G4, G8: bad input before activation and during an unlock; the next valid step still works."""
     pool = make_pool(attended=True)
     with pool.client("administrator", partition=0) as client:
         for what, (certificates, required) in bad_downloads(officers).items():
@@ -1229,7 +1229,7 @@ def test_bad_input_to_ceremonies(make_pool: Callable[..., RunningPool], officers
 
 
 def test_many_large_writes_at_once_fit_the_store(pool: RunningPool) -> None:
-    """G1, G8: a batch is bounded in bytes, too; the largest tags that are allowed, thirty at a time."""
+    """G1, G8: a batch is also bounded in bytes; 30 concurrent writes with the largest allowed tags fit."""
     tags = {f"{number:02d}" + "\U0001f511" * 254: "\U0001f511" * 256 for number in range(15)}
     with pool.client() as client, ThreadPoolExecutor(30) as threads:
         made = [threads.submit(client.create_key, f"large-{number}", **EC, tags=tags) for number in range(30)]
@@ -1239,7 +1239,7 @@ def test_many_large_writes_at_once_fit_the_store(pool: RunningPool) -> None:
 
 
 def test_idle_streams_do_not_starve_the_partition(pool: RunningPool) -> None:
-    """G8: streams beyond the bound of a principal are refused as overloaded; other calls go on."""
+    """G8: streams beyond a principal's limit are rejected as overloaded; other calls still succeed."""
     import queue
 
     connection = pool.connection

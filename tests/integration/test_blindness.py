@@ -1,6 +1,6 @@
-"""G3, G5: the controller of a real pool has no secret in its memory, its files and what it receives.
+"""G3, G5: a real pool's controller has no secret in its memory, its files or the messages it receives.
 
-``./scripts/prove-blind`` runs the whole proof; here are its short run, and the scripted proof itself.
+``./scripts/prove-blind`` runs the whole proof; this module runs a short version and the script itself.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ def test_the_controller_sees_no_secret_in_a_short_run(tmp_path: Path) -> None:
     """G3, G5: drains, a failover, a restart and kills; mutants are caught by this test."""
     result = Proof(tmp_path / "proof", print).short()
     findings = [*result.problems, *result.described_hits()]
-    # As a text: pytest shortens lists, and the proof reads here what a mutant was caught by.
+    # Joined into a string: pytest truncates lists, and the proof reads from it what caught a mutant.
     assert not findings, "\n".join(["", *findings])
 
 

@@ -1,4 +1,4 @@
-"""G4 on a real pool: any quorum unlocks it, nobody else does, and whoever cheats is named."""
+"""G4 on a real pool: any quorum unlocks it, nobody else can, and an officer who cheats is named."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ Attempt = security_domain_pb2.Ceremony
 
 @pytest.fixture(scope="module")
 def kept(pool: RunningPool) -> None:
-    """A key that is there before the pool is locked for the first time."""
+    """A key that is created before the pool is first locked."""
     with pool.client() as application:
         application.create_key("kept", **EC)
 
@@ -62,7 +62,7 @@ def context(pool: RunningPool, begun: Attempt) -> Context:
     )
 
 
-# -- who unlocks --------------------------------------------------------------------------
+# -- unlocking ----------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("chosen", [full_only((0, 1)), (0, 2), full_only((1, 2))], ids=str)
@@ -116,11 +116,11 @@ def test_three_of_five_officers_unlock_and_two_do_not(make_pool: Callable[..., R
     pool.down()
 
 
-# -- who cheats ---------------------------------------------------------------------------
+# -- bad submissions ----------------------------------------------------------------------
 
 
 def test_what_is_refused_names_the_officer_and_the_ceremony_goes_on(locked: RunningPool) -> None:
-    """G4: each bad submission is refused for its own reason; none is counted; the right ones unlock."""
+    """G4: each bad submission is rejected with its own reason and not counted; valid ones unlock."""
     domain = container.parse(locked.file)
     honest, liar = locked.officers[0], locked.officers[1]
     names = [entry.thumbprint for entry in domain.officers]
@@ -202,7 +202,7 @@ def test_one_attempt_at_a_time_by_its_own_id(locked: RunningPool) -> None:
         with pytest.raises(CeremonyState):
             client.cancel_ceremony(1, begun.attempt_id)
 
-        # What the cancelled attempt had accepted is forgotten.
+        # The shares accepted by the cancelled attempt are discarded.
         again = client.init_recovery(1)
         assert client.submit_share(1, again.attempt_id, locked.submission(other, again)).accepted == 1
         client.cancel_ceremony(1, again.attempt_id)
@@ -210,14 +210,14 @@ def test_one_attempt_at_a_time_by_its_own_id(locked: RunningPool) -> None:
 
 
 def test_attempts_at_two_partitions_do_not_add_up(locked: RunningPool) -> None:
-    """G4: two officers at two partitions are one officer each."""
+    """G4: shares submitted at two different partitions do not form a quorum."""
     with locked.client("administrator") as client:
         begun = [client.init_recovery(index) for index in range(2)]
         for index in range(2):
             submission = locked.submission(locked.officers[index], begun[index])
             progress = client.submit_share(index, begun[index].attempt_id, submission)
             assert (progress.accepted, progress.complete) == (1, False)
-        # A submission to one partition's exchange key is worth nothing at the other.
+        # A submission encrypted to one partition's exchange key is invalid at the other.
         with pytest.raises(ShareRefused, match="another attempt"):
             client.submit_share(0, begun[0].attempt_id, locked.submission(locked.officers[1], begun[1]))
         assert locked.states() == ["LOCKED"] * 3
@@ -232,14 +232,14 @@ def test_no_ceremony_while_the_pool_serves(locked: RunningPool) -> None:
         client.init_recovery(0)
 
 
-# -- what restarts ------------------------------------------------------------------------
+# -- restarts -----------------------------------------------------------------------------
 
 
 @pytest.mark.full
 def test_an_unattended_pool_restarts_by_itself(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
 ) -> None:
-    """G4: with the platform's seal nobody is needed, and the status says so."""
+    """G4: with the platform seal no officer is needed, and the status reports that."""
     pool = make_pool(attended=False)
     pool.activate(officers, 2)
     with pool.client() as client:
@@ -271,7 +271,7 @@ def provisioned(make_pool: Callable[..., RunningPool]) -> Iterator[RunningPool]:
 def test_activation_refuses_officers_and_quorums(
     provisioned: RunningPool, officers: list[TestOfficer]
 ) -> None:
-    """G4, G8: each is refused as a field, and the pool stays as it is."""
+    """G4, G8: each case is rejected as an invalid field, and the pool is unchanged."""
     with provisioned.client("administrator", partition=0) as client:
         for name, case in refused_officers(officers).items():
             with pytest.raises(InvalidField) as refused:
@@ -283,7 +283,7 @@ def test_activation_refuses_officers_and_quorums(
 
 
 def test_nothing_works_before_activation(provisioned: RunningPool) -> None:
-    """G8: key calls are answered with NOT_ACTIVATED, an unlock with CEREMONY_STATE."""
+    """G8: key calls fail with NOT_ACTIVATED, an unlock with CEREMONY_STATE."""
     assert provisioned.states() == ["PROVISIONED"] * 3
     for index in range(3):
         with provisioned.client(partition=index) as client:
@@ -304,7 +304,7 @@ def test_nothing_works_before_activation(provisioned: RunningPool) -> None:
                 with pytest.raises(InvalidField):
                     client.init_recovery(index, file)
             assert client.get_ceremony(index) is None
-            waiting = client.init_recovery(index)  # for a restore blob, which may bring the file
+            waiting = client.init_recovery(index)  # waits for a restore blob, which may carry the file
             client.cancel_ceremony(index, waiting.attempt_id)
             assert client.get_ceremony(index) is None
         with provisioned.client(partition=index) as client, pytest.raises(MHSMError):
@@ -314,7 +314,7 @@ def test_nothing_works_before_activation(provisioned: RunningPool) -> None:
 def test_a_repeated_download_gives_the_same_file_and_another_one_is_refused(
     provisioned: RunningPool, officers: list[TestOfficer]
 ) -> None:
-    """G4: one security domain a pool, whoever asks where, and a lost answer can be asked for again."""
+    """G4: a pool has one security domain, for any caller and partition; a lost response can be retried."""
     certificates = [officer.certificate_der for officer in officers]
     request_id = str(uuid.uuid4())
     with provisioned.client("administrator", partition=0) as client:

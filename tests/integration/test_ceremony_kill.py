@@ -1,8 +1,8 @@
 """kill -9 of the partition and of the ceremony child at every step of every ceremony (G1, G4, G8).
 
-After each death the pool is as it was, the old attempt is over and says so, and the ceremony can
-be held again. The last step is killed while it is under way: then either nothing or all of it
-has happened. tests/integration/test_operator_kill.py kills the operator's command.
+After each kill the pool is unchanged, the old attempt is reported as ended, and the ceremony can be run
+again. The last step is killed while in progress, and takes effect either fully or not at all.
+tests/integration/test_operator_kill.py kills the operator's command.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ def kill(pool: RunningPool, victim: str) -> None:
 
 
 def killed_at_every_step(room: Room, name: str, state: str) -> None:
-    """Hold a ceremony up to each of its steps and kill there; the pool stays in its state."""
+    """Run a ceremony up to each of its steps and kill there; the pool's state must not change."""
     pool = room.pool
     number_of_steps = len(room.script(name).steps)
     for victim in ("child", "partition"):
@@ -88,7 +88,7 @@ def killed_at_every_step(room: Room, name: str, state: str) -> None:
 
 
 def killed_in_the_last_step(room: Room, name: str, victim: str, delay_seconds: float) -> Ceremony | None:
-    """Kill while the last step is under way; return the ceremony if it was answered as complete."""
+    """Kill during the last step; return the ceremony if a response reported it as complete."""
     pool, script = room.pool, room.script(name)
     answers: list[Any] = []
     with pool.client("administrator") as client:
@@ -107,7 +107,7 @@ def killed_in_the_last_step(room: Room, name: str, victim: str, delay_seconds: f
         assert process_id is not None
         thread = threading.Thread(target=last)
         thread.start()
-        time.sleep(delay_seconds)  # the fault's own time: anything may have happened by then
+        time.sleep(delay_seconds)  # the delay is part of the fault: any state is possible after it
         try:
             os.kill(process_id, signal.SIGKILL)
         except ProcessLookupError:
@@ -118,7 +118,7 @@ def killed_in_the_last_step(room: Room, name: str, victim: str, delay_seconds: f
 
 
 def test_activation(make_pool: Callable[..., RunningPool], officers: list[TestOfficer], seed: int) -> None:
-    """G1, G4: the pool is not active, or active with a file that a quorum opens; never in between."""
+    """G1, G4: the pool is either inactive, or active with a file that a quorum opens; never in between."""
     draw = random.Random(seed)
     room = Room(make_pool(attended=True), officers)
     killed_at_every_step(room, "activation", "PROVISIONED")
@@ -130,7 +130,7 @@ def test_activation(make_pool: Callable[..., RunningPool], officers: list[TestOf
             break
     else:
         hold(room, "activation")
-    # Killed right after it activated the pool, before a peer had the keys, the partition leaves it locked.
+    # A partition killed right after activation, before a peer has the keys, leaves the pool locked.
     unlocked(room)
     with room.pool.client("administrator") as client:
         proof = client.verify_security_domain(PARTITION)
@@ -144,7 +144,7 @@ def test_activation(make_pool: Callable[..., RunningPool], officers: list[TestOf
 def test_recovery_in_a_new_pool(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer], name: str
 ) -> None:
-    """G4: the new pool stays new until the last share, and takes the domain afterwards."""
+    """G4: the new pool stays inactive until the last share, and then adopts the domain."""
     lost, found = make_pool(attended=True), make_pool(attended=True)
     azure_file = activate(lost, officers)
     lost.down()
@@ -166,7 +166,7 @@ def test_unlock(room: Room, seed: int, name: str) -> None:
         lock(room.pool)
         answered = killed_in_the_last_step(room, name, victim, draw.uniform(0.0, 0.1))
         states = settled(room.pool)
-        # A partition that dies right after it unlocked the pool takes the keys along if no peer healed yet.
+        # If the partition dies right after the unlock, before any peer has healed, the keys are gone again.
         assert victim == "partition" or answered is None or states == ["SERVING"] * 3
     lock(room.pool)
     hold(room, name)
@@ -175,7 +175,7 @@ def test_unlock(room: Room, seed: int, name: str) -> None:
 
 @pytest.mark.parametrize("name", ["verify", "rotate-shares", "new-generation"])
 def test_ceremonies_of_a_living_pool(room: Room, name: str) -> None:
-    """G1, G4: keys are served all the time, and the domain in force stays in force."""
+    """G1, G4: keys are served throughout, and the current domain stays current."""
     unlocked(room)
     before = file_in_force(room)
     killed_at_every_step(room, name, "SERVING")
@@ -193,10 +193,10 @@ COMMITTED = "the header is committed and nobody has been told"
 
 @dataclass(frozen=True, slots=True)
 class LastStep:
-    """What came of a last step in which a process was killed."""
+    """The outcome of a last step during which a process was killed."""
 
     landed: bool
-    """Whether the kill came at the moment that was meant, before the call had an answer."""
+    """Whether the kill came at the intended moment, before the call got a response."""
     answer: Ceremony | MHSMError
     new_officers: list[TestOfficer]
     new_file: bytes
@@ -216,9 +216,9 @@ class LastStep:
     ],
 )
 def test_the_step_that_changes_the_officers(room: Room, name: str, moment: str, victim: str) -> None:
-    """G1, G4: all of it happens or nothing, the pool says which, and one set of officers opens it.
+    """G1, G4: the change is atomic, the pool reports the outcome, and one set of officers opens it.
 
-    The child dies with its last answer, before the pool is changed: no later moment can kill it.
+    The child exits with its last response, before the pool is changed, so it cannot be killed any later.
     """
     unlocked(room)
     for _ in range(ATTEMPTS_MAX):
@@ -244,7 +244,7 @@ def test_the_step_that_changes_the_officers(room: Room, name: str, moment: str, 
             break
     else:
         raise AssertionError(f"no kill of {ATTEMPTS_MAX} came while {moment}")
-    if moment != NO_MAJORITY:  # what waits for a majority may be committed when that is back, or not
+    if moment != NO_MAJORITY:  # a pending write may or may not commit once the majority is back
         assert changed is (moment == COMMITTED)
     again = room.script(name).begin
     with room.pool.client("administrator") as client:
@@ -252,7 +252,7 @@ def test_the_step_that_changes_the_officers(room: Room, name: str, moment: str, 
 
 
 def test_a_quorum_of_the_officers_in_force_unlocks_afterwards(room: Room) -> None:
-    """G1, G4: both changes can be held to their ends, and then the pool unlocks."""
+    """G1, G4: both kinds of change can be completed, and then the pool unlocks."""
     unlocked(room)
     kept = keep_a_key(room.pool)
     for name in ("rotate-shares", "new-generation"):
@@ -265,11 +265,11 @@ def test_a_quorum_of_the_officers_in_force_unlocks_afterwards(room: Room) -> Non
 
 
 def killed_at(room: Room, name: str, victim: str, moment: str) -> LastStep:
-    """Hold a change of officers up to its last step, and kill in that at a moment.
+    """Run a change of officers up to its last step, and kill at the given moment of that step.
 
-    The moment is held open: by a stopped child, a stopped majority of the store, or a stopped
-    partition, for whose lease every acknowledgement waits. The partition itself is stopped while the
-    test looks whether it has come to the moment, and not past it.
+    The moment is prolonged by pausing the child, a majority of the store, or a partition whose lease every
+    acknowledgement waits for. The ceremony's partition is itself paused while the test checks that it has
+    reached the moment but not passed it.
     """
     pool, script = room.pool, room.script(name)
     answers: list[Ceremony | MHSMError] = []
@@ -321,13 +321,13 @@ def killed_at(room: Room, name: str, victim: str, moment: str) -> LastStep:
         stopped.close()
         thread.join(60)
         assert not thread.is_alive()
-    if victim == "partition":  # its answer may have been under way when it was stopped
+    if victim == "partition":  # its response may have been in flight when it was paused
         landed = landed and isinstance(answers[0], MHSMError)
     return LastStep(landed, answers[0], script.new_officers, now.security_domain_file)
 
 
 def killed(victim: str, partition: int, child: int) -> None:
-    """Kill a stopped partition or child, and let the other one go on."""
+    """Kill a paused partition or child, and resume the other one."""
     killed, other = (child, partition) if victim == "child" else (partition, child)
     with suppress(ProcessLookupError):
         os.kill(killed, signal.SIGKILL)
@@ -335,16 +335,16 @@ def killed(victim: str, partition: int, child: int) -> None:
     with suppress(ProcessLookupError):
         os.kill(other, signal.SIGCONT)
     if victim == "partition":
-        # A stopped child notices nothing; let go, it ends by itself, with the shares it holds (G3).
+        # A paused child notices nothing; once resumed, it exits by itself, discarding its shares (G3).
         until(lambda: not runs(child), 10, "the end of the child of a dead partition")
 
 
 @contextmanager
 def stopped_with_the_new_key(pool: RunningPool, sequence: int, answers: Sequence[object]) -> Iterator[None]:
-    """Stop partition 2 when it says that it holds the key of the new epoch, which puts that in force.
+    """Pause partition 2 when it confirms that it holds the new epoch's key, which activates the epoch.
 
-    The answer then waits for its lease. It may already have applied the activation, and said so:
-    whether the kill came in time is for the caller.
+    The response then waits for its lease. It may already have applied and confirmed the activation; the
+    caller must check whether the kill came in time.
     """
     partition = pool.process_id(2, "partition")
     assert partition is not None
@@ -352,7 +352,7 @@ def stopped_with_the_new_key(pool: RunningPool, sequence: int, answers: Sequence
     with StoreAccess(pool.connection) as store:
         proposal, deadline = store.head(), time.monotonic() + 30
         while not answers and store.head() == proposal and time.monotonic() < deadline:
-            pass  # without a pause: this is about milliseconds
+            pass  # busy wait: the window is milliseconds
     stop(partition)
     try:
         yield
@@ -381,7 +381,7 @@ def process_state(process_id: int) -> str:
 
 
 def is_in_a_step(pool: RunningPool) -> bool:
-    """Whether the partition is in a step of a ceremony: it says nothing of the ceremony until that ends."""
+    """Whether the partition is in a ceremony step, during which GetCeremony blocks."""
     with pool.client("administrator", timeout_seconds=1.0) as client:
         try:
             client.get_ceremony(PARTITION)
@@ -403,7 +403,7 @@ def keep_a_key(pool: RunningPool) -> str:
 
 
 def opens(room: Room, officers: list[TestOfficer], file: bytes) -> bool:
-    """Whether a quorum of these officers, with the shares in this file, opens the domain in force."""
+    """Whether a quorum of these officers, with the shares in this file, opens the current domain."""
     with room.pool.client("administrator") as client:
         proof = client.verify_security_domain(PARTITION)
         told = Ceremony()

@@ -1,6 +1,6 @@
-"""What ceremonies refuse: officers, files of other domains, a second ceremony (G4, G8).
+"""Ceremonies reject invalid officers, files of other domains, and a second ceremony (G4, G8).
 
-Each refusal has its reason and exit code, and neither the pool nor a ceremony under way is changed by it.
+Each error has its own reason and exit code, and changes neither the pool nor a ceremony in progress.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Desk:
     officers: list[TestOfficer]
 
     def refused(self, code: int, said: str, following: str, *arguments: str) -> None:
-        """Run a command that is refused with this exit code and these words, and writes no file."""
+        """Run a command; assert that it fails with this exit code and message, and writes no file."""
         before = sorted(self.directory.iterdir())
         ended = mhsm(*arguments, "--data-dir", str(self.pool.directory), check=False, cwd=self.directory)
         assert (ended.returncode, ended.stdout) == (code, ""), ended.stderr
@@ -75,7 +75,7 @@ def desk(pool: RunningPool, officers: list[TestOfficer], tmp_path: Path) -> Desk
 
 @contextmanager
 def unchanged(pool: RunningPool) -> Iterator[None]:
-    """See that nothing of the pool, of its store and of a ceremony under way changes."""
+    """Assert that the pool, its store and any ceremony in progress do not change."""
 
     def seen() -> object:
         with StoreAccess(pool.connection) as store, pool.client("administrator") as client:
@@ -94,7 +94,7 @@ def unchanged(pool: RunningPool) -> Iterator[None]:
 
 @pytest.mark.full
 def test_a_change_of_officers_refuses_officers_and_quorums(pool: RunningPool, desk: Desk) -> None:
-    """G4, G8: as a field over RPC, with words and exit code 1 or 2 by command; no child is left."""
+    """G4, G8: RPCs fail with InvalidField, commands with a message and code 1 or 2; no child remains."""
     refused_cases = refused_officers(desk.officers)
     with pool.client("administrator") as client, unchanged(pool):
         verbs: dict[str, Callable[[list[bytes], int, int], Ceremony]] = {
@@ -126,7 +126,7 @@ def test_a_change_of_officers_refuses_officers_and_quorums(pool: RunningPool, de
 
 @pytest.mark.full
 def test_a_ceremony_under_way_at_another_partition_is_named(pool: RunningPool, desk: Desk) -> None:
-    """G8: every verb that begins one says which ceremony is where; that one goes on."""
+    """G8: every command that starts a ceremony names the running one and its partition; it continues."""
     good = desk.certificates([officer.certificate_der for officer in desk.officers])
     new = (*good, "--required", "2")
     with pool.client("administrator") as client:
@@ -151,7 +151,7 @@ def test_a_ceremony_under_way_at_another_partition_is_named(pool: RunningPool, d
                         "--partition",
                         partition,
                     )
-            # Its own partition refuses by itself, whoever asks.
+            # The partition that runs the ceremony rejects a second one itself, for any caller.
             with pytest.raises(CeremonyState, match="in progress on this partition"):
                 client.verify_security_domain(2)
             desk.refused(
@@ -164,12 +164,12 @@ def test_a_ceremony_under_way_at_another_partition_is_named(pool: RunningPool, d
         assert done.complete, "the ceremony that was there has not noticed"
 
 
-# -- files of others ----------------------------------------------------------------------
+# -- files of other domains ---------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class ForeignFile:
-    """A domain of the very same officers that is not the one in force, in both formats."""
+    """A domain with the same officers that is not the current one, in both formats."""
 
     file: bytes
     azure_file: bytes
@@ -208,7 +208,7 @@ def in_azure_format(file: bytes, officer: TestOfficer, begun: Ceremony, told: by
 @pytest.mark.parametrize("verb", ["verify", "rotate-shares"])
 @pytest.mark.full
 def test_a_file_of_another_domain_opens_no_ceremony(pool: RunningPool, desk: Desk, verb: str) -> None:
-    """G4: of another pool or generation, in either format, by RPC and command; the right file works."""
+    """G4: another pool's or generation's file fails in both formats, by RPC and CLI; the right one works."""
     officers = desk.officers
     new = desk.certificates([officer.certificate_der for officer in officers])
     options = (*new, "--required", "2") if verb == "rotate-shares" else ()
@@ -258,7 +258,7 @@ def test_a_file_of_another_domain_opens_no_ceremony(pool: RunningPool, desk: Des
 
 
 def test_a_restore_blob_of_another_domain_unlocks_nothing(pool: RunningPool, desk: Desk) -> None:
-    """G4: of another pool or generation: the pool stays locked, and the right blob unlocks it."""
+    """G4: a blob of another pool or generation leaves the pool locked; the right blob unlocks it."""
     officers, said = desk.officers, "the payload belongs to another pool or generation"
     with pool.client("administrator") as client:
         proof = client.verify_security_domain(0)

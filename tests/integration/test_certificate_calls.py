@@ -1,4 +1,4 @@
-"""Certificates over gRPC: what the Python client calls, each done once however often it is sent (G1, G8)."""
+"""Certificates over gRPC with the Python client; every call is idempotent (G1, G8)."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def client(pool: RunningPool) -> Iterator[Pool]:
 
 
 def issued(signing_request_der: bytes) -> bytes:
-    """Sign a request as an authority outside of the vault does; return the certificate as PEM."""
+    """Sign a CSR as an external CA does; return the certificate as PEM."""
     request, key = x509.load_der_x509_csr(signing_request_der), ec.generate_private_key(ec.SECP256R1())
     assert request.is_signature_valid
     now = datetime.now(UTC)
@@ -91,7 +91,7 @@ def test_a_certificate_lives_as_a_secret_does(client: Pool) -> None:
 
 
 def test_a_repeat_is_answered_as_the_first(client: Pool) -> None:
-    """Though by then nothing is left to merge, to cancel or to remove: the answer may have been lost."""
+    """Responses can be lost, so a retry succeeds even if nothing is left to merge, cancel or delete."""
     name, ids = "vaults/calls/certificates/outside", [str(uuid.uuid4()) for _ in range(5)]
     begun = client.create_certificate(name, ELSEWHERE, request_id=ids[0])
     assert (begun.operation.status, begun.operation.issuer) == (STATUS.STATUS_IN_PROGRESS, "Unknown")

@@ -481,7 +481,7 @@ def test_a_list_survives_a_purge_after_its_page_was_read(api_pool, web, other, m
             assert len(list(client.list_certificate_versions(f"vaults/kv1/certificates/{web.name}"))) == 1
 
 
-# -- the last second of 9999, and the words of errors --------------------------------------------
+# -- the last second of 9999, and error messages -------------------------------------------------
 
 LAST_SECOND, LAST_TEXT = 253_402_300_799, "9999-12-31T23:59:59Z"
 

@@ -1,4 +1,4 @@
-"""Certificates of vaults on a real pool, as Azure's clients know them: from request to purge (G1, G2, G8)."""
+"""Vault certificates on a real pool, as Azure clients see them, from request to purge (G1, G2, G8)."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ DAY_MS = 24 * 3600 * 1000
 PKCS12, PEM = "application/x-pkcs12", "application/x-pem-file"
 SELF = {"x509_props": {"subject": "CN=example.com, O=Example", "sans": {}}, "issuer": {"name": "Self"}}
 SMALL = {"key_props": {"kty": "EC", "crv": "P-256"}}
-"""A key that is made at once."""
+"""A key that is fast to generate."""
 
 
 @pytest.fixture(scope="module")
@@ -54,7 +54,7 @@ def call(pool: RunningPool) -> VaultClient:
 
 
 def openssl(*arguments: str, octets: bytes = b"") -> bytes:
-    """Run the program that people open such files with."""
+    """Run openssl, the tool that users open such files with."""
     run = subprocess.run(["openssl", *arguments], input=octets, capture_output=True, timeout=60, check=False)
     assert run.returncode == 0, run.stderr.decode()
     return run.stdout
@@ -69,7 +69,7 @@ def inner_code(reply: Reply) -> tuple[int, str]:
 
 
 def statuses(call: VaultClient, name: str) -> list[int]:
-    """Return what is said of certificate, key and secret, and of the deleted ones."""
+    """Return the GET statuses of the certificate, key and secret, and of their deleted forms."""
     kinds = ("certificates", "keys", "secrets")
     return [call("GET", f"/{place}{kind}/{name}").status for place in ("", "deleted") for kind in kinds]
 
@@ -81,7 +81,7 @@ def versions(call: VaultClient, name: str, kind: str = "certificates") -> list[s
 
 @pytest.fixture(scope="module")
 def brought(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """An authority of somebody, and a key with its certificate as people have them."""
+    """An external CA's key and certificate, as PEM and PFX files."""
     place = tmp_path_factory.mktemp("brought")
     name = ("-subj", "/C=AU/ST=Some-State/O=Widgits, Inc./CN=ca", "-days", "60")
     key = ("-newkey", "rsa:2048", "-nodes", "-keyout", str(place / "ca.key"))
@@ -92,7 +92,7 @@ def brought(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def test_a_certificate_is_three_objects_of_one_name(call: VaultClient) -> None:
-    """Members and their values as in Microsoft's recordings; openssl opens the secret without a password."""
+    """Fields and values match Microsoft's recordings; openssl opens the secret without a password."""
     begun = call("POST", "/certificates/Own/create", {"policy": SELF, "tags": {"a": "b"}})
     assert (begun.status, begun.headers["retry-after"], begun.value["status"]) == (202, "10", "inProgress")
     assert set(begun.value) == {
@@ -146,7 +146,7 @@ def test_a_certificate_is_three_objects_of_one_name(call: VaultClient) -> None:
 
 
 def test_nobody_changes_the_key_or_secret_by_itself(call: VaultClient) -> None:
-    """Else they would not fit their certificate; each operation is refused, without a trace (G8)."""
+    """They would no longer match their certificate; each operation is denied and changes nothing (G8)."""
     made(call("POST", "/certificates/whole/create", {"policy": SELF | SMALL}))
 
     def told() -> list[Any]:
@@ -175,7 +175,7 @@ def test_nobody_changes_the_key_or_secret_by_itself(call: VaultClient) -> None:
 
 
 def test_disabled_is_disabled_in_all_three(call: VaultClient) -> None:
-    """On every partition (G2), with the codes of Azure."""
+    """This holds on every partition (G2), with Azure's error codes."""
     made(call("POST", "/certificates/off/create", {"policy": SELF | SMALL}))
     sign = {"alg": "ES256", "value": "A" * 43}
     made(call("POST", "/keys/off/sign", sign))
@@ -190,7 +190,7 @@ def test_disabled_is_disabled_in_all_three(call: VaultClient) -> None:
 
 
 def test_a_certificate_that_others_issue(call: VaultClient, brought: Path) -> None:
-    """It waits as a disabled shell until somebody merges what his authority made of the request."""
+    """It is a disabled placeholder until the certificate that the CA issued for the CSR is merged."""
     policy = {"x509_props": {"subject": "CN=merged"}, "secret_props": {"contentType": PEM}}
     begun = made(call("POST", "/certificates/merged/create", {"policy": policy, "preserveCertOrder": True}))
     assert "Merge" in begun["status_details"]
@@ -223,7 +223,7 @@ def test_a_certificate_that_others_issue(call: VaultClient, brought: Path) -> No
 
 
 def test_a_request_that_is_taken_back(call: VaultClient) -> None:
-    """After it the name is free for another one, and nothing is left but the shell."""
+    """The name is then free for a new request, and only the placeholder remains."""
     made(call("POST", "/certificates/back/create", {"policy": {"x509_props": {"subject": "CN=x"}}}))
     cancelled = made(call("PATCH", "/certificates/back/pending", {"cancellation_requested": True}))
     assert (cancelled["cancellation_requested"], cancelled["status"]) == (True, "cancelled")
@@ -243,7 +243,7 @@ def test_a_request_that_is_taken_back(call: VaultClient) -> None:
 
 
 def test_an_issuer_that_the_vault_has_itself(call: VaultClient) -> None:
-    """Provider Test is an authority of the vault: its certificates have a chain, and hold against it."""
+    """Provider Test is a CA of the vault: its certificates have a chain and verify against it."""
     issuer = {"provider": "Test", "credentials": {"account_id": "me", "pwd": "hidden"}}
     assert "pwd" not in str(made(call("PUT", "/certificates/issuers/Ours", issuer)))
     roots = []
@@ -279,7 +279,7 @@ def test_an_issuer_that_the_vault_has_itself(call: VaultClient) -> None:
 
 
 def test_certificates_that_people_bring(call: VaultClient, brought: Path) -> None:
-    """As PFX with a password, which is not kept, and as PEM; the policy says what stands in them."""
+    """The PFX password is not retained; the policy reflects the contents of the certificate."""
     pfx = base64.b64encode((brought / "ca.pfx").read_bytes()).decode()
     wrong = call("POST", "/certificates/brought/import", {"value": pfx, "pwd": "12345"})
     assert (wrong.status, wrong.code) == (400, "BadParameter")
@@ -305,7 +305,7 @@ def test_certificates_that_people_bring(call: VaultClient, brought: Path) -> Non
 
 
 def test_a_new_policy_is_for_the_next_version(call: VaultClient) -> None:
-    """It needs no policy of its own then; the key is another one unless the policy keeps it."""
+    """The next version needs no policy of its own; it gets a new key unless the policy reuses it."""
     made(call("POST", "/certificates/next/create", {"policy": SELF | SMALL}))
     first = made(call("GET", "/certificates/next"))
     new = {"x509_props": {"subject": "CN=new"}, "key_props": {"reuse_key": True}}
@@ -353,7 +353,7 @@ def test_all_three_end_and_come_back_together(call: VaultClient) -> None:
 
 
 def test_names_that_are_taken(call: VaultClient) -> None:
-    """By an ordinary key or secret, in any case of the letters; and names that are none."""
+    """The name of an ordinary key or secret conflicts in any letter case; invalid names are rejected."""
     made(call("PUT", "/secrets/Taken-Secret", {"value": "x"}))
     made(call("POST", "/keys/taken-key/create", {"kty": "EC"}))
     for name in ("taken-secret", "Taken-Key"):

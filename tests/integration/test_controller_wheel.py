@@ -35,7 +35,7 @@ ABSENT = (
 
 
 def requirements(names: list[str]) -> set[str]:
-    """Return the names and all that they need, of what is installed here."""
+    """Return the given distributions and their transitive dependencies that are installed here."""
     found: set[str] = set()
     while names:
         name = re.split(r"[^A-Za-z0-9._-]", names.pop(), maxsplit=1)[0].lower().replace("_", "-")
@@ -51,7 +51,7 @@ def requirements(names: list[str]) -> set[str]:
 
 
 def copy_distribution(name: str, target: Path) -> None:
-    """Copy what is installed of a distribution: no network is needed to install it elsewhere."""
+    """Copy an installed distribution, so that installing it elsewhere needs no network."""
     distribution = metadata.distribution(name)
     for file in distribution.files or ():
         if ".." not in file.parts and "__pycache__" not in file.parts:
@@ -122,7 +122,7 @@ def test_g5_the_controller_alone_looks_and_works(
     def serving() -> int:
         return int(json.loads(alone("mhsm-fabric", "status", "--json", *place).stdout)["serving_count"])
 
-    # Again while a partition has no lease just then: nothing is drained meanwhile either.
+    # Retry while a partition briefly has no lease; a drain would be rejected during that time too.
     until(lambda: serving() == 3, 60, "three partitions that serve")
     for verb in ("drain", "resume"):
         until(lambda verb=verb: alone("mhsm-fabric", verb, "1", *place).returncode == 0, 60, verb)  # type: ignore[misc]
@@ -135,7 +135,7 @@ def test_g5_the_controller_alone_looks_and_works(
 def test_g5_the_controller_alone_serves(
     pool: RunningPool, alone: Callable[..., subprocess.CompletedProcess[str]], tmp_path: Path
 ) -> None:
-    """The process itself, hardened as the pool's own, beside it, on a data directory of its own."""
+    """It runs beside the pool's own controller, equally hardened, with its own data directory."""
     settings = json.loads((pool.directory / "fabric" / "fabric.json").read_text())
     data = tmp_path / "data"
     own = tmp_path / "fabric.json"
@@ -157,7 +157,7 @@ def test_g5_the_controller_alone_serves(
 
 
 def looked(directory: Path) -> dict[str, Any]:
-    """Return what a controller has seen in its last round; nothing before its first."""
+    """Return the status from a controller's last poll; empty before its first poll."""
     try:
         found: dict[str, Any] = json.loads((directory / "status.json").read_text())
     except FileNotFoundError:

@@ -1,4 +1,4 @@
-"""The main job, as mhsm demo runs it, and what the docs say that it prints."""
+"""The main scenario as ``mhsm demo`` runs it, and its documented output."""
 
 from __future__ import annotations
 

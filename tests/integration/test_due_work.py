@@ -1,4 +1,4 @@
-"""What comes due with keys on a real pool whose clocks are moved: rotation, purge, purge protection (G1)."""
+"""Scheduled key work on a real pool with shifted clocks: rotation, purge, purge protection (G1)."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.pool, pytest.mark.slow]
 EC: dict[str, Any] = {"key_type": keys_pb2.KEY_TYPE_EC, "curve": keys_pb2.CURVE_P256}
 DAY_MS = 24 * 3600 * 1000
 PASSES_SECONDS = 3.0
-"""Several passes of the due work: what was not done in that time is not about to be done."""
+"""Several scheduler passes: work that was not done in this time is not about to be done."""
 
 
 @pytest.fixture(scope="module")
@@ -57,7 +57,7 @@ def gone(client: Pool, key_id: str) -> bool:
 
 
 def recorded(pool: RunningPool, index: int, operation: str, key_id: str) -> list[dict[str, Any]]:
-    """Return the successes of an operation on a key that a partition's audit log has."""
+    """Return a partition's audit records of successful runs of an operation on a key."""
     directory = pool.directory / f"nodes/{index}/audit"
     found = [json.loads(record) for _, record in query.records_from(directory, 0)]
     return [
@@ -75,13 +75,13 @@ def not_fresh(pool: RunningPool, index: int) -> bool:
 
 
 def passed(seconds: float) -> Callable[[], bool]:
-    """Return whether so much time has passed since now, for what must not happen meanwhile."""
+    """Return a predicate that is true after this many seconds, to check that nothing happens meanwhile."""
     end = datetime.now(UTC).timestamp() + seconds
     return lambda: datetime.now(UTC).timestamp() > end
 
 
 def test_a_key_is_rotated_on_demand_once_it_has_a_policy(pool: RunningPool) -> None:
-    """Azure Managed HSM: a policy first; the new version has the policy's life."""
+    """As in Azure Managed HSM, a policy is required; the new version gets the policy's lifetime."""
     with pool.client() as client:
         client.create_key("by-hand", **EC, tags={"x": "1"})
         with pytest.raises(RotationPolicyMissing):
@@ -98,7 +98,7 @@ def test_a_key_is_rotated_on_demand_once_it_has_a_policy(pool: RunningPool) -> N
         life_ms = new.attributes.expires.ToMilliseconds() - new.attributes.created.ToMilliseconds()
         assert life_ms == 90 * DAY_MS
         assert list(new.key_operations) == list(old.key_operations)
-        # Whoever answers a repeat has made no version, and names the one that there is.
+        # The partition that serves a retry creates no version, and audits the existing one.
         records = [record for index in range(3) for record in recorded(pool, index, "KeyRotate", "by-hand")]
         assert {record["properties"]["keyVersion"] for record in records} == {new.name.rpartition("/")[2]}
         assert [record for record in records if "sequence" not in record["properties"]], "none of the repeat"
@@ -126,7 +126,7 @@ def test_every_kind_of_key_rotates_to_its_own_kind(pool: RunningPool, kind: dict
 
 
 def test_purge_protection_holds_whoever_asks(pool: RunningPool) -> None:
-    """On every partition, by the command too; the recovery level is Azure's CustomizedRecoverable."""
+    """It holds on every partition and in the CLI; the recovery level is Azure's CustomizedRecoverable."""
     with pool.client() as client:
         made = client.create_key("protected", **EC)
         assert made.attributes.recovery_level == keys_pb2.RECOVERY_LEVEL_CUSTOMIZED_RECOVERABLE
@@ -171,7 +171,7 @@ def test_one_wrong_clock_brings_no_date_forward(pool: RunningPool, clock: MovedC
 
 
 def test_what_is_due_is_done_once_and_what_is_not_is_left(pool: RunningPool, clock: MovedClock) -> None:
-    """G1: at its date a key is rotated, and a deleted one purged, by one partition; each shows on all."""
+    """G1: when due, one partition rotates a key and purges a deleted one; all partitions see both."""
     with pool.client() as client:
         for key_id in ("turning", "lasting", "ending", "rescued", "disabled"):
             client.create_key(key_id, **EC)
@@ -207,7 +207,7 @@ def test_what_is_due_is_done_once_and_what_is_not_is_left(pool: RunningPool, clo
 
 @pytest.mark.full
 def test_the_commands_of_rotation(pool: RunningPool) -> None:
-    """Each with words and with --json; a refusal says what to do (G8)."""
+    """The commands work with text and --json output; an error suggests the next step (G8)."""
     data = ("--data-dir", str(pool.directory))
     mhsm("key", "create", "told", "--type", "EC", "--curve", "P-256", *data)
     refused = mhsm("key", "rotate", "told", *data, check=False)

@@ -1,4 +1,4 @@
-"""G5: what the fabric controller may do to a real pool, and what the partition does not let it do."""
+"""G5: what the fabric controller may do to a real pool, and what partitions reject."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def fabric(pool: RunningPool):
     def state(index: int) -> int | None:
         try:
             return made.state(index)
-        except grpc.RpcError:  # a test may have used up the calls of the moment
+        except grpc.RpcError:  # a test may have exhausted the rate limit
             return None
 
     for index in range(3):
@@ -105,7 +105,7 @@ DATA_PLANE_CALLS: dict[str, Callable[[Pool], object]] = {
 
 
 def test_a_drained_partition_refuses_every_call_of_the_data_plane(pool: RunningPool, fabric: Fabric) -> None:
-    """G5: with its own reason; the mutations among them have no effect."""
+    """G5: each call fails with PARTITION_DRAINED, and mutations have no effect."""
     with pool.client() as client:
         client.create_key("calls", key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P256)
     described = [m.name for s in ("KeyService",) for m in keys_pb2.DESCRIPTOR.services_by_name[s].methods]
@@ -170,7 +170,7 @@ def test_clients_notice_no_error_while_partitions_are_drained_in_turn(
 
 
 def test_a_drained_partition_stays_drained_when_it_is_killed(pool: RunningPool, fabric: Fabric) -> None:
-    """G5: a drain is a record of the chain, so a new incarnation knows of it; nobody else can be drained."""
+    """G5: a drain is recorded on the chain, so a new incarnation knows it; no other can be drained."""
     fabric.drain_now(1)
     incarnation = pool.status(1).incarnation
     pool.signal(1, "partition", signal.SIGKILL)
@@ -182,9 +182,9 @@ def test_a_drained_partition_stays_drained_when_it_is_killed(pool: RunningPool, 
 
 
 def winner(fabric: Fabric, indices: Sequence[int]) -> int:
-    """Drain partitions at the same instant; return the one that went out.
+    """Drain partitions simultaneously; return the one whose drain succeeded.
 
-    Nobody does while the lease of another one has run out for a moment: then they are drained once more.
+    No drain succeeds while another partition's lease has briefly expired; the race is then repeated.
     """
 
     def race() -> list[int]:
@@ -207,7 +207,7 @@ def winner(fabric: Fabric, indices: Sequence[int]) -> int:
 
 @pytest.mark.parametrize("at_once", [2, 3])
 def test_of_drains_at_the_same_instant_one_wins(pool: RunningPool, fabric: Fabric, at_once: int) -> None:
-    """G5: as many controllers, five rounds; looked at from every partition, never are two out of service."""
+    """G5: five rounds with one controller per drain; two partitions are never out of service at once."""
     for number in range(5):
         won = winner(fabric, [(number + index) % 3 for index in range(at_once)])
         assert [fabric.state(index) for index in range(3)].count(DRAINED) == 1
@@ -232,7 +232,7 @@ SERVICE = "/mhsm.enclave.v1.EnclaveService"
 
 
 def code_of(fabric: Fabric, method: str, octets: bytes, **options: object) -> str:
-    """Call with any octets; return the code, which must come alone."""
+    """Call a method with arbitrary bytes; return the status code, which must carry no details."""
     try:
         fabric.channels[0].unary_unary(method)(octets, timeout=60, **options)
     except grpc.RpcError as error:
@@ -242,7 +242,7 @@ def code_of(fabric: Fabric, method: str, octets: bytes, **options: object) -> st
 
 
 def test_g5_what_the_contract_does_not_name_is_refused(fabric: Fabric) -> None:
-    """Unknown fields, rubbish, numbers out of their bounds, long messages: a code and nothing else."""
+    """Unknown fields, garbage, out-of-range numbers and long messages get only a status code."""
     good = enclave_pb2.DrainRequest(**fabric.stamp()).SerializeToString()
     for verb in VERBS:
         for octets in (
@@ -276,7 +276,7 @@ def test_g5_calls_that_come_too_often_are_refused(fabric: Fabric) -> None:
     deadline = time.monotonic() + 60
 
     def flood(_: int) -> None:
-        # On a busy machine the calls of many seconds may be few enough.
+        # On a busy machine the call rate may stay below the limit for many seconds.
         while "RESOURCE_EXHAUSTED" not in codes and time.monotonic() < deadline:
             codes.add(code_of(fabric, method, b""))
 
@@ -287,8 +287,8 @@ def test_g5_calls_that_come_too_often_are_refused(fabric: Fabric) -> None:
 
 
 def test_looks_of_several_processes_do_not_shut_each_other_out(fabric: Fabric) -> None:
-    """Controller and operators' commands are one caller; on a busy machine their requests take a while."""
-    # At partition 1: the test before used up the calls of the moment at partition 0.
+    """The controller and operator commands share one identity; on a busy machine their calls are slow."""
+    # Use partition 1: the previous test exhausted the rate limit of partition 0.
     go_on = threading.Event()
 
     def later() -> Iterator[bytes]:
@@ -296,7 +296,7 @@ def test_looks_of_several_processes_do_not_shut_each_other_out(fabric: Fabric) -
         yield b""
 
     call = fabric.channels[1].stream_unary(f"{SERVICE}/GetStatus")
-    # With the one below and the controller's own two, as many as are read at once.
+    # With the call below and the controller's own two, this is the limit of concurrent request reads.
     looks = [call.future(later(), timeout=60) for _ in range(3)]
     try:
         assert fabric.state(1) == SERVING
@@ -307,10 +307,10 @@ def test_looks_of_several_processes_do_not_shut_each_other_out(fabric: Fabric) -
 
 
 def test_g5_a_command_is_obeyed_once_whatever_crashes(pool: RunningPool, fabric: Fabric) -> None:
-    """A counter that was taken is refused for ever: at once, and by the next incarnation."""
+    """A used counter is rejected forever: immediately, and by the next incarnation."""
 
     def obeyed() -> dict[str, int] | None:
-        """Drain it, and again with another stamp while others have no lease; return the stamp."""
+        """Drain partition 1 with a new stamp; return the stamp, or None while others have no lease."""
         stamp = fabric.stamp()
         return stamp if fabric.send("Drain", 1, **stamp) == "OK" else None
 
@@ -331,13 +331,13 @@ def test_g5_a_command_is_obeyed_once_whatever_crashes(pool: RunningPool, fabric:
 
 
 def test_g5_only_a_drained_partition_is_restarted(pool: RunningPool, fabric: Fabric) -> None:
-    # Repeated, for without a lease, its own or the others', a partition answers in another way.
+    # Retry, because the error differs while this partition or another one has no lease.
     until(lambda: fabric.send("Restart", 1) == "FAILED_PRECONDITION", 60, "a refusal")
     fabric.drain_now(1)
     incarnation = fabric.status(1).incarnation
 
     def obeyed() -> bool:
-        """Tell it again if it refused; the answer of one that obeyed may have ended with it."""
+        """Send Restart; return whether it took effect, since the restart may drop the response."""
         if fabric.send("Restart", 1) == "OK":
             return True
         return bool(until(lambda: pool.status(1), 60, "partition 1 answers").incarnation > incarnation)
@@ -362,7 +362,7 @@ def test_the_housekeeping_role_is_handed_over_and_falls_to_the_next(
     second, third = (first + 1) % 3, (first + 2) % 3
 
     def handed_over() -> bool:
-        """Tell it again if it had no lease just then: it held nothing that it could hand over."""
+        """Send Relinquish; a partition that had no lease held no role to hand over, so this is retried."""
         return fabric.send("Relinquish", first) == "OK" and holders(fabric) == [second]
 
     until(handed_over, 60, "the next one holds it")
@@ -375,7 +375,7 @@ def test_the_housekeeping_role_is_handed_over_and_falls_to_the_next(
 
 
 def test_the_controller_runs_and_its_command_drains(pool: RunningPool, fabric: Fabric) -> None:
-    """The process of its own keeps a picture; mhsm-fabric is its operator's command."""
+    """The controller process maintains a status file; mhsm-fabric is its operator CLI."""
     directory = Path(pool.connection.fabric_controller["data_directory"])
     document = until(
         lambda: (directory / "status.json").exists() and json.loads((directory / "status.json").read_text()),
@@ -391,6 +391,6 @@ def test_the_controller_runs_and_its_command_drains(pool: RunningPool, fabric: F
 
     until(lambda: run("drain", 0).returncode == 0, 60, "partition 0 is drained, when both others have leases")
     assert fabric.state(0) == DRAINED
-    # Again if it could not look at the partitions in time.
+    # Retry if the command could not poll the partitions in time.
     until(lambda: run("drain", 1).returncode == 1, 60, "a second partition is refused")
     until(lambda: run("resume", 0).returncode == 0, 60, "partition 0 is resumed")

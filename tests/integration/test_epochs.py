@@ -65,7 +65,7 @@ def use(pool: RunningPool, *key_ids: str) -> None:
 
 
 def replace_domain(pool: RunningPool, new: list[TestOfficer]) -> security_domain_pb2.Ceremony:
-    """Make a new generation with these officers."""
+    """Create a new generation with these officers."""
     with pool.client("administrator") as client:
         begun = client.new_generation([officer.certificate_der for officer in new], 2, 0)
         for officer in new:
@@ -78,7 +78,7 @@ def replace_domain(pool: RunningPool, new: list[TestOfficer]) -> security_domain
 def test_records_written_later_are_sealed_under_the_new_epoch(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
 ) -> None:
-    """G1: without officers and without a gap; a quorum opens every epoch afterwards."""
+    """G1: rotation needs no officers and causes no downtime; a quorum opens every epoch afterwards."""
     pool = make_pool(attended=True)
     pool.activate(officers, 2)
     with pool.client() as user:
@@ -154,7 +154,7 @@ def _rotated(client: object, partition: int) -> bool:
 def test_a_rotation_waits_for_every_serving_partition(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
 ) -> None:
-    """G1, G2: a paused partition that still holds a lease is waited for, or the rotation gives up."""
+    """G1, G2: the rotation waits for a paused partition that still holds a lease, or gives up."""
     pool = make_pool(attended=True)
     pool.activate(officers, 2)
     with pool.client() as user:
@@ -174,7 +174,7 @@ def test_a_rotation_waits_for_every_serving_partition(
 def test_kills_while_the_key_rotates(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer], victim: int
 ) -> None:
-    """G1: kill -9 of the partition that rotates, or of one that must take the key, again and again."""
+    """G1: repeated kill -9 of the rotating partition, or of one that must receive the new key."""
     pool = make_pool(attended=True)
     pool.activate(officers, 2)
     with pool.client() as user:
@@ -183,7 +183,7 @@ def test_kills_while_the_key_rotates(
         killer = threading.Timer(delay, lambda: pool.signal(victim, "partition", signal.SIGKILL))
         with pool.client("administrator") as client:
             killer.start()
-            with contextlib.suppress(MHSMError):  # which error, and whether it took effect, is open
+            with contextlib.suppress(MHSMError):  # the error and the outcome are both unspecified
                 client.rotate_key_encryption_key(0)
             killer.join()
         pool.await_states(["SERVING"] * 3)
@@ -203,7 +203,7 @@ def test_kills_while_the_key_rotates(
 def test_a_new_generation_revokes(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer], tmp_path: Path
 ) -> None:
-    """G4: old officers with the old file unlock nothing; what they can open opens no new records."""
+    """G4: old officers with the old file cannot unlock the pool, and their keys decrypt no new records."""
     pool = make_pool(attended=True)
     pool.activate(officers, 2)
     with pool.client() as user:
@@ -239,7 +239,7 @@ def test_a_new_generation_revokes(
     assert 2 in epochs_of_records(pool)
     with pool.client("administrator") as client:
         backups.take(client, new_place, quiet)
-        # The living pool still restores what it backed up before; whoever has the old domain only does not.
+        # The running pool can still restore its old backups; the old domain alone cannot open new ones.
         assert client.call(backup_calls.check_restore(backups.manifest_of(old_place))).keys == 1
     pool.kill_everything()
     pool.await_states(["LOCKED"] * 3)
@@ -302,7 +302,7 @@ def test_an_old_quorum_with_the_store_forges_nothing(
         table = chain.TableDigest()
         records = {key: value for key, value in dump.items() if key.startswith(chain.RECORD_PREFIX)}
         table.update((bytes.fromhex(k.split("/")[1]), chain.value_digest(v)) for k, v in records.items())
-        # He cannot check the head, which is of epoch 2, but reads it.
+        # The attacker cannot verify the head, which is from epoch 2, but can read it.
         with pytest.raises(Tampered):
             chain.read_head(old_keys, dump[chain.HEAD_KEY])
         message = record_pb2.Head.FromString(dump[chain.HEAD_KEY])

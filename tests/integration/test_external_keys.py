@@ -1,4 +1,4 @@
-"""External keys on a real pool whose partitions are confined, over REST and gRPC (G2, G3, G7)."""
+"""External keys on a real pool with sandboxed partitions, over REST and gRPC (G2, G3, G7)."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ ALGORITHM = "A256KWP"
 
 @pytest.fixture(scope="module")
 def place() -> Iterator[socket.socket]:
-    """The port of the external key manager, held until that takes it: new pools look for free ones."""
+    """Reserve the external key manager's port until it starts, because new pools search for free ports."""
     with socket.socket() as held:
         held.bind(("127.0.0.1", free_ports(1)[0]))
         yield held
@@ -55,10 +55,9 @@ def manager(connected: RunningPool, place: socket.socket) -> Iterator[ExternalKe
 
 
 def told(ask: Callable[[], Any]) -> Any:
-    """Return what the pool's side is told, which asks once.
+    """Return the result of a pool-side call, retrying it because it makes only one attempt.
 
-    On a busy machine there may be no lease then, or no issuer of tokens yet, or the external key manager
-    takes longer than it may.
+    On a busy machine there may be no lease or no token issuer yet, or the external key manager may time out.
     """
     said = [""]
 
@@ -79,7 +78,7 @@ def user(connected: RunningPool, manager: ExternalKeyManager) -> RestClient:
 
 
 def answered(call: Callable[[], Reply]) -> Any:
-    """Return the answer of a call, which is repeated as clients do it when it says so."""
+    """Return the response body of a call, retrying on 429 and 503 as clients do."""
 
     def tried() -> Reply | None:
         reply = call()
@@ -95,7 +94,7 @@ def encoded(octets: bytes) -> str:
 
 
 def test_an_external_key_is_one_key_at_every_partition(connected: RunningPool, user: RestClient) -> None:
-    """Made at one, wrapping at another, unwrapping at the third, and by gRPC; disabled at all (G2)."""
+    """Create, wrap and unwrap at different partitions and over gRPC; a disable holds at all (G2)."""
     made = answered(
         lambda: user.call("POST", "/keys/far/create", {"attributes": {"external_key": {"id": "aes"}}})
     )
@@ -121,7 +120,7 @@ def test_an_external_key_is_one_key_at_every_partition(connected: RunningPool, u
 def test_the_connection_and_its_keys_are_on_record_and_outlive_the_pool(
     connected: RunningPool, user: RestClient, officers: list[TestOfficer]
 ) -> None:
-    """G1 and G7: what it is connected to, and who used which key."""
+    """G1, G7: the connection persists, and the audit log shows who used which key."""
     answered(lambda: user.call("POST", "/keys/kept/create", {"attributes": {"external_key": {"id": "aes"}}}))
     question = {"alg": ALGORITHM, "value": encoded(SECRET)}
     wrapped = answered(lambda: user.call("POST", "/keys/kept/wrapkey", question))["value"]

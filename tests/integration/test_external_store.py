@@ -1,4 +1,4 @@
-"""A pool whose store is an etcd cluster that somebody else runs: here, the members of another pool."""
+"""A pool whose store is an externally managed etcd cluster: here, the members of another pool."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ def test_an_external_etcd_cluster_carries_a_pool(
     officers: list[TestOfficer],
     tmp_path: Path,
 ) -> None:
-    """No member of its own is started, keys of two pools do not meet, and a restart finds everything."""
+    """The pool starts no etcd member, the two pools' keys stay separate, and data survives a restart."""
     connection = pool.connection
     configuration = {
-        # As ETCDCTL_ENDPOINTS has them.
+        # The format of ETCDCTL_ENDPOINTS.
         "endpoints": ",".join(f"https://{entry.store_endpoint}" for entry in connection.partitions),
         **{name: connection.store[name] for name in ("ca_file", "certificate_file", "key_file")},
     }

@@ -1,4 +1,4 @@
-"""G5: the controller at work on a real pool, killed and disturbed at any moment."""
+"""G5: the controller on a real pool, killed and disrupted at arbitrary moments."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def incarnations(pool: RunningPool) -> list[int]:
 
 
 def is_drained(fabric: Fabric, index: int) -> bool:
-    """Return whether a partition says so; one that is being restarted says nothing."""
+    """Return whether a partition reports DRAINED; False while it is restarting."""
     try:
         return fabric.state(index) == DRAINED
     except grpc.RpcError:
@@ -54,7 +54,7 @@ def work_state(pool: RunningPool) -> str:
 
 @pytest.mark.full
 def test_a_rolling_restart_under_load_restarts_each_once(pool: RunningPool, fabric: Fabric) -> None:
-    """Clients notice nothing; drain, restart, resume, one partition after the other; the journal says so."""
+    """Clients see no errors; the journal shows drain, restart and resume for one partition at a time."""
     with pool.client() as client:
         client.create_key("rolling", key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P256)
     stop = threading.Event()
@@ -89,7 +89,7 @@ def test_a_rolling_restart_under_load_restarts_each_once(pool: RunningPool, fabr
     assert watcher.looks > 10
     entries = history(pool)[told:]
     sent = [f"{e['verb'].lower()} {e['partition']}" for e in entries if e["kind"] == "command"]
-    # Who is out when the leases of the others run out is resumed, and drained anew: the last time counts.
+    # A drained partition is resumed and drained again if the others' leases expire; count the last time.
     assert list(dict.fromkeys(reversed(sent)))[::-1] == steps
     assert [entry["kind"] for entry in (entries[0], entries[-1])] == ["goal", "done"]
 
@@ -98,7 +98,7 @@ def test_a_rolling_restart_under_load_restarts_each_once(pool: RunningPool, fabr
 def test_g5_the_controller_is_killed_at_random_points_of_roll_outs(
     pool: RunningPool, fabric: Fabric, request: pytest.FixtureRequest, seed: int
 ) -> None:
-    """It goes on where it was, never takes a second partition out and never uses a counter twice."""
+    """The controller resumes its work, never drains a second partition and never reuses a counter."""
     kills = 20 if request.config.getoption("--full") else 4
     generator = random.Random(seed)
     pause = threading.Event()
@@ -138,7 +138,7 @@ def test_g5_the_controller_is_killed_at_random_points_of_roll_outs(
 def test_g5_a_partition_is_killed_while_another_one_goes_out(
     pool: RunningPool, fabric: Fabric, moment: str
 ) -> None:
-    """The roll-out waits, puts back what it took out if needed, and ends; nothing is taken out meanwhile."""
+    """The roll-out waits, resumes its drained partition if needed, drains none meanwhile, and completes."""
     journal = pool.directory / "fabric" / "journal"
     written = journal.stat().st_size
     begun = mhsm_fabric(pool, "restart", "0", "1", "--no-wait")
@@ -148,10 +148,10 @@ def test_g5_a_partition_is_killed_while_another_one_goes_out(
         until(lambda: any(is_drained(fabric, index) for index in range(2)), 60, "one is out")
     else:
         deadline = time.monotonic() + 60
-        # The command is written down before it is sent. Without a pause: a drain takes milliseconds.
+        # The command is journaled before it is sent. Busy wait: a drain takes milliseconds.
         while b'"verb":"DRAIN"' not in journal.read_bytes()[written:]:
             assert time.monotonic() < deadline
-    # Its store member, too, so that it stays away for longer than a moment.
+    # Kill its store member too, so that it stays down for more than a moment.
     pool.signal(2, "store_member", signal.SIGKILL)
     pool.signal(2, "partition", signal.SIGKILL)
     until(lambda: work_state(pool) != "running", 120, "the roll-out ends")
@@ -165,7 +165,7 @@ def test_the_work_is_halted_and_goes_on(pool: RunningPool, fabric: Fabric) -> No
     assert mhsm_fabric(pool, "halt").returncode == 1, "there is nothing to halt"
     assert mhsm_fabric(pool, "resume").returncode == 1
     with pool.paused(2, "partition"):
-        # One of three is silent: nothing may be taken out, so this waits.
+        # One partition is unresponsive, so none may be drained and the restart waits.
         assert mhsm_fabric(pool, "restart", "0", "--no-wait").returncode == 0
         for option in ("--no-wait", "--dry-run"):
             assert mhsm_fabric(pool, "restart", "1", option).returncode == 1, "one goal at a time"
@@ -201,7 +201,7 @@ def test_a_controller_that_hangs_is_seen_from_the_pool(pool: RunningPool) -> Non
 
 def test_failover_names_the_new_holder(pool: RunningPool, fabric: Fabric) -> None:
     def handed_over() -> dict[str, int] | None:
-        """Return who had the role and who has it; None if there was no holder just then, without a lease."""
+        """Return the old and new holder of the role; None if a lapsed lease left no holder."""
         planned, done = (mhsm_fabric(pool, "failover", *dry, "--json") for dry in (("--dry-run",), ()))
         if planned.returncode or done.returncode:
             return None

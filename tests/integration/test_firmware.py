@@ -1,4 +1,4 @@
-"""G5 on a real pool: patched under load, one partition at a time; the unsigned, older and broken stay out."""
+"""G5 on a real pool: rolling patches under load; unsigned, older and broken firmware is rejected."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class Publisher:
     def publish(
         self, version: int, security_version: int = 1, change: tuple[str, str, str] | None = None
     ) -> None:
-        """Publish an image of this tree; of a file (its name, old, new) something is changed on demand."""
+        """Publish an image of this tree; ``change`` (file name, old, new) optionally edits one file."""
         sources = ROOT
         if change:
             sources = self.directory / f"sources-{version}"
@@ -94,7 +94,7 @@ def fabric(pool: RunningPool, *arguments: str) -> subprocess.CompletedProcess[st
 
 
 def versions(pool: RunningPool) -> list[int]:
-    """Return the firmware version of each partition, as soon as all answer."""
+    """Return the firmware version of each partition, once all of them respond."""
 
     def told() -> list[int] | None:
         document = json.loads(fabric(pool, "status", "--json").stdout)
@@ -146,7 +146,10 @@ class Load:
 
 
 def test_patches_under_load(patched: RunningPool, publisher: Publisher, full: bool) -> None:
-    """G5: 0 failed operations, at most one partition out at a time; the security version rises and holds."""
+    """G5: no operation fails, and at most one partition is out of service at a time.
+
+    The security version rises and cannot be lowered again.
+    """
     assert versions(patched) == [0, 0, 0]
     publisher.publish(2, security_version=2)
     patches = (1, 2) if full else (2,)
@@ -178,10 +181,10 @@ def test_patches_under_load(patched: RunningPool, publisher: Publisher, full: bo
 
 
 def settled(pool: RunningPool, older: int) -> bool:
-    """Whether every node has noted the new floor, and that it does not go back to an older version.
+    """Whether every node has stored the new floor and dropped the older version as its rollback target.
 
-    Its partition writes active.json for that, which the tests below change and compare. Where the older
-    version had served for less than ten seconds there is nothing to write: it never was one to go back to.
+    The partition writes active.json for that, which the tests below modify and compare. If the older version
+    served for less than ten seconds, nothing is written: it never became a rollback target.
     """
     directories = [pool.directory / "nodes" / str(index) / "firmware" for index in range(3)]
     return all(
@@ -203,7 +206,7 @@ BAD_IMAGES = {
         "        __import__('os')._exit(3)\n        _log",
     ),
 }
-"""By version: one does not start at all, the other has the pool's keys and ends before it serves."""
+"""By version: one does not start at all; the other gets the pool's keys but exits before it serves."""
 
 
 @pytest.mark.parametrize("version", BAD_IMAGES)
@@ -211,7 +214,7 @@ BAD_IMAGES = {
 def test_firmware_that_does_not_serve_goes_back_and_the_roll_out_stops(
     patched: RunningPool, publisher: Publisher, version: int
 ) -> None:
-    """G5: never fewer than two serve, and all three run the version before."""
+    """G5: at least two partitions always serve, and all three end on the previous version."""
     publisher.publish(version, security_version=2, change=BAD_IMAGES[version])
     with Load(patched) as load:
         completed = fabric(patched, "patch", str(version))
@@ -259,7 +262,7 @@ def test_firmware_below_the_security_version_of_the_pool_never_serves(
 
 @pytest.mark.full
 def test_a_node_on_a_new_disk_comes_to_run_what_the_pool_runs(patched: RunningPool) -> None:
-    """G5: it starts what is installed, is refused by its peers for that, and takes the pool's version."""
+    """G5: it starts the installed version, is rejected by its peers, and switches to the pool's version."""
     firmware = patched.directory / "nodes" / "1" / "firmware"
     for name in ("active.json", "floor"):
         (firmware / name).unlink()
@@ -274,7 +277,7 @@ def test_a_node_on_a_new_disk_comes_to_run_what_the_pool_runs(patched: RunningPo
 
 
 def logged(pool: RunningPool, index: int, text: str) -> None:
-    """Wait until a partition has logged something, in its last starts."""
+    """Wait until a text appears in the logs of a partition's recent starts."""
     directory = pool.directory / "nodes" / str(index) / "logs"
     until(
         lambda: any(text in log for log in logs(directory, "partition")),
@@ -285,7 +288,7 @@ def logged(pool: RunningPool, index: int, text: str) -> None:
 
 @pytest.mark.full
 def test_a_repository_that_was_tampered_with_is_refused(patched: RunningPool, publisher: Publisher) -> None:
-    """G5: whoever holds the repository, and the controller, cannot bring in what was not signed."""
+    """G5: control of the repository and the controller is not enough to install unsigned firmware."""
     publisher.publish(6, security_version=2)
     (image,) = (publisher.repository / "targets").glob("*firmware-6.zip")
     good = image.read_bytes()
@@ -302,7 +305,7 @@ def test_a_repository_that_was_tampered_with_is_refused(patched: RunningPool, pu
 
 @dataclass(frozen=True)
 class InForce:
-    """What the store says of epoch and security domain at one moment."""
+    """The epoch and security domain in the store at one moment."""
 
     epoch: int
     generation: int
@@ -310,7 +313,7 @@ class InForce:
 
 
 class EpochChanges:
-    """Changes epochs at random partitions: each change is whole, or has changed nothing."""
+    """Changes epochs at random partitions and checks that each change is atomic."""
 
     def __init__(self, pool: RunningPool, new: list[TestOfficer], seed: int) -> None:
         self._pool, self._new = pool, new
@@ -319,7 +322,7 @@ class EpochChanges:
         self.outcomes: Counter[str] = Counter()
 
     def in_force(self) -> InForce:
-        """Read it in one piece: the head is of the epoch that the header seals."""
+        """Read them from one snapshot; the head's epoch must be the one that the header seals."""
         dump = self._store.dump()
         header = record_pb2.PoolHeader.FromString(dump["header"])
         epoch = record_pb2.Head.FromString(dump["head"]).epoch
@@ -356,7 +359,7 @@ class EpochChanges:
             raise
 
     def some(self) -> str:
-        """Draw a kind of change."""
+        """Choose a random kind of change."""
         return self._generator.choice(EPOCH_CHANGES)
 
     def close(self) -> None:
@@ -371,9 +374,9 @@ EPOCH_CHANGES = ("rotate-kek", "new-generation")
 def test_epochs_change_while_a_patch_rolls(
     patched: RunningPool, publisher: Publisher, seed: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """G1, G4, G5: 0 failed operations, never fewer than two serving; a refused change is repeated.
+    """G1, G4, G5: no operation fails, at least two partitions serve, and a rejected change is retried.
 
-    In the end all partitions hold the epoch in force, and the officers of the newest generation open it.
+    In the end all partitions hold the current epoch, and the officers of the newest generation open it.
     """
     publisher.publish(7, security_version=2)
     new = make_officers(3)
@@ -410,7 +413,7 @@ def test_epochs_change_while_a_patch_rolls(
 
 
 def sign_at_each(pool: RunningPool) -> None:
-    """Sign at each partition with a key of an early epoch and with one of the epoch in force."""
+    """Sign at each partition with a key from an early epoch and one from the current epoch."""
     for index in range(3):
         with pool.client(partition=index) as client:
             for key in ("keys/signer", "keys/later"):

@@ -1,6 +1,6 @@
-"""A store that fills up: clients are stopped before the pool, and a pool that met its quota comes back (G1).
+"""A store that fills up: clients are rejected first, and a pool that hit its quota recovers (G1).
 
-The quota is a few MiB here, by the settings of the nodes, so that filling it takes seconds.
+The node settings lower the quota to a few MiB, so that filling it takes seconds.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ FAT = {f"{number:02d}" + "\U0001f600" * 254: "\U0001f511" * 256 for number in ra
 
 @pytest.fixture(scope="module")
 def small(make_pool: Callable[..., RunningPool], officers: list[TestOfficer]) -> RunningPool:
-    """A pool whose members hold little."""
+    """A pool whose store members have a small quota."""
     pool = make_pool(attended=False)
     pool.down()
     for index in range(3):
@@ -62,7 +62,7 @@ def store_status(pool: RunningPool) -> rpc_pb2.StatusResponse:
 
 
 def fill(pool: RunningPool) -> None:
-    """Write the same key, which is not the pool's, until etcd takes no more: all of it is history."""
+    """Overwrite one key outside the pool's data until its history fills etcd's quota."""
     with store_channel(pool) as channel:
         stub = rpc_pb2_grpc.KVStub(channel)
         for _ in range(4 * QUOTA_BYTES // 2**20):
@@ -84,7 +84,7 @@ def await_room(pool: RunningPool) -> None:
 
 @pytest.mark.full
 def test_a_restart_heals_a_pool_whose_store_met_its_quota(small: RunningPool) -> None:
-    """G1: nobody could renew a lease any more; compaction, defragmentation and the alarm need no write."""
+    """G1: no lease can be renewed, but compaction, defragmentation and clearing the alarm need no write."""
     with small.client() as client:
         made = client.create_key("kept", key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P256)
     with contextlib.ExitStack() as stopped:
@@ -115,7 +115,7 @@ def test_a_pool_heals_without_a_restart_too(small: RunningPool) -> None:
 
 @pytest.mark.full
 def test_a_flood_of_one_client_stops_himself_and_not_the_pool(small: RunningPool) -> None:
-    """G8: he is refused with a typed, definite error; leases, reads, cryptography, deletions go on."""
+    """G8: the client gets a typed, definite error; leases, reads, cryptography and deletions still work."""
     with small.client() as client:
         for key_id in ("flooded", "other", "steady"):
             client.create_key(key_id, key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P256)
@@ -130,7 +130,7 @@ def test_a_flood_of_one_client_stops_himself_and_not_the_pool(small: RunningPool
                     refused.append(error)
                     stop.wait(0.05)
                 except MHSMError as error:
-                    if error.definite:  # else an answer was late, and his next change is refused
+                    if error.definite:  # otherwise a response was late; the next change is rejected
                         others.append(error)
 
     threads = [threading.Thread(target=flood) for _ in range(6)]

@@ -88,7 +88,7 @@ def test_more_watchers_than_threads_are_all_told_and_calls_go_on(api_pool, fabri
 
 
 def test_a_draining_partition_says_so_first_and_keeps_the_guarantees(api_pool, fabric, monkeypatch):
-    """During the grace period it answers, obeys a disable (G2), and counts as out of service (G5)."""
+    """During the grace period it serves, honors a disable (G2), and counts as out of service (G5)."""
     watchers = api_pool.servers[1]._grpc.health_watchers
     replica = api_pool.servers[1].partition.serving().replica
     grace = threading.Event()  # the grace period lasts until it is set

@@ -1,4 +1,4 @@
-"""One sharp test a guarantee, on a real pool. The mutants of tests/mutants must fail here."""
+"""One focused test per guarantee, on a real pool. The mutants in tests/mutants must fail here."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def test_nothing_is_acknowledged_without_a_majority_of_the_store(pool: RunningPo
 
 
 def test_writers_on_all_partitions_lose_nothing_to_each_other(pool: RunningPool) -> None:
-    """G1: concurrent writers compare the same head; whoever loses tries again, nobody is lost."""
+    """G1: concurrent writers compare against the same head; the loser retries, and no write is lost."""
     created: list[str] = []
     lock = threading.Lock()
 
@@ -116,7 +116,7 @@ def _late_signatures(pool: RunningPool, paused: int, parts: tuple[str, ...]) -> 
             with pool.client(partition=(paused + 1) % 3) as other:
                 other.update_key(f"keys/{name}", key_attributes=DISABLED)
             acknowledged = time.monotonic()
-            # These are invoked after the acknowledgement and lie in the stopped partition's sockets.
+            # These calls start after the acknowledgement and queue in the paused partition's sockets.
             for signer in signers[1:]:
                 signer.start()
             until(lambda: sum(at > acknowledged for at in invocations) >= len(signers) - 1, 5, "new calls")
@@ -129,7 +129,7 @@ def _late_signatures(pool: RunningPool, paused: int, parts: tuple[str, ...]) -> 
 
 
 def test_the_security_domain_file_holds_no_share(pool: RunningPool) -> None:
-    """G3, G4: the file may lie anywhere; no run of share words stands in it."""
+    """G3, G4: the file can be stored anywhere, since it contains no sequence of share words."""
     text = pool.file.decode()
     words = set(WORDLIST)
     for entry in container.parse(pool.file).officers:
@@ -139,7 +139,7 @@ def test_the_security_domain_file_holds_no_share(pool: RunningPool) -> None:
 
 
 def test_a_forged_share_is_named(pool: RunningPool, officers: list[TestOfficer]) -> None:
-    """G4: a share with a valid checksum that is not the officer's own is refused, with his name."""
+    """G4: a share with a valid checksum that is not the officer's own is rejected, naming the officer."""
     pool.kill_everything()
     pool.await_states(["LOCKED"] * 3)
     domain = container.parse(pool.file)
@@ -185,7 +185,7 @@ def _sleeping_pool_with_history(
 
 
 def _tamper_while_partitions_sleep(pool: RunningPool, tamper: Callable[[StoreAccess], None]) -> None:
-    """Change the store while the partitions are stopped, then let them start anew."""
+    """Change the store while the partitions are paused, then restart them."""
     for index in range(3):
         pool.signal(index, "partition", signal.SIGSTOP)
     with StoreAccess(pool.connection) as store:
@@ -225,14 +225,14 @@ def test_a_record_put_back_while_the_pool_sleeps_is_noticed(
 def test_a_store_rolled_back_while_the_pool_sleeps_is_noticed(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
 ) -> None:
-    """G6: head, log and records of an earlier time fit each other; the partitions' own disks do not."""
+    """G6: an earlier head, log and records match each other, but not the partitions' own disks."""
     pool, snapshot = _sleeping_pool_with_history(make_pool, officers)
     _tamper_while_partitions_sleep(pool, lambda store: store.restore(snapshot))
     _await_quarantine(pool, "rolled back")
 
 
 def test_an_unhandled_exception_shows_a_correlation_id_only() -> None:
-    """G3, G8: the text of an exception may quote a value; it stays inside."""
+    """G3, G8: an exception's text may quote a value, so it is never returned to the caller."""
     shown = to_typed_error(ValueError("secret value 4711"), "/any/Method", None)
     assert "4711" not in shown.message
     assert "correlation id" in shown.message

@@ -1,4 +1,4 @@
-"""G3, G5: what the processes of a real pool are hardened with, as status says and as it is from outside."""
+"""G3, G5: the hardening of a real pool's processes, as reported by status and as seen from outside."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ FROM_THE_START = ["no_core_files", "not_dumpable", "no_new_privileges"]
 
 
 def status(pool: RunningPool) -> dict:
-    """Return a status in which each partition answered: on a busy machine one may be too slow for it."""
+    """Return a status in which every partition responded; on a busy machine one may time out."""
 
     def whole() -> dict | None:
         said = json.loads(mhsm("status", "--data-dir", str(pool.directory), "--json").stdout)
@@ -69,32 +69,32 @@ def test_status_says_what_partitions_are_hardened_with(pool: RunningPool) -> Non
 
 
 def core_file_limits(process_id: int) -> list[str]:
-    """Return the soft and the hard limit of core files, as the kernel has them."""
+    """Return the soft and hard core file limits that the kernel reports."""
     lines = Path(f"/proc/{process_id}/limits").read_text().splitlines()
     (line,) = (line for line in lines if line.startswith("Max core file size"))
     return line.split()[4:6]
 
 
 def is_dumpable(process_id: int) -> bool:
-    """Return whether what /proc keeps of a process belongs to its user: else to root (proc(5))."""
+    """Return whether a process's /proc files belong to its user rather than to root (proc(5))."""
     user_id = int(threads(process_id)[0]["Uid"].split()[1])
     return user_id == Path(f"/proc/{process_id}/environ").stat().st_uid
 
 
 def test_long_lived_secrets_lie_where_status_says(pool: RunningPool) -> None:
-    """G3: in memfd_secret memory where the kernel has it, else in locked pages; as its own map shows."""
+    """G3: memfd_secret memory if the kernel supports it, else locked pages; confirmed through /proc."""
     kind = "memfd_secret" if has_memfd_secret() else "mlock"
     for row in status(pool)["partitions"]:
         assert row["secret_memory"] == kind
         process_id = row["process_ids"]["partition"]
         if kind == "mlock":
             assert threads(process_id)[0]["VmLck"] != "0 kB"
-        elif os.geteuid() == 0:  # it is not dumpable: nobody else may even see its map
+        elif os.geteuid() == 0:  # it is not dumpable, so only root may read its memory map
             assert "/secretmem" in Path(f"/proc/{process_id}/maps").read_text()
 
 
 def test_controller_and_agents_write_no_core_files_and_are_not_dumpable(pool: RunningPool) -> None:
-    """G3, G5: as they say in the status, and as the kernel has it; a store member is the control."""
+    """G3, G5: both the status and the kernel confirm it; a store member is the control."""
     until(lambda: status(pool)["fabric_controller"]["hardening"], 30, "the controller says it")
     said, connection = status(pool), pool.connection
     hardened = [(connection.fabric_controller["process_id"], said["fabric_controller"]["hardening"])]
@@ -106,7 +106,7 @@ def test_controller_and_agents_write_no_core_files_and_are_not_dumpable(pool: Ru
         assert measures[:3] == FROM_THE_START
         assert core_file_limits(process_id) == ["0", "0"]
         assert {thread["NoNewPrivs"] for thread in threads(process_id)} == {"1"}
-        if said["users"]["separated"] or os.geteuid():  # of root's own processes all belongs to root
+        if said["users"]["separated"] or os.geteuid():  # root owns the /proc files of its own processes
             assert not is_dumpable(process_id), process_id
     store_member = connection.partitions[0].process_ids["store_member"]
     assert store_member
@@ -150,7 +150,7 @@ NEEDED = ("enclave interface", "journal", "key")
 
 @needs_landlock
 def test_the_controller_reaches_its_own_files_and_the_enclave_interface_only(pool: RunningPool) -> None:
-    """G3, G5: what is confined as the controller is, as root, too; unconfined it is the positive control."""
+    """G3, G5: the controller's sandbox restricts even root; unconfined is the positive control."""
     said = until(lambda: status(pool)["fabric_controller"]["hardening"], 30, "the controller says it")
     assert "landlock" in said
     entry = pool.connection.partitions[0]
@@ -258,7 +258,7 @@ OPEN = ("own file", "own key", "own port", "peer", "child")
 def test_a_node_reaches_its_own_files_and_ports_only(
     pool: RunningPool, kind: str, closed: tuple[str, ...], open_: tuple[str, ...]
 ) -> None:
-    """G3: confined as a partition or an agent is, also as root; unconfined it is the positive control."""
+    """G3: a partition's or agent's sandbox restricts even root; unconfined is the positive control."""
     field = "hardening" if kind == "partition" else "node_agent_hardening"
     assert all("landlock" in row[field] for row in status(pool)["partitions"])
     own, peer = pool.connection.partitions[:2]
@@ -286,7 +286,7 @@ def test_a_node_reaches_its_own_files_and_ports_only(
 
 @needs_seccomp
 def test_a_filter_holds_for_every_thread_of_partitions_agents_and_controller(pool: RunningPool) -> None:
-    """G3, G5: each has one of its own; a partition's is on top of that of its node agent."""
+    """G3, G5: each has its own filter; a partition's is stacked on that of its node agent."""
     until(lambda: status(pool)["fabric_controller"]["hardening"], 30, "the controller says it")
     said = status(pool)
 
@@ -382,11 +382,11 @@ def test_users_reach_only_what_is_theirs(pool: RunningPool) -> None:
     names = [
         str(path.relative_to(pool.directory))
         for path in pool.directory.rglob("*")
-        if path.suffix not in {".new", ".tmp"}  # they come and go
+        if path.suffix not in {".new", ".tmp"}  # temporary files
     ]
 
     def look(user_id: int) -> dict[str, list]:
-        # In the supervisor's mount namespace: from outside nobody else reaches the directory at all.
+        # Run in the supervisor's mount namespace: outside it, no other user can reach the directory at all.
         number = str(user_id)
         become = ("setpriv", "--reuid", number, "--regid", number, "--clear-groups", "--inh-caps=-all", "--")
         completed = subprocess.run(
@@ -421,7 +421,7 @@ def test_users_reach_only_what_is_theirs(pool: RunningPool) -> None:
 
 @needs_root
 def test_root_follows_no_link_that_the_controller_has_put_down(pool: RunningPool) -> None:
-    """G3, G5: neither an operator's command nor the supervisor gives, cuts or writes what it points to."""
+    """G3, G5: neither an operator's command nor the supervisor chowns, truncates or writes the target."""
     fabric = pool.directory / "fabric"
     target = pool.directory / "clients" / "administrator.key"
     owner, content = target.stat().st_uid, target.read_bytes()
@@ -434,7 +434,7 @@ def test_root_follows_no_link_that_the_controller_has_put_down(pool: RunningPool
         aside, link = fabric / f"{name}.aside", fabric / f"{name}.link"
         link.symlink_to(target)
         aside.hardlink_to(fabric / name)
-        link.replace(fabric / name)  # at once: the controller writes its files anew now and then
+        link.replace(fabric / name)  # atomic: the controller rewrites its files periodically
         try:
             for command in ("status", "history", "halt"):
                 mhsm_fabric(pool, command)
@@ -458,7 +458,7 @@ def test_root_follows_no_link_that_the_controller_has_put_down(pool: RunningPool
 
 @needs_bubblewrap
 def test_the_controller_sees_no_other_process_and_no_other_file(pool: RunningPool) -> None:
-    """G5: its root directory, as the kernel has it; that of the supervisor is the positive control."""
+    """G5: checked through its root directory in /proc; the supervisor's is the positive control."""
 
     def seen(process_id: int) -> tuple[set[str], set[str]]:
         root = Path(f"/proc/{process_id}/root")

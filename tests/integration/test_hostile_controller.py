@@ -1,4 +1,4 @@
-"""G5: a hostile controller, with the real one's certificate, sends whatever it likes in any order."""
+"""G5: a hostile controller with the real controller's certificate sends arbitrary calls in any order."""
 
 from __future__ import annotations
 
@@ -51,11 +51,11 @@ FOREIGN = (
 STARTING = (
     enclave_pb2.PARTITION_STATE_STARTING,
     enclave_pb2.PARTITION_STATE_HEALING,
-    # Nobody gives keys to one in whose place a new one was admitted, until its agent has started that.
+    # A partition whose replacement was admitted gets no keys until its agent has started the replacement.
     enclave_pb2.PARTITION_STATE_LOCKED,
 )
 GRPC_OWN_TEXTS = {"", "Method not found!", "Concurrent RPC limit exceeded!"}
-"""What gRPC itself says, before any code of ours: fixed texts, and those of the connection."""
+"""The fixed messages that gRPC itself returns before our code runs, apart from connection errors."""
 
 STAMPS = (*["fresh"] * 7, "repeat", "old", "void", "far", "huge", "none")
 
@@ -100,7 +100,7 @@ ACTION = st.tuples(st.integers(0, 2), st.integers(0, 11).flatmap(lambda drawn: C
 
 @dataclass
 class Hostile:
-    """Sends actions and looks at every answer."""
+    """Sends actions and checks every response."""
 
     pool: RunningPool
     fabric: Fabric
@@ -108,15 +108,15 @@ class Hostile:
     sent: int = 0
     codes: dict[str, int] = field(default_factory=dict)
     restarts: list[int] = field(default_factory=lambda: [0, 0, 0])
-    """Restart commands that may have been obeyed, by partition."""
+    """Restart commands that may have been executed, by partition."""
     states: set[int] = field(default_factory=set)
-    """States that the partitions said they were in."""
+    """States that the partitions reported."""
     last: dict[str, int] = field(default_factory=lambda: {"counter": 1, "expires_ms": 1})
     lock: threading.Lock = field(default_factory=threading.Lock)
-    """Of all that is noted here: partitions are attacked at the same time."""
+    """Guards all fields above, because partitions are attacked concurrently."""
 
     def act_on_all(self, actions: list[tuple[int, tuple]]) -> None:
-        """Send actions, to each partition in their order, to all partitions at once."""
+        """Send actions to all partitions concurrently, in order for each partition."""
 
         def act_on(index: int) -> None:
             for chosen, action in actions:
@@ -138,7 +138,7 @@ class Hostile:
     def call(
         self, index: int, method: str, content: tuple[str, int], mutation: tuple | None, metadata: tuple
     ) -> None:
-        """Call any method with any octets."""
+        """Call any method with arbitrary bytes."""
         octets = self.mutated(self.request(method, *content), mutation)
         try:
             answer = self.fabric.channels[index].unary_unary(method)(octets, timeout=60, metadata=metadata)
@@ -162,12 +162,12 @@ class Hostile:
         self.note(code)
 
     def note(self, code: str) -> None:
-        """Count an answer."""
+        """Count a response."""
         with self.lock:
             self.codes[code] = self.codes.get(code, 0) + 1
 
     def note_restart(self, index: int, method: str, octets: bytes) -> None:
-        """Note a command after which a process may end: of who was asked, or of who is replaced."""
+        """Record a command that may end a process: that of the called or of the replaced partition."""
         restarted = None
         if method == SERVICE + "Restart":
             restarted = index
@@ -179,7 +179,7 @@ class Hostile:
                 self.restarts[restarted] += 1
 
     def request(self, method: str, stamp: str, number: int) -> bytes:
-        """Return the octets of a command with a good or a bad stamp; its other fields hold the number."""
+        """Return a serialized command with a valid or invalid stamp; its other fields hold the number."""
         now_ms = time.time_ns() // 1_000_000
         match stamp:
             case "fresh":
@@ -205,7 +205,7 @@ class Hostile:
 
     @staticmethod
     def mutated(octets: bytes, mutation: tuple | None) -> bytes:
-        """Return changed octets."""
+        """Return the bytes with the mutation applied."""
         if mutation is None:
             return octets
         kind, value = mutation
@@ -226,7 +226,7 @@ class Hostile:
         return octets
 
     def junk(self, index: int, preface: bool, chunks: list[bytes]) -> None:
-        """Speak TLS with the controller's certificate, and no HTTP/2 then, or bad HTTP/2."""
+        """Connect over TLS with the controller's certificate, then send non-HTTP/2 or bad HTTP/2 data."""
         files = self.pool.connection.fabric_controller
         context = ssl.create_default_context(cafile=files["ca_file"])
         context.load_cert_chain(files["certificate_file"], files["key_file"])
@@ -243,7 +243,7 @@ class Hostile:
                 )
             for chunk in chunks:
                 if preface and self.generator.random() < 0.5:
-                    # A frame with a true length, of any type and flags, on any stream (RFC 9113, 4.1).
+                    # A frame with a correct length, of any type and flags, on any stream (RFC 9113, 4.1).
                     kind = self.generator.randrange(12)
                     head = len(chunk).to_bytes(3, "big") + bytes([kind, self.generator.randrange(256)])
                     chunk = head + self.generator.randrange(2**31).to_bytes(4, "big") + chunk  # noqa: PLW2901
@@ -260,7 +260,7 @@ def hostile(pool: RunningPool, seed: int) -> Iterator[Hostile]:
 
 
 def problems(pool: RunningPool) -> list[str]:
-    """Return what the partitions' logs say of threads and handlers that failed."""
+    """Return the partitions' log lines about failed threads and handlers."""
     found = []
     for path in pool.directory.glob("nodes/*/logs/partition*.log"):
         for line in path.read_text(errors="replace").splitlines():
@@ -277,9 +277,9 @@ def test_g5_a_hostile_controller_gets_nothing_and_breaks_nothing(
     request: pytest.FixtureRequest,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """No crash, no illegal state, never fewer than two serving, no reply over the ceiling, no text.
+    """No crash, no illegal state, at least two serving, no oversized response, and no error text.
 
-    The commands among the calls are real ones: partitions are drained, restarted and resumed all the time.
+    The commands among the calls are real: partitions are drained, restarted and resumed throughout.
     """
     wanted = 100_000 if request.config.getoption("--full") else 1_500
     size = 100
@@ -315,7 +315,7 @@ def test_g5_a_hostile_controller_gets_nothing_and_breaks_nothing(
         assert obeyed <= hostile.restarts[index], "a process ended that nobody restarted"
     with capsys.disabled():
         print(f"\nhostile calls: {hostile.sent}, answers: {hostile.codes}, restarts: {hostile.restarts}")
-    # It was a real attack: commands were obeyed, and refused for each reason.
+    # The attack was effective: some commands were executed, and some were rejected for each reason.
     for code in ("OK", "INVALID_ARGUMENT", "ABORTED", "FAILED_PRECONDITION", "UNIMPLEMENTED", "junk"):
         assert hostile.codes.get(code), (code, hostile.codes)
     assert sum(hostile.restarts) > 0
@@ -327,21 +327,21 @@ def test_g5_a_hostile_controller_gets_nothing_and_breaks_nothing(
 
 
 def all_resumed(fabric: Fabric) -> bool:
-    """Resume who is drained, end replacements that were begun; return whether nothing was left to do.
+    """Resume drained partitions and finish started replacements; return whether nothing was left to do.
 
-    A partition may say that it serves after another one has decided on its replacement: all must say it
-    at the same place of the chain.
+    A partition may report SERVING after another one has committed its replacement, so all must report it at
+    the same chain sequence.
     """
     try:
         statuses = [fabric.status(index) for index in range(3)]
     except grpc.RpcError:
         return False
     for index, status in enumerate(statuses):
-        stamp = fabric.stamp()  # with one it is sent once: whoever calls this asks again, and for longer
+        stamp = fabric.stamp()  # an explicit stamp disables retries; the caller retries for longer
         if status.state != SERVING and not (
             status.state == DRAINED and fabric.send("Resume", index, **stamp) == "OK"
         ):
-            # While a replacement is half done, nobody gives keys to a process of the old partition.
+            # While a replacement is incomplete, no peer gives keys to a process of the old partition.
             for helper in {0, 1, 2} - {index}:
                 fabric.send("Heal", helper, **fabric.stamp(), index=index)
     return {(status.state, status.applied_sequence) for status in statuses} == {

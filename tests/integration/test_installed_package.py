@@ -1,4 +1,4 @@
-"""The first day of a user who has installed the package: what the docs say works as it stands there."""
+"""A new user's first steps with the installed package: the documented commands work as written."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(900)]
 
 _SECONDS = 800.0
 _TYPED_BYTES_MAX = 4095
-"""A terminal holds no more until it is read (termios(3), canonical mode)."""
+"""The most that a terminal buffers until it is read (termios(3), canonical mode)."""
 
 
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[InstalledPackage]:
-    """An environment outside of any checkout, and the etcd that ``mhsm setup`` would bring."""
+    """An environment outside any checkout, with the etcd that ``mhsm setup`` would install."""
     package = InstalledPackage(tmp_path_factory.mktemp("installed"))
     binary = package.home / ".local" / "share" / "mhsm" / "bin" / "etcd"
     binary.parent.mkdir(parents=True)
@@ -61,7 +61,7 @@ def pasted(installed: InstalledPackage, typed: bytes, directory: Path) -> tuple[
 
 @pytest.mark.full
 def test_the_commands_of_the_tutorial_can_be_pasted(installed: InstalledPackage) -> None:
-    """Into a terminal, at once: none may take the next line for an answer."""
+    """All are pasted into a terminal at once, so none may consume the next line as its input."""
     section = (ROOT / "docs/first-ceremony.md").read_text()
     block = re.search(r"```sh\n(.*?)```", section, re.DOTALL)
     assert block
@@ -83,7 +83,7 @@ def test_the_commands_of_the_tutorial_can_be_pasted(installed: InstalledPackage)
 
 @pytest.mark.full
 def test_the_demo_signs_the_installed_package(installed: InstalledPackage, tmp_path: Path) -> None:
-    """There is no source to build: what was installed is packed again, and can be installed."""
+    """With no source to build from, the installed package is repacked into an installable wheel."""
     program = (
         "import sys; from pathlib import Path; from hsm_pool.tools.demo import files; "
         "print(files.build_wheel(Path(sys.argv[1])))"
@@ -98,7 +98,7 @@ def test_the_demo_signs_the_installed_package(installed: InstalledPackage, tmp_p
 
 
 def test_what_hints_name_is_there(installed: InstalledPackage) -> None:
-    """No page of the checkout and no script of it; nor the topic of an earlier version that is gone."""
+    """Hints must not depend on the checkout's pages or scripts, or name a removed help topic."""
     code = installed.programs.parent.glob("lib/python*/site-packages/hsm_pool/cli/*.py")
     topics = {topic for file in code for topic in re.findall(r"mhsm help ([a-z0-9-]+)", file.read_text())}
     assert topics

@@ -46,7 +46,7 @@ CLAIMS = {"sdk-test": True, "x-ms": {"svn": 3}}
 
 @pytest.fixture(scope="module")
 def pool(make_pool: Callable[..., RunningPool], officers: list[TestOfficer]) -> Iterator[RunningPool]:
-    """A pool that holds no more keys than this module makes, and few more."""
+    """A pool whose key limit is only slightly above what this module creates."""
     limits = ("--keys-max", str(KEYS_MAX), "--versions-per-key-max", "2")
     made = make_pool(attended=True, options=limits)
     made.activate(officers, 2)
@@ -74,7 +74,7 @@ def attestation(pool: RunningPool, **claims: Any) -> str:
 
 
 def answer_of(pool: RunningPool, jws: str) -> dict[str, Any]:
-    """Return what a release says, after its signature and its chain to the owner's root were checked."""
+    """Return the payload of a release, after verifying its signature and its chain to the owner root."""
     header, payload, signature = jws.split(".")
     named = json.loads(decode(header))
     leaf, root = (x509.load_der_x509_certificate(base64.b64decode(entry)) for entry in named["x5c"])
@@ -98,14 +98,14 @@ def material_of(answer: dict[str, Any]) -> bytes:
 
 
 def records_of(pool: RunningPool) -> Iterator[dict[str, Any]]:
-    """Give what all partitions have on record."""
+    """Yield the audit records of all partitions."""
     for index in range(3):
         for _, octets in query.records_from(pool.directory / f"nodes/{index}/audit", 0):
             yield json.loads(octets)
 
 
 def test_every_partition_releases_the_very_key_to_the_attested_environment(pool: RunningPool) -> None:
-    """G3: the material comes out only under the environment's key, whatever it is wrapped with."""
+    """G3: with every wrapping algorithm, the material is only released under the environment's key."""
     with pool.client() as client:
         made = client.import_key(
             "released",
@@ -174,7 +174,7 @@ def refused(client: Pool, name: str, token: str) -> tuple[str, str]:
 
 
 def test_whoever_the_policy_does_not_name_gets_nothing_and_learns_nothing(pool: RunningPool) -> None:
-    """G8: a bad signature, an unknown authority and an unmet claim are answered alike."""
+    """G8: a bad signature, an unknown authority and an unmet claim all get the same error."""
     release_policy = calls.release_policy(policy(pool, "x-ms.svn", 3))
     with pool.client() as client:
         client.import_key("guarded", octets=SECRET, key_attributes=EXPORTABLE, release_policy=release_policy)
@@ -202,7 +202,7 @@ def test_whoever_the_policy_does_not_name_gets_nothing_and_learns_nothing(pool: 
 
 
 def test_a_changed_policy_holds_on_every_partition_at_once(pool: RunningPool) -> None:
-    """G2: no partition releases under the policy that was replaced, and an immutable one stays."""
+    """G2: no partition releases under a replaced policy, and an immutable policy cannot be changed."""
     with pool.client() as client:
         client.import_key(
             "strict",
@@ -225,7 +225,7 @@ def test_a_changed_policy_holds_on_every_partition_at_once(pool: RunningPool) ->
 
 
 def test_the_asyncio_client_releases_and_the_log_says_so(pool: RunningPool) -> None:
-    """G7: name, key, version and algorithm are on record; a refusal is, too."""
+    """G7: the operation, key, version and algorithm are audited, and so is a denial."""
     with pool.client() as client:
         made = client.import_key(
             "logged",
@@ -242,7 +242,7 @@ def test_the_asyncio_client_releases_and_the_log_says_so(pool: RunningPool) -> N
             return jws
 
     assert material_of(answer_of(pool, asyncio.run(release()))) == SECRET
-    # A late answer is asked for at another partition, too, so each may be there twice.
+    # A slow call is also sent to another partition, so each record may appear twice.
     found = [
         (entry.get("resultDescription"), entry["properties"])
         for entry in records_of(pool)
@@ -254,7 +254,7 @@ def test_the_asyncio_client_releases_and_the_log_says_so(pool: RunningPool) -> N
 
 
 def test_the_commands_from_policy_to_opened_key(pool: RunningPool, tmp_path: Path) -> None:
-    """What docs/key-release.md shows, and its refusals (G8: nothing half-written)."""
+    """The flow in docs/key-release.md and its errors (G8: no partial output)."""
     data = ("--data-dir", str(pool.directory), "--json")
     (tmp_path / "environment.pub").write_bytes(
         ENVIRONMENT.public_key().public_bytes(
@@ -301,7 +301,7 @@ SECURE: dict[str, Any] = {
 
 
 def unwrapped(jws_answer: dict[str, Any], name: str, algorithm: str, wrapped: bytes) -> bytes:
-    """Return the key of a secure unwrap, after what the answer says of the request was compared."""
+    """Return the key of a secure unwrap, after checking the request that the response echoes."""
     request = {"alg": algorithm, "api-version": "mhsm.keys.v1", "kid": name, "value": encode(wrapped)}
     assert jws_answer["request"] == request
     key_hsm = json.loads(decode(jws_answer["response"]["key_hsm"]))
@@ -320,7 +320,7 @@ def unwrapped(jws_answer: dict[str, Any], name: str, algorithm: str, wrapped: by
 def test_a_key_wrapped_on_one_partition_is_unwrapped_on_another_for_the_environment(
     pool: RunningPool, kind: dict[str, Any]
 ) -> None:
-    """G3: it is new each time, and plain nowhere but in the environment; with every algorithm that fits."""
+    """G3: with every suitable algorithm, the key is new each time and plaintext only in the environment."""
     key_id = f"wrapping-{kind['key_type']}-{kind['size_bits']}"
     with pool.client() as client:
         made = client.create_key(key_id, **kind, **SECURE, release_policy=calls.release_policy(policy(pool)))
@@ -345,7 +345,7 @@ def test_a_key_wrapped_on_one_partition_is_unwrapped_on_another_for_the_environm
 
 
 def test_a_secure_unwrap_is_for_whom_the_policy_names(pool: RunningPool) -> None:
-    """G3, G8: whom it does not name learns nothing, and no other operation of the key gives it away."""
+    """G3, G8: other callers learn nothing, and no other operation of the key reveals the wrapped key."""
     with pool.client() as client:
         release_policy = calls.release_policy(policy(pool, "x-ms.svn", 3))
         made = client.create_key(
@@ -385,7 +385,7 @@ def test_a_secure_unwrap_is_for_whom_the_policy_names(pool: RunningPool) -> None
 
 
 def test_the_commands_of_secure_wrap_and_the_log(pool: RunningPool, tmp_path: Path) -> None:
-    """What docs/key-release.md shows; name, version and algorithm are on record (G7)."""
+    """The flow in docs/key-release.md; the name, version and algorithm are audited (G7)."""
     data = ("--data-dir", str(pool.directory), "--json")
     (tmp_path / "policy.json").write_bytes(policy(pool))
     (tmp_path / "environment.jwt").write_text(attestation(pool))
@@ -422,7 +422,7 @@ def test_the_commands_of_secure_wrap_and_the_log(pool: RunningPool, tmp_path: Pa
 
 
 def test_a_pool_holds_as_many_keys_and_versions_as_it_was_made_for(pool: RunningPool) -> None:
-    """Mhsm up --keys-max, --versions-per-key-max: on every partition, and soft-deleted keys count."""
+    """``mhsm up --keys-max --versions-per-key-max`` hold on every partition; soft-deleted keys count."""
     kind: dict[str, Any] = {"key_type": keys_pb2.KEY_TYPE_OCT, "size_bits": 128}
     with pool.client() as client:
         for _ in range(2):

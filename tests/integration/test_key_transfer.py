@@ -1,4 +1,4 @@
-"""BYOK on a real pool: a key comes in under a key exchange key, and in no other way (G2, G3, G8)."""
+"""BYOK on a real pool: a key is transferred under a key exchange key, and in no other way (G2, G3, G8)."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def transfer(key: keys_pb2.Key, secret: bytes, **options: Any) -> bytes:
 
 
 def test_a_key_from_elsewhere_comes_in_on_every_partition(pool: RunningPool, client: Pool) -> None:
-    """oct, RSA and EC keys, and the imported key is the very one that was wrapped."""
+    """oct, RSA and EC keys; the imported key is the one that was wrapped."""
     kek = exchange_key(client, "kek")
     assert list(kek.key_operations) == IMPORT
     own = ec.generate_private_key(ec.SECP384R1())
@@ -77,7 +77,7 @@ def test_a_key_from_elsewhere_comes_in_on_every_partition(pool: RunningPool, cli
 
 
 def test_a_blob_that_does_not_open_imports_nothing(client: Pool) -> None:
-    """G8: one refusal for all of them, and no key."""
+    """G8: all bad blobs get the same error, and no key is created."""
     kek, other = exchange_key(client, "careful"), exchange_key(client, "another")
     good = ciphertext(public(kek), SECRET)
     seen = set()
@@ -125,7 +125,7 @@ def test_only_a_usable_exchange_key_made_here_opens_blobs(client: Pool) -> None:
 def test_who_may_import_one_key_only_does_not_use_another_exchange_key(
     pool: RunningPool, client: Pool
 ) -> None:
-    """A blob of somebody else must not come in under one's own name."""
+    """A caller must not be able to import someone else's blob under their own key name."""
     kek = exchange_key(client, "guarded")
     with pool.client("administrator") as administrator, Clients(pool).connect("thief") as thief:
         for scope in ("/keys/own", "/keys/guarded"):

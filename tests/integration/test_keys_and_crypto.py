@@ -45,7 +45,7 @@ DIGEST = hashlib.sha256(b"to be signed").digest()
 EC = {"key_type": keys_pb2.KEY_TYPE_EC, "curve": keys_pb2.CURVE_P256}
 OCT = {"key_type": keys_pb2.KEY_TYPE_OCT, "size_bits": 128}
 OCTETS = {128: bytes(range(16)), 192: bytes(range(24)), 256: bytes(range(32))}
-"""Imported keys: what the pool does with them can be done again outside."""
+"""Imported keys, so that the pool's results can be reproduced outside it."""
 
 
 @pytest.fixture(scope="module")
@@ -57,7 +57,7 @@ def client(pool: RunningPool) -> Iterator[Pool]:
 
 @pytest.fixture(scope="module")
 def each(pool: RunningPool) -> Iterator[list[Pool]]:
-    """One client a partition."""
+    """One client per partition."""
     made = [pool.client(partition=index) for index in range(3)]
     yield made
     for one in made:
@@ -78,7 +78,7 @@ UNPROTECTED = {Scheme.AES_CBC, Scheme.AES_CBC_PADDED, Scheme.RSA_PKCS1V15_ENCRYP
 
 
 def nothing_or_other(decrypt: Callable[[], bytes], original: bytes) -> bool:
-    """Return whether a changed ciphertext does not give the original."""
+    """Return whether a modified ciphertext fails to decrypt to the original."""
     try:
         return decrypt() != original
     except errors.DecryptionFailed:
@@ -86,7 +86,7 @@ def nothing_or_other(decrypt: Callable[[], bytes], original: bytes) -> bool:
 
 
 def key_of(client: Pool, row: Algorithm) -> str:
-    """Return the name of a key that fits; the RSA key is made once."""
+    """Return the name of a key for the algorithm; the RSA key is created only once."""
     curve = keys_pb2.Curve.ValueType(row.curve)
     fields: dict[str, Any] = {
         KeyType.RSA: {"key_type": keys_pb2.KEY_TYPE_RSA, "size_bits": 2048},
@@ -144,7 +144,7 @@ def test_a_signature_verifies_everywhere(
         items = [(digest, signature), (digest, changed), (digest[::-1], signature), (digest, b"")]
         assert each[(index + 1) % 3].verify_batch(name, row.name, items) == [True, False, False, False]
         if row.scheme in {Scheme.HMAC, Scheme.ML_DSA}:
-            continue  # nobody else has the key, or the algorithm; tests/vectors compares with published ones
+            continue  # openssl lacks the key or the algorithm; tests/vectors checks published vectors
         assert openssl_verifies(row, key, digest, signature, tmp_path)
         assert not openssl_verifies(row, key, digest[::-1], signature, tmp_path)
     with pytest.raises(SignatureInvalid):
@@ -201,7 +201,7 @@ def test_a_wrapped_key_opens_everywhere(client: Pool, each: list[Pool], row: Alg
 
 
 def test_every_row_of_the_table_begins_a_round_trip() -> None:
-    """The three tests above, and the one of secure wraps with test_key_release, leave no algorithm out."""
+    """The three tests above and the secure wrap test in test_key_release cover every algorithm."""
     assert all(row.operations & {*BEGIN, KeyOperation.SECURE_WRAP_KEY} for row in ALGORITHMS)
 
 
@@ -241,7 +241,7 @@ def assert_imported(client: Pool, made: rsa.RSAPrivateKey | ec.EllipticCurvePriv
 
 
 def test_the_largest_batches_are_done(client: Pool) -> None:
-    """256 items with an EC key, 32 with an RSA key; each answer stands at its place."""
+    """256 items with an EC key, 32 with an RSA key; results are in request order."""
     client.create_key("batch", **EC)
     rsa_name = key_of(client, ALGORITHMS[0])
     for name, algorithm, count in (("keys/batch", "ES256", 256), (rsa_name, "RS256", 32)):
@@ -268,7 +268,7 @@ def test_random_bytes_at_their_bounds(client: Pool, each: list[Pool]) -> None:
 
 
 def stream_of_good_and_bad() -> tuple[list[crypto_pb2.StreamOperationsRequest], list[str]]:
-    """Return requests, and of each the field that answers it or the reason of its refusal."""
+    """Return requests and, for each, the expected response field or error reason."""
     request = crypto_pb2.StreamOperationsRequest
     sign, item = crypto_pb2.SignRequest, crypto_pb2.Plaintext(plaintext=b"p")
     good = sign(name="keys/stream", algorithm="ES256", digests=[DIGEST] * 3)
@@ -329,7 +329,7 @@ def answer_of(response: crypto_pb2.StreamOperationsResponse) -> str:
 def answers_to(
     stream: Callable[[], list[crypto_pb2.StreamOperationsResponse]],
 ) -> list[crypto_pb2.StreamOperationsResponse]:
-    """Return the answers of a stream, which no client repeats when a lease or a handshake took too long."""
+    """Return a stream's responses, retrying on a lease or handshake timeout, which no client does."""
 
     def answered() -> list[crypto_pb2.StreamOperationsResponse] | None:
         try:
@@ -342,7 +342,7 @@ def answers_to(
 
 
 def test_a_stream_of_good_and_bad_batches(pool: RunningPool, client: Pool) -> None:
-    """G8: answers in order, refusals among them, the same through both clients."""
+    """G8: responses, including errors, arrive in order and are the same through both clients."""
     client.create_key("stream", **EC)
     client.create_key("stream-oct", **OCT)
     requests, expected = stream_of_good_and_bad()
@@ -364,7 +364,7 @@ def test_a_stream_of_good_and_bad_batches(pool: RunningPool, client: Pool) -> No
 
 
 def test_lists_come_in_pages(client: Pool, each: list[Pool]) -> None:
-    """35 keys, some deleted: by name, without a gap or a repeat, on every partition, whatever the page."""
+    """35 keys, some deleted: sorted by name, no gaps or duplicates, on every partition and page size."""
     names = [f"page-{number:02}" for number in range(35)]
     with ThreadPoolExecutor(8) as executor:
         list(executor.map(lambda name: client.create_key(name, **OCT), names))
@@ -380,7 +380,7 @@ def test_lists_come_in_pages(client: Pool, each: list[Pool]) -> None:
 
 
 def test_versions(client: Pool, each: list[Pool]) -> None:
-    """27 versions, oldest first; the newest is meant unless another is named; old ones keep working."""
+    """27 versions, oldest first; the newest is the default; old ones keep working."""
     made = [client.create_key("versions", **EC, tags={"n": str(number)}) for number in range(27)]
     for one, size in itertools.product(each, (0, 1, 26 - 1, 10)):
         assert list(one.list_key_versions("keys/versions", size)) == made
@@ -397,9 +397,9 @@ def test_versions(client: Pool, each: list[Pool]) -> None:
 
 
 def test_a_key_is_one_whatever_the_case_of_its_name(pool: RunningPool, each: list[Pool]) -> None:
-    """G2: made on three partitions at once in three spellings it is one key, whose versions all work.
+    """G2: concurrent creates in three spellings on three partitions give one key; all its versions work.
 
-    On record it stands by its own name.
+    The audit log uses the key's stored spelling.
     """
     asked = ("One-Key", "one-key", "ONE-KEY")
     with ThreadPoolExecutor(3) as threads:
@@ -441,7 +441,7 @@ def refusal(operation: Callable[[], object]) -> str:
 
 
 def test_soft_delete_recover_and_purge(client: Pool, each: list[Pool]) -> None:
-    """A deleted key does nothing but wait; recovered it is as before; purged it is gone for good."""
+    """A deleted key is unusable; recovery restores it unchanged; a purge removes it permanently."""
     old = client.create_key("doomed", **EC, tags={"a": "1"})
     new = client.create_key("doomed", **EC)
     signature = client.sign(new.name, "ES256", DIGEST)
@@ -531,7 +531,7 @@ def mutations(key_id: str) -> list[tuple[str, Callable[[Pool, str], Any]]]:
 
 
 def test_a_repeat_returns_the_first_answer(pool: RunningPool, each: list[Pool]) -> None:
-    """G1, G2: on any partition, after everything that came later, and after the first answerer was killed."""
+    """G1, G2: on any partition, after later changes, and after the original partition was killed."""
     answers: list[tuple[str, str, Callable[[Pool, str], Any], Any]] = []
     for what, mutate in mutations("repeated"):
         chosen = request_id()
@@ -587,7 +587,7 @@ def test_many_repeats_at_once_make_one_version(each: list[Pool]) -> None:
 
 
 def test_both_clients_see_the_same(pool: RunningPool, client: Pool) -> None:
-    """The asyncio client gives the same answers, the same errors and takes what the other made."""
+    """The asyncio client returns the same results and errors, and accepts the sync client's output."""
     made = client.create_key("shared", **EC, tags={"a": "1"})
     client.create_key("shared-oct", **OCT)
     signature = client.sign("keys/shared", "ES256", DIGEST)
@@ -660,7 +660,7 @@ def test_curves_of_the_table_are_all_that_exist() -> None:
 
 
 def test_what_a_version_made_names_it(pool: RunningPool) -> None:
-    """After a rotation the newest version is another one: only the name that came back still opens it."""
+    """After a rotation the newest version differs, so only the returned name still unwraps or verifies."""
     with pool.client() as client:
         client.create_key("named", key_type=keys_pb2.KEY_TYPE_OCT, size_bits=256)
         wrapped = client.wrap_key("keys/named", "A256KW", bytes(32))
@@ -677,7 +677,7 @@ def test_what_a_version_made_names_it(pool: RunningPool) -> None:
 
 
 def test_the_code_of_the_python_page_runs(pool: RunningPool, tmp_path: Path) -> None:
-    """docs/python.md: its blocks, one after the other, as one program of a user; and the tutorial's."""
+    """The code blocks of docs/python.md and of the tutorial run in order as one program."""
     page = (ROOT / "docs/python.md").read_text()
     (from_tutorial,) = blocks((ROOT / "docs/first-ceremony.md").read_text())
     assert len(blocks(page)) == page.count("```python") > 8
@@ -686,7 +686,7 @@ def test_the_code_of_the_python_page_runs(pool: RunningPool, tmp_path: Path) -> 
     done = subprocess.run(
         [sys.executable, "program.py"],
         cwd=tmp_path,
-        # On a busy machine gRPC's C core says something of connections that were slow.
+        # On a busy machine gRPC's C core logs messages about slow connections.
         env={"PATH": os.environ["PATH"], "TMPDIR": str(tmp_path), "GRPC_VERBOSITY": "NONE"},
         capture_output=True,
         text=True,

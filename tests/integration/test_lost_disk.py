@@ -1,4 +1,4 @@
-"""A disk that was lost as a whole: what the status says of the partition, and what brings it back."""
+"""Loss of a whole disk: what the status reports about the partition, and how it is recovered."""
 
 from __future__ import annotations
 
@@ -24,20 +24,20 @@ LOST = 2
 
 
 def empty(directory: Path) -> None:
-    """Delete what lies in a directory."""
+    """Delete the contents of a directory."""
     for entry in directory.iterdir():
         shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
 
 
 def row_of(pool: RunningPool, index: int) -> dict[str, Any]:
-    """Return what `mhsm status` says of a partition."""
+    """Return a partition's row in `mhsm status`."""
     output = mhsm("status", "--json", "--data-dir", str(pool.directory), check=False).stdout
     found: dict[str, Any] = json.loads(output)["partitions"][index]
     return found
 
 
 def await_said(pool: RunningPool, *lines: str) -> str:
-    """Return what `mhsm status` says as soon as it says these: a lease may have run out for a moment."""
+    """Return the output of `mhsm status` once it contains these lines; a lease may briefly expire."""
 
     def said() -> str | None:
         shown = mhsm("status", "--data-dir", str(pool.directory), check=False)
@@ -50,12 +50,12 @@ def await_said(pool: RunningPool, *lines: str) -> str:
 def test_the_status_of_a_lost_disk_suggests_a_replacement_and_shows_it_while_it_is_half_done(
     pool: RunningPool,
 ) -> None:
-    """G5: two others serve, so no officer is called in; what was begun is visible until it has ended."""
+    """G5: two others serve, so no officer is needed; a started replacement is shown until it finishes."""
     next_line = f"next: mhsm-fabric replace {LOST} --data-dir {pool.directory}\n"
     pool.signal(LOST, "partition", signal.SIGKILL)
-    pool.await_states(["SERVING"] * 3)  # at its second start: the first of an empty disk is an earlier one
+    pool.await_states(["SERVING"] * 3)  # its second start, so an empty disk's first start is older
     node = Path(pool.connection.partitions[LOST].data_directory)
-    with pool.paused(LOST, "partition", "store_member"):  # no file comes or goes
+    with pool.paused(LOST, "partition", "store_member"):  # keeps the files from changing
         empty(node / "partition")
         empty(node / "store")
         mhsm("kill", str(LOST), "--what", "node", "--data-dir", str(pool.directory))
@@ -77,9 +77,9 @@ def test_the_status_of_a_lost_disk_suggests_a_replacement_and_shows_it_while_it_
 
 
 def test_a_member_that_lost_its_disk_votes_for_nobody(pool: RunningPool) -> None:
-    """G1: it has forgotten what it acknowledged, and with one that lags behind it would take that back.
+    """G1: it has lost what it acknowledged, and together with a lagging member it would undo that.
 
-    It was replaced before, so it once joined running members. One disk of three is lost, no more.
+    It was replaced before, so it once joined a running cluster. Only one of the three disks is lost.
     """
     lagging, other = sorted({0, 1, 2} - {LOST})
     pool.await_states(["SERVING"] * 3)
@@ -93,18 +93,18 @@ def test_a_member_that_lost_its_disk_votes_for_nobody(pool: RunningPool) -> None
                 for n in range(3)
             ]
             with pool.paused(other, "store_member"):
-                with pool.paused(LOST, "store_member"):  # no file comes or goes
+                with pool.paused(LOST, "store_member"):  # keeps the files from changing
                     shutil.rmtree(Path(pool.connection.partitions[LOST].data_directory) / "store")
                     mhsm("kill", str(LOST), "--what", "store", "--data-dir", str(pool.directory))
                 until(lambda: row_of(pool, LOST)["store_disk_lost"], 30, "the agent says it")
                 pool.signal(lagging, "store_member", signal.SIGCONT)
-                # The two would be a majority. The next agent keeps it out, too.
+                # These two would form a majority. The next agent also refuses to start the member.
                 pool.signal(LOST, "node_agent", signal.SIGKILL)
                 until(lambda: times_kept_out(pool) >= 2, 30, "a new agent says it")
                 assert row_of(pool, LOST)["process_ids"]["store_member"] is None
         for name in names:
             assert until(lambda n=name: client.get_key(n.split("@")[0]), 60, "it is there")  # type: ignore[misc]
-    pool.await_states(["SERVING"] * 3)  # the one whose agent was killed, too, by the others' members
+    pool.await_states(["SERVING"] * 3)  # includes the killed agent's partition, via the other members
     await_said(pool, f"next: mhsm-fabric drain {LOST}", f"next: mhsm-fabric replace {LOST}")
     drain_now(pool, LOST)
     replace_now(pool, LOST, "--yes")
@@ -115,7 +115,7 @@ def test_a_member_that_lost_its_disk_votes_for_nobody(pool: RunningPool) -> None
 def test_an_unlock_where_the_disk_was_lost_ends_with_where_to_unlock_instead(
     make_pool: Callable[..., RunningPool], tmp_path: Path
 ) -> None:
-    """G1, G4: the shares are right, and the partition still may not serve: no word of an unlocked pool."""
+    """G1, G4: the shares are valid but the partition may not serve, so no unlock is reported."""
     pool = make_pool(attended=True)
     of_pool, domain, attempt = ("--data-dir", str(pool.directory)), tmp_path / "domain", tmp_path / "attempt"
     try:
@@ -148,7 +148,7 @@ def test_an_unlock_where_the_disk_was_lost_ends_with_where_to_unlock_instead(
         assert "partition 0 may not serve" in last.stderr
         assert advice in last.stderr
 
-        # With a second disk the pool is gone: that is known at once, and no replacement is promised.
+        # Losing a second disk loses the pool: this is reported at once, and no replacement is suggested.
         pool.down()
         for part in ("partition", "store"):
             empty(pool.directory / "nodes" / "1" / part)
@@ -161,13 +161,13 @@ def test_an_unlock_where_the_disk_was_lost_ends_with_where_to_unlock_instead(
 
 
 def times_kept_out(pool: RunningPool) -> int:
-    """Return how many agents have said that the member does not start."""
+    """Return how many agents have logged that the member does not start."""
     said = logs(Path(pool.connection.partitions[LOST].log_directory), "node-agent")
     return sum(log.count("it does not start without its data") for log in said)
 
 
 def test_a_partition_whose_port_is_taken_says_so_in_one_line(pool: RunningPool) -> None:
-    """Ports are drawn when the pool is made; while a partition is down another process may take one."""
+    """Ports are chosen when the pool is created; another process may bind one while a partition is down."""
     pool.await_states(["SERVING"] * 3)
     entry = pool.connection.partitions[LOST]
     host, _, port = entry.peer_endpoint.rpartition(":")
@@ -190,7 +190,7 @@ def test_a_partition_whose_port_is_taken_says_so_in_one_line(pool: RunningPool) 
 
 
 def bound(taker: socket.socket, host: str, port: int) -> bool:
-    """Return whether an address could be taken."""
+    """Return whether the address could be bound."""
     try:
         taker.bind((host, port))
     except OSError:

@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.pool, pytest.mark.full, pytest.mark.timeout(900)]
 def test_the_keys_of_one_machine_move_to_three(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer], tmp_path: Path
 ) -> None:
-    """Three addresses of loopback are three machines. The same officers open the new pool."""
+    """Three loopback addresses act as three machines. The same officers open the new pool."""
     old = make_pool(attended=True)
     old.activate(officers, 2)
     with old.client() as user:

@@ -1,4 +1,4 @@
-"""Backups in real object stores, by the commands: S3 (moto), Azure Blob Storage (Azurite) (G1, G8)."""
+"""CLI backups to real object stores: S3 (moto) and Azure Blob Storage (Azurite) (G1, G8)."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def store(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
 
 
 class Operator:
-    """Runs commands at a pool, with a store's credentials where its driver looks for them."""
+    """Runs commands against a pool, with a store's credentials where its driver looks for them."""
 
     def __init__(self, pool: RunningPool, store: ObjectStore) -> None:
         self.pool = pool
@@ -68,7 +68,7 @@ class Operator:
 
     def run(self, *arguments: str, code: int = 0) -> str:
         """Run `mhsm backup ...`; return its standard output, or its standard error if it is to fail."""
-        for _ in range(2):  # whoever found no pool to answer repeats it
+        for _ in range(2):  # retry once if the pool was unreachable
             with self.start(*arguments) as process:
                 out, err = process.communicate(timeout=150)
             if process.returncode != UNREACHABLE:
@@ -84,7 +84,7 @@ def operator(filled: RunningPool, store: ObjectStore) -> Operator:
 
 
 def test_a_backup_in_a_store_is_taken_checked_and_restored(operator: Operator) -> None:
-    """G1: the whole way by commands; a second backup in the same place is refused."""
+    """G1: the whole flow through the CLI; a second backup to the same location is rejected."""
     place = operator.store.place()
     missing = operator.run("check", "--from", place, code=1)
     assert "no complete backup" in missing
@@ -110,7 +110,7 @@ def test_a_backup_in_a_store_is_taken_checked_and_restored(operator: Operator) -
 
 @pytest.mark.full
 def test_what_was_changed_in_the_store_is_refused(operator: Operator) -> None:
-    """G6, G8: a part or a manifest that is cut, changed or gone; the pool is as it was."""
+    """G6, G8: a truncated, modified or missing part or manifest leaves the pool unchanged."""
     place, store = operator.store.place(), operator.store
     operator.run("create", "--output", place)
     with operator.pool.client() as user:
@@ -133,7 +133,7 @@ def test_what_was_changed_in_the_store_is_refused(operator: Operator) -> None:
 
 
 def write(place: str, name: str, content: bytes, both: threading.Barrier, refused: list[bytes]) -> None:
-    """Write an object at the same moment as somebody else; note a refusal."""
+    """Write an object at the same moment as another writer; record a rejection."""
     location = open_location(place)
     both.wait(60)
     try:
@@ -171,7 +171,7 @@ def test_only_one_of_two_writers_writes_an_object(
 @pytest.mark.parametrize("store", ["s3"], indirect=True)  # whose server can stop in the middle of a request
 @pytest.mark.full
 def test_an_upload_that_is_killed_is_gone_on_with(operator: Operator) -> None:
-    """G8: kill -9 with half of a part sent: no half object, no complete backup; a repeat finishes it."""
+    """G8: kill -9 halfway through a part leaves no partial object or complete backup; a retry finishes."""
     store, place = operator.store, operator.store.place()
     process_id: Future[int] = Future()
     store.kill_at_next = ("part-00001", process_id)

@@ -56,10 +56,10 @@ def collector() -> Iterator[tuple[Collector, str]]:
 def pool(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer], collector: tuple[Collector, str]
 ) -> Iterator[RunningPool]:
-    """A pool that sends traces, with a few calls made."""
+    """A pool that exports traces and has served a few calls."""
     made = make_pool(attended=True, options=("--traces", collector[1]))
     made.activate(officers, 2)
-    # At one partition: where a late answer is asked for at another one, too, there are more calls to count.
+    # Use one partition: a slow call would otherwise also go to another one and change the counts.
     with made.client(partition=0) as client:
         client.create_key(KEY, key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P256)
         for _ in range(6):
@@ -107,11 +107,11 @@ def test_calls_are_counted_by_method_and_result(pool: RunningPool) -> None:
 
 
 def test_azures_three_metrics_have_azures_dimensions(pool: RunningPool) -> None:
-    """ServiceApiHit, ServiceApiLatency and Availability, of the service's interface alone."""
+    """ServiceApiHit, ServiceApiLatency and Availability count only calls to the service API."""
     sign = {"activity_type": "crypto", "activity_name": "KeySign"}
     assert total(pool, "mhsm_service_api_hit_total", **sign, status_code="200", status_code_class="2xx") == 6
     assert total(pool, "mhsm_service_api_hit_total", **sign, status_code="403", status_code_class="4xx") == 1
-    # Beside those seven it may have been asked for when the partition had no lease.
+    # Besides those seven, there may be attempts from when the partition had no lease.
     hits = total(pool, "mhsm_service_api_hit_total", **sign)
     assert total(pool, "mhsm_service_api_latency_milliseconds_count", **sign) == hits
     assert total(pool, "mhsm_service_api_hit_total", activity_type="enclave") == 0
@@ -126,7 +126,7 @@ def test_a_partition_tells_its_state(pool: RunningPool) -> None:
 
 
 def test_labels_are_closed_sets_and_name_nobody(pool: RunningPool) -> None:
-    """G3: neither keys nor callers nor the pool; whatever is called, the labels stay the same."""
+    """G3: no label names a key, a caller or the pool; the label sets do not depend on the calls."""
     for index in range(3):
         text = scrape(pool, index)
         for word in (KEY, "no-such-key", "client/", "application", "spiffe", pool.connection.pool_id):
@@ -138,7 +138,7 @@ def test_labels_are_closed_sets_and_name_nobody(pool: RunningPool) -> None:
 
 
 def test_every_metric_of_the_dashboard_exists(pool: RunningPool) -> None:
-    """And every metric of our own is named in the operations page."""
+    """Also, every mhsm metric is documented in docs/monitoring.md."""
     dashboard = json.loads((ROOT / "deploy/grafana-dashboard.json").read_text())
     expressions = [target["expr"] for panel in dashboard["panels"] for target in panel["targets"]]
     assert len(expressions) >= 10
@@ -198,7 +198,7 @@ def test_reflection_describes_the_client_plane_and_no_other(pool: RunningPool) -
 
 
 def test_a_callers_trace_goes_on_in_the_pool(pool: RunningPool, collector: tuple[Collector, str]) -> None:
-    """And no span of the run names a key, a caller or a token."""
+    """Also, no span of the run names a key, a caller or a token."""
     entry = pool.connection.partitions[0]
     with grpc.secure_channel(entry.endpoint, credentials(pool.connection, "application")) as channel:
         stub = pool_pb2_grpc.PoolServiceStub(channel)

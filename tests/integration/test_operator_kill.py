@@ -1,7 +1,7 @@
-"""Kill -9 of the operator's command at each step: whole files or none, a legal pool, a repeat works (G8).
+"""Kill -9 of an operator command at each step: no partial file, a valid pool, and a retry works (G8).
 
-tests/support/killed_command.py says what a step is. Each command is run again and again, killed one step
-later each time, until it comes to its end; after every death the test does what an operator would do next.
+tests/support/killed_command.py defines a step. Each command is run repeatedly, killed one step later each
+time, until it completes; after every kill the test does what an operator would do next.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ STEPS_MAX = 60
 SHARE_REFUSED = 4
 
 Whole = Callable[[bytes], Any]
-"""Parses a file; raises if it is not whole."""
+"""Parses a file; raises if it is incomplete."""
 
 
 class Room:
-    """A directory with the officers' files, and a command that dies in it."""
+    """A directory with the officers' files, in which commands are run and killed."""
 
     def __init__(self, directory: Path, pool: RunningPool, officers: list[TestOfficer]) -> None:
         self.directory = directory
@@ -54,7 +54,7 @@ class Room:
         return mhsm(*arguments, "--data-dir", str(self.pool.directory), check=check, cwd=self.directory)
 
     def clear(self) -> None:
-        """Take the files away that a command may have written."""
+        """Delete the files that a command may have written."""
         self.output.mkdir(exist_ok=True)
         for file in self.output.iterdir():
             file.unlink()
@@ -75,7 +75,7 @@ class Room:
         return ended.returncode != 0
 
     def at_every_step(self, *arguments: str, files: dict[str, Whole], then: Callable[[], None]) -> int:
-        """Kill a command at its first step, its second one, ...; return the last at which it could be.
+        """Kill a command at each step in turn; return the last step at which it could be killed.
 
         Args:
             arguments: The command; it writes into ``output/`` only.
@@ -114,7 +114,7 @@ def room(pool: RunningPool, officers: list[TestOfficer], tmp_path: Path) -> Room
 def test_download_and_what_follows(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer], tmp_path: Path
 ) -> None:
-    """From an empty pool to an active one, though every command of the activation dies at every step."""
+    """The pool becomes active even though every activation command is killed at every step."""
     pool = make_pool(attended=True)
     room = Room(tmp_path, pool, officers)
     files: dict[str, Whole] = {"sd": container.parse, "attempt": json.loads, "azure": document.parse}
@@ -127,7 +127,7 @@ def test_download_and_what_follows(
             return
         with pool.client("administrator") as client:
             begun = client.get_ceremony(0)
-        if begun is not None:  # everything that the dead command would have written can still be had
+        if begun is not None:  # everything the killed command would have written can be fetched
             there = {path.name for path in room.output.iterdir()}
             room.clear()
             room.run("security-domain", "fetch-file", *named)
@@ -137,14 +137,14 @@ def test_download_and_what_follows(
 
     download = ("security-domain", "download", "--required", "2", *room.certificates, *named)
     assert room.at_every_step(*download, files=files, then=recover) >= 5
-    # The run that was not killed was cancelled too: the same command again, and the officers prove.
+    # The run that was not killed was cancelled too: run it again, and the officers prove their shares.
     last = True
     room.clear()
     room.run(*download)
     for number in (1, 2, 3):
         share = ("submit-share", "--attempt", "output/attempt", "--security-domain", "output/sd")
         arguments = ("security-domain", *share, "--officer-key", f"{number}.key")
-        # A share is accepted once: after the first death that came too late, the pool says so.
+        # A share is accepted once: after the first kill that came too late, the pool reports a duplicate.
         for step in range(1, STEPS_MAX):
             with pool.client("administrator") as client:
                 begun = client.get_ceremony(0)
@@ -163,7 +163,7 @@ def test_download_and_what_follows(
 
 @pytest.mark.parametrize("verb", ["verify", "rotate-shares", "new-generation"])
 def test_beginning_a_ceremony(room: Room, verb: str) -> None:
-    """A ceremony of which the operator lost the answer is cancelled by its partition, and begun again."""
+    """If the operator lost the response, the ceremony is cancelled by partition and started again."""
     more = () if verb == "verify" else ("--required", "2", *room.certificates)
 
     def recover() -> None:
@@ -175,7 +175,7 @@ def test_beginning_a_ceremony(room: Room, verb: str) -> None:
 
 
 def test_submitting_offline_and_by_file(room: Room) -> None:
-    """The submission is whole or not there; submitting it dies before or after it counts, never between."""
+    """The submission file is complete or absent; a killed submit either counts fully or not at all."""
     pool = room.pool
     (room.directory / "sd").write_bytes(pool.file)
     verify = ("security-domain", "verify", "--output", "attempt")
@@ -202,7 +202,7 @@ def test_submitting_offline_and_by_file(room: Room) -> None:
 
 
 def test_rotating_the_key_encryption_key(room: Room) -> None:
-    """A repeat after a death rotates once more at most; the pool serves all the time."""
+    """A retry after a kill rotates at most once more; the pool keeps serving throughout."""
     epochs = []
 
     def look() -> None:
@@ -219,7 +219,7 @@ def test_rotating_the_key_encryption_key(room: Room) -> None:
 def test_unlocking_with_a_restore_blob(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer], tmp_path: Path
 ) -> None:
-    """init-recovery, restore-blob and upload die at every step; then the pool is unlocked all the same."""
+    """init-recovery, restore-blob and upload are killed at every step; the pool is still unlocked."""
     pool = make_pool(attended=True)
     pool.activate(officers, 2)
     room = Room(tmp_path, pool, officers)
@@ -258,7 +258,7 @@ def test_unlocking_with_a_restore_blob(
 
 
 def test_backups(room: Room) -> None:
-    """A backup and a restore that died are finished by the same command; a key's backup is whole or none."""
+    """Rerunning finishes a killed backup or restore; a key backup file is complete or absent."""
     with room.pool.client() as user:
         for name in ("a", "b"):
             user.create_key(name, **EC)
@@ -286,7 +286,7 @@ def test_backups(room: Room) -> None:
 
 
 def test_officers_are_made_whole_or_not_at_all(tmp_path: Path) -> None:
-    """Each file of officers make is whole; what is left of a death is named by the next run."""
+    """Each file of ``officers make`` is complete; the next run names what a killed run left behind."""
     for step in range(1, STEPS_MAX):
         place = tmp_path / f"officers-{step}"
         argv = [sys.executable, "-m", "tests.support.killed_command", str(step), "officers", "make"]
@@ -305,7 +305,7 @@ def test_officers_are_made_whole_or_not_at_all(tmp_path: Path) -> None:
 
 
 def test_the_count_of_steps_can_kill(room: Room) -> None:
-    """Positive control: without the kill the same command writes its file, with it at step 1 nothing."""
+    """Positive control: the command writes its file when not killed, and nothing when killed at step 1."""
     verify = ("security-domain", "verify", "--output", "output/attempt")
     room.clear()
     assert room.die(1, *verify)

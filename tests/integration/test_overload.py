@@ -41,10 +41,10 @@ pytestmark = [pytest.mark.pool, pytest.mark.slow]
 
 PARTITION = 0
 OUTSTANDING = 120
-"""Calls of the greedy principal that are open at any time: far more than run and wait."""
+"""Concurrent calls of the greedy principal: far more than can run or be queued."""
 CONNECTIONS = 2
 PAUSE_SECONDS = 0.05
-"""Of the greedy principal after a refusal: less than he is asked for; the test shares the machine."""
+"""The greedy principal's pause after a rejection: less than requested; the test shares the machine."""
 RESIDENT_BYTES_MAX = 512 * 1024 * 1024
 """Far above what a partition needs (about 120 MiB), far below what an unbounded queue would take."""
 WAIT_SECONDS = 60.0
@@ -52,7 +52,7 @@ WAIT_SECONDS = 60.0
 
 @dataclass(slots=True)
 class Seen:
-    """What the greedy principal was answered."""
+    """The results of the greedy principal's calls."""
 
     done: int = 0
     unknown: int = 0
@@ -79,7 +79,7 @@ class Greedy:
                 self.refused_once.set()
             elif isinstance(error := from_rpc(call), CommitUnknown):
                 self.seen.unknown += 1
-            elif not isinstance(error, NotFresh | StoreUnavailable):  # a busy machine has no time for either
+            elif not isinstance(error, NotFresh | StoreUnavailable):  # both are expected on a busy machine
                 self.seen.others.append(f"{call.code()} {call.details()}")
 
     def _keep_open(self, method: Any, request: Callable[[], Any]) -> None:
@@ -93,7 +93,7 @@ class Greedy:
 
     @contextlib.contextmanager
     def flood(self, stub: Any, method: str, request: Callable[[], Any]) -> Iterator[Seen]:
-        """Flood a method, from when the first call was refused until the block ends."""
+        """Flood a method; enter the block at the first rejection, and stop when the block ends."""
         self.seen = Seen()
         self._stopping.clear()
         self.refused_once.clear()
@@ -160,7 +160,7 @@ def metric(pool: RunningPool, name: str) -> float:
 
 
 def check_refusals(seen: Seen) -> None:
-    """A refusal is definite and says when to come back."""
+    """Assert that every rejection is definite and carries a retry delay."""
     assert seen.others == []
     assert seen.refused
     for status in seen.refused:
@@ -176,7 +176,7 @@ def check_refusals(seen: Seen) -> None:
 def test_the_modest_one_is_served_while_the_greedy_one_floods(
     pool: RunningPool, clients: Clients, greedy: Greedy
 ) -> None:
-    """Each single try of the modest one is admitted; his acknowledged writes are all there then (G1)."""
+    """Every attempt of the modest principal is admitted, and its acknowledged writes persist (G1)."""
     created: list[str] = []
     pinned = {"partition": PARTITION, "timeout_seconds": WAIT_SECONDS}
     with (
@@ -210,7 +210,7 @@ def test_the_modest_one_is_served_while_the_greedy_one_floods(
 def test_rsa_keys_of_one_principal_do_not_keep_others_from_writing(
     pool: RunningPool, clients: Clients, greedy: Greedy
 ) -> None:
-    """RSA keys are made off the serving threads, and few mutations wait for them."""
+    """RSA keys are generated off the serving threads, and few mutations wait for them."""
 
     def request() -> keys_pb2.CreateKeyRequest:
         return keys_pb2.CreateKeyRequest(
@@ -233,14 +233,14 @@ def test_rsa_keys_of_one_principal_do_not_keep_others_from_writing(
     check_refusals(seen)
     assert seen.done > 0
     with pool.client() as client:
-        # The keys that were acknowledged are there; what was refused made none.
+        # Acknowledged keys exist; rejected calls created none.
         made = sum("overload-many" in key.name for key in client.list_keys())
     assert seen.done <= made <= seen.done + seen.unknown
 
 
 @pytest.mark.full
 def test_calls_that_send_no_request_keep_nobody_from_anything(pool: RunningPool, clients: Clients) -> None:
-    """More than there are threads, of somebody without a role, and of nobody: others are served (G8)."""
+    """G8: more idle calls than threads, from a caller without a role or an anonymous one, block nobody."""
     connection = pool.connection
     connection.clients["silent"] = clients.files("silent")
     entry = connection.partitions[PARTITION]
@@ -282,7 +282,7 @@ def test_calls_that_send_no_request_keep_nobody_from_anything(pool: RunningPool,
 
 
 def test_answers_that_nobody_reads_do_not_fill_the_memory(pool: RunningPool, clients: Clients) -> None:
-    """G8: 150 answers of almost three mebibytes, none read: most are refused, others are served."""
+    """G8: of 150 calls with unread responses of almost 3 MiB, most are rejected; others are served."""
     connection = pool.connection
     connection.clients["greedy"] = clients.files("greedy")
     entry = connection.partitions[PARTITION]
@@ -316,7 +316,7 @@ def test_answers_that_nobody_reads_do_not_fill_the_memory(pool: RunningPool, cli
 
 
 def test_a_node_that_sends_no_requests_keeps_no_other_node_from_asking(pool: RunningPool) -> None:
-    """The planes inside of the pool have few threads, and no node agent can hold them all (G5, G8)."""
+    """The pool's internal planes have few threads, and no node agent can hold them all (G5, G8)."""
     nodes = [
         settings.load(settings.NodeSettings, pool.directory / f"nodes/{index}/node.json") for index in (1, 2)
     ]

@@ -1,7 +1,7 @@
-"""A client goes on while one partition of a real pool is stopped.
+"""A client keeps working while one partition of a real pool is paused.
 
-No time is measured: a try may take longer here than the whole call, so a client that stayed with the stopped
-partition would fail.
+No time is measured: the attempt timeout here exceeds the timeout of the whole call, so a client that kept
+waiting for the paused partition would fail.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def patient_tries(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize("paused", default_cases(range(3), 0))
 def test_no_call_stays_with_a_stopped_partition(pool: RunningPool, paused: int) -> None:
-    """G1: what was changed meanwhile was changed once, though two partitions were asked for it."""
+    """G1: each change during the pause is applied once, although it was sent to two partitions."""
     name = f"pause-{paused}"
     with pool.client(timeout_seconds=CALL_SECONDS) as client:
         client.create_key(name, key_type="EC", curve="P-256")

@@ -1,7 +1,7 @@
-"""The pool as tokens of PKCS #11: what holds for its clients holds for programs, too (G2, G3, G7, G8).
+"""The pool as PKCS #11 tokens: the guarantees for clients also hold for programs (G2, G3, G7, G8).
 
-Most tests speak the protocol themselves, since old modules let few mechanisms through; the last ones run a
-program with the module of this machine.
+Most tests speak the protocol directly, since old modules pass few mechanisms through; the last ones run a
+program with this machine's module.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class Served:
         self.address = json.loads(self.process.stdout.readline())["address"]
 
     def end(self, number: signal.Signals = signal.SIGTERM) -> None:
-        """End it."""
+        """Stop the server with a signal."""
         self.process.send_signal(number)
         self.process.wait(60)
 
@@ -73,7 +73,7 @@ class Served:
         return mhsm("pkcs11", "pin", client, "--data-dir", str(self.pool.directory)).stdout.split()[0]
 
     def program(self, client: str = "application", slot: int = 0) -> tuple[Caller, int]:
-        """Return a program with a session that writes, in which a client is logged in."""
+        """Return a caller and a read/write session in which a client is logged in."""
         call = SocketCaller(self.socket)
         session = call("OpenSession", slot, WRITES)
         call("Login", session, USER, self.pin(client).encode())
@@ -88,7 +88,7 @@ def served(pool: RunningPool) -> Iterator[Served]:
 
 
 def test_a_program_may_what_its_client_may_and_is_on_record_as_him(served: Served) -> None:
-    """G2, G7: one who may only sign with a key neither makes, changes nor deletes one, nor uses another."""
+    """G2, G7: a sign-only client cannot create, change or delete keys, or use another key."""
     data = ("--data-dir", str(served.pool.directory))
     mhsm("client", "create", "signer", *data)
     owner, owned = served.program()
@@ -187,7 +187,7 @@ def test_without_the_right_pin_there_is_nothing(served: Served) -> None:
 
 @pytest.mark.parametrize("deletes", [False, True])
 def test_a_key_that_is_disabled_or_deleted_is_refused_at_once(served: Served, deletes: bool) -> None:
-    """G2: also by a program that has found it before, and in the midst of an operation."""
+    """G2: even if the program found the key earlier and is in the middle of an operation."""
     call, session = served.program()
     name = f"short-lived-{deletes}"
     public, private = make_pair(call, session, name)
@@ -204,7 +204,7 @@ def test_a_key_that_is_disabled_or_deleted_is_refused_at_once(served: Served, de
 
 
 def test_keys_of_vaults_and_of_the_managed_hsm_stay_apart(served: Served) -> None:
-    """G2: each is a token of its own, with its own user; a handle is of one token."""
+    """G2: each is a separate token with its own login; a handle is valid for only one token."""
     with served.pool.client("administrator") as administrator:
         for name in ("one-vault", "two-vault"):
             administrator.create_vault(name, administrators=["client/application"])
@@ -273,7 +273,7 @@ def test_a_broken_program_ends_alone(served: Served) -> None:
 
 
 def test_a_killed_server_leaves_no_keys_of_sessions(served: Served) -> None:
-    """The next one deletes them, and no others."""
+    """The next server deletes them, and no other keys."""
     call, session = served.program()
     make_pair(call, session, "outlives-its-server")
     make_pair(call, session, "left-by-its-server", lasts=False)
@@ -313,7 +313,7 @@ class Program:
         return self._process.stdout.readline().strip()
 
     def end(self) -> None:
-        """End it."""
+        """Close the program's input and wait for it to exit."""
         self._process.communicate(timeout=60)
         assert self._process.returncode == 0
 
@@ -335,7 +335,7 @@ def test_programs_threads_and_forks_at_once(served: Served) -> None:
 
 
 def test_a_program_goes_on_after_its_server_was_killed(served: Served) -> None:
-    """Once it has ended and begun with the module, which refuses everything until then."""
+    """The module fails every call until the program finalizes and reinitializes it."""
     owner, owned = served.program()
     make_pair(owner, owned, "survives")
     program = Program(served, "survives")

@@ -1,4 +1,4 @@
-"""The fixtures that a user's own test suite gets, in a run of its own (G1, G2)."""
+"""The pytest plugin's fixtures, used by a user's test suite in a separate pytest run (G1, G2)."""
 
 from __future__ import annotations
 
@@ -47,9 +47,9 @@ def test_it_survives(managed_hsm, managed_hsm_chaos):
     ("workers", "deselected"), [("0", "survives"), full_only("0", "nothing"), full_only("2", "nothing")]
 )
 def test_a_suite_of_three_lines_has_a_pool(workers: str, deselected: str, tmp_path: Path) -> None:
-    """Pytest finds the fixtures by itself; nothing but the installed package is at hand.
+    """Pytest discovers the fixtures by itself, with only the installed package available.
 
-    With pytest-xdist each worker has a pool of its own.
+    With pytest-xdist each worker has its own pool.
     """
     (tmp_path / "test_mine.py").write_text(SUITE)
     command = [

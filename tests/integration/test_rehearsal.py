@@ -25,14 +25,14 @@ def rehearse(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.mark.full
 def test_a_lost_pool_is_recovered_whole(full: bool, seed: int) -> None:
-    """G1, G4: every key, version and attribute; signatures and ciphertext of both pools fit."""
+    """G1, G4: every key, version and attribute is recovered; signatures and ciphertexts interoperate."""
     count = 2000 if full else 100
     completed = rehearse("--keys", str(count), "--seed", str(seed))
     assert completed.returncode == 0, completed.stdout + completed.stderr
     *progress, last = completed.stdout.splitlines()
     summary = json.loads(last)
     assert (summary["ok"], summary["keys"], summary["mismatches"]) == (True, count, 0)
-    assert summary["roles"] >= 9 + 2 + 3 + 15  # built-in, custom, of the pool itself, given
+    assert summary["roles"] >= 9 + 2 + 3 + 15  # built-in, custom, initial, assigned
     assert {"fill", "roles", "unlock", "backup", "recover_domain", "restore", "compare"} <= set(
         summary["seconds"]
     )

@@ -1,4 +1,4 @@
-"""G5, G6: a dead partition is replaced by a new one on an empty data directory, which heals by evidence."""
+"""G5, G6: a dead partition is replaced by a new one on an empty data directory, healed by attestation."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def writes(client: Pool, name: str) -> None:
 
 
 def test_a_partition_that_lost_its_disk_is_replaced(pool: RunningPool, fabric: Fabric) -> None:
-    """It refuses to serve by itself; admitted anew it heals, also when the controller is killed meanwhile."""
+    """It refuses to serve on its own; once readmitted it heals, even if the controller is killed."""
     with pool.client() as client:
         writes(client, "before")
     refused = mhsm_fabric(pool, "replace", str(DEAD))
@@ -71,7 +71,7 @@ def test_a_partition_that_lost_its_disk_is_replaced(pool: RunningPool, fabric: F
     assert (node / "partition.replaced-1" / "incarnation").exists(), "put aside, not destroyed"
     assert (node / "store.replaced-1").is_dir()
     assert [entry for entry in history(pool) if entry.get("verb") == "HEAL"]
-    # The new store member counts: with another one gone, writes go on.
+    # The new store member votes: writes succeed while another member is paused.
     pool.signal(0, "store_member", signal.SIGSTOP)
     try:
         with pool.client(partition=1) as client:
@@ -103,7 +103,7 @@ def verify(pool: RunningPool, *arguments: str) -> tuple[int, dict[str, Any]]:
 
 
 def witnessed(pool: RunningPool) -> bool:
-    """Whether both others have cosigned a checkpoint of all that DEAD has on record."""
+    """Whether both peers have cosigned a checkpoint that covers DEAD's whole audit log."""
     with pool.client("administrator") as client:
         newest = client.call(audit_calls.get_checkpoint(), DEAD)
     if not newest.checkpoint:
@@ -115,14 +115,14 @@ def witnessed(pool: RunningPool) -> bool:
 @pytest.mark.usefixtures("fabric")
 @pytest.mark.full
 def test_the_audit_log_of_a_lost_disk_is_named_until_its_loss_is_known(pool: RunningPool) -> None:
-    """G7: the other two kept its last checkpoint; nothing but that one log is excused."""
+    """G7: the other two retain its last checkpoint; --known-lost excuses only that one log."""
     until(lambda: verify(pool)[1]["logs"][DEAD]["records_covered"] > 0, 30, "a checkpoint")
     code, whole = verify(pool)
     assert (code, whole["lost_logs"]) == (0, [])
-    # The last checkpoint is cosigned before the disk is lost: else what came after it is lost unseen.
+    # Cosign the last checkpoint before the disk is lost; otherwise later records are lost undetected.
     until(lambda: witnessed(pool), 60, "cosignatures of both others")
     audit = Path(pool.connection.partitions[DEAD].data_directory) / "audit"
-    with pool.paused(DEAD, "partition"):  # it would go on writing there
+    with pool.paused(DEAD, "partition"):  # otherwise it would keep writing there
         for path in audit.iterdir():
             path.unlink()
         pool.lose_disk(DEAD)
@@ -149,20 +149,20 @@ def test_the_audit_log_of_a_lost_disk_is_named_until_its_loss_is_known(pool: Run
 
 @pytest.mark.full
 def test_directories_that_are_gone_are_made_anew(pool: RunningPool, fabric: Fabric) -> None:
-    """A partition that lost all but its audit log counts from 1 again; no log is taken for forged (G7)."""
+    """A partition that lost all but its audit log counts from 1 again; no log is reported forged (G7)."""
     until(lambda: verify(pool)[1]["logs"][DEAD]["records_covered"] > 0, 30, "a checkpoint of the first start")
     pool.signal(DEAD, "partition", signal.SIGKILL)
     pool.await_states(["SERVING"] * 3)
     before = pool.status(DEAD).incarnation
     node = Path(pool.connection.partitions[DEAD].data_directory)
     agent = pool.connection.partitions[DEAD].process_ids["node_agent"]
-    with pool.paused(DEAD, "partition", "store_member"):  # no file comes or goes
+    with pool.paused(DEAD, "partition", "store_member"):  # keeps the files from changing
         shutil.rmtree(node / "partition")
         shutil.rmtree(node / "store")
         os.kill(agent, signal.SIGKILL)
         for part in ("partition", "store_member"):
             pool.signal(DEAD, part, signal.SIGKILL)
-    # Its peers have seen a later start, so they give it no keys, not even to learn what it misses.
+    # Its peers have seen a later incarnation, so they give it no keys, not even to learn what it lacks.
     pool.await_states(["SERVING", "SERVING", "LOCKED"])
     assert pool.status(DEAD).incarnation < before, "its keys have the names of earlier ones"
     replace_now(pool, DEAD, "--yes")
@@ -172,13 +172,13 @@ def test_directories_that_are_gone_are_made_anew(pool: RunningPool, fabric: Fabr
 
 
 def known_lost(pool: RunningPool) -> list[str]:
-    """Sign off the logs that other tests have lost."""
+    """Return the --known-lost options for the logs that other tests have lost."""
     return [option for lost in verify(pool)[1]["lost_logs"] for option in ("--known-lost", lost["log"])]
 
 
 @pytest.mark.full
 def test_the_others_outlive_the_directory_of_a_node(pool: RunningPool, fabric: Fabric) -> None:
-    """A whole node is gone: the supervisor, the other two and the command for their status go on."""
+    """With a whole node gone, the supervisor, the other two nodes and ``mhsm status`` keep working."""
     node = Path(pool.connection.partitions[DEAD].data_directory)
     aside = node.with_name("aside")
     agent = pool.connection.partitions[DEAD].process_ids["node_agent"]

@@ -1,4 +1,4 @@
-"""G1, G4: a pool heals and holds ceremonies after the system replaced what its processes started from."""
+"""G1, G4: a pool heals and runs ceremonies after the files its processes started from are replaced."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _WITH_OWN_CONFIGURATION = 'mount --make-rprivate / && mount --bind "$1" /etc && 
 
 
 def install(directory: Path) -> None:
-    """Put a new installation of the product in the place of the old one, if there is one."""
+    """Install the product, replacing the old installation if there is one."""
     new = directory.with_name("new")
     for package in _PACKAGES:
         source = ROOT / "proto" / "gen" / package if package == "mhsm" else ROOT / package
@@ -79,7 +79,7 @@ def pool(tmp_path_factory: pytest.TempPathFactory, officers: list[TestOfficer]) 
 
 
 def restarted(pool: RunningPool, officers: list[TestOfficer]) -> bool:
-    """Return whether a domain can be made; the ceremony is begun and cancelled."""
+    """Return whether a domain can be created; the ceremony is started and cancelled."""
     try:
         with pool.client("administrator") as client:
             begun = client.download_security_domain([officer.certificate_der for officer in officers], 2)
@@ -97,19 +97,19 @@ def heals(pool: RunningPool, index: int) -> None:
 
 
 def test_a_partition_heals_after_an_upgrade_of_the_system(pool: PoolOnItsOwnMachine) -> None:
-    """As after ldconfig, which puts a new cache in the place of the old one; its agent stays."""
+    """Files in /etc are replaced, as ldconfig replaces its cache; the node agent keeps running."""
     for name in _REPLACED_BY_THE_SYSTEM:
         file = pool.configuration / name
         if file.is_file():
             shutil.copy2(file, file.with_name("new"))
             file.with_name("new").replace(file)
-    agent = pool.process_id(0, "node_agent")  # that of 0 is the one that started after the installation
+    agent = pool.process_id(0, "node_agent")  # agent 0 was started after the installation
     heals(pool, 0)
     assert pool.process_id(0, "node_agent") == agent
 
 
 def test_a_pool_goes_on_after_it_was_installed_anew(pool: PoolOnItsOwnMachine) -> None:
-    """Of an attended pool, whose keys are in its partitions only: one is restarted, another one dies."""
+    """In an attended pool, whose keys are only in its partitions, one is restarted and another killed."""
     install(pool.installation)
     with pool.client("administrator") as client:
         with pytest.raises(CeremonyState, match="mhsm-fabric restart 0"):

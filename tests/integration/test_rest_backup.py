@@ -62,7 +62,7 @@ def ended(user: RestClient, begun: Reply) -> Any:
 
 
 def make(user: RestClient, name: str) -> str:
-    """Make a key; return its id without the server."""
+    """Create a key; return its id without the server URL."""
     made = user.call("POST", f"/keys/{name}/create", {"kty": "EC-HSM"})
     assert made.status == 200, made.value
     return str(made.value["key"]["kid"]).partition("/keys/")[2]
@@ -82,7 +82,7 @@ def remove(user: RestClient, name: str) -> None:
     "by_identity", default_cases([True, False], True), ids=["managed-identity", "signature"]
 )
 def test_all_keys_go_out_and_come_back(user: RestClient, storage: Azurite, by_identity: bool) -> None:
-    """A backup, then a key gone and one new: the restore brings the one and takes the other."""
+    """After a backup one key is purged and one created; the restore reverts both changes."""
     opened = (
         container(storage, useManagedIdentity=True)
         if by_identity
@@ -108,7 +108,7 @@ def test_all_keys_go_out_and_come_back(user: RestClient, storage: Azurite, by_id
 
 @pytest.mark.full
 def test_one_key_comes_back(user: RestClient, storage: Azurite) -> None:
-    """A purged key is restored; one that is there whole stays, and one of another make is not overwritten."""
+    """A purged key is restored, an intact one is kept, and a recreated one is not overwritten."""
     opened = container(storage, useManagedIdentity=True)
     purged, present = make(user, "purged"), make(user, "present")
     make(user, "made-anew")
@@ -134,7 +134,7 @@ def test_one_key_comes_back(user: RestClient, storage: Azurite) -> None:
 
 @pytest.mark.full
 def test_what_fails_says_why(user: RestClient, storage: Azurite) -> None:
-    """A wrong signature, a container and a folder that are not there: the job fails, and names the cause."""
+    """A wrong SAS token, a missing container and a missing folder each fail the job with their cause."""
     signature = storage.shared_access_signature(CONTAINER)
     wrong = container(storage, token=signature[:-8] + "AAAAAAA=")
     nowhere = {**container(storage, useManagedIdentity=True), "storageResourceUri": f"{storage.url}/nowhere"}
@@ -155,7 +155,7 @@ def test_what_fails_says_why(user: RestClient, storage: Azurite) -> None:
 
 
 def test_a_request_that_makes_no_sense_begins_nothing(user: RestClient) -> None:
-    """Without a storage, with two ways into it or none, and no folder: refused at once."""
+    """A request with no storage, both credentials or neither, or no folder is rejected immediately."""
     url = "https://127.0.0.1:1/account/container"
     both = {"storageResourceUri": url, "token": "a", "useManagedIdentity": True}
     long = {"storageResourceUri": url + "a" * 40_000, "useManagedIdentity": True}
@@ -171,7 +171,7 @@ def test_a_request_that_makes_no_sense_begins_nothing(user: RestClient) -> None:
 
 
 def test_a_job_needs_the_role_of_what_it_does(pool: RunningPool, user: RestClient) -> None:
-    """A Crypto User begins nothing; a Backup User takes backups and restores none."""
+    """A Crypto User cannot start jobs; a Backup User can back up but not restore."""
     url = "https://127.0.0.1:1/account/container"
     backup = {"storageResourceUri": url, "useManagedIdentity": True}
     restore = {"sasTokenParameters": backup, "folderToRestore": "folder"}
@@ -189,7 +189,7 @@ def test_a_job_needs_the_role_of_what_it_does(pool: RunningPool, user: RestClien
 
 
 def test_nobody_but_a_partition_gives_the_courier_work(pool: RunningPool) -> None:
-    """The issuer's port is open to the machine: without a partition's certificate its jobs are closed."""
+    """Any local process can reach the issuer's port, so its job API requires a partition's certificate."""
     import json
     import ssl
     import urllib.error
@@ -212,8 +212,8 @@ def test_nobody_but_a_partition_gives_the_courier_work(pool: RunningPool) -> Non
 
 
 def test_who_comes_when_the_courier_is_busy_is_told_to_wait(user: RestClient) -> None:
-    """G8: jobs take their time where no storage answers; it is the last test here, as others would wait."""
-    # A closed port is given up after some seconds, or at once; whoever never answers, after half a minute.
+    """G8: jobs are slow when the storage is unresponsive; this test runs last so that no others wait."""
+    # A job gives up on a closed port at once or within seconds, but on a silent server after 30 seconds.
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = f"https://127.0.0.1:{silent.getsockname()[1]}/account/container"
         body = {"storageResourceUri": url, "useManagedIdentity": True}

@@ -30,12 +30,12 @@ def decoded(text: str) -> bytes:
 
 @pytest.fixture(scope="module")
 def user(pool: RunningPool) -> RestClient:
-    """Who has all roles: the client that a new pool comes with."""
+    """The client that a new pool comes with, which has all roles."""
     return RestClient(pool, name="development")
 
 
 def made(reply: Reply) -> Any:
-    """Return the answer of a call that must succeed."""
+    """Return the response body of a call that must succeed."""
     assert reply.status in {200, 201}, reply.value
     return reply.value
 
@@ -45,7 +45,7 @@ def refused(reply: Reply, status: int, code: str) -> None:
 
 
 def test_a_key_lives_over_rest(user: RestClient) -> None:
-    """Made, read, changed, deleted, recovered, deleted and purged, with Azure's members."""
+    """Create, read, update, delete, recover, delete and purge, with Azure's response fields."""
     key = made(user.call("POST", "/keys/life/create", {"kty": "EC", "tags": {"a": "b"}}))
     kid = key["key"]["kid"]
     assert kid.startswith(f"https://localhost:{user.port}/keys/life/")
@@ -66,7 +66,7 @@ def test_a_key_lives_over_rest(user: RestClient) -> None:
 
 
 def test_what_is_signed_over_rest_verifies_everywhere(pool: RunningPool, user: RestClient) -> None:
-    """By REST, by gRPC, and by the public key of the answer."""
+    """It verifies over REST, over gRPC, and with the public key in the response."""
     key = made(user.call("POST", "/keys/signs/create", {"kty": "EC-HSM", "crv": "P-256"}))["key"]
     signed = made(user.call("POST", "/keys/signs/sign", {"alg": "ES256", "value": encoded(DIGEST)}))
     assert (signed["kid"], signed["alg"]) == (key["kid"], "ES256")
@@ -92,7 +92,7 @@ def test_what_is_signed_over_rest_verifies_everywhere(pool: RunningPool, user: R
     ],
 )
 def test_what_is_encrypted_comes_back(user: RestClient, kind: dict[str, Any], algorithm: str) -> None:
-    """With what an answer says beside the text: vector and tag."""
+    """Decryption uses the IV and tag that the response carries beside the ciphertext."""
     name = f"/keys/encrypts-{algorithm.lower()}"
     made(user.call("POST", f"{name}/create", kind))
     additional = b"" if algorithm.startswith("RSA") else b"beside"
@@ -105,14 +105,14 @@ def test_what_is_encrypted_comes_back(user: RestClient, kind: dict[str, Any], al
 
 
 def test_a_change_holds_for_the_next_request_at_every_partition(pool: RunningPool, user: RestClient) -> None:
-    """G2: nothing that was decided for an earlier request outlives the records that it rested on."""
+    """G2: no decision cached for an earlier request outlives the records that it was based on."""
     made(user.call("POST", "/keys/fresh/create", {"kty": "EC"}))
     everywhere = [user.at(index) for index in range(3)]
     sign = {"alg": "ES256", "value": encoded(DIGEST)}
     for changing in everywhere:
         for enabled in (False, True):
             for each in everywhere:
-                each.call("POST", "/keys/fresh/sign", sign)  # decided, and kept
+                each.call("POST", "/keys/fresh/sign", sign)  # caches the decision
             made(changing.call("PATCH", "/keys/fresh", {"attributes": {"enabled": enabled}}))
             for each in everywhere:
                 answer = each.call("POST", "/keys/fresh/sign", sign)
@@ -123,7 +123,7 @@ def test_a_change_holds_for_the_next_request_at_every_partition(pool: RunningPoo
 
 
 def test_whoever_has_no_role_hears_nothing_of_his_request(pool: RunningPool) -> None:
-    """G3: whether the key exists, or the request is well made, is not said to him."""
+    """G3: the error reveals neither whether the key exists nor whether the request is well formed."""
     stranger = RestClient(pool, name="stranger")
     for body in (b"no json", {}, {"alg": "ES256", "value": "!"}, {"alg": "none", "value": encoded(DIGEST)}):
         for name in ("signs", "never-made", "no name"):
@@ -133,7 +133,7 @@ def test_whoever_has_no_role_hears_nothing_of_his_request(pool: RunningPool) -> 
 
 
 def test_a_role_that_is_taken_away_is_gone_for_the_next_request(pool: RunningPool, user: RestClient) -> None:
-    """G2 and G3, with roles that are given and taken over REST."""
+    """G2 and G3, with roles that are assigned and revoked over REST."""
     made(user.call("POST", "/keys/granted/create", {"kty": "EC"}))
     reader = RestClient(pool, name="rest-reader")
     sign = {"alg": "ES256", "value": encoded(DIGEST)}
@@ -150,7 +150,7 @@ def test_a_role_that_is_taken_away_is_gone_for_the_next_request(pool: RunningPoo
 
 
 def test_lists_come_in_pages(user: RestClient) -> None:
-    """Each page names the next one, by the name that the client has for the server."""
+    """Each page links to the next one, using the host name that the client used."""
     for number in range(5):
         made(user.call("POST", f"/keys/page-{number}/create", {"kty": "EC"}))
     found, path = [], "/keys?maxresults=2"
@@ -165,7 +165,7 @@ def test_lists_come_in_pages(user: RestClient) -> None:
 
 
 def test_roles_have_azures_documents(user: RestClient) -> None:
-    """Built-in roles, a custom one, and what an absent one is called."""
+    """Built-in roles, a custom one, and the error codes for missing ones."""
     path = f"{ROLES}/roleDefinitions"
     listed = {role["name"]: role for role in made(user.call("GET", path))["value"]}
     assert {CRYPTO_OFFICER.role_definition_id, CRYPTO_AUDITOR.role_definition_id} <= set(listed)
@@ -176,7 +176,7 @@ def test_roles_have_azures_documents(user: RestClient) -> None:
 
 
 def test_the_setting_is_kept(user: RestClient) -> None:
-    """At every partition, and only as true or false."""
+    """Every partition returns it, and only true or false is accepted."""
     path = "/settings/AllowKeyManagementOperationsThroughARM"
     for value in ("true", "false"):
         made(user.call("PATCH", path, {"value": value}))
@@ -214,7 +214,7 @@ def test_the_setting_is_kept(user: RestClient) -> None:
 def test_what_is_wrong_is_refused_and_changes_nothing(
     user: RestClient, method: str, path: str, body: Any, status: int
 ) -> None:
-    """G8: Azure's error, no word from inside, and no key."""
+    """G8: the error has Azure's format and no internal details, and no key is created."""
     answer = user.call(method, path, body)
     assert answer.status == status, answer.value
     assert set(answer.value["error"]) == {"code", "message"}

@@ -1,4 +1,4 @@
-"""What is served over REST is what the OpenAPI document describes, whatever is asked (G8)."""
+"""Every REST response conforms to the OpenAPI document, whatever the request (G8)."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ USED = {"ec": {"kty": "EC"}, "oct": {"kty": "oct"}, "rsa": {"kty": "RSA"}}
 """Keys to read and to use; another one is changed and deleted."""
 CHANGED = {"changed": {"kty": "EC"}}
 IDS = ["6f1f7ac5-8b5c-4b8e-9a3e-0d1b1a2f3c4d"]
-"""Of roles and assignments."""
+"""The ids used for roles and assignments."""
 DELETING = "/keys/{name}"
 """Without it there would be no deleted key."""
 CONFIGURATION = """
@@ -75,7 +75,7 @@ def with_names(versions: dict[str, str]) -> dict[str, Any]:
 
 
 def succeeded(events: Path) -> set[str]:
-    """Return the operations that did what they were asked for at least once."""
+    """Return the operations that succeeded at least once."""
     found = set()
     for line in events.read_text().splitlines():
         recorder = json.loads(line).get("ScenarioFinished", {}).get("recorder", {})
@@ -92,11 +92,10 @@ def test_each_answer_is_described(
     seed: int,
     full: bool,
 ) -> None:
-    """Examples, bounds, and what schemathesis makes up, right and wrong.
+    """Run schemathesis with examples, boundary values, and generated valid and invalid requests.
 
-    Every path is tested. A full restore and
-    an upload of a security domain change nothing here: no storage answers, and the pool is neither new nor
-    locked.
+    Every path is tested. A full restore and a security domain upload change nothing here: no storage
+    responds, and the pool is neither new nor locked.
     """
     pytest.importorskip("schemathesis", reason="scripts/setup object-store was not run")
     user = RestClient(pool, name="development")

@@ -1,4 +1,4 @@
-"""The security domain over REST on real pools: lost answers, deaths, refusals (G1, G4, G7, G8)."""
+"""The security domain over REST on real pools: lost responses, kills and errors (G1, G4, G7, G8)."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ INTERNALS = ("Traceback", "hsm_pool", "Error(", ".py", "httptools", "uvloop", "o
 
 @pytest.fixture(scope="module")
 def new_pool(make_pool: Callable[..., RunningPool]) -> Iterator[RunningPool]:
-    """An attended pool without a security domain; the tests of this module use it up in their order."""
+    """An attended pool without a security domain; this module's tests change it and must run in order."""
     pool = make_pool(attended=True)
     yield pool
     pool.down()
@@ -68,7 +68,7 @@ def port_of(pool: RunningPool) -> int:
 
 
 def refused(reply: Reply, status: int, code: str) -> None:
-    """Check a refusal: Azure's shape, the status, and no word from inside."""
+    """Check an error: Azure's format, the status, and no internal details."""
     assert (reply.status, reply.code) == (status, code), reply.value
     assert set(reply.value) == {"error"}
     assert set(reply.value["error"]) == {"code", "message"}
@@ -76,7 +76,7 @@ def refused(reply: Reply, status: int, code: str) -> None:
 
 
 def test_whoever_presents_no_token_is_told_where_to_get_one(new_pool: RunningPool) -> None:
-    """Any method, path and body: 401 with the challenge of Azure's clients, who send no body at first."""
+    """Any method, path and body gets a 401 challenge; Azure's clients send no body at first."""
     connection, port = new_pool.connection, port_of(new_pool)
     assert connection.token_issuer
     authority = connection.token_issuer["issuer"]
@@ -94,7 +94,7 @@ def test_whoever_presents_no_token_is_told_where_to_get_one(new_pool: RunningPoo
 
 
 def test_a_token_without_a_role_opens_no_route(new_pool: RunningPool) -> None:
-    """A new pool has no roles yet: only its initial administrators hold ceremonies."""
+    """A new pool has no roles yet: only its initial administrators may run ceremonies."""
     stranger = RestClient(new_pool, name="stranger")
     for method, path in ROUTES:
         refused(stranger.call(method, path, {} if method == "POST" else None), 403, "AccessDenied")
@@ -179,7 +179,7 @@ def test_what_is_not_http_ends_its_own_connection_only(new_pool: RunningPool) ->
                 answer = refusal_of(tls)
                 status = answer.split(b" ")[1:2]
                 if len(junk) > limits.REST_HEADER_BYTES_MAX:
-                    # What was not read of it may have taken the answer away with it (TCP).
+                    # Closing with unread data may reset the TCP connection and discard the response.
                     assert status in ([], [b"431"]), answer[:200]
                     continue
                 assert status and (status[0] == b"505" or status[0][:1] == b"4"), (junk[:40], answer[:200])
@@ -211,7 +211,7 @@ _BODIES = st.binary(max_size=200) | (
 
 
 def test_no_body_is_an_accident(new_pool: RunningPool, seed: int) -> None:
-    """G8: whatever the body, a refusal of Azure's shape; never a 5xx, an open end, a text of Python."""
+    """G8: any body gets an error in Azure's format; never a 5xx, a hang or Python exception text."""
     client = RestClient(new_pool)
     context = ssl.create_default_context(cafile=new_pool.connection.client_ca_file)
     connection = http.client.HTTPSConnection("localhost", client.port, timeout=60, context=context)
@@ -235,7 +235,7 @@ def test_no_body_is_an_accident(new_pool: RunningPool, seed: int) -> None:
 
 
 def accepted(client: RestClient, body: dict[str, Any]) -> Reply:
-    """Download, which is repeated until another partition has taken the pool's keys, too."""
+    """Request a download, retrying until a second partition also holds the pool's keys."""
     reply = client.call("POST", DOWNLOAD, body)
     assert reply.status == 202, reply.value
     return reply
@@ -244,9 +244,9 @@ def accepted(client: RestClient, body: dict[str, Any]) -> Reply:
 def test_a_download_may_be_repeated_and_replaced_until_its_first_poll(
     new_pool: RunningPool, officers: list[TestOfficer], others: list[TestOfficer]
 ) -> None:
-    """G1, G4: a lost answer loses nothing; after the first poll nothing replaces the domain that is in force.
+    """G1, G4: a lost response loses nothing; after the first poll the current domain cannot be replaced.
 
-    The partition that made the last one is killed before the poll, which goes to another one.
+    The partition that created the last domain is killed before the poll, which goes to another one.
     """
     client = RestClient(new_pool)
     lost, wanted = download_body(officers, 2), download_body(others, 3)
@@ -268,14 +268,14 @@ def test_a_download_may_be_repeated_and_replaced_until_its_first_poll(
             with pytest.raises(NotActivated):
                 begin(partition=0)
     with ThreadPoolExecutor(1) as threads:
-        # The poll comes while another partition makes a successor: whoever is first, the other is refused.
+        # The poll arrives while another partition creates a replacement domain; only the first succeeds.
         late = threads.submit(client.at(1).call, "POST", DOWNLOAD, download_body(others, 2))
         child = until(lambda: new_pool.ceremony_child(1), 30, "the child that makes the successor")
         os.kill(child, signal.SIGSTOP)
         first = client.at(0).follow(replaced)
         os.kill(child, signal.SIGCONT)
     assert (first.status, first.value["status"]) == (200, IN_PROGRESS)
-    # Where its partition had no lease at the moment it was sent again, when the pool was active.
+    # If its partition briefly had no lease, the request was retried after the pool became active.
     told = late.result()
     refused(told, 400, told.code)
     assert told.code in {"CeremonyState", "AlreadyActivated"}
@@ -306,7 +306,7 @@ def test_a_download_may_be_repeated_and_replaced_until_its_first_poll(
 
 
 def test_the_routes_are_on_record_as_the_calls_whose_front_they_are(new_pool: RunningPool) -> None:
-    """G7: names of Azure, the bearer's id, the status that he got; the refused ones, too."""
+    """G7: records have Azure's operation names, the token's principal and the status, for errors too."""
     seen = set()
     for index in range(3):
         for _, line in query.records_from(new_pool.directory / f"nodes/{index}/audit", 0):
@@ -329,11 +329,10 @@ def test_the_routes_are_on_record_as_the_calls_whose_front_they_are(new_pool: Ru
 def test_a_pool_that_dies_before_the_first_poll_is_opened_by_its_officers(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer], others: list[TestOfficer]
 ) -> None:
-    """G1, G4: all partitions of an attended pool die; none hands out a file that it cannot vouch for.
+    """G1, G4: all partitions of an attended pool die; none returns a file that it cannot authenticate.
 
-    The one that was downloaded opens the pool.
-
-    Then the whole pool is lost, and a new one takes its security domain, over REST alone.
+    The downloaded file opens the pool. Then the whole pool is lost, and a new one adopts its security domain
+    using only REST.
     """
     pool = make_pool(attended=True)
     client, body = RestClient(pool), download_body(officers, 2)
@@ -346,7 +345,7 @@ def test_a_pool_that_dies_before_the_first_poll_is_opened_by_its_officers(
     pool.kill_everything()
     pool.await_states(["LOCKED"] * 3)
     for again in (body, download_body(others, 2)):
-        # What the store says is no proof: whoever holds it could have his own file handed out (G4).
+        # The store is not trusted: anyone who controls it could have their own file returned (G4).
         refused(client.call("POST", DOWNLOAD, again), 400, "PoolLocked")
     refused(client.follow(made), 400, "PoolLocked")
     key = client.call("GET", UPLOAD)
@@ -369,7 +368,7 @@ def test_a_pool_that_dies_before_the_first_poll_is_opened_by_its_officers(
 
 
 def test_the_front_has_the_certificate_of_the_client_plane(new_pool: RunningPool) -> None:
-    """Its clients need the pool's authority and no other; without it they refuse."""
+    """Clients need the pool's client CA and no other; without it, certificate verification fails."""
     with pytest.raises(ssl.SSLCertVerificationError):
         send(port_of(new_pool), new_pool.connection.fabric_controller["ca_file"], "GET", "/")
 
@@ -387,7 +386,7 @@ HALF = limits.REST_BODY_BYTES_MAX // 2 + 1
     ids=["no-number", "no-end", "too-large"],
 )
 def test_chunks_that_are_none_are_refused(new_pool: RunningPool, chunks: bytes, status: int) -> None:
-    """G8: a typed refusal, and the rest of the body is not read as another request."""
+    """G8: a typed error, and the rest of the body is not parsed as another request."""
     client = RestClient(new_pool)
     head = f"POST {DOWNLOAD}?api-version=7.5 HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n"
     token = "".join(f"{name}: {value}\r\n" for name, value in client.authorization.items())

@@ -1,6 +1,6 @@
-"""Local RBAC on real processes: every method, pool state and role; revocation at once (G2, G8).
+"""Local RBAC on real processes: every method, pool state and role; immediate revocation (G2, G8).
 
-The expected tables are those of tests/support/role_tables.py, which are not made from hsm_pool.
+The expected tables are in tests/support/role_tables.py, and are not derived from hsm_pool.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ SCOPED_KEY = "mine"
 UNCONFIRMED = "UNCONFIRMED"
 """The security domain was downloaded over REST, and its download not polled yet."""
 OF_AN_ACTIVE_POOL = {"VerifySecurityDomain", "RotateKeyEncryptionKey", "NewGeneration"}
-"""Ceremonies that whoever may hold them is refused while the pool is not active, or locked."""
+"""Ceremonies that are rejected even for authorized callers while the pool is inactive or locked."""
 REFUSALS = {"PERMISSION_DENIED", "UNAUTHENTICATED", "NOT_ACTIVATED", "POOL_LOCKED", "RESTORE_STATE"}
 REFUSALS |= {"PARTITION_DRAINED", "PARTITION_QUARANTINED", "PARTITION_STARTING", "INTERNAL"}
 
@@ -83,7 +83,7 @@ def slug(role: str) -> str:
 
 
 def answer(channel: grpc.Channel, method: str, request: bytes = b"") -> str:
-    """Call; return the reason of a refusal that has to do with the caller or the pool, else "permitted"."""
+    """Call a method; return the error reason if it concerns the caller or the pool, else "permitted"."""
 
     def told() -> str | None:
         reason = _answer(channel, method, request)
@@ -94,7 +94,7 @@ def answer(channel: grpc.Channel, method: str, request: bytes = b"") -> str:
 
 
 def _answer(channel: grpc.Channel, method: str, request: bytes) -> str:
-    """Return the reason of a refusal, else "permitted"."""
+    """Return the error reason, else "permitted"."""
     try:
         if method == STREAM:
             stream = channel.stream_stream(method)
@@ -125,7 +125,7 @@ def reason_of(status: Any) -> str:
 
 
 def of_role(role: str | None, method: str) -> str:
-    """Return what the table says of a role for the whole pool, None for no role."""
+    """Return the expected result for a role assigned at the pool scope; None means no role."""
     if method in FREE:
         return "permitted"
     allowed = ALLOWED.get(role or "", frozenset())
@@ -135,12 +135,12 @@ def of_role(role: str | None, method: str) -> str:
 
 
 def expected(state: str, who: str, method: str) -> str:
-    """Return the table: what a caller is told in a state of the pool."""
+    """Return the expected result for a caller in a state of the pool."""
     role = {"administrator": "Administrator", "nobody": None}.get(who, who)
     if method in FREE:
         return "permitted"
     if state == UNCONFIRMED:
-        # The first roles are there, and nobody has another one; the pool is not active all the same.
+        # The initial roles exist and nobody has any other, but the pool is still not active.
         named = of_role(role if who == "administrator" else None, method)
         served = method.startswith((CEREMONIES, AUDIT))
         active = method.removeprefix(CEREMONIES) in OF_AN_ACTIVE_POOL
@@ -148,7 +148,7 @@ def expected(state: str, who: str, method: str) -> str:
     if state in {"NOT_ACTIVATED", "POOL_LOCKED", "PARTITION_QUARANTINED"}:
         if not method.startswith(CEREMONIES):
             return state
-        # Nobody's roles can be read: those named when the pool was made hold its ceremonies.
+        # No roles can be read: the administrators named at pool creation run its ceremonies.
         if who != "administrator":
             return "PERMISSION_DENIED"
         return state if method.removeprefix(CEREMONIES).strip("/") in OF_AN_ACTIVE_POOL else "permitted"
@@ -166,7 +166,7 @@ WHO = ["administrator", "nobody", *ROLES]
 
 
 class Matrix:
-    """Walks a pool through its states and calls every method as everybody in each of them."""
+    """Walks a pool through its states and calls every method as every caller in each of them."""
 
     def __init__(self, pool: RunningPool, officers: list[TestOfficer], scratch: Path) -> None:
         self.pool, self.clients = pool, Clients(pool)
@@ -213,7 +213,7 @@ class Matrix:
                 }
 
     def call_at_keys(self, role: str) -> dict[tuple[str, str, str], str]:
-        """Call everything whose request names a scope: with a role of the pool, and with one of a key."""
+        """Call every scoped method with a role assigned at the pool, and with one assigned at a key."""
         found = {}
         for who, key in itertools.product((slug(role), f"key-{slug(role)}"), (SCOPED_KEY, "other")):
             with self.channel(who) as channel:
@@ -235,7 +235,7 @@ class Matrix:
         made = client.call("POST", DOWNLOAD, download_body(officers, 2))
         assert made.status == 202
         until(lambda: all(self._holds_keys(index) for index in range(3)), 30, "the keys at every partition")
-        # An empty request is refused before a service looks at the state: here all would take effect.
+        # Empty requests are rejected before a service checks the state, so send ones that would succeed.
         self.call_everything(UNCONFIRMED, requests=well_formed(SCOPED_KEY))
         self._cancel_ceremony()
         self.pool.await_states(["PROVISIONED"] * 3)
@@ -248,8 +248,8 @@ class Matrix:
             return answer(channel, f"{AUDIT}QueryRecords") == "PERMISSION_DENIED"
 
     def _quarantined(self) -> None:
-        """Have the store tampered with, and put it back for the next start."""
-        added = f"record/{'0' * 64}"  # nobody writes there: a renewal would be there anew before all looked
+        """Tamper with the store, then repair it for the next start."""
+        added = f"record/{'0' * 64}"  # never overwritten, unlike a renewal, so all see it
         with StoreAccess(self.pool.connection) as store:
             store.write({added: b"\xff" * 64})
             self.pool.await_states(["QUARANTINED"] * 3)
@@ -329,7 +329,7 @@ def requests_for(key: str) -> dict[str, Message]:
 
 
 def well_formed(key: str) -> dict[str, bytes]:
-    """Return a request of each method that makes or changes something, about a key where it names one."""
+    """Return a valid request for each mutating method, using this key where the method names one."""
     request_id, identifier = "00000000-0000-4000-8000-000000000000", "0" * 32
     service, backup = "/mhsm.roles.v1.RoleService/", "/mhsm.backup.v1.BackupService/"
     definition = {"role_definition_id": request_id}
@@ -394,7 +394,7 @@ def matrix(
     officers: list[TestOfficer],
     tmp_path_factory: pytest.TempPathFactory,
 ) -> Iterator[Matrix]:
-    """A pool that has been through all its states, and everything that was answered."""
+    """A pool that has been through all its states, and the results of all calls."""
     pool = make_pool(attended=True)
     yield Matrix(pool, officers, tmp_path_factory.mktemp("matrix"))
     pool.down()
@@ -411,7 +411,7 @@ STATES = (
     "PARTITION_QUARANTINED",
     "POOL_LOCKED",
 )
-"""The state, or what is told in it. Without the two that pass by themselves, STARTING and HEALING."""
+"""Each state, or the error reason it causes. Omits the transient states STARTING and HEALING."""
 
 
 def test_the_expected_table_names_every_method_of_clients() -> None:
@@ -424,7 +424,7 @@ def test_the_expected_table_names_every_method_of_clients() -> None:
 @pytest.mark.parametrize("state", STATES)
 @pytest.mark.full
 def test_every_method_in_every_state_as_everybody(matrix: Matrix, state: str, who: str) -> None:
-    """No operation without its data action: all methods, refusals of the pool's state included."""
+    """No operation is allowed without its data action; covers all methods and pool state errors."""
     wanted = {method: expected(state, who, method) for method in METHODS_OF_CLIENTS}
     assert matrix.seen[state, who] == wanted
 
@@ -432,7 +432,7 @@ def test_every_method_in_every_state_as_everybody(matrix: Matrix, state: str, wh
 @pytest.mark.parametrize("role", ROLES)
 @pytest.mark.full
 def test_a_role_at_a_key_holds_for_that_key_only(matrix: Matrix, role: str) -> None:
-    """Whatever names a key or a scope, with a role of the whole pool and with one of a key."""
+    """Covers every method that names a key or scope, with a pool-wide role and with a key's role."""
     wrong = {}
     for (who, key, method), seen in matrix.at_keys[role].items():
         action = METHODS.get(method, METHODS.get(f"/mhsm.crypto.v1.CryptoService/{method}", ("", "")))[0]
@@ -473,7 +473,7 @@ def attempt(operation: Callable[[], object]) -> str:
 
 
 class Signers:
-    """Clients that sign without a pause, one or more at each partition; each result with its invocation."""
+    """Clients that sign continuously, one or more per partition, recording start times and results."""
 
     def __init__(self, clients: Clients, who: str, key: str, at: list[int]) -> None:
         self.results: list[tuple[float, int, str]] = []
@@ -510,20 +510,20 @@ class Signers:
 
 @pytest.mark.parametrize("paused", default_cases(range(3), 1))
 def test_a_removed_role_is_used_by_no_partition(pool: RunningPool, clients: Clients, paused: int) -> None:
-    """G2: once the removal is acknowledged nobody signs with it, not even where the partition was stopped."""
+    """G2: once the removal is acknowledged, no partition honors the role, not even a paused one."""
     who, key = f"revoked-{paused}", f"revoked-{paused}"
     with pool.client() as user, pool.client("administrator") as administrator:
         user.create_key(key, **EC)
         given = administrator.create_role_assignment(f"client/{who}", GUIDS["Crypto User"], f"/keys/{key}")
         for index in range(3):
             with clients.connect(who, partition=index) as client:
-                client.sign(f"keys/{key}", "ES256", DIGEST)  # acknowledged means: everywhere, at once
+                client.sign(f"keys/{key}", "ES256", DIGEST)  # once acknowledged, it applies everywhere
         early, late = Signers(clients, who, key, [0, 1, 2]), Signers(clients, who, key, [paused] * 4)
         with pool.paused(paused, "partition"):
             early.start()
             administrator.delete_role_assignment(given.name, given.scope)
             acknowledged = time.monotonic()
-            late.start()  # these lie in the stopped partition's sockets
+            late.start()  # these calls queue in the paused partition's sockets
         try:
             until(
                 lambda: all(early.denied_at(index) for index in range(3)), 30, "a refusal at each partition"
@@ -572,7 +572,7 @@ def test_revocation_under_chaos(pool: RunningPool, clients: Clients, seed: int, 
 
 
 def test_the_role_service_from_end_to_end(pool: RunningPool, clients: Clients) -> None:
-    """Definitions and assignments: made, read, listed, repeated, refused, removed (G8)."""
+    """Definitions and assignments are created, read, listed, retried, rejected and deleted (G8)."""
     with pool.client("administrator") as administrator, clients.connect("reader") as reader:
         assert [role.role_name for role in administrator.list_role_definitions(page_size=4)] == [
             role.role_name for role in administrator.list_role_definitions()
@@ -644,7 +644,7 @@ def test_ten_assignments_at_a_key(pool: RunningPool) -> None:
 
 
 def test_who_may_assign_at_a_key_may_not_assign_at_the_pool(pool: RunningPool, clients: Clients) -> None:
-    """A Policy Administrator of one key gives roles of that key and no others."""
+    """A Policy Administrator of one key can assign roles at that key and nowhere else."""
     with pool.client("administrator") as administrator, clients.connect("policy") as policy:
         role = GUIDS["Policy Administrator"]
         administrator.create_role_assignment("client/policy", role, "/keys/theirs")
@@ -672,7 +672,7 @@ def test_the_asyncio_client_manages_roles(pool: RunningPool) -> None:
 
 
 def test_the_command_manages_roles(pool: RunningPool) -> None:
-    """The command, by name and by GUID; a refusal ends with 1."""
+    """Roles are accepted by name and by GUID; an error exits with code 1."""
     at = ("--data-dir", str(pool.directory))
     mhsm("client", "create", "cli", *at)
     assert mhsm("client", "create", "cli", *at, check=False).returncode == 1  # never overwritten

@@ -1,4 +1,4 @@
-"""G3: no secret stands in plaintext outside a partition, after use, healing and a ceremony."""
+"""G3: no secret exists in plaintext outside a partition, after use, healing and a ceremony."""
 
 from __future__ import annotations
 
@@ -34,14 +34,14 @@ NEVER_IN_PARTITIONS = ("security domain", "share")
 
 @dataclass(frozen=True)
 class Used:
-    """A pool with a life behind it, and all its secrets that a test can learn."""
+    """A pool that has been used, and all of its secrets that a test can learn."""
 
     pool: RunningPool
     secrets: dict[str, bytes]
     mnemonics: dict[str, str]
     backup: list[Path]
     after_ceremonies: dict[str, Counter[str]] | Unreadable
-    """What stood in the partitions' memory before they were killed, or why nobody could look."""
+    """The hits in the partitions' memory before they were killed, or why it could not be read."""
 
     @property
     def scanner(self) -> Scanner:
@@ -49,7 +49,7 @@ class Used:
 
 
 def cannot_look(why: str) -> NoReturn:
-    """End a test that could not read the memory it judges: a failure where it may, else a skip."""
+    """End a test that could not read process memory: fail if tracing is permitted, else skip."""
     if scan.may_trace():
         pytest.fail(f"{why}, although this user may trace every process: nothing was proved")
     pytest.skip(f"{why}: run as root, or with CAP_SYS_PTRACE")
@@ -58,7 +58,7 @@ def cannot_look(why: str) -> NoReturn:
 def learn(
     pool: RunningPool, officers: list[TestOfficer], when: str
 ) -> tuple[dict[str, bytes], dict[str, str]]:
-    """Return (octets, words) of the security domain in force, in both formats, and of the pool's keys."""
+    """Return (bytes, mnemonics) of the current security domain, in both formats, and of the pool's keys."""
     secrets, mnemonics = learn_secrets(pool, officers)
     azure = document.parse(azure_file(pool))
     for number, (officer, share) in enumerate(zip(officers, azure.shares, strict=True), start=1):
@@ -71,7 +71,7 @@ def learn(
 
 
 def azure_file(pool: RunningPool) -> bytes:
-    """Return the security-domain file in force, in Azure's format."""
+    """Return the current security-domain file in Azure's format."""
     with StoreAccess(pool.connection) as store:
         header = record_pb2.PoolHeader.FromString(store.dump()["header"])
     return header.azure_security_domain_file
@@ -118,7 +118,7 @@ def prove_and_rotate(pool: RunningPool, officers: list[TestOfficer]) -> None:
 
 
 def prove_and_renew(pool: RunningPool, officers: list[TestOfficer]) -> None:
-    """Prove a quorum in Azure's format at partition 1 and make a new generation at partition 2."""
+    """Prove a quorum in Azure's format at partition 1 and create a new generation at partition 2."""
     parsed = document.parse(azure_file(pool))
     with pool.client("administrator") as client:
         begun = client.verify_security_domain(1)
@@ -197,7 +197,7 @@ def used(
 
 
 def hits_in(path: Path, scanner: Scanner) -> Counter[str]:
-    """Scan a file; one that was being written when it was listed has its own name now."""
+    """Scan a file; a temporary file may have been renamed to its final name since it was listed."""
     try:
         return scanner.scan_file(path)
     except FileNotFoundError:
@@ -219,7 +219,7 @@ def test_no_secret_stands_in_a_file(used: Used) -> None:
 
 
 def test_no_secret_stands_in_the_store(used: Used) -> None:
-    """G3: everything that the store's own interface gives, keys and values."""
+    """G3: covers all keys and values that the store's own API returns."""
     with StoreAccess(used.pool.connection) as store:
         dump = store.dump()
     assert "header" in dump
@@ -287,7 +287,7 @@ def test_partitions_leave_no_core_files(used: Used) -> None:
         assert line.split()[4:6] == ["0", "0"]
 
 
-# -- positive controls: what the scanner must see -----------------------------------------
+# -- positive controls: secrets that the scanner must find --------------------------------
 
 
 def test_the_scanner_sees_planted_secrets_in_a_file(used: Used, tmp_path: Path) -> None:
@@ -319,7 +319,7 @@ def test_the_scanner_sees_planted_secrets_in_a_process(used: Used) -> None:
 
 
 def test_root_is_not_let_off(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Memory that cannot be read fails where it must be readable; elsewhere the skip is counted."""
+    """Unreadable memory fails the test where it must be readable; elsewhere the skip is counted."""
     if os.geteuid() == 0:
         assert scan.may_trace(), "root without CAP_SYS_PTRACE proves nothing about memory"
     for may, ending in ((True, pytest.fail.Exception), (False, pytest.skip.Exception)):

@@ -100,7 +100,7 @@ def test_rotated_shares_open_and_old_ones_do_not_unlock_the_pool(
 def test_a_header_put_back_is_noticed(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
 ) -> None:
-    """G6: the old header again, alone or with a head of its time, and the partitions refuse to serve."""
+    """G6: partitions refuse to serve if the old header is written back, alone or with its matching head."""
     pool = make_pool(attended=True)
     pool.activate(officers, 2)
     with StoreAccess(pool.connection) as store:
@@ -119,7 +119,7 @@ def test_a_header_put_back_is_noticed(
 
 
 def test_a_share_given_for_a_proof_opens_no_rotation(pool: RunningPool, officers: list[TestOfficer]) -> None:
-    """G4: an administrator who asks for a proof and begins a rotation to his own officers gets nothing."""
+    """G4: an administrator who asks for a proof but starts a rotation to their own officers gets nothing."""
     own = make_officers(3)
     with pool.client("administrator") as client:
         begun = client.rotate_shares([officer.certificate_der for officer in own], 2, 0)
@@ -149,7 +149,7 @@ def test_a_share_given_for_a_proof_opens_no_rotation(pool: RunningPool, officers
 def test_of_two_rotations_at_two_partitions_one_wins(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
 ) -> None:
-    """G4: the second is refused by the chain, and the file in force is the first one's."""
+    """G4: the chain rejects the second rotation, and the current file is the first one's."""
     pool = make_pool(attended=True)
     pool.activate(officers, 2)
     sets = [make_officers(3), make_officers(3)]

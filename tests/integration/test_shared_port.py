@@ -1,4 +1,4 @@
-"""The pool's one URL: whoever asks there does not notice what happens to a partition (G1, G2)."""
+"""The pool's shared URL hides partition failures from its clients (G1, G2)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.pool, pytest.mark.slow]
 _REQUESTS = 24
 """New connections; the kernel gives each partition a third of them."""
 _WAITED_SECONDS = 2.0
-"""So long connections wait at least."""
+"""The minimum time for which connections wait."""
 
 
 @pytest.fixture(scope="module")
@@ -44,7 +44,7 @@ def port(pool: RunningPool) -> int:
 
 
 def ask(pool: RunningPool, user: RestClient) -> Reply | None:
-    """Ask over a new connection; None if it was turned away, as clients are who then try again."""
+    """Send a request on a new connection; return None if the connection fails (clients then retry)."""
     path = "/keys/shared?api-version=7.5"
 
     def answered() -> Reply | None:
@@ -62,9 +62,9 @@ def asked(pool: RunningPool, user: RestClient) -> list[Reply | None]:
 
 
 def all_answered(pool: RunningPool, user: RestClient) -> float | None:
-    """Return when new connections began to be answered, each of them; None if one was turned away.
+    """Return the start time of a round in which all new connections succeeded; None if one failed.
 
-    So they are for a moment when a busy machine lets the leases of partitions run out.
+    Connections fail briefly when a busy machine lets the partitions' leases expire.
     """
     began = time.monotonic()
     return began if {reply and reply.status for reply in asked(pool, user)} == {200} else None
@@ -77,7 +77,7 @@ def partition_process(pool: RunningPool, index: int) -> int:
 
 
 def test_a_drained_partition_takes_no_connections(whole: RunningPool, user: RestClient) -> None:
-    """All partitions answer at one port, and none is asked by name."""
+    """All partitions serve on one port, and the client addresses none of them directly."""
     until(lambda: all_answered(whole, user), 60, "all three")
     drain_now(whole, 1)
     until(lambda: all_answered(whole, user), 60, "the other two")
@@ -86,14 +86,14 @@ def test_a_drained_partition_takes_no_connections(whole: RunningPool, user: Rest
 
 @pytest.mark.full
 def test_everybody_is_answered_after_a_roll_out(whole: RunningPool, user: RestClient) -> None:
-    """Each partition ended to listen when it was drained, and again when its process ended."""
+    """Each partition stopped listening when it was drained, and again when its process exited."""
     assert mhsm_fabric(whole, "restart", "--all").returncode == 0
     whole.await_states(["SERVING"] * 3)
     until(lambda: all_answered(whole, user), 60, "all listen")
 
 
 def test_a_killed_partition_keeps_nobody_waiting(whole: RunningPool, user: RestClient) -> None:
-    """Whoever connects to it waits until it is back, and is turned away only if that takes too long."""
+    """A connection to it waits for the restart, and is closed only if that takes too long."""
     began = until(lambda: all_answered(whole, user), 60, "all three")
     os.kill(partition_process(whole, 0), signal.SIGKILL)
     with ThreadPoolExecutor(_REQUESTS) as threads:
@@ -103,11 +103,11 @@ def test_a_killed_partition_keeps_nobody_waiting(whole: RunningPool, user: RestC
 
 
 def test_a_paused_partition_keeps_nobody_waiting(whole: RunningPool, user: RestClient) -> None:
-    """The kernel goes on giving it connections: they are taken away from it. A client here waits a minute."""
+    """The kernel still assigns it connections, which are taken from it; a client here waits a minute."""
     paused = partition_process(whole, 2)
 
     def given() -> list[Reply | None] | None:
-        """Pause it, once more if it had no lease just then: it does not listen without one."""
+        """Pause the partition; retried if it had no lease, since it does not listen without one."""
         os.kill(paused, signal.SIGCONT)
         whole.await_states(["SERVING"] * 3)
         os.kill(paused, signal.SIGSTOP)

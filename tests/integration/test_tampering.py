@@ -1,8 +1,8 @@
-"""G6: whoever writes to the store past the partitions is noticed, live and at the next start.
+"""G6: writes to the store that bypass the partitions are detected, live and at the next start.
 
-The attacker has the store's client certificate and its whole history. Each case tampers
-with a serving pool, sees it refuse, restarts the partitions over the tampered store,
-sees them refuse again, and puts the store back, with which the pool serves again.
+The attacker has the store's client certificate and its whole history. Each case tampers with a serving pool,
+checks that it stops serving, restarts the partitions on the tampered store, checks again, and restores the
+store, after which the pool serves again.
 """
 
 from __future__ import annotations
@@ -39,18 +39,18 @@ Dump = dict[str, bytes]
 
 @dataclass
 class Story:
-    """A pool, what its keys are, and its store at three moments."""
+    """A pool, its public keys, and snapshots of its store."""
 
     pool: RunningPool
     public_keys: dict[str, ec.EllipticCurvePublicKey] = field(default_factory=dict)
     before: Dump = field(default_factory=dict)
-    """Before the key "disabled" was disabled and the key "later" was made."""
+    """Before the key "disabled" was disabled and the key "later" was created."""
     now: Dump = field(default_factory=dict)
 
 
 @pytest.fixture(scope="module")
 def story(make_pool: Callable[..., RunningPool], officers: list[TestOfficer]) -> Iterator[Story]:
-    """An unattended pool: it starts again without anybody's help."""
+    """An unattended pool, which restarts without officers."""
     told = Story(make_pool(attended=False))
     told.pool.activate(officers, 2)
     tell(told)
@@ -59,7 +59,7 @@ def story(make_pool: Callable[..., RunningPool], officers: list[TestOfficer]) ->
 
 
 def tell(told: Story) -> None:
-    """Make keys, note the store, and go on."""
+    """Create keys, snapshot the store, make more changes, and snapshot it again."""
     with told.pool.client() as client, StoreAccess(told.pool.connection) as store:
         for name in ("first", "second", "disabled"):
             key = client.create_key(name, **EC)
@@ -135,7 +135,7 @@ def delete(store: StoreAccess, told: Story) -> None:
 
 
 def delete_later(store: StoreAccess, told: Story) -> None:
-    """Everything that was made later goes, but the chain stays."""
+    """Delete all records created later, but keep the chain."""
     store.write({}, tuple(key for key in told.now if key.startswith("record/") and key not in told.before))
 
 
@@ -185,7 +185,7 @@ def forge_head(store: StoreAccess, told: Story) -> None:
 
 
 def forge_transaction(store: StoreAccess, told: Story) -> None:
-    """A whole transaction that follows, but for the key of its MACs."""
+    """Append a transaction that is well formed except for its MACs."""
     head = record_pb2.Head.FromString(told.now["head"])
     entry = record_pb2.LogEntry(
         sequence=head.sequence + 1,
@@ -218,7 +218,7 @@ def delete_log(store: StoreAccess, told: Story) -> None:
 
 
 def garbage_renewal(store: StoreAccess, told: Story) -> None:
-    """Until all have seen it, and once more: twice a second each partition writes over its own."""
+    """Write until all have seen it, and once more: each partition overwrites its own twice a second."""
     garbage = {f"fresh/{index}": b"\xff" * 64 for index in range(3)}
 
     def seen() -> bool:
@@ -274,7 +274,7 @@ MORE_CASES: list[Case] = [
 
 
 class Observers:
-    """Clients of every partition that note each answer which the pool must not give."""
+    """Clients of every partition that record each response the pool must not give."""
 
     def __init__(self, told: Story) -> None:
         self._told = told
@@ -304,7 +304,7 @@ class Observers:
                         if name != "disabled":
                             self.wrong.append(f"partition {index}: {name} is said to be disabled")
                     except (AvailabilityError, PoolLocked):
-                        pass  # no answer is no wrong answer
+                        pass  # unavailability is not a wrong response
                     except MHSMError as error:
                         if error.definite and error.code != "UNAVAILABLE":
                             self.wrong.append(f"partition {index}: {name}: {error.reason}")
@@ -327,7 +327,7 @@ class Observers:
 
 
 def await_quarantine(told: Story, words: tuple[str, ...]) -> None:
-    """Wait until all partitions are quarantined, say why, and refuse."""
+    """Wait until all partitions are quarantined; check that they report why and reject calls."""
     told.pool.await_states(["QUARANTINED"] * 3, 30)
     for index in range(3):
         reason = told.pool.status(index).state_reason
@@ -363,7 +363,7 @@ def incarnation(pool: RunningPool, index: int) -> int:
 
 
 def repair(told: Story) -> None:
-    """Put the store back as it was and start the partitions anew."""
+    """Restore the store and restart the partitions."""
 
     def put_back() -> None:
         with StoreAccess(told.pool.connection) as store:
@@ -381,7 +381,7 @@ def repair(told: Story) -> None:
 def test_tampering_is_noticed_live_and_at_the_next_start(
     story: Story, tamper: Callable[[StoreAccess, Story], None], words: tuple[str, ...]
 ) -> None:
-    """G6: quarantine with the reason, typed refusals, and not one wrong answer."""
+    """G6: quarantine with the reason, typed errors, and not a single wrong response."""
     tamper_and_repair(story, tamper, words)
 
 
@@ -412,10 +412,10 @@ def tamper_and_repair(
 
 
 def tampered(store: StoreAccess, story: Story, tamper: Callable[[StoreAccess, Story], None]) -> bool:
-    """Tamper with the store as it is; return whether it was still that.
+    """Tamper with the store's current state; return False if the chain advanced meanwhile.
 
-    The chain takes note of the audit logs now and then. After a note that is not in ``story.now`` the store
-    could not be put back.
+    The chain periodically records audit checkpoints. After one that is not in ``story.now``, the store could
+    not be restored.
     """
     story.now = store.dump()
     store.expected_head = story.now["head"]
@@ -430,7 +430,7 @@ def tampered(store: StoreAccess, story: Story, tamper: Callable[[StoreAccess, St
 def test_a_store_rolled_back_under_a_locked_pool_is_noticed_after_the_ceremony(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
 ) -> None:
-    """G6: while no partition holds the keys nobody can tell; the first one that gets them does."""
+    """G6: nothing is detected while no partition holds the keys; the first one to get them detects it."""
     pool = make_pool(attended=True)
     pool.activate(officers, 2)
     told = Story(pool)

@@ -97,11 +97,11 @@ class Machines:
         return answer
 
     def up_to(self, host: int, state: str) -> None:
-        """Start the node of a machine, which ends its wait early when it takes slow ones for silent."""
+        """Start a machine's node; retry, since ``up`` returns early if it mistakes slow machines for down."""
         until(lambda: self.up(host)["states"] == [state], 60, f"machine {host} is {state}")
 
     def states(self) -> list[str]:
-        """Return the state of each partition, as whoever uses the pool sees it."""
+        """Return the state of each partition, as a client of the pool sees it."""
         done = self.ended(BRIDGE, "-m", "hsm_pool.cli", "status", "--json", "--data-dir", self.operator)
         # Without a lease a partition serves nobody.
         return [row["state"] if row["fresh"] else "" for row in json.loads(done.stdout)["partitions"]]
@@ -148,7 +148,7 @@ def test_g2_a_key_made_on_one_machine_is_used_on_the_others(machines: Machines) 
 def test_g1_no_acknowledged_key_is_lost_while_a_machine_is_cut_off_in_one_direction(
     machines: Machines,
 ) -> None:
-    """What the first machine sends does not arrive at the others, while it still hears them."""
+    """The first machine's packets do not reach the others, while it still receives theirs."""
     writer = subprocess.Popen(
         machines.hosts.command(BRIDGE, [sys.executable, "-c", WRITER, machines.operator, "cut"]),
         stdin=subprocess.PIPE,
@@ -174,7 +174,7 @@ def test_g1_no_acknowledged_key_is_lost_while_a_machine_is_cut_off_in_one_direct
 
 @pytest.mark.full
 def test_g1_a_machine_that_lost_its_disk_is_replaced_from_the_first_one(machines: Machines) -> None:
-    """What was copied when the pool was made is put back: the identity of its node."""
+    """The machine keeps only what was copied to it at pool creation: its node's identity."""
     machines.use("key", "create", "kept", "--type", "EC", "--curve", "P-256")
     machines.hosts.power_off(2)
     place = machines.directory / "machine-2"
@@ -186,7 +186,7 @@ def test_g1_a_machine_that_lost_its_disk_is_replaced_from_the_first_one(machines
             path.unlink(missing_ok=True)
     machines.hosts.power_on(2)
     up = ("-m", "hsm_pool.cli", "up", "--data-dir", str(place))
-    # It ends with 0 before it knows, where it takes slow machines for silent ones.
+    # The command exits with 0 too early if it mistakes slow machines for unreachable ones.
     until(lambda: machines.ended(2, *up).returncode == UNREACHABLE, 60, "it stays out without its disk")
     first = str(machines.directory / "machine-0")
     replace = ("-m", "fabric_controller", "replace", "2", "--yes", "--data-dir", first)
@@ -198,7 +198,7 @@ def test_g1_a_machine_that_lost_its_disk_is_replaced_from_the_first_one(machines
 
 @pytest.mark.full
 def test_a_machine_is_restarted_alone(machines: Machines) -> None:
-    """Attended: what it has lost with its power, its keys, it gets from the others."""
+    """In an attended pool, a machine that lost its keys in a power cut gets them from the others."""
     machines.use("key", "create", "before", "--type", "EC", "--curve", "P-256")
     machines.hosts.power_off(1)
     until(lambda: machines.states() == ["SERVING", "", "SERVING"], 60, "the other two serve")

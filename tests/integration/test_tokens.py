@@ -52,7 +52,7 @@ def administrator(pool: RunningPool) -> Iterator[Pool]:
 
 
 def test_a_bearer_has_the_roles_of_his_id_and_of_his_groups(pool: RunningPool, administrator: Pool) -> None:
-    """Nothing without a role; his own, or his group's; removed, it is gone on every partition (G2)."""
+    """Access needs a role of the principal or its group; a removal applies on every partition (G2)."""
     with pool.client() as user:
         user.create_key("token", **EC)
     alice, bob = token_of(pool, "alice"), token_of(pool, "bob", "signers")
@@ -132,7 +132,7 @@ def test_a_bad_token_is_a_typed_refusal(pool: RunningPool) -> None:
             assert refused.value.code() is grpc.StatusCode.UNAUTHENTICATED, metadata
 
         def without_role() -> bool:
-            """Ask again while the partition has no lease: then it knows no roles."""
+            """Return False, to retry, while the partition has no lease and so cannot check roles."""
             with pytest.raises(grpc.RpcError) as refused:
                 call(b"", timeout=60, metadata=(("authorization", f"bearer {good}"),))
             code = refused.value.code()
@@ -154,7 +154,7 @@ def test_a_bad_token_is_a_typed_refusal(pool: RunningPool) -> None:
 
 
 def test_an_issuer_without_its_key_makes_another_one(pool: RunningPool, administrator: Pool) -> None:
-    """Rotation of the signing key: new tokens are accepted everywhere, old ones end."""
+    """Rotation of the signing key: new tokens are accepted everywhere, and old ones are rejected."""
     old = token_of(pool, "rotated")
     given = administrator.create_role_assignment(old["oid"], GUIDS["Crypto User"])
     with with_token(pool, old["access_token"]) as client:
@@ -219,7 +219,7 @@ def test_the_issuer_gives_tokens_to_the_administrator_only(pool: RunningPool) ->
 
 
 def test_a_token_by_commands(pool: RunningPool, tmp_path: Path) -> None:
-    """Get one, give its bearer a role, use it; without the role exit code 1."""
+    """Get a token, assign its principal a role and use it; without the role the exit code is 1."""
     at, file = ("--data-dir", str(pool.directory)), tmp_path / "token"
     made = json.loads(mhsm("token", "--as", "carol", "--output", str(file), *at, "--json").stdout)
     assert file.stat().st_mode & 0o077 == 0
@@ -234,7 +234,7 @@ def test_a_token_by_commands(pool: RunningPool, tmp_path: Path) -> None:
 
 
 def test_a_group_s_guid_is_shown_where_its_role_is_suggested(pool: RunningPool, tmp_path: Path) -> None:
-    """Its name is in no token: the example of docs/roles.md gives the role to the GUID."""
+    """Tokens do not carry group names, so the example in docs/roles.md assigns the role to the GUID."""
     at, file = ("--data-dir", str(pool.directory)), tmp_path / "token"
     shown = mhsm("token", "--as", "dora", "--group", "cli-signers", "--output", str(file), *at)
     found = re.search("group cli-signers ([0-9a-f-]{36})", shown.stdout)

@@ -1,4 +1,4 @@
-"""Vaults on a real pool: secrets as Azure has them, and nothing of one tenant for another (G2, G8)."""
+"""Vaults on a real pool: secrets behave as in Azure, and tenants are isolated (G2, G8)."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def vaults(pool: RunningPool) -> Iterator[dict[str, VaultClient]]:
 
 
 def test_a_secret_lives_as_in_azure(vaults: dict[str, VaultClient]) -> None:
-    """Status, members and codes of the Key Vault REST API."""
+    """Statuses, fields and error codes match the Key Vault REST API."""
     call = vaults["alpha"]
     body = {"value": VALUE, "contentType": "text/plain", "tags": {"a": "b"}, "attributes": {"exp": 1}}
     first = made(call("PUT", "/secrets/Life", body))
@@ -68,7 +68,7 @@ def test_a_secret_lives_as_in_azure(vaults: dict[str, VaultClient]) -> None:
         "updated",
     }
     assert first["id"].startswith("https://alpha.vault.localhost:")
-    # It has expired, which is its reader's affair; and the case of letters says nothing.
+    # An expired secret is still returned, for the reader to check; names are case-insensitive.
     assert made(call("GET", "/secrets/life/")) == {"value": VALUE, **first}
     second = made(call("PUT", "/secrets/life", {"value": ""}))
     assert made(call("GET", "/secrets/Life"))["value"] == ""
@@ -102,7 +102,7 @@ def test_a_secret_lives_as_in_azure(vaults: dict[str, VaultClient]) -> None:
 
 
 def test_pages_of_secrets(vaults: dict[str, VaultClient]) -> None:
-    """In order, whole, and without what lies beside: keys and secrets of the same names."""
+    """The list is ordered and complete, and excludes keys that have the same names as the secrets."""
     call = vaults["alpha"]
     names = [f"paged-{number}" for number in range(7)]
     for name in names:
@@ -120,7 +120,7 @@ def test_pages_of_secrets(vaults: dict[str, VaultClient]) -> None:
 
 
 def test_a_key_of_a_vault_is_no_key_of_the_hsm(pool: RunningPool, vaults: dict[str, VaultClient]) -> None:
-    """One name in three places is three keys, and each signs as itself."""
+    """The same name in two vaults and the HSM gives three keys, each with its own signatures."""
     signed = {"alg": "ES256", "digest": "A" * 43}
     signatures = []
     for call in vaults.values():
@@ -144,7 +144,7 @@ def test_a_key_of_a_vault_is_no_key_of_the_hsm(pool: RunningPool, vaults: dict[s
 
 
 def test_a_key_of_a_vault_rotates_without_a_policy(vaults: dict[str, VaultClient]) -> None:
-    """It has one from the beginning, which tells somebody; that stands beside a rotation, or is replaced."""
+    """It starts with a default Notify action, which is kept beside a Rotate action or is replaced."""
     call = vaults["alpha"]
     first = made(call("POST", "/keys/turning/create", {"kty": "EC"}))
     assert made(call("POST", "/keys/turning/rotate"))["key"]["x"] != first["key"]["x"]
@@ -176,7 +176,7 @@ KINDS = ("secrets", "keys", "certificates")
 
 @pytest.fixture(scope="module")
 def held(vaults: dict[str, VaultClient]) -> dict[str, str]:
-    """The newest version of what the vault beta holds, by name: one of each kind, and a deleted one."""
+    """The newest version of each object in vault beta, by name: a live and a deleted one of each kind."""
     owner = vaults["beta"]
     for name in ("held", "gone"):
         made(owner("PUT", f"/secrets/{name}-secrets", {"value": VALUE}))
@@ -194,7 +194,7 @@ def held(vaults: dict[str, VaultClient]) -> dict[str, str]:
 
 
 def everything(owner: VaultClient) -> list[Any]:
-    """Return all that a vault says of what it holds."""
+    """Return everything that a vault reports about its contents."""
     places = [f"{deleted}{kind}" for kind in KINDS for deleted in ("", "deleted")]
     places += [f"{kind}/held-{kind}{more}" for kind in KINDS for more in ("", "/versions")]
     places += ["certificates/issuers/held-issuers", "certificates/contacts", "keys/held-keys/rotationpolicy"]
@@ -207,10 +207,10 @@ def everything(owner: VaultClient) -> list[Any]:
 def test_no_tenant_can_tell_another_ones_vault_from_none(
     pool: RunningPool, vaults: dict[str, VaultClient], held: dict[str, str]
 ) -> None:
-    """Every route, asked by another vault's tenant: what is there, deleted, or not, and where no vault is.
+    """Another tenant calls every route for live, deleted and missing objects, and for a missing vault.
 
-    The answers are the same but for the names that were asked for, and nothing has changed afterwards. That
-    holds for what is large, too: a partition decides it elsewhere than what is answered at once.
+    The responses are identical except for the requested names, and nothing changes. This also holds for large
+    requests, which a partition handles on a different path from those it serves inline.
     """
     victim, stranger = vaults["beta"], vaults["alpha"]
     before = everything(victim)
@@ -252,7 +252,7 @@ FILLED: dict[str, Any] = {
     "wrapped_key": bytes(40),
     "wrapped_keys": [bytes(40)],
 }
-"""What a request needs besides a name, so that it is refused for its caller alone."""
+"""The fields that a request needs besides a name, so that only its caller can cause a rejection."""
 STREAMED = {
     "Sign": "sign",
     "Verify": "verify",
@@ -261,7 +261,7 @@ STREAMED = {
     "WrapKey": "wrap_key",
     "UnwrapKey": "unwrap_key",
 }
-"""What a message of a stream may be, and its field."""
+"""The operations that a stream message can carry, and their fields."""
 NAMING_VAULTS: list[MethodDescriptor] = [
     method
     for file in (keys_pb2, crypto_pb2, secrets_pb2, certificates_pb2)
@@ -269,11 +269,11 @@ NAMING_VAULTS: list[MethodDescriptor] = [
     for method in service.methods
     if method.name not in {"GetRandomBytes", "StreamOperations"}
 ]
-"""All but the one that no vault has; what a stream carries is asked by itself."""
+"""All methods except GetRandomBytes, which vaults lack; stream operations are tested separately."""
 
 
 def named(method: MethodDescriptor, vault: str, state: str) -> Message:
-    """Return a request about something of a vault."""
+    """Return a request that names an object in a vault."""
     kind = method.containing_service.name.removesuffix("Service").lower() + "s"
     kind = "issuers" if "Issuer" in method.name else "keys" if kind == "cryptos" else kind
     name = f"vaults/{vault}/{kind}/{state}-{kind}"
@@ -290,7 +290,7 @@ def named(method: MethodDescriptor, vault: str, state: str) -> Message:
 def refusal(
     channel: grpc.Channel, method: MethodDescriptor, request: Message, *, streamed: bool
 ) -> tuple[int, str]:
-    """Return code and text of what a call is answered, by itself or as a message of a stream."""
+    """Return the status code and message of a call, sent as a unary call or as a stream message."""
     service = f"/{method.containing_service.full_name}"
     if streamed:
         message = crypto_pb2.StreamOperationsRequest(**{STREAMED[method.name]: request})
@@ -308,7 +308,7 @@ def refusal(
 def told(
     channel: grpc.Channel, method: MethodDescriptor, request: Message, *, streamed: bool
 ) -> tuple[int, str]:
-    """Return the same; ask again while a busy machine's partition can say nothing."""
+    """Like ``refusal``, but retry while the partition is unavailable or overloaded."""
     busy = {grpc.StatusCode.UNAVAILABLE.value[0], grpc.StatusCode.RESOURCE_EXHAUSTED.value[0]}
 
     def answered() -> tuple[int, str] | None:
@@ -324,9 +324,9 @@ def told(
 def test_no_tenant_can_tell_another_ones_vault_from_none_over_grpc(
     pool: RunningPool, vaults: dict[str, VaultClient], held: dict[str, str]
 ) -> None:
-    """The same of every method that can name a vault, and of each message of a stream.
+    """The same holds for every method that can name a vault, and for each stream message.
 
-    In his own vault none of them is denied: it is for the vault that they are.
+    None of them is denied in the tenant's own vault, so the vault is the cause of the denials.
     """
     assert len(NAMING_VAULTS) > 60
     before = everything(vaults["beta"])
@@ -364,7 +364,7 @@ def test_no_tenant_can_tell_another_ones_vault_from_none_over_grpc(
 
 
 def test_a_role_at_one_secret_opens_no_other(pool: RunningPool, vaults: dict[str, VaultClient]) -> None:
-    """Nor does it list them; and a role of the Managed HSM allows nothing in a vault."""
+    """It does not allow listing either; and a Managed HSM role allows nothing in a vault."""
     owner, reader = vaults["alpha"], RestClient(pool, name="reads-one")
     for name in ("open", "closed"):
         made(owner("PUT", f"/secrets/{name}", {"value": name}))
@@ -384,7 +384,7 @@ def test_a_role_at_one_secret_opens_no_other(pool: RunningPool, vaults: dict[str
 
 
 def test_roles_of_vaults_have_names_for_commands(pool: RunningPool, vaults: dict[str, VaultClient]) -> None:
-    """They are listed, found by name, and shown with the data actions that a refusal names."""
+    """They are listed, found by name, and shown with the data actions that a denial names."""
     at = ("--data-dir", str(pool.directory))
 
     def run(*arguments: str) -> Any:
@@ -409,7 +409,7 @@ def test_roles_of_vaults_have_names_for_commands(pool: RunningPool, vaults: dict
 
 
 def test_access_policies_decide_where_they_are_chosen(pool: RunningPool) -> None:
-    """And roles do not; a purged vault leaves nothing to the next one of its name."""
+    """Roles then have no effect; a purged vault leaves nothing to a new vault of the same name."""
     caller = RestClient(pool, name="by-policy")
     call = VaultClient(caller, "by-policy")
     with pool.client("administrator") as administrator:
@@ -441,7 +441,7 @@ def test_access_policies_decide_where_they_are_chosen(pool: RunningPool) -> None
 
 
 def test_grpc_sees_what_rest_has_written(pool: RunningPool, vaults: dict[str, VaultClient]) -> None:
-    """One state, whatever face; and every partition has it at once (G2)."""
+    """Both APIs share one state, and every partition sees it immediately (G2)."""
     call = vaults["beta"]
     with pool.client("administrator") as administrator:
         given = administrator.create_role_assignment(
@@ -467,7 +467,7 @@ def test_grpc_sees_what_rest_has_written(pool: RunningPool, vaults: dict[str, Va
 
 
 def test_keys_of_a_vault_over_grpc(pool: RunningPool, vaults: dict[str, VaultClient]) -> None:
-    """They are made, listed, brought in and back as over REST, and only in their vault."""
+    """Keys are created, listed, imported and restored as over REST, and only in their own vault."""
     with pool.client("administrator") as administrator, pool.client() as client:
         assignments = [
             administrator.create_role_assignment(
@@ -517,7 +517,7 @@ def test_keys_of_a_vault_over_grpc(pool: RunningPool, vaults: dict[str, VaultCli
 
 
 def test_a_vault_by_azure_resource_manager(pool: RunningPool) -> None:
-    """The requests of az keyvault and of Terraform's azurerm, with the members that they read."""
+    """The requests of az keyvault and of Terraform's azurerm, with the fields that they read."""
     client = RestClient(pool, name="development")
     assert pool.connection.rest
     authority = pool.connection.rest.authority
