@@ -87,7 +87,7 @@ def test_a_client_gets_fresh_evidence_of_every_partition(pool: RunningPool, clie
                 connected.evidence(0, nonce)
 
 
-def test_evidence_is_asked_for_without_threads_too(pool: RunningPool) -> None:
+def test_the_asyncio_client_gets_evidence(pool: RunningPool) -> None:
     """The asyncio client gets valid evidence from the requested partition."""
 
     async def ask() -> Any:
@@ -98,7 +98,7 @@ def test_evidence_is_asked_for_without_threads_too(pool: RunningPool) -> None:
     assert verifier_of(pool).verify(asyncio.run(ask()), expected).partition_index == 2
 
 
-def test_attest_shows_keeps_and_verifies(pool: RunningPool, tmp_path: Path) -> None:
+def test_the_attest_command_shows_saves_and_verifies_evidence(pool: RunningPool, tmp_path: Path) -> None:
     """The command works against a pool, and offline with only the two roots and an evidence file."""
     kept, data_dir = tmp_path / "evidence.json", ("--data-dir", str(pool.directory))
     made = json.loads(mhsm("attest", "--json", "--output", str(kept), *data_dir).stdout)
@@ -136,7 +136,7 @@ def test_attest_shows_keeps_and_verifies(pool: RunningPool, tmp_path: Path) -> N
 # -- keys --------------------------------------------------------------------------------
 
 
-def test_what_a_key_is_can_be_proved_without_the_pool(pool: RunningPool, tmp_path: Path) -> None:
+def test_key_attestation_verifies_offline(pool: RunningPool, tmp_path: Path) -> None:
     """G3, G6: the commands work against a pool, and offline with only the two roots and a file."""
     data_dir = ("--data-dir", str(pool.directory))
     with pool.client("application") as client:
@@ -194,7 +194,7 @@ def test_what_a_key_is_can_be_proved_without_the_pool(pool: RunningPool, tmp_pat
     assert here("key", "attestation", "attested", "--output", str(kept), *data_dir).exit_code == 1, "kept"
 
 
-def test_a_partition_attests_a_key_the_same_after_an_update(pool: RunningPool) -> None:
+def test_key_attestation_is_unchanged_by_an_update(pool: RunningPool) -> None:
     """Every partition returns the same claims; an ordinary read includes no attestation."""
     anchors = TrustAnchors.load(
         pool.directory / "pki/platform-root.crt", pool.directory / "pki/owner-root.crt"
@@ -224,7 +224,7 @@ def test_a_partition_attests_a_key_the_same_after_an_update(pool: RunningPool) -
 # -- peers -------------------------------------------------------------------------------
 
 
-def test_a_stolen_peer_identity_alone_is_given_nothing(pool: RunningPool, tmp_path: Path) -> None:
+def test_a_stolen_peer_tls_identity_cannot_obtain_pool_keys(pool: RunningPool, tmp_path: Path) -> None:
     """G3: partition 2's TLS identity is not enough: admission also needs its platform and owner keys."""
     chosen = settings.load(PartitionSettings, pool.directory / "nodes/2/partition.json")
     identity = chosen.peer_plane
@@ -269,7 +269,7 @@ def test_a_stolen_peer_identity_alone_is_given_nothing(pool: RunningPool, tmp_pa
     assert heal(genuine, lambda _: None).sealed_pool_keys
 
 
-def test_the_admission_policy_of_the_pool_decides(pool: RunningPool) -> None:
+def test_the_admission_policy_controls_healing(pool: RunningPool) -> None:
     """G5: a partition gets no keys while no peer meets its policy; it heals once the policy is removed."""
     policy = pool.directory / "policy/admission-policy.json"
     strict = json.loads(admission.default_document())
@@ -295,7 +295,7 @@ def test_the_admission_policy_of_the_pool_decides(pool: RunningPool) -> None:
 # -- officers ----------------------------------------------------------------------------
 
 
-def test_a_share_is_opened_for_an_attested_exchange_key_only(
+def test_a_share_is_decrypted_only_for_an_attested_exchange_key(
     pool: RunningPool, officers: list[TestOfficer], tmp_path: Path
 ) -> None:
     """G4: an attacker who puts their own exchange key into the attempt file learns no share.

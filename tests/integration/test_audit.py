@@ -69,7 +69,7 @@ def _created(pool: RunningPool, index: int) -> dict[str, Any] | None:
     return changes[0] if changes else None
 
 
-def test_who_was_given_which_role_and_what_was_changed_is_on_record(pool: RunningPool) -> None:
+def test_role_assignments_and_changed_fields_are_audited(pool: RunningPool) -> None:
     """G7: records name principals, roles and fields, but no values of a key's attributes or tags."""
     with pool.client("administrator") as administrator:
         given = administrator.create_role_assignment(
@@ -98,7 +98,7 @@ def test_who_was_given_which_role_and_what_was_changed_is_on_record(pool: Runnin
     assert "a-value" not in str(changed)
 
 
-def test_a_call_whose_request_never_came_is_on_record(pool: RunningPool) -> None:
+def test_a_call_with_a_missing_or_oversized_request_is_audited(pool: RunningPool) -> None:
     """G7, G8: calls with no message, or one too large for the pool or for gRPC, are audited."""
     connection = pool.connection
     entry = connection.partitions[1]
@@ -130,7 +130,7 @@ def only(found: list[dict[str, Any]]) -> dict[str, Any]:
     return found[0]
 
 
-def test_every_operation_is_on_record_before_its_answer(pool: RunningPool) -> None:
+def test_every_operation_is_audited_before_its_response(pool: RunningPool) -> None:
     """The audit record exists by the time the response arrives, without any waiting."""
     with pool.client(partition=1) as client:
         version = client.create_key("recorded", **EC).name.rpartition("/")[2]
@@ -181,7 +181,7 @@ def test_every_operation_is_on_record_before_its_answer(pool: RunningPool) -> No
     assert len(matching(pool, 0, operationName="KeyGet", resultDescription="PERMISSION_DENIED")) == before + 1
 
 
-def test_ceremonies_healing_and_the_controllers_commands_are_on_record(pool: RunningPool) -> None:
+def test_ceremonies_healing_and_controller_commands_are_audited(pool: RunningPool) -> None:
     names = {record["operationName"] for index in range(3) for record in records(pool, index)}
     assert {"SecurityDomainBackup", "SubmitShare", "Heal", "PartitionServe", "AuditLogCreate"} <= names
     shares = matching(pool, 0, operationName="SubmitShare", resultType="Success")
@@ -227,7 +227,7 @@ def test_proofs_verify_against_a_cosigned_checkpoint(pool: RunningPool) -> None:
 
 
 @pytest.mark.full
-def test_the_commands_prove_a_record_and_that_the_log_continues_a_checkpoint(
+def test_the_prove_command_creates_inclusion_and_consistency_proofs(
     pool: RunningPool, tmp_path: Path
 ) -> None:
     """``verify-proof`` verifies the output of ``prove`` offline; no file is overwritten."""
@@ -272,7 +272,7 @@ def test_the_commands_prove_a_record_and_that_the_log_continues_a_checkpoint(
 
 
 @pytest.mark.slow
-def test_the_command_shows_exports_and_verifies(pool: RunningPool, tmp_path: Path) -> None:
+def test_the_audit_commands_query_export_and_verify(pool: RunningPool, tmp_path: Path) -> None:
     directory = ("--data-dir", str(pool.directory))
     with pool.client(partition=2) as client, pytest.raises(KeyNotFound):
         client.get_key("keys/asked-for")
@@ -330,7 +330,7 @@ def _deleted(export: Path) -> None:
 @pytest.mark.parametrize(
     "tamper", default_cases([_rewritten, _cut, _reordered, _without_a_checkpoint, _deleted], _rewritten, _cut)
 )
-def test_what_is_done_to_an_export_ends_verify_with_code_6(
+def test_verify_exits_with_6_for_a_tampered_export(
     pool: RunningPool, tmp_path: Path, tamper: Callable[[Path], None]
 ) -> None:
     with pool.client(partition=1) as client, pytest.raises(KeyNotFound):
@@ -412,7 +412,7 @@ def test_backups_and_ceremony_records_anchor_the_logs(pool: RunningPool, tmp_pat
 
 @pytest.mark.full
 @pytest.mark.slow
-def test_the_chain_takes_note_of_checkpoints(pool: RunningPool) -> None:
+def test_checkpoints_are_recorded_on_the_chain(pool: RunningPool) -> None:
     """The chain still has a log's checkpoint if its own disk and both witnesses are lost."""
 
     def noted() -> set[int]:
@@ -451,7 +451,7 @@ def small_disk_pool(
 
 
 @pytest.mark.full
-def test_a_full_disk_stops_one_partition_and_costs_no_record(small_disk_pool: RunningPool) -> None:
+def test_a_full_disk_stops_one_partition_and_loses_no_record(small_disk_pool: RunningPool) -> None:
     pool = small_disk_pool
     place = pool.directory / "nodes/0/audit"
     ballast = place / "ballast"

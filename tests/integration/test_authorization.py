@@ -185,7 +185,7 @@ def test_an_identity_on_every_method_of_a_listener(
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_the_store_answers_partitions_only(
+def test_the_store_accepts_only_partitions(
     pool: RunningPool, identities: dict[str, Identity], name: str
 ) -> None:
     """G3, G5: etcd requires a certificate from a CA that is used for nothing else."""
@@ -203,7 +203,7 @@ def test_the_store_answers_partitions_only(
     assert answered == (name == "store client")
 
 
-def test_a_client_that_balances_by_health_connects(
+def test_a_client_with_health_check_load_balancing_connects(
     pool: RunningPool, identities: dict[str, Identity], authorities: dict[str, bytes]
 ) -> None:
     """Clients in many languages enable this through a service config; they used to wait forever."""
@@ -219,7 +219,7 @@ def test_a_client_that_balances_by_health_connects(
     assert answer.pool_id == pool.connection.pool_id
 
 
-def test_the_attempts_left_the_pool_as_it_was(pool: RunningPool) -> None:
+def test_the_access_attempts_left_the_pool_unchanged(pool: RunningPool) -> None:
     """After all the tests above, no key was created and every partition is serving."""
     pool.await_states(["SERVING"] * 3)
     with pool.client() as client:
@@ -229,7 +229,7 @@ def test_the_attempts_left_the_pool_as_it_was(pool: RunningPool) -> None:
 # -- the table itself --------------------------------------------------------------------
 
 
-def test_every_service_of_ours_is_tried() -> None:
+def test_every_mhsm_service_is_covered() -> None:
     """A service added in a new proto file must be covered here; etcd's services are excluded."""
     declared = {
         f"mhsm.{path.parent.parent.name}.{path.parent.name}.{name}"
@@ -246,7 +246,7 @@ def test_the_table_names_every_method_and_no_other() -> None:
     assert set(PERMISSIONS) == set(described_methods())
 
 
-def test_the_table_says_what_each_service_is_for() -> None:
+def test_the_permission_table_matches_the_callers_of_each_service() -> None:
     """The table is compared with a second copy, so changing a row in only one of them fails."""
     for method, kinds in PERMISSIONS.items():
         # Of the health service, the controller may call only Check.
@@ -254,7 +254,7 @@ def test_the_table_says_what_each_service_is_for() -> None:
         assert kinds == ({Kind.CLIENT} if clients_only else SERVICES[method.split("/")[1]][1]), method
 
 
-def test_every_method_of_the_client_plane_has_its_data_action_or_none() -> None:
+def test_every_client_method_has_a_data_action_or_is_exempt() -> None:
     """Nobody could call a method that is missing from both data action tables."""
     of_clients = {method for method in PERMISSIONS if "client" in SERVICES[method.split("/")[1]][0]}
     assert set(DATA_ACTIONS) | FREE_OF_DATA == of_clients
@@ -276,6 +276,6 @@ def authority_keys(directory: Path) -> Iterator[str]:
             yield path.name
 
 
-def test_an_authority_key_is_kept_for_the_customers_plane_only(pool: RunningPool) -> None:
+def test_only_the_client_and_cloud_ca_keys_are_stored(pool: RunningPool) -> None:
     """The CA keys of the other planes are discarded, so nobody can issue a partition's identity."""
     assert sorted(authority_keys(pool.directory)) == ["client-ca.key", "cloud-ca.key"]

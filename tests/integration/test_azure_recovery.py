@@ -103,7 +103,7 @@ def test_a_restore_blob_unlocks_and_recovers(
     found.down()
 
 
-def test_a_new_pool_takes_no_file_that_the_quorum_has_not_vouched_for(
+def test_a_new_pool_rejects_a_file_that_the_quorum_did_not_decrypt(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
 ) -> None:
     """G1, G4: with a modified file, or one of another sharing, the officers could never unlock the pool."""
@@ -131,7 +131,7 @@ def test_a_new_pool_takes_no_file_that_the_quorum_has_not_vouched_for(
     found.down()
 
 
-def test_a_rotation_makes_a_new_azure_file(
+def test_a_share_rotation_creates_a_new_azure_file(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
 ) -> None:
     """G4: the new officers open the new document; the old one still opens the same domain."""
@@ -155,7 +155,7 @@ def test_a_rotation_makes_a_new_azure_file(
     pool.down()
 
 
-def test_the_commands_of_the_one_workstation_way(
+def test_the_cli_unlocks_with_a_restore_blob_from_one_workstation(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer], tmp_path: Path
 ) -> None:
     """The CLI flow of docs/ceremonies.md: download --azure-output, init-recovery, restore-blob, upload."""

@@ -128,7 +128,7 @@ def before_version(seen: dict[str, list[keys_pb2.Key]], key_id: str) -> str:
 
 @pytest.mark.parametrize("then", ["repeated", "cancelled"])
 @pytest.mark.full
-def test_a_restore_that_dies_undecided_is_repeated_or_cancelled(
+def test_a_restore_killed_before_commit_can_be_retried_or_cancelled(
     filled: RunningPool, tmp_path: Path, then: str, officers: list[TestOfficer]
 ) -> None:
     """G1: all partitions die before the commit; a retry restores the backup, a cancel the old state."""
@@ -157,7 +157,7 @@ def test_a_restore_that_dies_undecided_is_repeated_or_cancelled(
 @pytest.mark.parametrize("victims", ["the one that works", "all"])
 @pytest.mark.parametrize("phase", ["REMOVING", "PLACING"])
 @pytest.mark.full
-def test_partitions_die_in_the_middle_of_a_restore(
+def test_a_committed_restore_completes_after_partitions_are_killed(
     filled: RunningPool, tmp_path: Path, phase: str, victims: str, officers: list[TestOfficer]
 ) -> None:
     """G1: after a kill between two batches, the committed restore continues and leaves no old data."""
@@ -255,7 +255,7 @@ def killed_while_it_works(pool: RunningPool, place: Location, phase: str, *, eve
     return landed
 
 
-def test_one_key_comes_back(filled: RunningPool, tmp_path: Path) -> None:
+def test_a_single_key_is_restored(filled: RunningPool, tmp_path: Path) -> None:
     """Selective restore of a purged key, and a single key's own backup; neither overwrites (G8)."""
     take(filled, tmp_path / "backup")
     place = open_location(str(tmp_path / "backup"))
@@ -322,7 +322,7 @@ def test_a_backup_holds_no_plaintext(filled: RunningPool, tmp_path: Path) -> Non
 
 
 @pytest.mark.full
-def test_an_interrupted_backup_is_gone_on_with_or_refused(filled: RunningPool, tmp_path: Path) -> None:
+def test_an_interrupted_backup_is_resumable_but_not_restorable(filled: RunningPool, tmp_path: Path) -> None:
     """G8: a backup without a manifest is invalid; a retry completes it; nothing is overwritten."""
     place = open_location(str(tmp_path / "backup"))
 
@@ -347,7 +347,7 @@ def test_an_interrupted_backup_is_gone_on_with_or_refused(filled: RunningPool, t
 
 
 @pytest.mark.full
-def test_a_partition_dies_while_a_backup_is_taken_from_it(filled: RunningPool, tmp_path: Path) -> None:
+def test_a_backup_stays_incomplete_if_its_partition_is_killed(filled: RunningPool, tmp_path: Path) -> None:
     """G8: the location is reported incomplete and never mixed with another snapshot.
 
     A backup to a new location works immediately, even from the same partition.
@@ -377,7 +377,9 @@ def test_a_partition_dies_while_a_backup_is_taken_from_it(filled: RunningPool, t
 
 
 @pytest.mark.full
-def test_a_part_of_another_snapshot_is_never_taken_for_this_one(filled: RunningPool, tmp_path: Path) -> None:
+def test_a_backup_does_not_resume_with_a_part_of_another_snapshot(
+    filled: RunningPool, tmp_path: Path
+) -> None:
     """G8: covers an unnoticed restart of the partition, and a modified backup location."""
     place = open_location(str(tmp_path / "backup"))
 

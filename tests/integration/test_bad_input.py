@@ -868,7 +868,9 @@ def test_a_bad_request_is_refused_and_changes_nothing(watched: Watched, case: Ca
 
 
 @pytest.mark.parametrize("state", ["disabled", "early", "expired"])
-def test_a_version_out_of_time_still_verifies_decrypts_and_unwraps(watched: Watched, state: str) -> None:
+def test_an_expired_or_not_yet_valid_key_still_verifies_decrypts_and_unwraps(
+    watched: Watched, state: str
+) -> None:
     """As in Azure, signed, encrypted or wrapped data stays usable, unless the key is disabled."""
     name, oct_name = f"was-{state}", f"was-{state}-oct"
     out_of_use = {
@@ -1002,7 +1004,7 @@ def test_bad_messages_on_a_stream(watched: Watched) -> None:
     assert watched.snapshot() == before
 
 
-def test_a_request_id_is_good_for_one_request(watched: Watched) -> None:
+def test_a_request_id_is_valid_for_only_one_request(watched: Watched) -> None:
     """A retry returns the first response on any partition, and causes no second change."""
     pool, chosen = watched.pool, request_id()
     with pool.client(partition=0) as first, pool.client(partition=1) as second:
@@ -1083,7 +1085,7 @@ def test_a_bad_transport_reaches_no_service(watched: Watched, kind: str) -> None
     assert watched.snapshot() == before
 
 
-def test_a_client_refuses_a_server_of_another_authority(watched: Watched) -> None:
+def test_a_client_rejects_a_server_certificate_from_another_ca(watched: Watched) -> None:
     """G8: a server that only pretends to be the pool gets no request."""
     identity = watched.pool.connection.clients["application"]
     credentials = grpc.ssl_channel_credentials(
@@ -1123,7 +1125,7 @@ def test_a_client_refuses_a_server_of_another_authority(watched: Watched) -> Non
     ],
     ids=["heal: malformed", "heal: no such nonce", "exit notice: malformed"],
 )
-def test_bad_input_on_the_inner_planes(
+def test_bad_input_on_the_internal_planes_is_rejected(
     watched: Watched, plane: str, identity: str, method: str, octets: bytes, expected: type[MHSMError]
 ) -> None:
     """G8 holds for partitions and node agents too."""

@@ -28,7 +28,7 @@ def test_the_controller_sees_no_secret_in_a_short_run(tmp_path: Path) -> None:
 
 
 @pytest.mark.full
-def test_the_proof_as_it_is_run_by_hand() -> None:
+def test_the_blindness_proof_script_passes() -> None:
     """G3, G5: with its positive control and its five mutants."""
     completed = subprocess.run(
         [sys.executable, "-m", "tests.blindness", "--quick", "--json"],

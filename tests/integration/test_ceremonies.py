@@ -119,7 +119,7 @@ def test_three_of_five_officers_unlock_and_two_do_not(make_pool: Callable[..., R
 # -- bad submissions ----------------------------------------------------------------------
 
 
-def test_what_is_refused_names_the_officer_and_the_ceremony_goes_on(locked: RunningPool) -> None:
+def test_a_rejected_share_names_the_officer_and_the_ceremony_continues(locked: RunningPool) -> None:
     """G4: each bad submission is rejected with its own reason and not counted; valid ones unlock."""
     domain = container.parse(locked.file)
     honest, liar = locked.officers[0], locked.officers[1]
@@ -175,7 +175,7 @@ def test_what_is_refused_names_the_officer_and_the_ceremony_goes_on(locked: Runn
 
 
 @pytest.mark.full
-def test_one_attempt_at_a_time_by_its_own_id(locked: RunningPool) -> None:
+def test_only_one_attempt_runs_at_a_time_and_its_id_must_match(locked: RunningPool) -> None:
     """G4: a second attempt, another attempt's id, and a cancelled attempt are refused."""
     officer, other = locked.officers[0], locked.officers[2]
     with locked.client("administrator") as client:
@@ -225,7 +225,7 @@ def test_attempts_at_two_partitions_do_not_add_up(locked: RunningPool) -> None:
             client.cancel_ceremony(index, begun[index].attempt_id)
 
 
-def test_no_ceremony_while_the_pool_serves(locked: RunningPool) -> None:
+def test_recovery_is_rejected_while_the_pool_is_serving(locked: RunningPool) -> None:
     """G4: a pool that is not locked is not recovered."""
     locked.unlock(locked.officers[:2])
     with locked.client("administrator") as client, pytest.raises(CeremonyState):
@@ -268,7 +268,7 @@ def provisioned(make_pool: Callable[..., RunningPool]) -> Iterator[RunningPool]:
 
 
 @pytest.mark.full
-def test_activation_refuses_officers_and_quorums(
+def test_activation_rejects_invalid_officers_and_quorums(
     provisioned: RunningPool, officers: list[TestOfficer]
 ) -> None:
     """G4, G8: each case is rejected as an invalid field, and the pool is unchanged."""
@@ -311,7 +311,7 @@ def test_nothing_works_before_activation(provisioned: RunningPool) -> None:
             client.download_security_domain([], 2)  # an application is no administrator
 
 
-def test_a_repeated_download_gives_the_same_file_and_another_one_is_refused(
+def test_a_retried_download_returns_the_same_file_and_a_new_one_is_rejected(
     provisioned: RunningPool, officers: list[TestOfficer]
 ) -> None:
     """G4: a pool has one security domain, for any caller and partition; a lost response can be retried."""

@@ -174,7 +174,7 @@ def test_unlock(room: Room, seed: int, name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["verify", "rotate-shares", "new-generation"])
-def test_ceremonies_of_a_living_pool(room: Room, name: str) -> None:
+def test_killed_ceremonies_do_not_affect_a_serving_pool(room: Room, name: str) -> None:
     """G1, G4: keys are served throughout, and the current domain stays current."""
     unlocked(room)
     before = file_in_force(room)
@@ -215,7 +215,9 @@ class LastStep:
         ("new-generation", COMMITTED, "partition"),
     ],
 )
-def test_the_step_that_changes_the_officers(room: Room, name: str, moment: str, victim: str) -> None:
+def test_a_change_of_officers_is_atomic_when_its_last_step_is_killed(
+    room: Room, name: str, moment: str, victim: str
+) -> None:
     """G1, G4: the change is atomic, the pool reports the outcome, and one set of officers opens it.
 
     The child exits with its last response, before the pool is changed, so it cannot be killed any later.
@@ -251,7 +253,7 @@ def test_the_step_that_changes_the_officers(room: Room, name: str, moment: str, 
         client.cancel_ceremony(PARTITION, again(client).attempt_id)
 
 
-def test_a_quorum_of_the_officers_in_force_unlocks_afterwards(room: Room) -> None:
+def test_a_quorum_of_the_current_officers_unlocks_afterwards(room: Room) -> None:
     """G1, G4: both kinds of change can be completed, and then the pool unlocks."""
     unlocked(room)
     kept = keep_a_key(room.pool)

@@ -93,7 +93,7 @@ def unchanged(pool: RunningPool) -> Iterator[None]:
 
 
 @pytest.mark.full
-def test_a_change_of_officers_refuses_officers_and_quorums(pool: RunningPool, desk: Desk) -> None:
+def test_a_change_of_officers_rejects_invalid_officers_and_quorums(pool: RunningPool, desk: Desk) -> None:
     """G4, G8: RPCs fail with InvalidField, commands with a message and code 1 or 2; no child remains."""
     refused_cases = refused_officers(desk.officers)
     with pool.client("administrator") as client, unchanged(pool):
@@ -125,7 +125,7 @@ def test_a_change_of_officers_refuses_officers_and_quorums(pool: RunningPool, de
 
 
 @pytest.mark.full
-def test_a_ceremony_under_way_at_another_partition_is_named(pool: RunningPool, desk: Desk) -> None:
+def test_the_error_names_a_ceremony_in_progress_at_another_partition(pool: RunningPool, desk: Desk) -> None:
     """G8: every command that starts a ceremony names the running one and its partition; it continues."""
     good = desk.certificates([officer.certificate_der for officer in desk.officers])
     new = (*good, "--required", "2")
@@ -207,7 +207,7 @@ def in_azure_format(file: bytes, officer: TestOfficer, begun: Ceremony, told: by
 
 @pytest.mark.parametrize("verb", ["verify", "rotate-shares"])
 @pytest.mark.full
-def test_a_file_of_another_domain_opens_no_ceremony(pool: RunningPool, desk: Desk, verb: str) -> None:
+def test_shares_from_a_file_of_another_domain_are_rejected(pool: RunningPool, desk: Desk, verb: str) -> None:
     """G4: another pool's or generation's file fails in both formats, by RPC and CLI; the right one works."""
     officers = desk.officers
     new = desk.certificates([officer.certificate_der for officer in officers])

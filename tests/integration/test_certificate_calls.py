@@ -56,7 +56,7 @@ def issued(signing_request_der: bytes) -> bytes:
     )
 
 
-def test_a_certificate_lives_as_a_secret_does(client: Pool) -> None:
+def test_certificate_lifecycle_over_grpc(client: Pool) -> None:
     first = client.create_certificate(WEB, SELF, tags={"a": "b"})
     assert first.operation.status == STATUS.STATUS_COMPLETED
     assert (first.certificate.subject, first.certificate.tags) == ("CN=www.example.com", {"a": "b"})
@@ -90,7 +90,7 @@ def test_a_certificate_lives_as_a_secret_does(client: Pool) -> None:
     client.purge_deleted_certificate(WEB)
 
 
-def test_a_repeat_is_answered_as_the_first(client: Pool) -> None:
+def test_a_retry_returns_the_first_response(client: Pool) -> None:
     """Responses can be lost, so a retry succeeds even if nothing is left to merge, cancel or delete."""
     name, ids = "vaults/calls/certificates/outside", [str(uuid.uuid4()) for _ in range(5)]
     begun = client.create_certificate(name, ELSEWHERE, request_id=ids[0])
@@ -141,7 +141,7 @@ def test_contacts_and_issuers(client: Pool) -> None:
     "given",
     ["[]", "{", '{"x509_props": {"subject": "CN=a"}, "x509_props": {}}', '{"key_props": {"kty": "DSA"}}'],
 )
-def test_a_policy_that_is_none_is_refused(client: Pool, given: str) -> None:
+def test_an_invalid_policy_is_rejected(client: Pool, given: str) -> None:
     request = certificates_pb2.CreateCertificateRequest(
         name=WEB, policy_json=given, request_id=str(uuid.uuid4())
     )

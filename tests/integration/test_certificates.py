@@ -91,7 +91,7 @@ def brought(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return place
 
 
-def test_a_certificate_is_three_objects_of_one_name(call: VaultClient) -> None:
+def test_a_certificate_has_a_key_and_a_secret_of_the_same_name(call: VaultClient) -> None:
     """Fields and values match Microsoft's recordings; openssl opens the secret without a password."""
     begun = call("POST", "/certificates/Own/create", {"policy": SELF, "tags": {"a": "b"}})
     assert (begun.status, begun.headers["retry-after"], begun.value["status"]) == (202, "10", "inProgress")
@@ -145,7 +145,7 @@ def test_a_certificate_is_three_objects_of_one_name(call: VaultClient) -> None:
     assert set(item["attributes"]) == {"enabled", "nbf", "exp", "created", "updated"}
 
 
-def test_nobody_changes_the_key_or_secret_by_itself(call: VaultClient) -> None:
+def test_a_certificates_key_and_secret_cannot_be_changed_directly(call: VaultClient) -> None:
     """They would no longer match their certificate; each operation is denied and changes nothing (G8)."""
     made(call("POST", "/certificates/whole/create", {"policy": SELF | SMALL}))
 
@@ -174,7 +174,7 @@ def test_nobody_changes_the_key_or_secret_by_itself(call: VaultClient) -> None:
     assert told() == before
 
 
-def test_disabled_is_disabled_in_all_three(call: VaultClient) -> None:
+def test_disabling_a_certificate_disables_its_key_and_secret(call: VaultClient) -> None:
     """This holds on every partition (G2), with Azure's error codes."""
     made(call("POST", "/certificates/off/create", {"policy": SELF | SMALL}))
     sign = {"alg": "ES256", "value": "A" * 43}
@@ -189,7 +189,7 @@ def test_disabled_is_disabled_in_all_three(call: VaultClient) -> None:
     made(call("POST", "/keys/off/sign", sign))
 
 
-def test_a_certificate_that_others_issue(call: VaultClient, brought: Path) -> None:
+def test_a_certificate_from_an_external_ca_is_pending_until_merged(call: VaultClient, brought: Path) -> None:
     """It is a disabled placeholder until the certificate that the CA issued for the CSR is merged."""
     policy = {"x509_props": {"subject": "CN=merged"}, "secret_props": {"contentType": PEM}}
     begun = made(call("POST", "/certificates/merged/create", {"policy": policy, "preserveCertOrder": True}))
@@ -222,7 +222,7 @@ def test_a_certificate_that_others_issue(call: VaultClient, brought: Path) -> No
     assert (late.status, late.code) == (404, "PendingCertificateNotFound")
 
 
-def test_a_request_that_is_taken_back(call: VaultClient) -> None:
+def test_a_certificate_request_can_be_cancelled(call: VaultClient) -> None:
     """The name is then free for a new request, and only the placeholder remains."""
     made(call("POST", "/certificates/back/create", {"policy": {"x509_props": {"subject": "CN=x"}}}))
     cancelled = made(call("PATCH", "/certificates/back/pending", {"cancellation_requested": True}))
@@ -242,7 +242,7 @@ def test_a_request_that_is_taken_back(call: VaultClient) -> None:
     assert made(call("GET", "/certificates/back"))["attributes"]["enabled"] is True
 
 
-def test_an_issuer_that_the_vault_has_itself(call: VaultClient) -> None:
+def test_the_vaults_built_in_issuers(call: VaultClient) -> None:
     """Provider Test is a CA of the vault: its certificates have a chain and verify against it."""
     issuer = {"provider": "Test", "credentials": {"account_id": "me", "pwd": "hidden"}}
     assert "pwd" not in str(made(call("PUT", "/certificates/issuers/Ours", issuer)))
@@ -278,7 +278,7 @@ def test_an_issuer_that_the_vault_has_itself(call: VaultClient) -> None:
     )
 
 
-def test_certificates_that_people_bring(call: VaultClient, brought: Path) -> None:
+def test_certificates_are_imported_from_pfx_and_pem(call: VaultClient, brought: Path) -> None:
     """The PFX password is not retained; the policy reflects the contents of the certificate."""
     pfx = base64.b64encode((brought / "ca.pfx").read_bytes()).decode()
     wrong = call("POST", "/certificates/brought/import", {"value": pfx, "pwd": "12345"})
@@ -304,7 +304,7 @@ def test_certificates_that_people_bring(call: VaultClient, brought: Path) -> Non
     assert call("POST", "/certificates/other/import", {"value": without_key}).status == 400
 
 
-def test_a_new_policy_is_for_the_next_version(call: VaultClient) -> None:
+def test_a_policy_update_applies_to_the_next_version(call: VaultClient) -> None:
     """The next version needs no policy of its own; it gets a new key unless the policy reuses it."""
     made(call("POST", "/certificates/next/create", {"policy": SELF | SMALL}))
     first = made(call("GET", "/certificates/next"))
@@ -318,7 +318,7 @@ def test_a_new_policy_is_for_the_next_version(call: VaultClient) -> None:
     assert versions(call, "next") == versions(call, "next", "keys") == versions(call, "next", "secrets")
 
 
-def test_all_three_end_and_come_back_together(call: VaultClient) -> None:
+def test_certificate_key_and_secret_are_deleted_and_restored_together(call: VaultClient) -> None:
     """Deleted, recovered, purged and restored as one, with every attribute (G1)."""
     made(call("POST", "/certificates/three/create", {"policy": SELF | SMALL, "tags": {"a": "b"}}))
     made(call("POST", "/certificates/three/create", {}))
@@ -352,7 +352,7 @@ def test_all_three_end_and_come_back_together(call: VaultClient) -> None:
     assert len(versions(call, "three")) == 2
 
 
-def test_names_that_are_taken(call: VaultClient) -> None:
+def test_a_taken_or_invalid_certificate_name_is_rejected(call: VaultClient) -> None:
     """The name of an ordinary key or secret conflicts in any letter case; invalid names are rejected."""
     made(call("PUT", "/secrets/Taken-Secret", {"value": "x"}))
     made(call("POST", "/keys/taken-key/create", {"kty": "EC"}))
@@ -373,7 +373,7 @@ def test_contacts(call: VaultClient) -> None:
 
 
 @pytest.mark.full
-def test_what_is_due_is_renewed_once_whoever_dies(
+def test_due_certificates_are_renewed_exactly_once_despite_a_kill(
     pool: RunningPool, call: VaultClient, clock: MovedClock
 ) -> None:
     """G1: the partition that renews is killed in the middle; each certificate has one successor, not two."""

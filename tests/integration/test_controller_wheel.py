@@ -95,7 +95,7 @@ def alone(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., subprocess.
     return run
 
 
-def test_g5_the_environment_holds_nothing_that_could_hold_a_key(
+def test_g5_the_controller_environment_has_no_key_handling_modules(
     alone: Callable[..., subprocess.CompletedProcess[str]],
 ) -> None:
     script = (
@@ -112,7 +112,7 @@ def test_g5_the_environment_holds_nothing_that_could_hold_a_key(
 
 
 @pytest.mark.full
-def test_g5_the_controller_alone_looks_and_works(
+def test_g5_the_standalone_controller_reports_status_and_drains(
     pool: RunningPool, alone: Callable[..., subprocess.CompletedProcess[str]]
 ) -> None:
     """Its own command, from its own wheel, against a real pool."""
@@ -132,7 +132,7 @@ def test_g5_the_controller_alone_looks_and_works(
 
 
 @pytest.mark.full
-def test_g5_the_controller_alone_serves(
+def test_g5_the_standalone_controller_runs_as_a_service(
     pool: RunningPool, alone: Callable[..., subprocess.CompletedProcess[str]], tmp_path: Path
 ) -> None:
     """It runs beside the pool's own controller, equally hardened, with its own data directory."""

@@ -14,7 +14,7 @@ from tests.support.running_pool import ROOT
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(300)]
 
 
-def test_the_main_job_and_what_the_documented_shows_of_it() -> None:
+def test_the_demo_succeeds_and_its_output_matches_the_docs() -> None:
     """G1, G3, G4: nothing acknowledged is lost over a kill under load, a lock and an unlock."""
     completed = subprocess.run(
         [sys.executable, "-m", "hsm_pool.cli", "demo", "--seed", "7", "--seconds", "4"],

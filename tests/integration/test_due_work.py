@@ -125,7 +125,7 @@ def test_every_kind_of_key_rotates_to_its_own_kind(pool: RunningPool, kind: dict
     assert new.name != old.name
 
 
-def test_purge_protection_holds_whoever_asks(pool: RunningPool) -> None:
+def test_purge_protection_is_enforced_for_every_caller(pool: RunningPool) -> None:
     """It holds on every partition and in the CLI; the recovery level is Azure's CustomizedRecoverable."""
     with pool.client() as client:
         made = client.create_key("protected", **EC)
@@ -145,7 +145,7 @@ def test_purge_protection_holds_whoever_asks(pool: RunningPool) -> None:
 
 
 @pytest.mark.full
-def test_one_wrong_clock_brings_no_date_forward(pool: RunningPool, clock: MovedClock) -> None:
+def test_one_fast_clock_triggers_no_early_rotation_or_purge(pool: RunningPool, clock: MovedClock) -> None:
     """G1: a partition whose clock is a year ahead purges and rotates nothing; nor does it serve."""
     with pool.client() as client:
         for key_id in ("early", "not-yet"):
@@ -170,7 +170,7 @@ def test_one_wrong_clock_brings_no_date_forward(pool: RunningPool, clock: MovedC
         client.update_key_rotation_policy("keys/early")
 
 
-def test_what_is_due_is_done_once_and_what_is_not_is_left(pool: RunningPool, clock: MovedClock) -> None:
+def test_scheduled_work_runs_once_and_only_when_due(pool: RunningPool, clock: MovedClock) -> None:
     """G1: when due, one partition rotates a key and purges a deleted one; all partitions see both."""
     with pool.client() as client:
         for key_id in ("turning", "lasting", "ending", "rescued", "disabled"):
@@ -206,7 +206,7 @@ def test_what_is_due_is_done_once_and_what_is_not_is_left(pool: RunningPool, clo
 
 
 @pytest.mark.full
-def test_the_commands_of_rotation(pool: RunningPool) -> None:
+def test_the_rotation_commands(pool: RunningPool) -> None:
     """The commands work with text and --json output; an error suggests the next step (G8)."""
     data = ("--data-dir", str(pool.directory))
     mhsm("key", "create", "told", "--type", "EC", "--curve", "P-256", *data)

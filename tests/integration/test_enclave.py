@@ -49,7 +49,9 @@ def fabric(pool: RunningPool):
     pool.await_states(["SERVING"] * 3)
 
 
-def test_a_drained_partition_serves_nobody_and_the_pool_goes_on(pool: RunningPool, fabric: Fabric) -> None:
+def test_a_drained_partition_rejects_calls_and_the_pool_keeps_serving(
+    pool: RunningPool, fabric: Fabric
+) -> None:
     digest = hashlib.sha256(b"text").digest()
     with pool.client() as client:
         client.create_key("drain", key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P256)
@@ -206,7 +208,9 @@ def winner(fabric: Fabric, indices: Sequence[int]) -> int:
 
 
 @pytest.mark.parametrize("at_once", [2, 3])
-def test_of_drains_at_the_same_instant_one_wins(pool: RunningPool, fabric: Fabric, at_once: int) -> None:
+def test_exactly_one_of_several_simultaneous_drains_succeeds(
+    pool: RunningPool, fabric: Fabric, at_once: int
+) -> None:
     """G5: five rounds with one controller per drain; two partitions are never out of service at once."""
     for number in range(5):
         won = winner(fabric, [(number + index) % 3 for index in range(at_once)])
@@ -215,7 +219,9 @@ def test_of_drains_at_the_same_instant_one_wins(pool: RunningPool, fabric: Fabri
         pool.await_states(["SERVING"] * 3)
 
 
-def test_no_drain_while_another_partition_is_away(pool: RunningPool, fabric: Fabric) -> None:
+def test_a_drain_is_rejected_while_another_partition_is_unresponsive(
+    pool: RunningPool, fabric: Fabric
+) -> None:
     with pool.paused(2, "partition"):
         until(
             lambda: fabric.stubs[0].GetStatus(enclave_pb2.GetStatusRequest()).serving_count == 2,
@@ -241,7 +247,7 @@ def code_of(fabric: Fabric, method: str, octets: bytes, **options: object) -> st
     return "OK"
 
 
-def test_g5_what_the_contract_does_not_name_is_refused(fabric: Fabric) -> None:
+def test_g5_requests_outside_the_contract_are_rejected(fabric: Fabric) -> None:
     """Unknown fields, garbage, out-of-range numbers and long messages get only a status code."""
     good = enclave_pb2.DrainRequest(**fabric.stamp()).SerializeToString()
     for verb in VERBS:
@@ -263,14 +269,14 @@ def test_g5_what_the_contract_does_not_name_is_refused(fabric: Fabric) -> None:
     assert fabric.state(0) == SERVING
 
 
-def test_g5_metadata_that_nobody_declared_is_refused(fabric: Fabric) -> None:
+def test_g5_undeclared_metadata_is_rejected(fabric: Fabric) -> None:
     method = f"{SERVICE}/GetStatus"
     assert code_of(fabric, method, b"") == "OK"
     for key, value in (("x-note", "hello"), ("x-note-bin", b"\x00\x01"), ("authorization", "Bearer x")):
         assert code_of(fabric, method, b"", metadata=((key, value),)) == "INVALID_ARGUMENT"
 
 
-def test_g5_calls_that_come_too_often_are_refused(fabric: Fabric) -> None:
+def test_g5_calls_are_rate_limited(fabric: Fabric) -> None:
     method = f"{SERVICE}/GetStatus"
     codes: set[str] = set()
     deadline = time.monotonic() + 60
@@ -286,7 +292,7 @@ def test_g5_calls_that_come_too_often_are_refused(fabric: Fabric) -> None:
     until(lambda: code_of(fabric, method, b"") == "OK", 10, "calls are let through again")
 
 
-def test_looks_of_several_processes_do_not_shut_each_other_out(fabric: Fabric) -> None:
+def test_concurrent_status_calls_do_not_block_each_other(fabric: Fabric) -> None:
     """The controller and operator commands share one identity; on a busy machine their calls are slow."""
     # Use partition 1: the previous test exhausted the rate limit of partition 0.
     go_on = threading.Event()
@@ -306,7 +312,7 @@ def test_looks_of_several_processes_do_not_shut_each_other_out(fabric: Fabric) -
         assert look.result(60)
 
 
-def test_g5_a_command_is_obeyed_once_whatever_crashes(pool: RunningPool, fabric: Fabric) -> None:
+def test_g5_a_command_cannot_be_replayed_even_after_a_crash(pool: RunningPool, fabric: Fabric) -> None:
     """A used counter is rejected forever: immediately, and by the next incarnation."""
 
     def obeyed() -> dict[str, int] | None:
@@ -354,9 +360,7 @@ def holders(fabric: Fabric) -> list[int]:
     return [index for index in range(3) if fabric.status(index).housekeeper]
 
 
-def test_the_housekeeping_role_is_handed_over_and_falls_to_the_next(
-    pool: RunningPool, fabric: Fabric
-) -> None:
+def test_the_housekeeping_role_moves_on_relinquish_and_on_drain(pool: RunningPool, fabric: Fabric) -> None:
     """One partition holds it; Relinquish moves it, a drain of the holder does so, too."""
     (first,) = until(lambda: len(found := holders(fabric)) == 1 and found, 10, "one holder")
     second, third = (first + 1) % 3, (first + 2) % 3

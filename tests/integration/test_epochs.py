@@ -117,7 +117,7 @@ def test_records_written_later_are_sealed_under_the_new_epoch(
 
 
 @pytest.mark.full
-def test_a_partition_that_slept_through_a_rotation_heals(
+def test_a_partition_that_missed_a_rotation_heals(
     make_pool: Callable[..., RunningPool],
 ) -> None:
     """G1: an unattended partition's platform seal is too old then; it gets the keys from a peer."""
@@ -171,7 +171,7 @@ def test_a_rotation_waits_for_every_serving_partition(
 
 @pytest.mark.parametrize("victim", [0, 1])
 @pytest.mark.full
-def test_kills_while_the_key_rotates(
+def test_key_rotation_survives_partition_kills(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer], victim: int
 ) -> None:
     """G1: repeated kill -9 of the rotating partition, or of one that must receive the new key."""
@@ -200,7 +200,7 @@ def test_kills_while_the_key_rotates(
 
 
 @pytest.mark.full
-def test_a_new_generation_revokes(
+def test_a_new_generation_revokes_the_old_officers(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer], tmp_path: Path
 ) -> None:
     """G4: old officers with the old file cannot unlock the pool, and their keys decrypt no new records."""
@@ -272,7 +272,7 @@ def test_a_new_generation_revokes(
 
 
 @pytest.mark.full
-def test_an_old_quorum_with_the_store_forges_nothing(
+def test_an_old_quorum_with_store_access_cannot_forge_a_role(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
 ) -> None:
     """G4, G6: revoked officers, the old header and write access to the store give nobody a role."""
@@ -322,7 +322,7 @@ def test_an_old_quorum_with_the_store_forges_nothing(
     pool.down()
 
 
-def test_a_key_backup_of_an_earlier_generation_is_restored_in_the_living_pool(
+def test_a_key_backup_of_an_earlier_generation_restores_into_the_same_pool(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
 ) -> None:
     pool = make_pool(attended=True)

@@ -93,7 +93,7 @@ def encoded(octets: bytes) -> str:
     return base64.urlsafe_b64encode(octets).rstrip(b"=").decode()
 
 
-def test_an_external_key_is_one_key_at_every_partition(connected: RunningPool, user: RestClient) -> None:
+def test_an_external_key_works_at_every_partition(connected: RunningPool, user: RestClient) -> None:
     """Create, wrap and unwrap at different partitions and over gRPC; a disable holds at all (G2)."""
     made = answered(
         lambda: user.call("POST", "/keys/far/create", {"attributes": {"external_key": {"id": "aes"}}})
@@ -117,7 +117,7 @@ def test_an_external_key_is_one_key_at_every_partition(connected: RunningPool, u
 
 
 @pytest.mark.full
-def test_the_connection_and_its_keys_are_on_record_and_outlive_the_pool(
+def test_the_connection_and_its_keys_are_audited_and_survive_a_restart(
     connected: RunningPool, user: RestClient, officers: list[TestOfficer]
 ) -> None:
     """G1, G7: the connection persists, and the audit log shows who used which key."""

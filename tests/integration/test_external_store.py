@@ -16,7 +16,7 @@ from tests.support.store_access import StoreAccess
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 
 
-def test_an_external_etcd_cluster_carries_a_pool(
+def test_a_pool_runs_on_an_external_etcd_cluster(
     pool: RunningPool,
     make_pool: Callable[..., RunningPool],
     officers: list[TestOfficer],

@@ -135,7 +135,7 @@ def test_g5_the_controller_is_killed_at_random_points_of_roll_outs(
 
 @pytest.mark.parametrize("moment", ["draining", "drained"])
 @pytest.mark.full
-def test_g5_a_partition_is_killed_while_another_one_goes_out(
+def test_g5_a_roll_out_completes_when_another_partition_is_killed(
     pool: RunningPool, fabric: Fabric, moment: str
 ) -> None:
     """The roll-out waits, resumes its drained partition if needed, drains none meanwhile, and completes."""
@@ -160,7 +160,7 @@ def test_g5_a_partition_is_killed_while_another_one_goes_out(
 
 
 @pytest.mark.full
-def test_the_work_is_halted_and_goes_on(pool: RunningPool, fabric: Fabric) -> None:
+def test_a_roll_out_can_be_halted_and_resumed(pool: RunningPool, fabric: Fabric) -> None:
     before = incarnations(pool)
     assert mhsm_fabric(pool, "halt").returncode == 1, "there is nothing to halt"
     assert mhsm_fabric(pool, "resume").returncode == 1
@@ -185,7 +185,7 @@ def test_the_work_is_halted_and_goes_on(pool: RunningPool, fabric: Fabric) -> No
     assert incarnations(pool) == [before[0] + 1, *before[1:]]
 
 
-def test_a_controller_that_hangs_is_seen_from_the_pool(pool: RunningPool) -> None:
+def test_mhsm_status_reports_a_hung_controller(pool: RunningPool) -> None:
     controller = pool.connection.fabric_controller
     os.kill(controller["process_id"], signal.SIGSTOP)
     try:
@@ -214,7 +214,7 @@ def test_failover_names_the_new_holder(pool: RunningPool, fabric: Fabric) -> Non
     until(lambda: fabric.status(done["to"]).housekeeper, 60, "the new holder says so")
 
 
-def test_dry_runs_say_what_would_be_refused(pool: RunningPool, fabric: Fabric) -> None:
+def test_dry_runs_report_what_would_be_rejected(pool: RunningPool, fabric: Fabric) -> None:
     obeyed(pool, "drain", "0", "--dry-run")
     assert fabric.state(0) != DRAINED
     drained = drain_now(pool, 1, "--json")

@@ -211,7 +211,7 @@ BAD_IMAGES = {
 
 @pytest.mark.parametrize("version", BAD_IMAGES)
 @pytest.mark.full
-def test_firmware_that_does_not_serve_goes_back_and_the_roll_out_stops(
+def test_broken_firmware_is_rolled_back_and_the_roll_out_stops(
     patched: RunningPool, publisher: Publisher, version: int
 ) -> None:
     """G5: at least two partitions always serve, and all three end on the previous version."""
@@ -225,9 +225,7 @@ def test_firmware_that_does_not_serve_goes_back_and_the_roll_out_stops(
 
 
 @pytest.mark.full
-def test_firmware_of_a_partition_that_serves_is_not_activated(
-    patched: RunningPool, publisher: Publisher
-) -> None:
+def test_firmware_is_not_activated_on_a_serving_partition(patched: RunningPool, publisher: Publisher) -> None:
     """G5: activation is decided on the chain, and only for a drained partition."""
     publisher.publish(5, security_version=2)
     active = patched.directory / "nodes" / "0" / "firmware" / "active.json"
@@ -261,7 +259,7 @@ def test_firmware_below_the_security_version_of_the_pool_never_serves(
 
 
 @pytest.mark.full
-def test_a_node_on_a_new_disk_comes_to_run_what_the_pool_runs(patched: RunningPool) -> None:
+def test_a_node_on_a_new_disk_upgrades_to_the_pools_firmware(patched: RunningPool) -> None:
     """G5: it starts the installed version, is rejected by its peers, and switches to the pool's version."""
     firmware = patched.directory / "nodes" / "1" / "firmware"
     for name in ("active.json", "floor"):

@@ -83,7 +83,7 @@ def await_room(pool: RunningPool) -> None:
 
 
 @pytest.mark.full
-def test_a_restart_heals_a_pool_whose_store_met_its_quota(small: RunningPool) -> None:
+def test_a_restart_heals_a_pool_whose_store_hit_its_quota(small: RunningPool) -> None:
     """G1: no lease can be renewed, but compaction, defragmentation and clearing the alarm need no write."""
     with small.client() as client:
         made = client.create_key("kept", key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P256)
@@ -114,7 +114,7 @@ def test_a_pool_heals_without_a_restart_too(small: RunningPool) -> None:
 
 
 @pytest.mark.full
-def test_a_flood_of_one_client_stops_himself_and_not_the_pool(small: RunningPool) -> None:
+def test_a_write_flood_is_rejected_without_stopping_the_pool(small: RunningPool) -> None:
     """G8: the client gets a typed, definite error; leases, reads, cryptography and deletions still work."""
     with small.client() as client:
         for key_id in ("flooded", "other", "steady"):

@@ -81,7 +81,7 @@ def test_calls_beyond_the_bound_of_a_listener_are_overloaded_while_all_threads_a
     ("error", "attempts"),
     [(Overloaded("busy").retry_after(0.02), 2), (PartitionDrained("drained"), 2), (StoreFull("full"), 1)],
 )
-def test_the_published_policy_retries_only_what_passes_by_itself(error, attempts):
+def test_the_published_policy_retries_only_transient_errors(error, attempts):
     seen = []
 
     def fail_once(_, context):

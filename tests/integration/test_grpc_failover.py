@@ -32,7 +32,7 @@ def test_no_call_is_lost_while_a_partition_is_paused(pool, examples):
 
 
 @pytest.mark.full
-def test_a_locked_pool_is_unavailable_and_each_partition_says_why(pool):
+def test_a_locked_pool_is_unavailable_and_each_partition_reports_why(pool):
     pool.down()
     pool.up()
     pool.await_states(["LOCKED"] * 3)

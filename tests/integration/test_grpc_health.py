@@ -67,7 +67,7 @@ def fabric(api_pool):
     api_pool.await_states(["SERVING"] * 3)
 
 
-def test_more_watchers_than_threads_are_all_told_and_calls_go_on(api_pool, fabric):
+def test_more_watchers_than_threads_are_all_notified_and_calls_still_work(api_pool, fabric):
     watchers = api_pool.servers[1]._grpc.health_watchers
     with ExitStack() as stack:
         channels = [stack.enter_context(partition_channel(api_pool, 1)) for _ in range(1 + THREADS // 100)]
@@ -87,7 +87,9 @@ def test_more_watchers_than_threads_are_all_told_and_calls_go_on(api_pool, fabri
     until(lambda: not len(watchers), SECONDS, "the release of all watchers")
 
 
-def test_a_draining_partition_says_so_first_and_keeps_the_guarantees(api_pool, fabric, monkeypatch):
+def test_a_draining_partition_reports_not_serving_first_and_keeps_its_guarantees(
+    api_pool, fabric, monkeypatch
+):
     """During the grace period it serves, honors a disable (G2), and counts as out of service (G5)."""
     watchers = api_pool.servers[1]._grpc.health_watchers
     replica = api_pool.servers[1].partition.serving().replica

@@ -52,7 +52,7 @@ def test_nothing_is_acknowledged_without_a_majority_of_the_store(pool: RunningPo
     pool.await_states(["SERVING"] * 3)
 
 
-def test_writers_on_all_partitions_lose_nothing_to_each_other(pool: RunningPool) -> None:
+def test_concurrent_writers_on_all_partitions_lose_no_write(pool: RunningPool) -> None:
     """G1: concurrent writers compare against the same head; the loser retries, and no write is lost."""
     created: list[str] = []
     lock = threading.Lock()
@@ -138,7 +138,9 @@ def test_the_security_domain_file_holds_no_share(pool: RunningPool) -> None:
     assert runs < 5
 
 
-def test_a_forged_share_is_named(pool: RunningPool, officers: list[TestOfficer]) -> None:
+def test_a_forged_share_is_rejected_and_its_officer_named(
+    pool: RunningPool, officers: list[TestOfficer]
+) -> None:
     """G4: a share with a valid checksum that is not the officer's own is rejected, naming the officer."""
     pool.kill_everything()
     pool.await_states(["LOCKED"] * 3)
@@ -205,7 +207,7 @@ def _await_quarantine(pool: RunningPool, word: str) -> None:
     pool.down()
 
 
-def test_a_record_put_back_while_the_pool_sleeps_is_noticed(
+def test_a_record_replayed_while_the_pool_is_down_is_detected(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
 ) -> None:
     """G6: an old record is authentic by itself; only the chain knows that it is not the newest."""
@@ -222,7 +224,7 @@ def test_a_record_put_back_while_the_pool_sleeps_is_noticed(
 
 
 @pytest.mark.full
-def test_a_store_rolled_back_while_the_pool_sleeps_is_noticed(
+def test_a_store_rolled_back_while_the_pool_is_down_is_detected(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
 ) -> None:
     """G6: an earlier head, log and records match each other, but not the partitions' own disks."""

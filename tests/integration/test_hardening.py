@@ -48,7 +48,7 @@ def threads(process_id: int) -> list[dict[str, str]]:
     return found
 
 
-def test_status_says_what_partitions_are_hardened_with(pool: RunningPool) -> None:
+def test_status_reports_the_hardening_of_partitions(pool: RunningPool) -> None:
     for row in status(pool)["partitions"]:
         assert row["hardening"][:3] == FROM_THE_START
         assert row["ceremony_child_hardening"] == []
@@ -81,7 +81,7 @@ def is_dumpable(process_id: int) -> bool:
     return user_id == Path(f"/proc/{process_id}/environ").stat().st_uid
 
 
-def test_long_lived_secrets_lie_where_status_says(pool: RunningPool) -> None:
+def test_long_lived_secrets_are_in_the_memory_that_status_reports(pool: RunningPool) -> None:
     """G3: memfd_secret memory if the kernel supports it, else locked pages; confirmed through /proc."""
     kind = "memfd_secret" if has_memfd_secret() else "mlock"
     for row in status(pool)["partitions"]:
@@ -285,7 +285,7 @@ def test_a_node_reaches_its_own_files_and_ports_only(
 
 
 @needs_seccomp
-def test_a_filter_holds_for_every_thread_of_partitions_agents_and_controller(pool: RunningPool) -> None:
+def test_seccomp_filters_cover_every_thread_of_partitions_agents_and_controller(pool: RunningPool) -> None:
     """G3, G5: each has its own filter; a partition's is stacked on that of its node agent."""
     until(lambda: status(pool)["fabric_controller"]["hardening"], 30, "the controller says it")
     said = status(pool)
@@ -369,7 +369,7 @@ NEEDED_BY = {
 
 
 @needs_root
-def test_users_reach_only_what_is_theirs(pool: RunningPool) -> None:
+def test_each_user_can_access_only_its_own_files_and_processes(pool: RunningPool) -> None:
     """G3, G5: every file of the pool, tried by every user; root, trying the same, is the positive control."""
     users = status(pool)["users"]
     assert users["separated"], users
@@ -420,7 +420,7 @@ def test_users_reach_only_what_is_theirs(pool: RunningPool) -> None:
 
 
 @needs_root
-def test_root_follows_no_link_that_the_controller_has_put_down(pool: RunningPool) -> None:
+def test_root_follows_no_symlink_planted_by_the_controller(pool: RunningPool) -> None:
     """G3, G5: neither an operator's command nor the supervisor chowns, truncates or writes the target."""
     fabric = pool.directory / "fabric"
     target = pool.directory / "clients" / "administrator.key"
@@ -474,7 +474,7 @@ def test_the_controller_sees_no_other_process_and_no_other_file(pool: RunningPoo
 
 
 @pytest.mark.full
-def test_status_says_why_users_and_controller_are_not_separated(
+def test_status_reports_why_users_and_controller_are_not_separated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The documented fallbacks: all run as the user who started the pool, without a sandbox."""

@@ -104,7 +104,7 @@ def records_of(pool: RunningPool) -> Iterator[dict[str, Any]]:
             yield json.loads(octets)
 
 
-def test_every_partition_releases_the_very_key_to_the_attested_environment(pool: RunningPool) -> None:
+def test_every_partition_releases_the_same_key_to_the_attested_environment(pool: RunningPool) -> None:
     """G3: with every wrapping algorithm, the material is only released under the environment's key."""
     with pool.client() as client:
         made = client.import_key(
@@ -144,7 +144,9 @@ def test_every_partition_releases_the_very_key_to_the_attested_environment(pool:
     ],
     ids=["RSA", "EC"],
 )
-def test_a_made_key_is_released_with_both_halves(pool: RunningPool, kind: dict[str, Any]) -> None:
+def test_a_generated_key_is_released_with_its_private_and_public_parts(
+    pool: RunningPool, kind: dict[str, Any]
+) -> None:
     key_id = f"made-{kind['key_type']}"
     with pool.client() as client:
         made = client.create_key(
@@ -173,7 +175,7 @@ def refused(client: Pool, name: str, token: str) -> tuple[str, str]:
     return refusal.value.message, str(refusal.value.metadata)
 
 
-def test_whoever_the_policy_does_not_name_gets_nothing_and_learns_nothing(pool: RunningPool) -> None:
+def test_a_caller_outside_the_release_policy_gets_one_uniform_error(pool: RunningPool) -> None:
     """G8: a bad signature, an unknown authority and an unmet claim all get the same error."""
     release_policy = calls.release_policy(policy(pool, "x-ms.svn", 3))
     with pool.client() as client:
@@ -224,7 +226,7 @@ def test_a_changed_policy_holds_on_every_partition_at_once(pool: RunningPool) ->
             client.release_key("keys/kept", token)
 
 
-def test_the_asyncio_client_releases_and_the_log_says_so(pool: RunningPool) -> None:
+def test_the_asyncio_client_releases_a_key_and_the_release_is_audited(pool: RunningPool) -> None:
     """G7: the operation, key, version and algorithm are audited, and so is a denial."""
     with pool.client() as client:
         made = client.import_key(
@@ -253,7 +255,7 @@ def test_the_asyncio_client_releases_and_the_log_says_so(pool: RunningPool) -> N
     assert done == {(made.name.rpartition("/")[2], "RSA_AES_KEY_WRAP_256")}
 
 
-def test_the_commands_from_policy_to_opened_key(pool: RunningPool, tmp_path: Path) -> None:
+def test_the_cli_creates_a_release_policy_and_releases_a_key(pool: RunningPool, tmp_path: Path) -> None:
     """The flow in docs/key-release.md and its errors (G8: no partial output)."""
     data = ("--data-dir", str(pool.directory), "--json")
     (tmp_path / "environment.pub").write_bytes(
@@ -344,7 +346,7 @@ def test_a_key_wrapped_on_one_partition_is_unwrapped_on_another_for_the_environm
     assert len(seen) == 2 * len(fitting)
 
 
-def test_a_secure_unwrap_is_for_whom_the_policy_names(pool: RunningPool) -> None:
+def test_a_secure_unwrap_requires_a_token_that_meets_the_policy(pool: RunningPool) -> None:
     """G3, G8: other callers learn nothing, and no other operation of the key reveals the wrapped key."""
     with pool.client() as client:
         release_policy = calls.release_policy(policy(pool, "x-ms.svn", 3))
@@ -384,7 +386,7 @@ def test_a_secure_unwrap_is_for_whom_the_policy_names(pool: RunningPool) -> None
         assert len(unwrapped(answer_of(pool, jws), made.name, "A256KW", wrapped)) == 32
 
 
-def test_the_commands_of_secure_wrap_and_the_log(pool: RunningPool, tmp_path: Path) -> None:
+def test_the_secure_wrap_commands_work_and_are_audited(pool: RunningPool, tmp_path: Path) -> None:
     """The flow in docs/key-release.md; the name, version and algorithm are audited (G7)."""
     data = ("--data-dir", str(pool.directory), "--json")
     (tmp_path / "policy.json").write_bytes(policy(pool))
@@ -421,7 +423,7 @@ def test_the_commands_of_secure_wrap_and_the_log(pool: RunningPool, tmp_path: Pa
     } <= noted
 
 
-def test_a_pool_holds_as_many_keys_and_versions_as_it_was_made_for(pool: RunningPool) -> None:
+def test_the_configured_key_and_version_limits_are_enforced(pool: RunningPool) -> None:
     """``mhsm up --keys-max --versions-per-key-max`` hold on every partition; soft-deleted keys count."""
     kind: dict[str, Any] = {"key_type": keys_pb2.KEY_TYPE_OCT, "size_bits": 128}
     with pool.client() as client:

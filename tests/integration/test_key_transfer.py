@@ -54,7 +54,7 @@ def transfer(key: keys_pb2.Key, secret: bytes, **options: Any) -> bytes:
     return blob(key.name, ciphertext(public(key), secret, **options))
 
 
-def test_a_key_from_elsewhere_comes_in_on_every_partition(pool: RunningPool, client: Pool) -> None:
+def test_every_partition_imports_a_key_transfer_blob(pool: RunningPool, client: Pool) -> None:
     """oct, RSA and EC keys; the imported key is the one that was wrapped."""
     kek = exchange_key(client, "kek")
     assert list(kek.key_operations) == IMPORT
@@ -76,7 +76,7 @@ def test_a_key_from_elsewhere_comes_in_on_every_partition(pool: RunningPool, cli
     assert client.unwrap_key("keys/oct-2", "A256KW", wrapped) == b"k" * 16
 
 
-def test_a_blob_that_does_not_open_imports_nothing(client: Pool) -> None:
+def test_a_blob_that_cannot_be_decrypted_imports_nothing(client: Pool) -> None:
     """G8: all bad blobs get the same error, and no key is created."""
     kek, other = exchange_key(client, "careful"), exchange_key(client, "another")
     good = ciphertext(public(kek), SECRET)
@@ -99,7 +99,7 @@ def test_a_blob_that_does_not_open_imports_nothing(client: Pool) -> None:
         client.get_key("keys/never")
 
 
-def test_only_a_usable_exchange_key_made_here_opens_blobs(client: Pool) -> None:
+def test_only_a_usable_exchange_key_generated_in_the_pool_decrypts_blobs(client: Pool) -> None:
     kek = exchange_key(client, "ending")
     sent = transfer(kek, SECRET)
     signer = client.create_key("signer", key_type=keys_pb2.KEY_TYPE_RSA, size_bits=2048)
@@ -122,9 +122,7 @@ def test_only_a_usable_exchange_key_made_here_opens_blobs(client: Pool) -> None:
         client.import_key("never", key_transfer_blob=sent)
 
 
-def test_who_may_import_one_key_only_does_not_use_another_exchange_key(
-    pool: RunningPool, client: Pool
-) -> None:
+def test_an_import_also_needs_permission_on_the_exchange_key(pool: RunningPool, client: Pool) -> None:
     """A caller must not be able to import someone else's blob under their own key name."""
     kek = exchange_key(client, "guarded")
     with pool.client("administrator") as administrator, Clients(pool).connect("thief") as thief:

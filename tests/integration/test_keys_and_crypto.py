@@ -154,7 +154,7 @@ def test_a_signature_verifies_everywhere(
 @pytest.mark.parametrize(
     "row", [r for r in ALGORITHMS if KeyOperation.ENCRYPT in r.operations], ids=lambda r: r.name
 )
-def test_a_ciphertext_opens_everywhere(client: Pool, each: list[Pool], row: Algorithm) -> None:
+def test_a_ciphertext_decrypts_on_every_partition(client: Pool, each: list[Pool], row: Algorithm) -> None:
     """Encrypted on each partition, decrypted on the next; a changed one on none."""
     name, data = key_of(client, row), b"data" if row.scheme is Scheme.AES_GCM else b""
     longest = 190 if row.key_type is KeyType.RSA else 64 * 1024
@@ -185,7 +185,7 @@ def test_a_ciphertext_opens_everywhere(client: Pool, each: list[Pool], row: Algo
 @pytest.mark.parametrize(
     "row", [r for r in ALGORITHMS if KeyOperation.WRAP_KEY in r.operations], ids=lambda r: r.name
 )
-def test_a_wrapped_key_opens_everywhere(client: Pool, each: list[Pool], row: Algorithm) -> None:
+def test_a_wrapped_key_unwraps_on_every_partition(client: Pool, each: list[Pool], row: Algorithm) -> None:
     """Wrapped on each partition, unwrapped on the next; a changed one on none."""
     name = key_of(client, row)
     for index, size in itertools.product(range(3), (16, 24, 64)):
@@ -200,7 +200,7 @@ def test_a_wrapped_key_opens_everywhere(client: Pool, each: list[Pool], row: Alg
             each[(index + 2) % 3].unwrap_key(name, row.name, changed)
 
 
-def test_every_row_of_the_table_begins_a_round_trip() -> None:
+def test_every_algorithm_has_a_round_trip_test() -> None:
     """The three tests above and the secure wrap test in test_key_release cover every algorithm."""
     assert all(row.operations & {*BEGIN, KeyOperation.SECURE_WRAP_KEY} for row in ALGORITHMS)
 
@@ -240,7 +240,7 @@ def assert_imported(client: Pool, made: rsa.RSAPrivateKey | ec.EllipticCurvePriv
     assert client.get_key(f"keys/{key_id}") == key
 
 
-def test_the_largest_batches_are_done(client: Pool) -> None:
+def test_the_largest_batches_succeed(client: Pool) -> None:
     """256 items with an EC key, 32 with an RSA key; results are in request order."""
     client.create_key("batch", **EC)
     rsa_name = key_of(client, ALGORITHMS[0])
@@ -396,7 +396,7 @@ def test_versions(client: Pool, each: list[Pool]) -> None:
     assert client.get_key(made[1].name) == made[1]
 
 
-def test_a_key_is_one_whatever_the_case_of_its_name(pool: RunningPool, each: list[Pool]) -> None:
+def test_key_names_are_case_insensitive(pool: RunningPool, each: list[Pool]) -> None:
     """G2: concurrent creates in three spellings on three partitions give one key; all its versions work.
 
     The audit log uses the key's stored spelling.
@@ -530,7 +530,7 @@ def mutations(key_id: str) -> list[tuple[str, Callable[[Pool, str], Any]]]:
     ]
 
 
-def test_a_repeat_returns_the_first_answer(pool: RunningPool, each: list[Pool]) -> None:
+def test_a_retry_returns_the_first_response(pool: RunningPool, each: list[Pool]) -> None:
     """G1, G2: on any partition, after later changes, and after the original partition was killed."""
     answers: list[tuple[str, str, Callable[[Pool, str], Any], Any]] = []
     for what, mutate in mutations("repeated"):
@@ -558,7 +558,7 @@ def test_a_repeat_returns_the_first_answer(pool: RunningPool, each: list[Pool]) 
         each[2].create_key("another", **EC, request_id=answers[0][1])
 
 
-def test_request_ids_of_different_callers_never_meet(pool: RunningPool, client: Pool) -> None:
+def test_request_ids_of_different_callers_do_not_collide(pool: RunningPool, client: Pool) -> None:
     """Another application may use the same request id for a request of its own."""
     chosen = request_id()
     client.create_key("of-application", **OCT, request_id=chosen)
@@ -569,7 +569,7 @@ def test_request_ids_of_different_callers_never_meet(pool: RunningPool, client: 
     assert made.name.startswith("keys/of-reports/")
 
 
-def test_many_repeats_at_once_make_one_version(each: list[Pool]) -> None:
+def test_concurrent_retries_create_one_version(each: list[Pool]) -> None:
     """G2: the same create on three partitions at the same time is one mutation."""
     for number in range(5):
         chosen = request_id()
@@ -586,7 +586,7 @@ def test_many_repeats_at_once_make_one_version(each: list[Pool]) -> None:
 # -- two clients -------------------------------------------------------------------------
 
 
-def test_both_clients_see_the_same(pool: RunningPool, client: Pool) -> None:
+def test_the_sync_and_asyncio_clients_behave_the_same(pool: RunningPool, client: Pool) -> None:
     """The asyncio client returns the same results and errors, and accepts the sync client's output."""
     made = client.create_key("shared", **EC, tags={"a": "1"})
     client.create_key("shared-oct", **OCT)
@@ -654,12 +654,12 @@ def test_both_clients_see_the_same(pool: RunningPool, client: Pool) -> None:
     asyncio.run(compare())
 
 
-def test_curves_of_the_table_are_all_that_exist() -> None:
+def test_the_algorithm_table_covers_every_curve() -> None:
     """Each curve of an EC key has its one algorithm."""
     assert {row.curve for row in ALGORITHMS if row.key_type is KeyType.EC} == set(Curve) - {Curve.NONE}
 
 
-def test_what_a_version_made_names_it(pool: RunningPool) -> None:
+def test_results_name_the_key_version_that_produced_them(pool: RunningPool) -> None:
     """After a rotation the newest version differs, so only the returned name still unwraps or verifies."""
     with pool.client() as client:
         client.create_key("named", key_type=keys_pb2.KEY_TYPE_OCT, size_bits=256)

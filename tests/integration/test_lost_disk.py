@@ -47,7 +47,7 @@ def await_said(pool: RunningPool, *lines: str) -> str:
     return until(said, 60, f"a status that says {lines}")
 
 
-def test_the_status_of_a_lost_disk_suggests_a_replacement_and_shows_it_while_it_is_half_done(
+def test_status_suggests_replacing_a_lost_disk_and_shows_an_unfinished_replacement(
     pool: RunningPool,
 ) -> None:
     """G5: two others serve, so no officer is needed; a started replacement is shown until it finishes."""
@@ -76,7 +76,7 @@ def test_the_status_of_a_lost_disk_suggests_a_replacement_and_shows_it_while_it_
     assert not row_of(pool, LOST)["half_replaced"]
 
 
-def test_a_member_that_lost_its_disk_votes_for_nobody(pool: RunningPool) -> None:
+def test_a_store_member_that_lost_its_disk_does_not_vote(pool: RunningPool) -> None:
     """G1: it has lost what it acknowledged, and together with a lagging member it would undo that.
 
     It was replaced before, so it once joined a running cluster. Only one of the three disks is lost.
@@ -112,7 +112,7 @@ def test_a_member_that_lost_its_disk_votes_for_nobody(pool: RunningPool) -> None
     assert not row_of(pool, LOST)["store_disk_lost"]
 
 
-def test_an_unlock_where_the_disk_was_lost_ends_with_where_to_unlock_instead(
+def test_an_unlock_at_a_lost_disk_fails_and_names_another_partition(
     make_pool: Callable[..., RunningPool], tmp_path: Path
 ) -> None:
     """G1, G4: the shares are valid but the partition may not serve, so no unlock is reported."""
@@ -166,7 +166,7 @@ def times_kept_out(pool: RunningPool) -> int:
     return sum(log.count("it does not start without its data") for log in said)
 
 
-def test_a_partition_whose_port_is_taken_says_so_in_one_line(pool: RunningPool) -> None:
+def test_a_partition_whose_port_is_in_use_reports_it_in_one_line(pool: RunningPool) -> None:
     """Ports are chosen when the pool is created; another process may bind one while a partition is down."""
     pool.await_states(["SERVING"] * 3)
     entry = pool.connection.partitions[LOST]

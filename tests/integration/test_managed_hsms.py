@@ -74,7 +74,7 @@ def second(make_pool):
     pool.down()
 
 
-def test_a_created_hsm_is_a_separate_pool_that_only_its_administrators_open(second, officers):
+def test_a_created_hsm_is_a_separate_pool_that_only_its_administrators_can_use(second, officers):
     listed = {one["data_directory"]: one for one in json.loads(mhsm("pools", "--json").stdout)["pools"]}
     assert listed[str(second.directory)]["pool_id"] != second.pool.connection.pool_id
     assert second.properties()["securityDomainProperties"]["activationStatus"] == "NotActivated"

@@ -109,7 +109,7 @@ def test_a_backup_in_a_store_is_taken_checked_and_restored(operator: Operator) -
 
 
 @pytest.mark.full
-def test_what_was_changed_in_the_store_is_refused(operator: Operator) -> None:
+def test_a_backup_modified_in_the_store_is_rejected(operator: Operator) -> None:
     """G6, G8: a truncated, modified or missing part or manifest leaves the pool unchanged."""
     place, store = operator.store.place(), operator.store
     operator.run("create", "--output", place)
@@ -170,7 +170,7 @@ def test_only_one_of_two_writers_writes_an_object(
 
 @pytest.mark.parametrize("store", ["s3"], indirect=True)  # whose server can stop in the middle of a request
 @pytest.mark.full
-def test_an_upload_that_is_killed_is_gone_on_with(operator: Operator) -> None:
+def test_a_killed_upload_can_be_resumed(operator: Operator) -> None:
     """G8: kill -9 halfway through a part leaves no partial object or complete backup; a retry finishes."""
     store, place = operator.store, operator.store.place()
     process_id: Future[int] = Future()
@@ -190,7 +190,7 @@ def test_an_upload_that_is_killed_is_gone_on_with(operator: Operator) -> None:
 
 
 @pytest.mark.full
-def test_a_bucket_that_is_not_there_is_named(operator: Operator) -> None:
+def test_the_error_names_a_missing_bucket(operator: Operator) -> None:
     """G8: no traceback."""
     nowhere = operator.store.url.replace(object_stores.BUCKET, "no-such-bucket") + "/place"
     assert "no-such-bucket" in operator.run("create", "--output", nowhere, code=1)
@@ -198,7 +198,7 @@ def test_a_bucket_that_is_not_there_is_named(operator: Operator) -> None:
 
 @pytest.mark.parametrize("store", ["s3"], indirect=True)  # Azure's driver tries again for more than a minute
 @pytest.mark.full
-def test_a_store_that_does_not_answer_is_said_in_words(operator: Operator) -> None:
+def test_an_unreachable_store_gives_a_readable_error(operator: Operator) -> None:
     """G3, G8: no traceback, no credentials in what is printed."""
     config = operator.store.home / ".aws" / "config"
     original = config.read_text()

@@ -119,13 +119,13 @@ def test_azures_three_metrics_have_azures_dimensions(pool: RunningPool) -> None:
     assert total(pool, "mhsm_availability_percent") > 0
 
 
-def test_a_partition_tells_its_state(pool: RunningPool) -> None:
+def test_a_partition_reports_its_state(pool: RunningPool) -> None:
     assert total(pool, "mhsm_partition_state", state="serving") == 3
     until(lambda: total(pool, "mhsm_keys") == 3, 60, "one key at each partition")
     assert total(pool, "process_resident_memory_bytes") > 0
 
 
-def test_labels_are_closed_sets_and_name_nobody(pool: RunningPool) -> None:
+def test_labels_have_fixed_values_and_contain_no_names(pool: RunningPool) -> None:
     """G3: no label names a key, a caller or the pool; the label sets do not depend on the calls."""
     for index in range(3):
         text = scrape(pool, index)
@@ -197,7 +197,7 @@ def test_reflection_describes_the_client_plane_and_no_other(pool: RunningPool) -
         assert refused.error_response.error_code == grpc.StatusCode.NOT_FOUND.value[0]
 
 
-def test_a_callers_trace_goes_on_in_the_pool(pool: RunningPool, collector: tuple[Collector, str]) -> None:
+def test_a_callers_trace_continues_in_the_pool(pool: RunningPool, collector: tuple[Collector, str]) -> None:
     """Also, no span of the run names a key, a caller or a token."""
     entry = pool.connection.partitions[0]
     with grpc.secure_channel(entry.endpoint, credentials(pool.connection, "application")) as channel:

@@ -111,7 +111,7 @@ def room(pool: RunningPool, officers: list[TestOfficer], tmp_path: Path) -> Room
     return Room(tmp_path, pool, officers)
 
 
-def test_download_and_what_follows(
+def test_activation_survives_a_kill_at_every_command_step(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer], tmp_path: Path
 ) -> None:
     """The pool becomes active even though every activation command is killed at every step."""
@@ -162,7 +162,7 @@ def test_download_and_what_follows(
 
 
 @pytest.mark.parametrize("verb", ["verify", "rotate-shares", "new-generation"])
-def test_beginning_a_ceremony(room: Room, verb: str) -> None:
+def test_a_ceremony_whose_start_was_killed_can_be_cancelled_and_restarted(room: Room, verb: str) -> None:
     """If the operator lost the response, the ceremony is cancelled by partition and started again."""
     more = () if verb == "verify" else ("--required", "2", *room.certificates)
 
@@ -174,7 +174,7 @@ def test_beginning_a_ceremony(room: Room, verb: str) -> None:
     assert room.at_every_step(*begin, files={"attempt": json.loads}, then=recover) >= 3
 
 
-def test_submitting_offline_and_by_file(room: Room) -> None:
+def test_offline_share_submission_is_atomic_under_a_kill(room: Room) -> None:
     """The submission file is complete or absent; a killed submit either counts fully or not at all."""
     pool = room.pool
     (room.directory / "sd").write_bytes(pool.file)
@@ -201,7 +201,7 @@ def test_submitting_offline_and_by_file(room: Room) -> None:
     assert pool.states() == ["SERVING"] * 3
 
 
-def test_rotating_the_key_encryption_key(room: Room) -> None:
+def test_a_killed_kek_rotation_can_be_retried(room: Room) -> None:
     """A retry after a kill rotates at most once more; the pool keeps serving throughout."""
     epochs = []
 
@@ -216,7 +216,7 @@ def test_rotating_the_key_encryption_key(room: Room) -> None:
     assert epochs[-1] - epochs[0] <= 2 * steps
 
 
-def test_unlocking_with_a_restore_blob(
+def test_a_restore_blob_unlock_survives_a_kill_at_every_step(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer], tmp_path: Path
 ) -> None:
     """init-recovery, restore-blob and upload are killed at every step; the pool is still unlocked."""
@@ -257,7 +257,7 @@ def test_unlocking_with_a_restore_blob(
     pool.down()
 
 
-def test_backups(room: Room) -> None:
+def test_killed_backup_commands_can_be_retried(room: Room) -> None:
     """Rerunning finishes a killed backup or restore; a key backup file is complete or absent."""
     with room.pool.client() as user:
         for name in ("a", "b"):
@@ -285,7 +285,7 @@ def test_backups(room: Room) -> None:
     assert room.at_every_step(*key, files={"a": lambda content: content}, then=lambda: None) >= 2
 
 
-def test_officers_are_made_whole_or_not_at_all(tmp_path: Path) -> None:
+def test_a_killed_officers_make_leaves_no_partial_file(tmp_path: Path) -> None:
     """Each file of ``officers make`` is complete; the next run names what a killed run left behind."""
     for step in range(1, STEPS_MAX):
         place = tmp_path / f"officers-{step}"
@@ -304,7 +304,7 @@ def test_officers_are_made_whole_or_not_at_all(tmp_path: Path) -> None:
     raise AssertionError("the command has no end")
 
 
-def test_the_count_of_steps_can_kill(room: Room) -> None:
+def test_the_step_counter_kills_the_command(room: Room) -> None:
     """Positive control: the command writes its file when not killed, and nothing when killed at step 1."""
     verify = ("security-domain", "verify", "--output", "output/attempt")
     room.clear()

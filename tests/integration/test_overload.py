@@ -173,7 +173,7 @@ def check_refusals(seen: Seen) -> None:
         assert limits.RETRY_SECONDS_MIN <= seconds <= limits.RETRY_SECONDS_MAX
 
 
-def test_the_modest_one_is_served_while_the_greedy_one_floods(
+def test_a_modest_principal_is_served_while_a_greedy_one_floods(
     pool: RunningPool, clients: Clients, greedy: Greedy
 ) -> None:
     """Every attempt of the modest principal is admitted, and its acknowledged writes persist (G1)."""
@@ -207,7 +207,7 @@ def test_the_modest_one_is_served_while_the_greedy_one_floods(
     until(lambda: metric(pool, "mhsm_calls_waiting") == 0, 60, "an end of the waiting")
 
 
-def test_rsa_keys_of_one_principal_do_not_keep_others_from_writing(
+def test_one_principals_rsa_key_generation_does_not_block_other_writers(
     pool: RunningPool, clients: Clients, greedy: Greedy
 ) -> None:
     """RSA keys are generated off the serving threads, and few mutations wait for them."""
@@ -239,7 +239,7 @@ def test_rsa_keys_of_one_principal_do_not_keep_others_from_writing(
 
 
 @pytest.mark.full
-def test_calls_that_send_no_request_keep_nobody_from_anything(pool: RunningPool, clients: Clients) -> None:
+def test_calls_that_send_no_request_do_not_block_other_callers(pool: RunningPool, clients: Clients) -> None:
     """G8: more idle calls than threads, from a caller without a role or an anonymous one, block nobody."""
     connection = pool.connection
     connection.clients["silent"] = clients.files("silent")
@@ -281,7 +281,7 @@ def test_calls_that_send_no_request_keep_nobody_from_anything(pool: RunningPool,
         go_on.clear()
 
 
-def test_answers_that_nobody_reads_do_not_fill_the_memory(pool: RunningPool, clients: Clients) -> None:
+def test_unread_responses_do_not_exhaust_memory(pool: RunningPool, clients: Clients) -> None:
     """G8: of 150 calls with unread responses of almost 3 MiB, most are rejected; others are served."""
     connection = pool.connection
     connection.clients["greedy"] = clients.files("greedy")
@@ -315,7 +315,7 @@ def test_answers_that_nobody_reads_do_not_fill_the_memory(pool: RunningPool, cli
             left.cancel()
 
 
-def test_a_node_that_sends_no_requests_keeps_no_other_node_from_asking(pool: RunningPool) -> None:
+def test_a_node_with_idle_calls_does_not_block_other_nodes(pool: RunningPool) -> None:
     """The pool's internal planes have few threads, and no node agent can hold them all (G5, G8)."""
     nodes = [
         settings.load(settings.NodeSettings, pool.directory / f"nodes/{index}/node.json") for index in (1, 2)
@@ -352,7 +352,7 @@ def test_a_node_that_sends_no_requests_keeps_no_other_node_from_asking(pool: Run
         go_on.set()
 
 
-def test_our_client_comes_back_when_it_is_asked_to(pool: RunningPool, clients: Clients) -> None:
+def test_the_client_retries_when_the_pool_is_overloaded(pool: RunningPool, clients: Clients) -> None:
     """Many calls at once through the client library all succeed; it counts how often it had to wait."""
     with clients.connect("modest", timeout_seconds=WAIT_SECONDS) as modest:
 

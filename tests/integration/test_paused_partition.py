@@ -28,7 +28,7 @@ def patient_tries(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("paused", default_cases(range(3), 0))
-def test_no_call_stays_with_a_stopped_partition(pool: RunningPool, paused: int) -> None:
+def test_calls_fail_over_from_a_paused_partition(pool: RunningPool, paused: int) -> None:
     """G1: each change during the pause is applied once, although it was sent to two partitions."""
     name = f"pause-{paused}"
     with pool.client(timeout_seconds=CALL_SECONDS) as client:
@@ -42,7 +42,7 @@ def test_no_call_stays_with_a_stopped_partition(pool: RunningPool, paused: int) 
         assert len(list(client.list_key_versions(f"keys/{name}"))) == 4
 
 
-def test_nor_does_one_of_the_asyncio_client(pool: RunningPool) -> None:
+def test_asyncio_calls_fail_over_from_a_paused_partition(pool: RunningPool) -> None:
     async def work() -> None:
         async with AsyncPool(pool.connection, timeout_seconds=CALL_SECONDS) as client:
             await client.create_key("asyncio", key_type="EC", curve="P-256")

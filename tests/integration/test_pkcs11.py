@@ -87,7 +87,7 @@ def served(pool: RunningPool) -> Iterator[Served]:
     running.end()
 
 
-def test_a_program_may_what_its_client_may_and_is_on_record_as_him(served: Served) -> None:
+def test_a_program_has_its_clients_permissions_and_is_audited_as_that_client(served: Served) -> None:
     """G2, G7: a sign-only client cannot create, change or delete keys, or use another key."""
     data = ("--data-dir", str(served.pool.directory))
     mhsm("client", "create", "signer", *data)
@@ -171,7 +171,7 @@ def test_listing_before_login_uses_the_public_clients_roles_and_is_audited(serve
     assert expected <= audited(served.pool, "lister")
 
 
-def test_without_the_right_pin_there_is_nothing(served: Served) -> None:
+def test_nothing_is_accessible_without_the_right_pin(served: Served) -> None:
     """G2."""
     owner, owned = served.program()
     _, private = make_pair(owner, owned, "behind-a-pin")
@@ -255,7 +255,7 @@ def test_a_certificate_of_a_vault_is_found_with_its_key(served: Served) -> None:
         administrator.purge_deleted_vault("certified")
 
 
-def test_a_broken_program_ends_alone(served: Served) -> None:
+def test_a_malformed_message_closes_only_its_own_connection(served: Served) -> None:
     """G8."""
     call, session = served.program()
     _, private = make_pair(call, session, "beside-a-broken-one")
@@ -272,7 +272,7 @@ def test_a_broken_program_ends_alone(served: Served) -> None:
         assert len(sign(call, session, private)) == 64
 
 
-def test_a_killed_server_leaves_no_keys_of_sessions(served: Served) -> None:
+def test_a_killed_server_leaves_no_session_keys(served: Served) -> None:
     """The next server deletes them, and no other keys."""
     call, session = served.program()
     make_pair(call, session, "outlives-its-server")
@@ -334,7 +334,7 @@ def test_programs_threads_and_forks_at_once(served: Served) -> None:
         program.end()
 
 
-def test_a_program_goes_on_after_its_server_was_killed(served: Served) -> None:
+def test_a_program_recovers_after_its_server_was_killed(served: Served) -> None:
     """The module fails every call until the program finalizes and reinitializes it."""
     owner, owned = served.program()
     make_pair(owner, owned, "survives")

@@ -46,7 +46,9 @@ def test_it_survives(managed_hsm, managed_hsm_chaos):
 @pytest.mark.parametrize(
     ("workers", "deselected"), [("0", "survives"), full_only("0", "nothing"), full_only("2", "nothing")]
 )
-def test_a_suite_of_three_lines_has_a_pool(workers: str, deselected: str, tmp_path: Path) -> None:
+def test_a_users_test_suite_gets_a_pool_from_the_plugin(
+    workers: str, deselected: str, tmp_path: Path
+) -> None:
     """Pytest discovers the fixtures by itself, with only the installed package available.
 
     With pytest-xdist each worker has its own pool.

@@ -82,7 +82,7 @@ def test_a_partition_that_lost_its_disk_is_replaced(pool: RunningPool, fabric: F
 
 
 @pytest.mark.full
-def test_a_new_partition_is_an_ordinary_one(pool: RunningPool, fabric: Fabric) -> None:
+def test_a_replacement_partition_behaves_like_any_other(pool: RunningPool, fabric: Fabric) -> None:
     """It restarts, is drained, and without a state file it is refused again, and replaced again."""
     pool.signal(DEAD, "node_agent", signal.SIGKILL)
     pool.await_states(["SERVING"] * 3)
@@ -114,7 +114,7 @@ def witnessed(pool: RunningPool) -> bool:
 
 @pytest.mark.usefixtures("fabric")
 @pytest.mark.full
-def test_the_audit_log_of_a_lost_disk_is_named_until_its_loss_is_known(pool: RunningPool) -> None:
+def test_a_lost_audit_log_fails_verification_until_declared_lost(pool: RunningPool) -> None:
     """G7: the other two retain its last checkpoint; --known-lost excuses only that one log."""
     until(lambda: verify(pool)[1]["logs"][DEAD]["records_covered"] > 0, 30, "a checkpoint")
     code, whole = verify(pool)
@@ -148,7 +148,7 @@ def test_the_audit_log_of_a_lost_disk_is_named_until_its_loss_is_known(pool: Run
 
 
 @pytest.mark.full
-def test_directories_that_are_gone_are_made_anew(pool: RunningPool, fabric: Fabric) -> None:
+def test_deleted_data_directories_are_recreated(pool: RunningPool, fabric: Fabric) -> None:
     """A partition that lost all but its audit log counts from 1 again; no log is reported forged (G7)."""
     until(lambda: verify(pool)[1]["logs"][DEAD]["records_covered"] > 0, 30, "a checkpoint of the first start")
     pool.signal(DEAD, "partition", signal.SIGKILL)
@@ -177,7 +177,7 @@ def known_lost(pool: RunningPool) -> list[str]:
 
 
 @pytest.mark.full
-def test_the_others_outlive_the_directory_of_a_node(pool: RunningPool, fabric: Fabric) -> None:
+def test_the_pool_survives_the_loss_of_a_node_directory(pool: RunningPool, fabric: Fabric) -> None:
     """With a whole node gone, the supervisor, the other two nodes and ``mhsm status`` keep working."""
     node = Path(pool.connection.partitions[DEAD].data_directory)
     aside = node.with_name("aside")

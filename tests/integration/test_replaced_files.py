@@ -108,7 +108,7 @@ def test_a_partition_heals_after_an_upgrade_of_the_system(pool: PoolOnItsOwnMach
     assert pool.process_id(0, "node_agent") == agent
 
 
-def test_a_pool_goes_on_after_it_was_installed_anew(pool: PoolOnItsOwnMachine) -> None:
+def test_a_pool_keeps_working_after_a_reinstall(pool: PoolOnItsOwnMachine) -> None:
     """In an attended pool, whose keys are only in its partitions, one is restarted and another killed."""
     install(pool.installation)
     with pool.client("administrator") as client:

@@ -81,7 +81,7 @@ def remove(user: RestClient, name: str) -> None:
 @pytest.mark.parametrize(
     "by_identity", default_cases([True, False], True), ids=["managed-identity", "signature"]
 )
-def test_all_keys_go_out_and_come_back(user: RestClient, storage: Azurite, by_identity: bool) -> None:
+def test_a_full_backup_restores_all_keys(user: RestClient, storage: Azurite, by_identity: bool) -> None:
     """After a backup one key is purged and one created; the restore reverts both changes."""
     opened = (
         container(storage, useManagedIdentity=True)
@@ -107,7 +107,7 @@ def test_all_keys_go_out_and_come_back(user: RestClient, storage: Azurite, by_id
 
 
 @pytest.mark.full
-def test_one_key_comes_back(user: RestClient, storage: Azurite) -> None:
+def test_a_single_key_is_restored(user: RestClient, storage: Azurite) -> None:
     """A purged key is restored, an intact one is kept, and a recreated one is not overwritten."""
     opened = container(storage, useManagedIdentity=True)
     purged, present = make(user, "purged"), make(user, "present")
@@ -133,7 +133,7 @@ def test_one_key_comes_back(user: RestClient, storage: Azurite) -> None:
 
 
 @pytest.mark.full
-def test_what_fails_says_why(user: RestClient, storage: Azurite) -> None:
+def test_a_failed_job_reports_its_cause(user: RestClient, storage: Azurite) -> None:
     """A wrong SAS token, a missing container and a missing folder each fail the job with their cause."""
     signature = storage.shared_access_signature(CONTAINER)
     wrong = container(storage, token=signature[:-8] + "AAAAAAA=")
@@ -154,7 +154,7 @@ def test_what_fails_says_why(user: RestClient, storage: Azurite) -> None:
         assert "no complete backup" in failed["error"]["message"]
 
 
-def test_a_request_that_makes_no_sense_begins_nothing(user: RestClient) -> None:
+def test_an_invalid_request_starts_no_job(user: RestClient) -> None:
     """A request with no storage, both credentials or neither, or no folder is rejected immediately."""
     url = "https://127.0.0.1:1/account/container"
     both = {"storageResourceUri": url, "token": "a", "useManagedIdentity": True}
@@ -170,7 +170,7 @@ def test_a_request_that_makes_no_sense_begins_nothing(user: RestClient) -> None:
         assert (reply.status, reply.code) == (404, "BackupJobNotFound")
 
 
-def test_a_job_needs_the_role_of_what_it_does(pool: RunningPool, user: RestClient) -> None:
+def test_a_job_needs_the_matching_role(pool: RunningPool, user: RestClient) -> None:
     """A Crypto User cannot start jobs; a Backup User can back up but not restore."""
     url = "https://127.0.0.1:1/account/container"
     backup = {"storageResourceUri": url, "useManagedIdentity": True}
@@ -188,7 +188,7 @@ def test_a_job_needs_the_role_of_what_it_does(pool: RunningPool, user: RestClien
     assert saves.follow(begun).status == 200
 
 
-def test_nobody_but_a_partition_gives_the_courier_work(pool: RunningPool) -> None:
+def test_only_a_partition_can_submit_jobs_to_the_courier(pool: RunningPool) -> None:
     """Any local process can reach the issuer's port, so its job API requires a partition's certificate."""
     import json
     import ssl
@@ -211,7 +211,7 @@ def test_nobody_but_a_partition_gives_the_courier_work(pool: RunningPool) -> Non
         assert refused.value.code == 403
 
 
-def test_who_comes_when_the_courier_is_busy_is_told_to_wait(user: RestClient) -> None:
+def test_a_job_is_throttled_while_the_courier_is_busy(user: RestClient) -> None:
     """G8: jobs are slow when the storage is unresponsive; this test runs last so that no others wait."""
     # A job gives up on a closed port at once or within seconds, but on a silent server after 30 seconds.
     with socket.create_server(("127.0.0.1", 0)) as silent:

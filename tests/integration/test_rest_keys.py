@@ -44,7 +44,7 @@ def refused(reply: Reply, status: int, code: str) -> None:
     assert (reply.status, reply.code) == (status, code), reply.value
 
 
-def test_a_key_lives_over_rest(user: RestClient) -> None:
+def test_key_lifecycle_over_rest(user: RestClient) -> None:
     """Create, read, update, delete, recover, delete and purge, with Azure's response fields."""
     key = made(user.call("POST", "/keys/life/create", {"kty": "EC", "tags": {"a": "b"}}))
     kid = key["key"]["kid"]
@@ -65,7 +65,7 @@ def test_a_key_lives_over_rest(user: RestClient) -> None:
     refused(user.call("GET", "/keys/life"), 404, "KeyNotFound")
 
 
-def test_what_is_signed_over_rest_verifies_everywhere(pool: RunningPool, user: RestClient) -> None:
+def test_a_rest_signature_verifies_everywhere(pool: RunningPool, user: RestClient) -> None:
     """It verifies over REST, over gRPC, and with the public key in the response."""
     key = made(user.call("POST", "/keys/signs/create", {"kty": "EC-HSM", "crv": "P-256"}))["key"]
     signed = made(user.call("POST", "/keys/signs/sign", {"alg": "ES256", "value": encoded(DIGEST)}))
@@ -91,7 +91,7 @@ def test_what_is_signed_over_rest_verifies_everywhere(pool: RunningPool, user: R
         ({"kty": "RSA"}, "RSA-OAEP-256"),
     ],
 )
-def test_what_is_encrypted_comes_back(user: RestClient, kind: dict[str, Any], algorithm: str) -> None:
+def test_encrypt_and_decrypt_round_trip(user: RestClient, kind: dict[str, Any], algorithm: str) -> None:
     """Decryption uses the IV and tag that the response carries beside the ciphertext."""
     name = f"/keys/encrypts-{algorithm.lower()}"
     made(user.call("POST", f"{name}/create", kind))
@@ -122,7 +122,7 @@ def test_a_change_holds_for_the_next_request_at_every_partition(pool: RunningPoo
                     refused(answer, 403, "Forbidden")
 
 
-def test_whoever_has_no_role_hears_nothing_of_his_request(pool: RunningPool) -> None:
+def test_a_caller_without_a_role_learns_nothing_about_the_request(pool: RunningPool) -> None:
     """G3: the error reveals neither whether the key exists nor whether the request is well formed."""
     stranger = RestClient(pool, name="stranger")
     for body in (b"no json", {}, {"alg": "ES256", "value": "!"}, {"alg": "none", "value": encoded(DIGEST)}):
@@ -132,7 +132,7 @@ def test_whoever_has_no_role_hears_nothing_of_his_request(pool: RunningPool) -> 
             )
 
 
-def test_a_role_that_is_taken_away_is_gone_for_the_next_request(pool: RunningPool, user: RestClient) -> None:
+def test_a_revoked_role_is_denied_on_the_next_request(pool: RunningPool, user: RestClient) -> None:
     """G2 and G3, with roles that are assigned and revoked over REST."""
     made(user.call("POST", "/keys/granted/create", {"kty": "EC"}))
     reader = RestClient(pool, name="rest-reader")
@@ -164,7 +164,7 @@ def test_lists_come_in_pages(user: RestClient) -> None:
     assert {f"page-{number}" for number in range(5)} <= set(found)
 
 
-def test_roles_have_azures_documents(user: RestClient) -> None:
+def test_role_responses_have_azures_format(user: RestClient) -> None:
     """Built-in roles, a custom one, and the error codes for missing ones."""
     path = f"{ROLES}/roleDefinitions"
     listed = {role["name"]: role for role in made(user.call("GET", path))["value"]}
@@ -175,7 +175,7 @@ def test_roles_have_azures_documents(user: RestClient) -> None:
     refused(user.call("GET", f"{ROLES}/roleAssignments/{absent}"), 404, "RoleAssignmentNotFound")
 
 
-def test_the_setting_is_kept(user: RestClient) -> None:
+def test_the_setting_is_persisted(user: RestClient) -> None:
     """Every partition returns it, and only true or false is accepted."""
     path = "/settings/AllowKeyManagementOperationsThroughARM"
     for value in ("true", "false"):
@@ -211,7 +211,7 @@ def test_the_setting_is_kept(user: RestClient) -> None:
         ("PATCH", "/rng", {}, 405),
     ],
 )
-def test_what_is_wrong_is_refused_and_changes_nothing(
+def test_an_invalid_request_is_rejected_and_changes_nothing(
     user: RestClient, method: str, path: str, body: Any, status: int
 ) -> None:
     """G8: the error has Azure's format and no internal details, and no key is created."""

@@ -75,7 +75,7 @@ def refused(reply: Reply, status: int, code: str) -> None:
     assert not any(word in reply.value["error"]["message"] for word in INTERNALS), reply.value
 
 
-def test_whoever_presents_no_token_is_told_where_to_get_one(new_pool: RunningPool) -> None:
+def test_a_request_without_a_token_gets_a_bearer_challenge(new_pool: RunningPool) -> None:
     """Any method, path and body gets a 401 challenge; Azure's clients send no body at first."""
     connection, port = new_pool.connection, port_of(new_pool)
     assert connection.token_issuer
@@ -93,14 +93,14 @@ def test_whoever_presents_no_token_is_told_where_to_get_one(new_pool: RunningPoo
         assert "www-authenticate" in reply.headers
 
 
-def test_a_token_without_a_role_opens_no_route(new_pool: RunningPool) -> None:
+def test_a_token_without_a_role_is_denied_on_every_route(new_pool: RunningPool) -> None:
     """A new pool has no roles yet: only its initial administrators may run ceremonies."""
     stranger = RestClient(new_pool, name="stranger")
     for method, path in ROUTES:
         refused(stranger.call(method, path, {} if method == "POST" else None), 403, "AccessDenied")
 
 
-def test_what_is_wrong_is_refused_and_changes_nothing(
+def test_an_invalid_request_is_rejected_and_changes_nothing(
     new_pool: RunningPool, officers: list[TestOfficer]
 ) -> None:
     """G8: versions, paths, methods, bodies and states."""
@@ -146,7 +146,7 @@ def test_what_is_wrong_is_refused_and_changes_nothing(
 
 
 @pytest.mark.full
-def test_what_is_not_http_ends_its_own_connection_only(new_pool: RunningPool) -> None:
+def test_malformed_http_closes_only_its_own_connection(new_pool: RunningPool) -> None:
     """G8: junk, plain HTTP, half a request and a silent client; others are served meanwhile."""
     connection, port = new_pool.connection, port_of(new_pool)
     context = ssl.create_default_context(cafile=connection.client_ca_file)
@@ -241,7 +241,7 @@ def accepted(client: RestClient, body: dict[str, Any]) -> Reply:
     return reply
 
 
-def test_a_download_may_be_repeated_and_replaced_until_its_first_poll(
+def test_a_download_can_be_retried_and_replaced_until_its_first_poll(
     new_pool: RunningPool, officers: list[TestOfficer], others: list[TestOfficer]
 ) -> None:
     """G1, G4: a lost response loses nothing; after the first poll the current domain cannot be replaced.
@@ -305,7 +305,7 @@ def test_a_download_may_be_repeated_and_replaced_until_its_first_poll(
         user.sign("keys/kept", "ES256", bytes(32))
 
 
-def test_the_routes_are_on_record_as_the_calls_whose_front_they_are(new_pool: RunningPool) -> None:
+def test_the_routes_are_audited_as_their_underlying_calls(new_pool: RunningPool) -> None:
     """G7: records have Azure's operation names, the token's principal and the status, for errors too."""
     seen = set()
     for index in range(3):
@@ -367,7 +367,7 @@ def test_a_pool_that_dies_before_the_first_poll_is_opened_by_its_officers(
     found.down()
 
 
-def test_the_front_has_the_certificate_of_the_client_plane(new_pool: RunningPool) -> None:
+def test_the_rest_listener_uses_the_client_plane_certificate(new_pool: RunningPool) -> None:
     """Clients need the pool's client CA and no other; without it, certificate verification fails."""
     with pytest.raises(ssl.SSLCertVerificationError):
         send(port_of(new_pool), new_pool.connection.fabric_controller["ca_file"], "GET", "/")
@@ -385,7 +385,9 @@ HALF = limits.REST_BODY_BYTES_MAX // 2 + 1
     ],
     ids=["no-number", "no-end", "too-large"],
 )
-def test_chunks_that_are_none_are_refused(new_pool: RunningPool, chunks: bytes, status: int) -> None:
+def test_malformed_or_oversized_chunks_are_rejected(
+    new_pool: RunningPool, chunks: bytes, status: int
+) -> None:
     """G8: a typed error, and the rest of the body is not parsed as another request."""
     client = RestClient(new_pool)
     head = f"POST {DOWNLOAD}?api-version=7.5 HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n"

@@ -423,7 +423,7 @@ def test_the_expected_table_names_every_method_of_clients() -> None:
 @pytest.mark.parametrize("who", WHO)
 @pytest.mark.parametrize("state", STATES)
 @pytest.mark.full
-def test_every_method_in_every_state_as_everybody(matrix: Matrix, state: str, who: str) -> None:
+def test_every_method_in_every_state_as_every_caller(matrix: Matrix, state: str, who: str) -> None:
     """No operation is allowed without its data action; covers all methods and pool state errors."""
     wanted = {method: expected(state, who, method) for method in METHODS_OF_CLIENTS}
     assert matrix.seen[state, who] == wanted
@@ -635,7 +635,7 @@ def test_a_bad_assignment_is_refused(pool: RunningPool, change: dict[str, Any], 
         assert list(administrator.list_role_assignments()) == before
 
 
-def test_ten_assignments_at_a_key(pool: RunningPool) -> None:
+def test_a_key_has_at_most_ten_role_assignments(pool: RunningPool) -> None:
     with pool.client("administrator") as administrator:
         for number in range(10):
             administrator.create_role_assignment(f"client/{number}", GUIDS["Crypto User"], "/keys/full")
@@ -643,7 +643,9 @@ def test_ten_assignments_at_a_key(pool: RunningPool) -> None:
             administrator.create_role_assignment("client/10", GUIDS["Crypto User"], "/keys/full")
 
 
-def test_who_may_assign_at_a_key_may_not_assign_at_the_pool(pool: RunningPool, clients: Clients) -> None:
+def test_a_policy_administrator_of_a_key_cannot_assign_at_other_scopes(
+    pool: RunningPool, clients: Clients
+) -> None:
     """A Policy Administrator of one key can assign roles at that key and nowhere else."""
     with pool.client("administrator") as administrator, clients.connect("policy") as policy:
         role = GUIDS["Policy Administrator"]
@@ -716,7 +718,7 @@ def test_the_command_manages_roles(pool: RunningPool) -> None:
     assert (built_in.returncode, "built-in" in built_in.stderr) == (1, True)
 
 
-def test_a_lost_administrator_is_told_so(pool: RunningPool, clients: Clients) -> None:
+def test_a_missing_role_is_a_definite_error(pool: RunningPool, clients: Clients) -> None:
     """A role that is missing is definite: the client tries no other partition."""
     with clients.connect("stranger") as stranger, pytest.raises(PermissionDenied) as refused:
         stranger.get_key("keys/none")

@@ -206,7 +206,7 @@ def hits_in(path: Path, scanner: Scanner) -> Counter[str]:
         return scanner.scan_file(path.with_suffix(""))
 
 
-def test_no_secret_stands_in_a_file(used: Used) -> None:
+def test_no_file_contains_a_secret(used: Used) -> None:
     """G3: the whole data directory, that is store members' data, logs, state files, platform, settings."""
     scanner = used.scanner
     files = files_under(used.pool.directory)
@@ -218,7 +218,7 @@ def test_no_secret_stands_in_a_file(used: Used) -> None:
     assert not found
 
 
-def test_no_secret_stands_in_the_store(used: Used) -> None:
+def test_the_store_contains_no_secret(used: Used) -> None:
     """G3: covers all keys and values that the store's own API returns."""
     with StoreAccess(used.pool.connection) as store:
         dump = store.dump()
@@ -231,7 +231,7 @@ def test_no_secret_stands_in_the_store(used: Used) -> None:
     assert not found
 
 
-def test_no_secret_stands_in_another_process(used: Used) -> None:
+def test_no_process_other_than_a_partition_contains_a_secret(used: Used) -> None:
     """G3: supervisor, node agents, fabric controller, gateway and store members never see one."""
     connection = used.pool.connection
     processes = {
@@ -318,7 +318,7 @@ def test_the_scanner_sees_planted_secrets_in_a_process(used: Used) -> None:
     assert {f"{name} ({kind})" for name, kind, _ in pieces} <= set(seen)
 
 
-def test_root_is_not_let_off(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreadable_memory_fails_as_root_and_skips_otherwise(monkeypatch: pytest.MonkeyPatch) -> None:
     """Unreadable memory fails the test where it must be readable; elsewhere the skip is counted."""
     if os.geteuid() == 0:
         assert scan.may_trace(), "root without CAP_SYS_PTRACE proves nothing about memory"

@@ -58,7 +58,7 @@ def test_a_quorum_is_proved_and_nothing_changes(pool: RunningPool) -> None:
     assert pool.states() == ["SERVING"] * 3
 
 
-def test_rotated_shares_open_and_old_ones_do_not_unlock_the_pool(
+def test_new_shares_unlock_after_a_rotation_and_old_ones_do_not(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
 ) -> None:
     """G4: after a rotation the new quorum unlocks; a share of the old file is refused and named."""
@@ -97,7 +97,7 @@ def test_rotated_shares_open_and_old_ones_do_not_unlock_the_pool(
     pool.down()
 
 
-def test_a_header_put_back_is_noticed(
+def test_a_rolled_back_header_is_detected(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
 ) -> None:
     """G6: partitions refuse to serve if the old header is written back, alone or with its matching head."""
@@ -118,7 +118,9 @@ def test_a_header_put_back_is_noticed(
     pool.down()
 
 
-def test_a_share_given_for_a_proof_opens_no_rotation(pool: RunningPool, officers: list[TestOfficer]) -> None:
+def test_a_share_submitted_for_a_proof_cannot_authorize_a_rotation(
+    pool: RunningPool, officers: list[TestOfficer]
+) -> None:
     """G4: an administrator who asks for a proof but starts a rotation to their own officers gets nothing."""
     own = make_officers(3)
     with pool.client("administrator") as client:
@@ -146,7 +148,7 @@ def test_a_share_given_for_a_proof_opens_no_rotation(pool: RunningPool, officers
         client.cancel_ceremony(0, proof.attempt_id)
 
 
-def test_of_two_rotations_at_two_partitions_one_wins(
+def test_only_one_of_two_concurrent_share_rotations_succeeds(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
 ) -> None:
     """G4: the chain rejects the second rotation, and the current file is the first one's."""

@@ -76,7 +76,7 @@ def partition_process(pool: RunningPool, index: int) -> int:
     return found
 
 
-def test_a_drained_partition_takes_no_connections(whole: RunningPool, user: RestClient) -> None:
+def test_a_drained_partition_accepts_no_connections(whole: RunningPool, user: RestClient) -> None:
     """All partitions serve on one port, and the client addresses none of them directly."""
     until(lambda: all_answered(whole, user), 60, "all three")
     drain_now(whole, 1)
@@ -85,14 +85,14 @@ def test_a_drained_partition_takes_no_connections(whole: RunningPool, user: Rest
 
 
 @pytest.mark.full
-def test_everybody_is_answered_after_a_roll_out(whole: RunningPool, user: RestClient) -> None:
+def test_all_connections_succeed_after_a_roll_out(whole: RunningPool, user: RestClient) -> None:
     """Each partition stopped listening when it was drained, and again when its process exited."""
     assert mhsm_fabric(whole, "restart", "--all").returncode == 0
     whole.await_states(["SERVING"] * 3)
     until(lambda: all_answered(whole, user), 60, "all listen")
 
 
-def test_a_killed_partition_keeps_nobody_waiting(whole: RunningPool, user: RestClient) -> None:
+def test_a_killed_partition_does_not_leave_clients_hanging(whole: RunningPool, user: RestClient) -> None:
     """A connection to it waits for the restart, and is closed only if that takes too long."""
     began = until(lambda: all_answered(whole, user), 60, "all three")
     os.kill(partition_process(whole, 0), signal.SIGKILL)
@@ -102,7 +102,7 @@ def test_a_killed_partition_keeps_nobody_waiting(whole: RunningPool, user: RestC
     assert None not in replies or time.monotonic() - began > _WAITED_SECONDS
 
 
-def test_a_paused_partition_keeps_nobody_waiting(whole: RunningPool, user: RestClient) -> None:
+def test_a_paused_partition_does_not_leave_clients_hanging(whole: RunningPool, user: RestClient) -> None:
     """The kernel still assigns it connections, which are taken from it; a client here waits a minute."""
     paused = partition_process(whole, 2)
 

@@ -139,7 +139,7 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
         hosts.__exit__(None, None, None)
 
 
-def test_g2_a_key_made_on_one_machine_is_used_on_the_others(machines: Machines) -> None:
+def test_g2_a_key_created_on_one_machine_works_on_the_others(machines: Machines) -> None:
     machines.use("key", "create", "signer", "--type", "EC", "--curve", "P-256")
     machines.run(BRIDGE, "-c", ON_EACH, machines.operator, "signer")
 

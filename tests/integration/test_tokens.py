@@ -51,7 +51,9 @@ def administrator(pool: RunningPool) -> Iterator[Pool]:
         yield client
 
 
-def test_a_bearer_has_the_roles_of_his_id_and_of_his_groups(pool: RunningPool, administrator: Pool) -> None:
+def test_a_token_has_the_roles_of_its_principal_and_its_groups(
+    pool: RunningPool, administrator: Pool
+) -> None:
     """Access needs a role of the principal or its group; a removal applies on every partition (G2)."""
     with pool.client() as user:
         user.create_key("token", **EC)
@@ -75,7 +77,7 @@ def test_a_bearer_has_the_roles_of_his_id_and_of_his_groups(pool: RunningPool, a
                     pinned.sign("keys/token", "ES256", DIGEST)
 
 
-def test_no_token_and_no_role_open_no_method(pool: RunningPool) -> None:
+def test_every_method_requires_a_token_and_a_role(pool: RunningPool) -> None:
     """Every method of every service: without a token unauthenticated, without a role denied."""
     stranger = token_of(pool, "stranger")["access_token"]
     methods = described_methods()
@@ -106,7 +108,7 @@ def tampered(token: str, **claims: Any) -> str:
     return f"{header}.{changed}.{signature}"
 
 
-def test_a_bad_token_is_a_typed_refusal(pool: RunningPool) -> None:
+def test_a_bad_token_gets_a_typed_error(pool: RunningPool) -> None:
     """G8: unauthenticated, with its reason; a client certificate or another scheme is no token."""
     good = token_of(pool, "careful")["access_token"]
     entry = pool.connection.partitions[1]
@@ -153,7 +155,7 @@ def test_a_bad_token_is_a_typed_refusal(pool: RunningPool) -> None:
         assert outcome(channel, method, streaming=False) == "no connection"
 
 
-def test_an_issuer_without_its_key_makes_another_one(pool: RunningPool, administrator: Pool) -> None:
+def test_an_issuer_that_lost_its_key_generates_a_new_one(pool: RunningPool, administrator: Pool) -> None:
     """Rotation of the signing key: new tokens are accepted everywhere, and old ones are rejected."""
     old = token_of(pool, "rotated")
     given = administrator.create_role_assignment(old["oid"], GUIDS["Crypto User"])
@@ -218,7 +220,7 @@ def test_the_issuer_gives_tokens_to_the_administrator_only(pool: RunningPool) ->
     assert issuer["issuer"].startswith("https://127.0.0.1:")
 
 
-def test_a_token_by_commands(pool: RunningPool, tmp_path: Path) -> None:
+def test_the_cli_issues_and_uses_a_token(pool: RunningPool, tmp_path: Path) -> None:
     """Get a token, assign its principal a role and use it; without the role the exit code is 1."""
     at, file = ("--data-dir", str(pool.directory)), tmp_path / "token"
     made = json.loads(mhsm("token", "--as", "carol", "--output", str(file), *at, "--json").stdout)

@@ -52,7 +52,7 @@ def vaults(pool: RunningPool) -> Iterator[dict[str, VaultClient]]:
             administrator.purge_deleted_vault(name)
 
 
-def test_a_secret_lives_as_in_azure(vaults: dict[str, VaultClient]) -> None:
+def test_secret_lifecycle_matches_azure(vaults: dict[str, VaultClient]) -> None:
     """Statuses, fields and error codes match the Key Vault REST API."""
     call = vaults["alpha"]
     body = {"value": VALUE, "contentType": "text/plain", "tags": {"a": "b"}, "attributes": {"exp": 1}}
@@ -101,7 +101,7 @@ def test_a_secret_lives_as_in_azure(vaults: dict[str, VaultClient]) -> None:
     assert vaults["beta"]("POST", "/keys/restore", {"value": backup}).status == 400
 
 
-def test_pages_of_secrets(vaults: dict[str, VaultClient]) -> None:
+def test_secrets_are_listed_in_pages(vaults: dict[str, VaultClient]) -> None:
     """The list is ordered and complete, and excludes keys that have the same names as the secrets."""
     call = vaults["alpha"]
     names = [f"paged-{number}" for number in range(7)]
@@ -119,7 +119,7 @@ def test_pages_of_secrets(vaults: dict[str, VaultClient]) -> None:
     assert [name for name in found if name.startswith("paged-")] == names
 
 
-def test_a_key_of_a_vault_is_no_key_of_the_hsm(pool: RunningPool, vaults: dict[str, VaultClient]) -> None:
+def test_vault_keys_and_hsm_keys_are_separate(pool: RunningPool, vaults: dict[str, VaultClient]) -> None:
     """The same name in two vaults and the HSM gives three keys, each with its own signatures."""
     signed = {"alg": "ES256", "digest": "A" * 43}
     signatures = []
@@ -204,7 +204,7 @@ def everything(owner: VaultClient) -> list[Any]:
     return found
 
 
-def test_no_tenant_can_tell_another_ones_vault_from_none(
+def test_another_tenants_vault_looks_like_a_missing_vault(
     pool: RunningPool, vaults: dict[str, VaultClient], held: dict[str, str]
 ) -> None:
     """Another tenant calls every route for live, deleted and missing objects, and for a missing vault.
@@ -321,7 +321,7 @@ def told(
     return until(answered, 60, "an answer")
 
 
-def test_no_tenant_can_tell_another_ones_vault_from_none_over_grpc(
+def test_another_tenants_vault_looks_like_a_missing_vault_over_grpc(
     pool: RunningPool, vaults: dict[str, VaultClient], held: dict[str, str]
 ) -> None:
     """The same holds for every method that can name a vault, and for each stream message.
@@ -363,7 +363,9 @@ def test_no_tenant_can_tell_another_ones_vault_from_none_over_grpc(
     assert everything(vaults["beta"]) == before
 
 
-def test_a_role_at_one_secret_opens_no_other(pool: RunningPool, vaults: dict[str, VaultClient]) -> None:
+def test_a_role_at_one_secret_grants_no_access_to_others(
+    pool: RunningPool, vaults: dict[str, VaultClient]
+) -> None:
     """It does not allow listing either; and a Managed HSM role allows nothing in a vault."""
     owner, reader = vaults["alpha"], RestClient(pool, name="reads-one")
     for name in ("open", "closed"):
@@ -383,7 +385,7 @@ def test_a_role_at_one_secret_opens_no_other(pool: RunningPool, vaults: dict[str
             )
 
 
-def test_roles_of_vaults_have_names_for_commands(pool: RunningPool, vaults: dict[str, VaultClient]) -> None:
+def test_the_cli_accepts_vault_roles_by_name(pool: RunningPool, vaults: dict[str, VaultClient]) -> None:
     """They are listed, found by name, and shown with the data actions that a denial names."""
     at = ("--data-dir", str(pool.directory))
 
@@ -408,7 +410,7 @@ def test_roles_of_vaults_have_names_for_commands(pool: RunningPool, vaults: dict
         run("assignment", "delete", made_now["name"], "--scope", scope)
 
 
-def test_access_policies_decide_where_they_are_chosen(pool: RunningPool) -> None:
+def test_access_policies_control_access_when_enabled(pool: RunningPool) -> None:
     """Roles then have no effect; a purged vault leaves nothing to a new vault of the same name."""
     caller = RestClient(pool, name="by-policy")
     call = VaultClient(caller, "by-policy")
@@ -516,7 +518,7 @@ def test_keys_of_a_vault_over_grpc(pool: RunningPool, vaults: dict[str, VaultCli
                 call()
 
 
-def test_a_vault_by_azure_resource_manager(pool: RunningPool) -> None:
+def test_a_vault_is_managed_through_azure_resource_manager(pool: RunningPool) -> None:
     """The requests of az keyvault and of Terraform's azurerm, with the fields that they read."""
     client = RestClient(pool, name="development")
     assert pool.connection.rest

@@ -41,7 +41,7 @@ _PROOF = "tests/unit/partition/audit/test_proof.py"
 _REVOKED = "tests/unit/partition/store/test_revoked_epochs.py"
 _ROTATION = "tests/integration/test_share_rotation.py"
 _REST = "tests/integration/test_rest_security_domain.py"
-_REPLACED = f"{_REST}::test_a_download_may_be_repeated_and_replaced_until_its_first_poll"
+_REPLACED = f"{_REST}::test_a_download_can_be_retried_and_replaced_until_its_first_poll"
 _NOT_QUARANTINED = r"not within .*'QUARANTINED'\], now \[.*'SERVING'\]"
 """A partition still serves when the wait for its quarantine ends."""
 
@@ -63,7 +63,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/store/committer.py",
         "        committed = self._replica.transaction_at(transaction.sequence) == transaction.transaction_id\n",
         "        committed = True\n",
-        ("tests/integration/test_guarantees.py::test_writers_on_all_partitions_lose_nothing_to_each_other",),
+        ("tests/integration/test_guarantees.py::test_concurrent_writers_on_all_partitions_lose_no_write",),
     ),
     Mutant(
         "kept answers are counted and not weighed",
@@ -103,7 +103,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/runtime/jobs/store_maintenance.py",
         "            self._store.disarm()\n",
         "",
-        ("tests/integration/test_full_store.py::test_a_restart_heals_a_pool_whose_store_met_its_quota",),
+        ("tests/integration/test_full_store.py::test_a_restart_heals_a_pool_whose_store_hit_its_quota",),
         fails_with="not within .*: the end of the quota alarm",
     ),
     Mutant(
@@ -220,7 +220,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "security_domain/submission.py",
         "    if committed != entry.share_commitment:\n        raise ShareRefused(WhyRefused.OTHER_SHARE, officer)\n",
         "    del committed\n",
-        ("tests/integration/test_guarantees.py::test_a_forged_share_is_named",),
+        ("tests/integration/test_guarantees.py::test_a_forged_share_is_rejected_and_its_officer_named",),
     ),
     Mutant(
         "no floor of two serving partitions",
@@ -352,7 +352,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/store/loading.py",
         "    if last.table_digest != table.root():\n",
         "    if False:\n",
-        ("tests/integration/test_guarantees.py::test_a_record_put_back_while_the_pool_sleeps_is_noticed",),
+        ("tests/integration/test_guarantees.py::test_a_record_replayed_while_the_pool_is_down_is_detected",),
         fails_with=_NOT_QUARANTINED,
     ),
     Mutant(
@@ -404,7 +404,9 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/store/follower.py",
         "        saved = self._state.read_head(self._replica.keys)\n",
         "        saved = None\n",
-        ("tests/integration/test_guarantees.py::test_a_store_rolled_back_while_the_pool_sleeps_is_noticed",),
+        (
+            "tests/integration/test_guarantees.py::test_a_store_rolled_back_while_the_pool_is_down_is_detected",
+        ),
     ),
     Mutant(
         "the text of an unhandled exception reaches the client",
@@ -420,7 +422,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/ceremony/child.py",
         "                everyone=True,\n",
         "                everyone=False,\n",
-        (f"{_CEREMONIES}::test_a_repeated_download_gives_the_same_file_and_another_one_is_refused",),
+        (f"{_CEREMONIES}::test_a_retried_download_returns_the_same_file_and_a_new_one_is_rejected",),
     ),
     Mutant(
         "a rotation takes effect before its new shares are proved",
@@ -430,7 +432,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "            result = self._share_out(recovery, result.officer)\n"
         "            result.complete = True\n"
         "            return result\n",
-        (f"{_ROTATION}::test_rotated_shares_open_and_old_ones_do_not_unlock_the_pool",),
+        (f"{_ROTATION}::test_new_shares_unlock_after_a_rotation_and_old_ones_do_not",),
     ),
     Mutant(
         "a header that comes outside the chain is taken",
@@ -438,7 +440,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/store/applied.py",
         "                    if not key.startswith(chain.FRESH_PREFIX):\n",
         "                    if not key.startswith((chain.FRESH_PREFIX, chain.HEADER_KEY)):\n",
-        (f"{_ROTATION}::test_a_header_put_back_is_noticed",),
+        (f"{_ROTATION}::test_a_rolled_back_header_is_detected",),
         fails_with=_NOT_QUARANTINED,
     ),
     Mutant(
@@ -495,7 +497,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "security_domain/submission.py",
         '    if (fields["purpose"], detail) != (context.purpose, context.detail):\n',
         "    if False:\n",
-        (f"{_ROTATION}::test_a_share_given_for_a_proof_opens_no_rotation",),
+        (f"{_ROTATION}::test_a_share_submitted_for_a_proof_cannot_authorize_a_rotation",),
     ),
     Mutant(
         "a restart does not keep the floor of two",
@@ -545,7 +547,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/attestation/verifier.py",
         "            release_policy.require(self._policy, admission.AUTHORITY, claims.as_dict())\n",
         "            pass\n",
-        ("tests/integration/test_attestation.py::test_a_stolen_peer_identity_alone_is_given_nothing",),
+        ("tests/integration/test_attestation.py::test_a_stolen_peer_tls_identity_cannot_obtain_pool_keys",),
     ),
     Mutant(
         "an officer opens his share for an exchange key without evidence",
@@ -553,7 +555,9 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/cli/security_domain/submit_share_command.py",
         "        require_evidence(attempt_file, attempt, anchors, attempt.exchange_public_key)\n",
         "",
-        ("tests/integration/test_attestation.py::test_a_share_is_opened_for_an_attested_exchange_key_only",),
+        (
+            "tests/integration/test_attestation.py::test_a_share_is_decrypted_only_for_an_attested_exchange_key",
+        ),
     ),
     Mutant(
         "a partition that lost its state file serves all the same",
@@ -1034,7 +1038,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "            self._audit_log.append(call.record.record())\n",
         "            late = lambda: self._audit_log.append(call.record.record())\n"
         '            __import__("threading").Timer(0.3, late).start()\n',
-        ("tests/integration/test_audit.py::test_every_operation_is_on_record_before_its_answer",),
+        ("tests/integration/test_audit.py::test_every_operation_is_audited_before_its_response",),
     ),
     Mutant(
         "the backup of a key is polled, so it is never on record",
@@ -1050,7 +1054,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/store/committer.py",
         "snapshot.keys, replica.index, head, snapshot.table, changes, records, header\n",
         "snapshot.keys, replica.index, head, snapshot.table, changes, [], header\n",
-        ("tests/integration/test_audit.py::test_every_operation_is_on_record_before_its_answer",),
+        ("tests/integration/test_audit.py::test_every_operation_is_audited_before_its_response",),
     ),
     Mutant(
         "verify does not compare a checkpoint with the records",
@@ -1470,7 +1474,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/client/backups.py",
         "        elif location.read(_part(index), BACKUP_PART_BYTES_MAX) != content:\n",
         "        elif False:\n",
-        ("tests/integration/test_backup.py::test_a_part_of_another_snapshot_is_never_taken_for_this_one",),
+        ("tests/integration/test_backup.py::test_a_backup_does_not_resume_with_a_part_of_another_snapshot",),
     ),
     Mutant(
         "evidence of an earlier start is taken",
@@ -1496,7 +1500,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/node/supervision/users.py",
         "    return users\n\n\ndef _code",
         '    raise NotSeparated("")\n\n\ndef _code',
-        ("tests/integration/test_hardening.py::test_users_reach_only_what_is_theirs",),
+        ("tests/integration/test_hardening.py::test_each_user_can_access_only_its_own_files_and_processes",),
     ),
     Mutant(
         "a partition's files are readable by other users",
@@ -1505,7 +1509,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "                _chown_tree(path, users.partition)\n",
         "                _chown_tree(path, users.partition)\n"
         '                subprocess.run(["chmod", "-R", "go+rX", path], check=True)\n',
-        ("tests/integration/test_hardening.py::test_users_reach_only_what_is_theirs",),
+        ("tests/integration/test_hardening.py::test_each_user_can_access_only_its_own_files_and_processes",),
     ),
     Mutant(
         "a partition says that it is confined and is not",
@@ -1685,7 +1689,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/ceremony/epochs.py",
         "    domain = new.domain if new else container.parse(header.security_domain_file)\n",
         "    domain = container.parse(old.security_domain_file)\n",
-        (f"{_CEREMONY_KILL}::test_a_quorum_of_the_officers_in_force_unlocks_afterwards",),
+        (f"{_CEREMONY_KILL}::test_a_quorum_of_the_current_officers_unlocks_afterwards",),
         fails_with="^CeremonyState: the pool keys cannot be decrypted",
     ),
     Mutant(
@@ -1695,7 +1699,9 @@ MUTANTS: tuple[Mutant, ...] = (
         "            epochs.rotate(partition, requester, attempt.old_header_digest, new)\n",
         "            _replace(partition, attempt, requester)\n"
         '            epochs.rotate(partition, requester, b"", new)\n',
-        (f"{_CEREMONY_KILL}::test_the_step_that_changes_the_officers[{_KEY_PROPOSED}]",),
+        (
+            f"{_CEREMONY_KILL}::test_a_change_of_officers_is_atomic_when_its_last_step_is_killed[{_KEY_PROPOSED}]",
+        ),
         fails_with="^CeremonyState: the pool keys cannot be decrypted",
     ),
     Mutant(
@@ -1704,7 +1710,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/cli/security_domain/begin_ceremony_commands.py",
         "        if ceremony:\n            fail(\n",
         "        if False:\n            fail(\n",
-        (f"{_CEREMONY_REFUSALS}::test_a_ceremony_under_way_at_another_partition_is_named",),
+        (f"{_CEREMONY_REFUSALS}::test_the_error_names_a_ceremony_in_progress_at_another_partition",),
     ),
     Mutant(
         "the key-encryption key is rotated under an open ceremony",
@@ -1730,7 +1736,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/ceremony/child.py",
         "            checked = officers.check_officers(self._new_officers, begin.open.new_required)\n",
         "            checked = [officers.parse_officer(der) for der in self._new_officers]\n",
-        (f"{_CEREMONY_REFUSALS}::test_a_change_of_officers_refuses_officers_and_quorums",),
+        (f"{_CEREMONY_REFUSALS}::test_a_change_of_officers_rejects_invalid_officers_and_quorums",),
     ),
     Mutant(
         "any certificate issues the certificate of whoever signs a transcript",
@@ -1746,7 +1752,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/core/cluster/restore.py",
         "    return {RESTORE: replace(restore, phase=RestorePhase.REMOVING)}\n",
         "    return {RESTORE: replace(restore, phase=RestorePhase.PLACING)}\n",
-        (f"{_BACKUP}::test_a_restore_that_dies_undecided_is_repeated_or_cancelled[repeated]",),
+        (f"{_BACKUP}::test_a_restore_killed_before_commit_can_be_retried_or_cancelled[repeated]",),
     ),
     Mutant(
         "a restore removes the custom role of whoever restores",
@@ -1889,7 +1895,9 @@ MUTANTS: tuple[Mutant, ...] = (
         "                policy, target.authority, target.claims, self._verifier.resolve_authority\n"
         "            )\n",
         "",
-        ("tests/integration/test_key_release.py::test_a_secure_unwrap_is_for_whom_the_policy_names",),
+        (
+            "tests/integration/test_key_release.py::test_a_secure_unwrap_requires_a_token_that_meets_the_policy",
+        ),
     ),
     Mutant(
         "a key exchange key becomes one that decrypts",
@@ -1955,7 +1963,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/ceremony/unverified_download.py",
         "        epochs.rotate(self._partition, requester, old_header_digest, new)\n",
         '        epochs.rotate(self._partition, requester, b"", new)\n',
-        (f"{_REST}::test_a_download_may_be_repeated_and_replaced_until_its_first_poll",),
+        (f"{_REST}::test_a_download_can_be_retried_and_replaced_until_its_first_poll",),
     ),
     Mutant(
         "a ceremony child may call what a partition may",

@@ -21,7 +21,7 @@ MUTANTS = (
         "hsm_pool/pkcs11/pins.py",
         "        if known and known.equals(pin):\n",
         "        if known:\n",
-        (f"{_PROGRAMS}::test_without_the_right_pin_there_is_nothing",),
+        (f"{_PROGRAMS}::test_nothing_is_accessible_without_the_right_pin",),
     ),
     Mutant(
         "a new server deletes the keys of sessions of those that run",

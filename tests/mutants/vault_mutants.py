@@ -73,7 +73,9 @@ MUTANTS = (
         "hsm_pool/partition/services/vaults/certificates.py",
         "roles.permitted(call.access(), lambda view: vaults.vault(view, call.vault))",
         "(lambda view: vaults.vault(view, call.vault))",
-        ("tests/integration/test_vaults.py::test_no_tenant_can_tell_another_ones_vault_from_none_over_grpc",),
+        (
+            "tests/integration/test_vaults.py::test_another_tenants_vault_looks_like_a_missing_vault_over_grpc",
+        ),
     ),
     Mutant(
         "a pending non-exportable key can be made exportable",
