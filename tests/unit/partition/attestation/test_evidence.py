@@ -1,4 +1,4 @@
-"""G3, G5: evidence is refused for every reason there is, and healing gives keys to nobody else."""
+"""G3, G5: every reason to reject evidence; healing gives keys only to an attested partition."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def refuses(pool: TestPool, one: evidence_pb2.Evidence, text: str, expected: Exp
 
 
 def test_evidence_verifies(attested: TestPool, node: Node, good: evidence_pb2.Evidence) -> None:
-    """Positive control: made by the product, and by this test's own signer."""
+    """Positive control, with evidence from the product and from this test's own signer."""
     for one in (good, node.changed(good)):
         claims = attested.verifier.verify(one, EXPECTED)
         assert (claims.partition_index, claims.boot_count) == (1, 4)
@@ -75,7 +75,7 @@ def test_evidence_verifies(attested: TestPool, node: Node, good: evidence_pb2.Ev
 
 
 def test_a_token_is_what_the_standards_say(node: Node, good: evidence_pb2.Evidence) -> None:
-    """Read without our code and without the package that made it: RFC 9052, 9360, 8392 and 9711."""
+    """Parsed without our code or the library that created it: RFC 9052, 9360, 8392 and 9711."""
     for token, own in ((good.platform_token, node.platform), (good.owner_token, node.owner)):
         outer = cbor2.loads(token)
         assert outer.tag == 18
@@ -135,7 +135,7 @@ def test_a_claim_that_does_not_fit_is_refused(
 def test_evidence_for_another_occasion_is_refused(
     attested: TestPool, good: evidence_pb2.Evidence, expected: Expected, text: str
 ) -> None:
-    """G5: stale, for another purpose, for other keys, of somebody else (one's own included)."""
+    """G5: evidence that is stale or for another purpose, key or partition (even the verifier's own)."""
     refuses(attested, good, text, expected)
 
 
@@ -150,7 +150,7 @@ def test_a_newer_security_version_is_accepted(
 def test_both_roots_must_have_certified(
     attested: TestPool, other_pool: TestPool, node: Node, good: evidence_pb2.Evidence
 ) -> None:
-    """G5: a forged chain of either root is refused, however right everything else is."""
+    """G5: a forged chain under either root is rejected even if everything else is valid."""
     claims = claims_of(good).encode()
     platform_uri, owner_uri = f"spiffe://{POOL}/platform/1", f"spiffe://{POOL}/partition/1"
     forged = Authority("owner root")
@@ -175,7 +175,7 @@ def test_both_roots_must_have_certified(
 def test_a_key_signs_for_the_name_in_its_certificate_only(
     attested: TestPool, good: evidence_pb2.Evidence
 ) -> None:
-    """G5: another node of the pool, another pool of the same vendor, a name that is none."""
+    """G5: covers another node of the pool, another pool of the same vendor and an invalid name."""
     claims = claims_of(good).encode()
     right = (f"spiffe://{POOL}/platform/1", f"spiffe://{POOL}/partition/1")
     wrong = (
@@ -196,7 +196,7 @@ def test_a_key_signs_for_the_name_in_its_certificate_only(
 def test_the_right_certificate_with_another_key_is_refused(
     attested: TestPool, node: Node, good: evidence_pb2.Evidence
 ) -> None:
-    """G5: whoever copies a certificate out of old evidence signs nothing with it."""
+    """G5: a certificate copied from old evidence is useless without its private key."""
     thief = signer(Authority("own"), "spiffe://x/y")
     claims = claims_of(good).encode()
     for name, genuine, text in (("platform", node.platform, "platform's"), ("owner", node.owner, "owner's")):
@@ -209,7 +209,7 @@ def test_the_right_certificate_with_another_key_is_refused(
 def test_claims_are_not_swapped_between_two_tokens(
     attested: TestPool, node: Node, good: evidence_pb2.Evidence
 ) -> None:
-    """G5: two true tokens of two occasions are no evidence of either."""
+    """G5: two valid tokens from different attestations do not combine into valid evidence."""
     other = node.attester.attest(b"m" * 16, DATA)
     for platform, owner in ((good, other), (other, good)):
         mixed = evidence_pb2.Evidence(platform_token=platform.platform_token, owner_token=owner.owner_token)
@@ -223,21 +223,21 @@ def test_claims_are_not_swapped_between_two_tokens(
 
 
 def test_a_certificate_out_of_date_is_refused(attested: TestPool, good: evidence_pb2.Evidence) -> None:
-    """G5: evidence ends with the certificates of its keys."""
+    """G5: evidence expires with the certificates of its keys."""
     late = Verifier(attested.anchors, admission.load(None), lambda: datetime.now(UTC) + POOL_VALIDITY)
     with pytest.raises(EvidenceRefused, match="does not verify"):
         late.verify(good, EXPECTED)
 
 
 def test_the_roots_are_not_exchanged(attested: TestPool, good: evidence_pb2.Evidence) -> None:
-    """G5: what the owner certified is no platform, and the other way round."""
+    """G5: an owner certificate is not accepted as a platform certificate, or vice versa."""
     exchanged = TrustAnchors(attested.anchors.owner_root, attested.anchors.platform_root)
     with pytest.raises(EvidenceRefused, match="platform's token"):
         Verifier(exchanged, admission.load(None)).verify(good, EXPECTED)
 
 
 def test_changed_evidence_is_refused(attested: TestPool, good: evidence_pb2.Evidence) -> None:
-    """G5, G8: any part, cut, changed or too large: a typed refusal."""
+    """G5, G8: a truncated, modified or oversized token fails with a typed error."""
     for field in ("platform_token", "owner_token"):
         value: bytes = getattr(good, field)
         too_large = value + bytes(limits.EVIDENCE_TOKEN_BYTES_MAX)
@@ -263,7 +263,7 @@ _JUNK = st.recursive(
 @settings(max_examples=150, suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None)
 @given(junk=st.binary(max_size=300) | _JUNK.map(cbor2.dumps))
 def test_junk_is_refused(attested: TestPool, node: Node, good: evidence_pb2.Evidence, junk: bytes) -> None:
-    """G8: as a token, as its headers, and as claims under the right keys: one typed refusal each."""
+    """G8: junk as a token, as its headers or as correctly signed claims fails with a typed error."""
     outer = cbor2.CBORTag(18, [junk, {}, claims_of(good).encode(), bytes(64)])
     for token in (junk, cbor2.dumps(outer, canonical=True)):
         made = evidence_pb2.Evidence(platform_token=token, owner_token=good.owner_token)
@@ -272,7 +272,7 @@ def test_junk_is_refused(attested: TestPool, node: Node, good: evidence_pb2.Evid
 
 
 def _is_like(value: object, good: object) -> bool:
-    """Whether a value may stand where the good one does: then it is for others to say whether it is true."""
+    """Return whether a value is well-formed in place of the good one, so only later checks can reject it."""
     match good:
         case int():
             return type(value) is int and 0 <= value <= 2**53
@@ -289,7 +289,7 @@ def _is_like(value: object, good: object) -> bool:
 def test_a_claim_of_another_kind_is_refused(
     attested: TestPool, node: Node, good: evidence_pb2.Evidence, label: int, value: object
 ) -> None:
-    """G8: each claim in turn is of another type, length or range, under the right keys."""
+    """G8: each claim in turn gets a wrong type, length or range and is signed with the right keys."""
     claims = cbor2.loads(claims_of(good).encode())
     labels = sorted(claims)
     chosen = labels[label % len(labels)]
@@ -300,7 +300,7 @@ def test_a_claim_of_another_kind_is_refused(
 
 
 def test_claims_have_one_form(attested: TestPool, node: Node, good: evidence_pb2.Evidence) -> None:
-    """G8: another order, an unknown or a doubled claim, trailing octets are refused."""
+    """G8: reordered, unknown or duplicate claims and trailing bytes are rejected."""
     octets = claims_of(good).encode()
     claims = cbor2.loads(octets)
     unordered = cbor2.dumps(dict(reversed(claims.items())))
@@ -312,14 +312,14 @@ def test_claims_have_one_form(attested: TestPool, node: Node, good: evidence_pb2
 
 
 def test_a_key_of_another_curve_makes_no_evidence() -> None:
-    """G5: ES256 and nothing else."""
+    """G5: only ES256 is supported."""
     certificate, _ = Authority("root").issue("spiffe://x/y")
     with pytest.raises(ValueError, match="P-256"):
         Signer(certificate, private_key_pem(ec.generate_private_key(ec.SECP384R1())))
 
 
 def test_a_debugger_shows() -> None:
-    """G5: the kernel is asked: this test process is not hardened, so another one may attach to it."""
+    """G5: the status comes from the kernel. This process is not hardened, so a debugger could attach."""
     assert debug_status() is DebugStatus.ENABLED
 
 
@@ -336,7 +336,7 @@ print(debug_status().text)
 
 @pytest.mark.parametrize(("how", "shown"), [("alone", "disabled-since-boot"), ("traced", "enabled")])
 def test_a_debugger_that_is_attached_shows(how: str, shown: str) -> None:
-    """G5: also in a process that nobody could attach to any more."""
+    """G5: this holds even in a process that no longer allows debuggers to attach."""
     command = [sys.executable, "-c", _TRACED, how]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)
     assert ended.stdout.strip() == shown
@@ -397,7 +397,7 @@ def session(attested: TestPool) -> Healing:
 
 
 def test_healing_gives_the_keys_sealed(session: Healing) -> None:
-    """G3, positive control: the keys arrive, and nothing of them is plain on the way."""
+    """G3, positive control: the keys arrive, and no part of them is sent in plaintext."""
     request = session.attempt.request(session.giver.begin())
     response = session.give(request)
     exported = session.keys.export()
@@ -414,7 +414,7 @@ def test_a_relay_with_another_tls_key_gets_nothing(session: Healing) -> None:
 
 
 def test_a_relay_with_another_hpke_key_gets_nothing(session: Healing) -> None:
-    """G3: the evidence binds the key to which the answer is encrypted, and both nonces."""
+    """G3: the evidence binds both nonces and the key to which the response is encrypted."""
     own = X25519PrivateKey.generate().public_key().public_bytes_raw()
     for field, value, text in (
         ("hpke_public_key", own, "another exchange key"),
@@ -427,7 +427,7 @@ def test_a_relay_with_another_hpke_key_gets_nothing(session: Healing) -> None:
 
 
 def test_a_nonce_is_good_for_one_healing(session: Healing) -> None:
-    """G3: not for a second one, not after a refused one, and only if this giver made it."""
+    """G3: a nonce is valid only at the giver that issued it, and a rejected request also consumes it."""
     request = session.attempt.request(session.giver.begin())
     session.give(request)
     with pytest.raises(EvidenceRefused, match="nonce"):
@@ -443,7 +443,7 @@ def test_a_nonce_is_good_for_one_healing(session: Healing) -> None:
 
 
 def test_nonces_are_few_and_do_not_last(session: Healing, monkeypatch: pytest.MonkeyPatch) -> None:
-    """G8: asking for nonces fills no memory; an old one is worth nothing."""
+    """G8: requesting nonces cannot exhaust memory, and an expired nonce is rejected."""
     first = session.giver.begin()
     for _ in range(100):
         newest = session.giver.begin()
@@ -474,7 +474,7 @@ def test_only_the_attested_partition_is_healed(session: Healing) -> None:
 
 
 def test_a_floor_holds_whatever_the_policy_says(attested: TestPool, node: Node) -> None:
-    """G5: an owner's policy that names an older security version does not bring it back."""
+    """G5: an owner's policy that allows an older security version does not lower the floor."""
     good = node.attester.attest(NONCE, DATA)
     verifier = Verifier(attested.anchors, admission.load(None))
     verifier.verify(good, EXPECTED)
@@ -485,7 +485,7 @@ def test_a_floor_holds_whatever_the_policy_says(attested: TestPool, node: Node) 
 
 
 def test_an_earlier_start_than_was_seen_is_refused(session: Healing) -> None:
-    """G5, G6: a partition whose disk was put back claims a lower boot count; the control is its own."""
+    """G5, G6: a partition whose disk was rolled back claims a lower boot count. Valid counts pass."""
     for seen in (0, 3, BOOT_COUNT):
         session.give(session.attempt.request(session.giver.begin()), boot_count_min=seen)
     with pytest.raises(EvidenceRefused, match="earlier start"):
@@ -493,7 +493,7 @@ def test_an_earlier_start_than_was_seen_is_refused(session: Healing) -> None:
 
 
 def test_a_giver_that_is_not_admitted_is_believed_nothing(session: Healing) -> None:
-    """G5: the healing side judges the giver by the same policy."""
+    """G5: the healing partition verifies the giver with the same policy."""
     node = session.pool.nodes[0]
     for changed in ({"debug_status": DebugStatus.ENABLED}, {"measurement": bytes(48)}, {"nonce": NONCE}):
         attempt = session.attempt_of(1)
@@ -504,7 +504,7 @@ def test_a_giver_that_is_not_admitted_is_believed_nothing(session: Healing) -> N
 
 
 def test_an_answer_counts_from_the_asked_partition_only(session: Healing) -> None:
-    """G6: keys of a stranger, reflected or changed answers, answers to another attempt are refused."""
+    """G6: rejects responses from another partition, for another attempt, reflected or modified."""
     request = session.attempt.request(session.giver.begin())
     response = session.give(request)
     stranger = session.giver_of(2)
@@ -533,7 +533,7 @@ def test_an_answer_counts_from_the_asked_partition_only(session: Healing) -> Non
 
 
 def test_an_unusable_hpke_key_is_refused(session: Healing) -> None:
-    """G8: a point of low order or of a wrong length, properly attested, is a typed refusal."""
+    """G8: a properly attested low-order or wrong-length key fails with a typed error."""
     for public_key in (b"", bytes(32), b"x" * 31):
         request = session.attempt.request(session.giver.begin())
         request.hpke_public_key = public_key

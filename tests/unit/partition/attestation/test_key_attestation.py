@@ -1,4 +1,4 @@
-"""G3, G5, G6: a key attestation says what never changes, and is refused for every reason there is."""
+"""G3, G5, G6: a key attestation covers only immutable properties; every reason to reject one."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ def test_an_attestation_verifies_and_says_what_the_key_is(pool: TestPool, node: 
 
 
 def test_it_is_the_same_after_an_update_and_holds_nothing_else(node: Node) -> None:
-    """As Azure's: its clients compare it. Another partition signs the same claims with its own keys."""
+    """Azure's clients compare attestations. Another partition signs the same claims with its own keys."""
     state = MutableState()
     run(state, create("a", 1, public_key_der=PUBLIC_KEY, tags={"customers-tag": "customers-tag"}))
     first = key_attestation.attest(newest(state), node.attester)
@@ -108,7 +108,7 @@ def test_it_is_the_same_after_an_update_and_holds_nothing_else(node: Node) -> No
 
 
 def test_another_version_is_attested_otherwise_and_a_rotated_one_was_made_here() -> None:
-    """The origin is that of each version, and the store keeps it."""
+    """Each version has its own origin, which is stored."""
     state = MutableState()
     run(state, create("a", 1, origin=KeyOrigin.IMPORTED))
     assert newest(state).key.origin is KeyOrigin.IMPORTED
@@ -148,7 +148,7 @@ def test_members_have_azures_names_and_come_back(node: Node) -> None:
 
 
 def test_each_blob_is_a_nested_token_under_the_two_roots(pool: TestPool, node: Node) -> None:
-    """Opened without any of the product's code but the claims' labels."""
+    """Parsed without any product code; only the claim labels are shared."""
     outer = cbor2.loads(attested(node).private_key)
     inner = cbor2.loads(outer.value[2])
     assert (outer.tag, inner.tag) == (18, 18)  # COSE_Sign1
@@ -162,7 +162,7 @@ def test_each_blob_is_a_nested_token_under_the_two_roots(pool: TestPool, node: N
 
 
 def changed_claims(node: Node, **changes: Any) -> bytes:
-    """Return what this node's keys sign of other claims."""
+    """Return modified claims signed with this node's keys."""
     claims = dataclasses.replace(KeyClaims.of(made(), Part.PRIVATE, POOL, 1), **changes)
     return node.attester.certify_key(claims.encode())
 
@@ -172,7 +172,7 @@ def flipped(octets: bytes, position: int) -> bytes:
 
 
 def test_every_changed_octet_is_refused(pool: TestPool, node: Node) -> None:
-    """G6: of both blobs, wherever it is."""
+    """G6: covers positions throughout both blobs."""
     whole = attested(node)
     for field in ("private_key", "public_key"):
         octets = getattr(whole, field)
@@ -186,7 +186,7 @@ def test_every_changed_octet_is_refused(pool: TestPool, node: Node) -> None:
 
 
 def bad(pool: TestPool, other: TestPool, whole: KeyAttestation) -> dict[str, KeyAttestation]:
-    """Return what is put together or said wrongly, by what is wrong with it."""
+    """Return invalid attestations, keyed by their defect."""
     replace, pem = dataclasses.replace, b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
     return {
         "another version": replace(whole, version="MRVL-1"),
@@ -235,7 +235,7 @@ def test_what_does_not_belong_together_is_refused(pool: TestPool, other_pool: Te
 
 
 def signed_by(pool: TestPool, inner: Signer, outer: Signer) -> KeyAttestation:
-    """Return an attestation of an oct key whose certificates fit whoever signed it."""
+    """Return an attestation of an oct key whose certificates match the given signers."""
     claims = KeyClaims.of(made(**OCT), Part.PRIVATE, POOL, 1).encode()
     chain = (inner.certificate, pool.anchors.platform_root, outer.certificate, pool.anchors.owner_root)
     pem = b"".join(entry.public_bytes(serialization.Encoding.PEM) for entry in chain)
@@ -243,7 +243,7 @@ def signed_by(pool: TestPool, inner: Signer, outer: Signer) -> KeyAttestation:
 
 
 def test_both_roots_must_have_certified(pool: TestPool, node: Node) -> None:
-    """G5: whoever has one signer's key alone, or the two in the wrong order, proves nothing."""
+    """G5: one signer's key alone, or both in the wrong order, cannot produce a valid attestation."""
     verify(signed_by(pool, node.platform, node.owner), pool.anchors, datetime.now(UTC))
     forger_platform = signer(pool.owner_root, f"spiffe://{POOL}/platform/1")
     forger_owner = signer(pool.platform_root, f"spiffe://{POOL}/partition/1")
@@ -271,7 +271,7 @@ def test_both_roots_must_have_certified(pool: TestPool, node: Node) -> None:
 
 
 def test_evidence_and_a_key_attestation_do_not_stand_for_each_other(pool: TestPool, node: Node) -> None:
-    """G5: the same keys sign both, of different profiles."""
+    """G5: the same keys sign both, but with different profiles."""
     evidence = node.attester.attest(b"n" * 16, bytes(32))
     whole = attested(node)
     inner = cbor2.loads(evidence.platform_token).value[2]

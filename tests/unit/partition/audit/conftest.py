@@ -1,4 +1,4 @@
-"""Logs of an honest pool, made once for all tests of this directory."""
+"""Untampered audit logs, created once for all tests in this directory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Audit logs of three partitions, made with the real classes; only the wire between them is left out."""
+"""Audit logs of three partitions, built with the real classes but without a network."""
 
 from __future__ import annotations
 
@@ -38,9 +38,9 @@ class ThreeLogs:
         self._incarnations = [0, 0, 0]
         self.sequence = 0
         self.kept: dict[int, RetentionBoundary] = {}
-        """What the chain says is kept of the logs."""
+        """The retention boundary of each log, as committed to the chain."""
         self.noted: dict[int, CheckpointRecord] = {}
-        """What it has taken note of."""
+        """The checkpoint of each log that is recorded in the chain."""
         self.unreachable: set[int] = set()
         self.trails = [self._open(index) for index in range(3)]
 
@@ -56,23 +56,23 @@ class ThreeLogs:
         return AuditTrail(settings, incarnation, Attester(settings, incarnation), self._root, cosign)
 
     def restart(self, index: int) -> None:
-        """End a trail in order and open it again."""
+        """Close a trail cleanly and reopen it."""
         self.trails[index].close()
         self.trails[index] = self._open(index)
 
     def restart_without_state(self, index: int) -> None:
-        """End a trail and open it again when the partition has lost its count of starts."""
+        """Close a trail and reopen it as if the partition had lost its boot count."""
         self.trails[index].close()
         self._incarnations[index] = 0
         self.trails[index] = self._open(index)
 
     def read(self, index: int, count: int = 1) -> None:
-        """Put reads on record at one partition."""
+        """Audit read operations at one partition."""
         for _ in range(count):
             self.trails[index].log.append(Operation("KeyGet", "spiffe://pool/client/one").record())
 
     def mutate(self, partitions: tuple[int, ...] = (0, 1, 2), count: int = 1) -> None:
-        """Put mutations of the chain on record, as each partition does that applies them."""
+        """Audit chain mutations, as each partition does when it applies them."""
         for _ in range(count):
             self._commit([Operation("KeyCreate", "spiffe://pool/client/one")] * 2, partitions)
 
@@ -83,12 +83,12 @@ class ThreeLogs:
             self.trails[index].log.append_mutations(self.sequence, records)
 
     def note(self, index: int, partitions: tuple[int, ...] = (0, 1, 2), elsewhere: int | None = None) -> None:
-        """Do what a partition's housekeeping does: remove what it may, have the chain take note of the rest.
+        """Run a partition's housekeeping: remove what it may, and record the rest in the chain.
 
         Args:
-            index: Of the partition.
-            partitions: Which of them put the note on record.
-            elsewhere: What another one is known to have applied, by default everything.
+            index: The partition's index.
+            partitions: The partitions that audit the NoteCheckpoint mutation.
+            elsewhere: The sequence that another partition is known to have applied; by default the latest.
         """
         applied = self.sequence if elsewhere is None else elsewhere
         trail = self.trails[index]
@@ -106,23 +106,23 @@ class ThreeLogs:
         self._commit([operation], partitions)
 
     def checkpoint(self) -> None:
-        """Make a checkpoint of every log that has news."""
+        """Create a checkpoint of every log that has new records."""
         for trail in self.trails:
             trail.step()
 
     def close(self) -> None:
-        """End all trails."""
+        """Close all trails."""
         for trail in self.trails:
             trail.close()
 
     def log_directory(self, index: int) -> Path:
-        """Return where the log of a partition lies."""
+        """Return the directory of a partition's log."""
         return Path(self._settings[index].audit_directory)
 
 
 @dataclasses.dataclass(frozen=True)
 class Honest:
-    """Logs of an honest pool, closed."""
+    """The closed logs of an untampered pool."""
 
     directory: Path
     pool_id: str

@@ -1,4 +1,4 @@
-"""G7: verify and partitions check every single signature: one that does not fit, one of somebody else."""
+"""G7: the verifier and the partitions check every signature for validity and for the right signer."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def _with_broken(text: str, number: int) -> str:
 
 
 def _in_checkpoints(pool: Path, key: str, change: Callable[[dict[str, object]], None]) -> None:
-    """Change the newest line of a kind in the file of checkpoints of log 0."""
+    """Modify the newest line that has the given key in the checkpoint file of log 0."""
     path = files.list_files(pool / "nodes/0/audit", files.CHECKPOINTS)[-1]
     lines = [json.loads(line) for line in path.read_bytes().splitlines()]
     change(next(line for line in reversed(lines) if key in line))
@@ -89,7 +89,7 @@ def logs(tmp_path: Path) -> Iterator[ThreeLogs]:
 
 
 def test_a_witness_cosigns_nothing_that_another_partition_signed_for_this_one(logs: ThreeLogs) -> None:
-    """Its key is certified, and the checkpoint names the log of the one who asks."""
+    """The other partition's key is certified, and the checkpoint names the requester's log."""
     last = Note.parse(_newest(logs)).checkpoint
     following = dataclasses.replace(last, number=last.number + 1, previous=last.digest)
     for index, refused in ((2, True), (0, False)):
@@ -105,7 +105,7 @@ def test_a_witness_cosigns_nothing_that_another_partition_signed_for_this_one(lo
 
 
 def test_a_noted_checkpoint_that_its_own_partition_cosigned_is_detected(logs: ThreeLogs) -> None:
-    """It is what a witness would have to have made: nobody else has seen the log."""
+    """The cosignature must come from a witness; otherwise no other partition has seen the log."""
     path = logs.log_directory(1) / files.PEERS
     document = json.loads(path.read_bytes())
     (entry,) = (entry for entry in document["logs"] if "/partition/0/" in entry["checkpoint"].split("\n")[0])
@@ -118,7 +118,7 @@ def test_a_noted_checkpoint_that_its_own_partition_cosigned_is_detected(logs: Th
 
 
 def test_one_peer_does_not_cosign_for_both(logs: ThreeLogs, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Two cosignatures are of two partitions."""
+    """The two cosignatures must come from two different partitions."""
     trail = logs.trails[0]
 
     def always_the_same(_: int, request: peer_pb2.CosignRequest) -> peer_pb2.CosignResponse:

@@ -1,4 +1,4 @@
-"""G7: every method leaves one record a call, whatever becomes of it; the few exceptions are named here.
+"""G7: every call leaves one audit record, whatever its outcome. The few exceptions are listed here.
 
 The interceptor, the pipeline and the log are real. The handlers are stubs that accept any request.
 """
@@ -43,8 +43,10 @@ NOT_ON_RECORD = {
     "/mhsm.peer.v1.PeerService/BeginHeal",
     "/mhsm.peer.v1.PeerService/Cosign",
 }
-"""What docs/audit.md names, written down a second time: health checks, status polls, checkpoints that are
-read or cosigned. Whoever adds a method here takes its calls out of the log."""
+"""The exceptions in docs/audit.md: health checks, status polls, and reading or cosigning checkpoints.
+
+Adding a method here removes its calls from the audit log.
+"""
 
 URIS = {
     Kind.CLIENT: "spiffe://pool/client/one",
@@ -79,7 +81,7 @@ def _identify(context: grpc.ServicerContext) -> Caller:
 
 
 class Calls:
-    """Calls methods through a interceptor, and reads what its log has got of each."""
+    """Calls methods through an interceptor and reads the resulting audit records."""
 
     def __init__(self, channel: grpc.Channel, directory: Path) -> None:
         self._channel = channel
@@ -87,7 +89,7 @@ class Calls:
         self._seen = 0
 
     def call(self, method: str, kind: Kind, *requests: bytes) -> str:
-        """Return the status of a call; of a unary method with its only request."""
+        """Call a method and return the status code. A unary method gets only the first request."""
         who, sent = (("caller", URIS[kind]),), requests or (b"good",)
         try:
             if method in STREAMS:
@@ -100,7 +102,7 @@ class Calls:
         return "OK"
 
     def records(self) -> list[tuple[str, str, str]]:
-        """Return name, caller and status of the records since this was asked last, but for the log's own."""
+        """Return the name, caller and status of each new record, excluding the log's own records."""
         found = [json.loads(line) for _, line in query.records_from(self._directory, 0)]
         new, self._seen = found[self._seen :], len(found)
         fields = ("operationName", "identity", "resultSignature")
@@ -141,7 +143,7 @@ def calls(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Calls]:
 
 @pytest.mark.parametrize("method", METHODS)
 def test_a_call_leaves_one_record_of_its_name(calls: Calls, method: str) -> None:
-    """Answered, refused, of unknown outcome, failed inside, and by each kind of caller who may not."""
+    """Covers success, rejection, unknown outcome, internal error and each unauthorized kind of caller."""
     name, on_record = audit_name(method), method not in NOT_ON_RECORD
     calls.records()
     for kind in Kind:

@@ -1,4 +1,4 @@
-"""G8: whatever stands in the files of an export, verification answers; G7: it says what is wrong."""
+"""G7, G8: verification completes on any content of an export's files and reports what is wrong."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ NUMBERS = (b"1", b"-1", b"1.5", b"NaN", b"Infinity", b"1e999", b"9" * 18, b"9" *
 TEXTS = (b'"x"', b'""', b'"\\ud800"', b'"\\u001b[2J"')
 VALUES = (*NUMBERS, *TEXTS, b"null", b"true", b"[]", b"[1]", b'["x"]', b"{}", b'{"a":1}', DEEP)
 OWN_FILES = ("export.json", "owner-root.crt")
-"""What an export says of itself: without it nothing can be verified."""
+"""The export's own metadata, without which nothing can be verified."""
 
 
 @pytest.fixture(scope="session")
@@ -48,7 +48,7 @@ def run(export: Path, *arguments: str) -> Result:
 
 
 def findings(result: Result) -> list[str]:
-    """Return what the report says; it must be one."""
+    """Check that the output is a report and return its findings."""
     assert result.exit_code in {0, 6}, result.output
     found = json.loads(result.stdout.splitlines()[0])["findings"]
     assert (result.exit_code == 6) == bool(found)
@@ -173,7 +173,7 @@ def test_any_octets_in_a_files_place_are_a_finding(export: Path, data: st.DataOb
 @hypothesis.given(data=st.data())
 @hypothesis.settings(max_examples=60)
 def test_any_value_in_any_line_gives_a_report(export: Path, data: st.DataObject) -> None:
-    """A line that would be honest but for one value, in the place of a line or after the last one."""
+    """A line with one hostile value either replaces the original line or is appended."""
     path = data.draw(st.sampled_from([path for path in paths(export) if path.name != "owner-root.crt"]))
     lines = path.read_bytes().splitlines(keepends=True)
     if path.name == "peers.json":
@@ -238,7 +238,7 @@ def test_an_anchor_of_another_pool_is_wrong_usage_and_no_tampering(
 
 
 def test_an_export_does_not_say_which_partitions_there_are(export: Path, tmp_path: Path) -> None:
-    """G7: logs that were deleted from an export are missed, whatever its own description names."""
+    """G7: logs deleted from an export are reported missing, whatever the export's metadata lists."""
     copy = tmp_path / "export"
     shutil.copytree(export, copy)
     document = json.loads((copy / "export.json").read_text())
@@ -249,14 +249,14 @@ def test_an_export_does_not_say_which_partitions_there_are(export: Path, tmp_pat
 
 
 def test_a_log_that_is_there_is_not_lost(export: Path) -> None:
-    """Whoever says so has another pool or another time in mind."""
+    """A caller who declares it lost has the wrong pool or the wrong point in time."""
     result = run(export, "--known-lost", "0" * 32)
     assert result.exit_code == 1
     assert result.stderr.startswith(f"mhsm: log {'0' * 32} is not lost")
 
 
 def test_an_anchor_that_is_newer_than_the_export_may_be_no_cut(export: Path, tmp_path: Path) -> None:
-    """Nothing tells it from a cut but when both were made; whoever gave it knows, and is asked."""
+    """Only the creation times distinguish this from truncation, so the user gets a hint to check them."""
     document = json.loads((export / "export.json").read_bytes())
     lines = document["audit_checkpoints"][0].split("\n")
     anchor = tmp_path / "manifest.json"

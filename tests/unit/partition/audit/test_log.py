@@ -1,4 +1,4 @@
-"""G7: the log on disk: what was appended is there after a kill, whole, or the append was refused."""
+"""G7: after a kill, each append is either complete on disk or was never acknowledged."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def test_files_rotate_and_old_proofs_are_read_from_them(tmp_path: Path) -> None:
 def test_a_new_file_is_begun_when_the_one_before_is_on_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its header says what stands before it: a power failure must not leave it without that."""
+    """The header describes the preceding records, so a power failure must not lose them."""
     synced: dict[int, int] = {}
     begin_file, fdatasync = AuditLog._begin_file, os.fdatasync
 
@@ -103,7 +103,7 @@ def test_a_new_file_is_begun_when_the_one_before_is_on_disk(
 
 
 def test_a_file_that_was_begun_in_part_is_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The log goes on in the one before; at the next start it was taken for one that had been cut."""
+    """The log continues in the previous file. The next start used to mistake this for truncation."""
     log = AuditLog(tmp_path, IDENTITY, 0, file_bytes=2_000)
 
     def busy() -> None:
@@ -134,7 +134,7 @@ def test_mutations_are_appended_once_and_a_gap_is_said(tmp_path: Path) -> None:
 
 
 def test_a_file_names_the_newest_mutation_before_it(tmp_path: Path) -> None:
-    """Also the one that filled the file before: else it is appended again, or missed by verification."""
+    """Including the one that filled the previous file; otherwise it is duplicated or reported missing."""
     log = AuditLog(tmp_path, IDENTITY, 0, file_bytes=1_000)
     for sequence in range(1, 12):
         log.append_mutations(sequence, [_record("KeyCreate", sequence, 1)])
@@ -149,7 +149,7 @@ def test_a_file_names_the_newest_mutation_before_it(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("cut", [1, 40, 300, 700])
 def test_what_a_kill_cut_is_removed_whole(tmp_path: Path, cut: int) -> None:
-    """A record that was written in part was never acknowledged; a transaction is there whole or not."""
+    """A partially written record was never acknowledged, and a transaction is stored atomically."""
     log = AuditLog(tmp_path, IDENTITY, 0)
     log.append_mutations(1, [_record("KeyCreate", 1, 1)])
     log.append_mutations(2, [_record("KeyUpdate", 2, 3) for _ in range(3)])
@@ -182,7 +182,7 @@ while True:
 
 
 def test_kill_9_loses_no_record_that_was_appended(tmp_path: Path, seed: int) -> None:
-    """The writer is killed at any point, again and again, in the same log."""
+    """The writer is killed repeatedly at arbitrary points while it appends to the same log."""
     for round_number in range(5):
         writer = subprocess.Popen([sys.executable, "-c", _WRITER, str(tmp_path)], stdout=subprocess.PIPE)
         assert writer.stdout
@@ -199,7 +199,7 @@ def test_kill_9_loses_no_record_that_was_appended(tmp_path: Path, seed: int) -> 
 
 
 def _fill(log: AuditLog) -> int:
-    """Append until it is refused; return how many were taken."""
+    """Append until an append fails and return the number that succeeded."""
     for count in range(100_000):
         try:
             log.append(_record())
@@ -280,7 +280,7 @@ except AuditUnavailable as error:
 def test_a_log_that_can_be_written_again_is_made_durable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without waiting for the next record: in a silent pool no checkpoint covered the last ones."""
+    """Regression: the sync waited for the next record, so in an idle pool the last had no checkpoint."""
     monkeypatch.setattr("hsm_pool.partition.audit.log._SYNC_SECONDS", 1.0)
     log = AuditLog(tmp_path, IDENTITY, 0)
     write = log._write
@@ -298,7 +298,7 @@ def test_a_log_that_can_be_written_again_is_made_durable(
 
 
 def test_a_file_that_cannot_grow_stops_operations(tmp_path: Path) -> None:
-    """Needs no rights: the kernel refuses the write beyond RLIMIT_FSIZE, a part of it at first."""
+    """Needs no privileges: the kernel first shortens, then rejects a write beyond RLIMIT_FSIZE."""
     completed = subprocess.run(
         [sys.executable, "-c", _LIMITED, str(tmp_path)],
         capture_output=True,
@@ -336,7 +336,7 @@ def test_a_query_filters_and_pages(tmp_path: Path) -> None:
 
 
 def test_a_key_filters_by_its_whole_name() -> None:
-    """Whatever the case of its letters. Records without a key are let through by no name."""
+    """The match is case-insensitive. Records without a key match no name."""
     admitted = []
     for name in ("signer", "Signer", "signer2", None):
         operation = Operation("KeySign", "spiffe://pool/client/one")
@@ -349,7 +349,7 @@ def test_a_key_filters_by_its_whole_name() -> None:
     "text", ["05", "05Z", "05:00Z", "05:00:00", "05:00:00Z", "05:00:00.0Z", "05:00:00.000"]
 )
 def test_a_time_filters_the_same_in_all_its_forms(text: str) -> None:
-    """Inclusive from, exclusive until: no record of the first second is left out, none of the last let in."""
+    """The start is inclusive and the end exclusive, to the millisecond."""
     time = query.normalize_time(f"2026-11-26T{text}")
     for shown, after in (("04:59:59.999", False), ("05:00:00.000", True), ("05:00:00.500", True)):
         record = json.dumps({"time": f"2026-11-26T{shown}Z"}).encode()
@@ -366,7 +366,7 @@ def test_what_is_no_time_is_refused(text: str) -> None:
 
 
 def test_what_is_on_the_chain_has_been_done() -> None:
-    """Also if its caller had given up a moment before, and had been told that the outcome is unknown."""
+    """Even if the caller timed out just before and was told that the outcome is unknown."""
     operation = Operation("KeyDelete", "spiffe://pool/client/one")
     operation.refused(CommitUnknown.code, CommitUnknown.reason)
     (on_chain, here) = (json.loads(operation.record(*place)) for place in ((7, 1), (0, 0)))
@@ -411,7 +411,7 @@ def test_a_record_holds_the_allowed_fields_and_nothing_else() -> None:
 def test_a_question_goes_on_where_many_records_were_removed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """G7: the page after the gap was this one again, for ever."""
+    """G7 regression: the query returned the same page forever at the gap."""
     monkeypatch.setattr(limits, "AUDIT_SCAN_RECORDS_MAX", 2)
     header = files.Header("log", 8, (b"h" * 32,), 0).line()
     (tmp_path / files.records_name(8)).write_bytes(header + b"{}\n" * 5)

@@ -1,4 +1,4 @@
-"""G7: a proof's file shows what it says under the owner's root alone, and nothing else is taken for one."""
+"""G7: a proof file verifies with only the owner's root, and invalid proofs are rejected."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from hsm_pool.partition.audit.tree import ProofRefused
 from tests.unit.partition.audit.logs import ThreeLogs, owner_root
 
 OLD, INDEX = 1, 3
-"""Partition whose log is proved, and the record."""
+"""The partition whose log is proved, and the index of the record."""
 
 
 @pytest.fixture(scope="module")
@@ -36,7 +36,7 @@ def logs(tmp_path_factory: pytest.TempPathFactory) -> ThreeLogs:
 
 @pytest.fixture(scope="module")
 def old(logs: ThreeLogs) -> Note:
-    """A checkpoint that somebody kept."""
+    """An earlier checkpoint that a user saved."""
     (path,) = logs.log_directory(OLD).glob("checkpoints-*")
     lines = [json.loads(line) for line in path.read_bytes().splitlines()]
     return Note.parse(next(line["checkpoint"] for line in lines if "checkpoint" in line))
@@ -119,7 +119,7 @@ def test_a_record_does_not_begin_with_a_checkpoint(
 def test_no_byte_of_a_proof_can_be_changed(
     logs: ThreeLogs, inclusion: Proof, consistency: Proof, seed: int
 ) -> None:
-    """It is refused, or shows the same: a signature may have another form, never another meaning."""
+    """A modified proof is rejected or proves the same; only a signature's encoding may vary."""
     root = owner_root(logs.directory)
 
     @hypothesis.seed(seed)
@@ -196,7 +196,7 @@ def test_what_a_proof_does_not_show_is_refused(logs: ThreeLogs, inclusion: Proof
 def test_a_checkpoint_that_no_other_partition_cosigned_proves_nothing(
     logs: ThreeLogs, inclusion: Proof
 ) -> None:
-    """Whoever has one partition could show each reader another log."""
+    """Otherwise an attacker who controls one partition could show each reader a different log."""
     note = inclusion.note
     alone = dataclasses.replace(inclusion, note=Note(note.checkpoint, note.signatures[:1]))
     with pytest.raises(ProofRefused, match="no other partition"):
@@ -208,7 +208,7 @@ def test_a_checkpoint_that_no_other_partition_cosigned_proves_nothing(
 
 
 def test_a_proof_of_another_pool_is_refused(inclusion: Proof, tmp_path: Path) -> None:
-    """It is whole, but for another owner: anybody can make a pool."""
+    """The proof is valid, but under another owner's root: anyone can create a pool."""
     another = ThreeLogs(tmp_path / "another")
     another.close()
     with pytest.raises(ProofRefused):

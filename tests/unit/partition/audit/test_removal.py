@@ -1,4 +1,4 @@
-"""G7: the oldest records go when the chain says so, and nobody else can say it."""
+"""G7: the oldest records are removed only when the chain authorizes it."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def _first(logs: ThreeLogs, index: int = 0) -> int:
 
 
 def _cosigners(logs: ThreeLogs) -> set[int]:
-    """Return who cosigned the newest checkpoint of the first log."""
+    """Return the partitions that cosigned the newest checkpoint of the first log."""
     newest = logs.trails[0].history.newest
     assert newest
     return {int(signer_of(line).split("/")[2]) for line in newest.signatures[1:]}
@@ -66,7 +66,7 @@ def _assert_verifies(logs: ThreeLogs) -> None:
 
 
 def test_a_damaged_old_file_ends_no_partition(logs: ThreeLogs) -> None:
-    """A peer that was away wants a proof from it: the thread that asked for his cosignature died of that."""
+    """Regression: a returning peer needed a proof from that file, which killed the cosigning thread."""
     _bound(logs, retention_bytes=1_000_000)
     logs.read(0)
     logs.checkpoint()
@@ -88,7 +88,7 @@ def test_the_oldest_files_go_with_the_retention(logs: ThreeLogs) -> None:
     kept = logs.kept[0]
     assert kept.first_record > 0
     logs.note(0)
-    # Removed now, they would be missed if this disk is the only one that has it on record.
+    # Removing them now would look like tampering if only this disk has the record of the removal.
     logs.checkpoint()
     logs.note(0, elsewhere=0)
     assert _first(logs) == 0
@@ -96,7 +96,7 @@ def test_the_oldest_files_go_with_the_retention(logs: ThreeLogs) -> None:
     _bound(logs)
     logs.read(0)
     logs.note(0)
-    # Nor is it the word of this log before its checkpoint covers it.
+    # Nor does this log's record count until a checkpoint covers it.
     logs.note(0)
     assert _first(logs) == 0
     logs.checkpoint()
@@ -114,7 +114,7 @@ def test_the_oldest_files_go_with_the_retention(logs: ThreeLogs) -> None:
 def test_a_witness_that_was_away_for_longer_than_the_retention_cosigns_again(
     logs: ThreeLogs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It goes on from what the chain has taken note of; what it saw last, nobody can continue any more."""
+    """It resumes from the checkpoint in the chain, because no proof from its last one exists any more."""
     _bound(logs)
     logs.read(0)
     logs.checkpoint()
@@ -133,7 +133,7 @@ def test_a_witness_that_was_away_for_longer_than_the_retention_cosigns_again(
     )
     logs.read(0)
     logs.trails[0].step()
-    # Before the partition has loaded the chain: nothing is read for a proof that there cannot be.
+    # Before the partition has loaded the chain, no file is read for a proof that cannot exist.
     assert (_cosigners(logs), lines_read) == ({1}, [])
     logs.noted = noted
     for _ in range(2):
@@ -145,7 +145,7 @@ def test_a_witness_that_was_away_for_longer_than_the_retention_cosigns_again(
 
 
 def test_a_witness_goes_on_from_the_chain_only_when_it_must(logs: ThreeLogs) -> None:
-    """While the records are kept, a rewritten log contradicts what it saw, whatever the chain says."""
+    """While the records are retained, the witness rejects a rewritten log whatever the chain says."""
     logs.read(0, 5)
     logs.checkpoint()
     logs.note(0)
@@ -166,7 +166,7 @@ def test_a_witness_goes_on_from_the_chain_only_when_it_must(logs: ThreeLogs) -> 
 
 
 def test_a_removal_that_a_kill_interrupts_is_no_cut(logs: ThreeLogs, monkeypatch: pytest.MonkeyPatch) -> None:
-    """At every point of a removal the log verifies; after a restart it is completed."""
+    """The log verifies at every step of a removal, and a restart completes the removal."""
     directory = logs.log_directory(0)
     unlink = Path.unlink
     verified: list[str] = []
@@ -180,7 +180,7 @@ def test_a_removal_that_a_kill_interrupts_is_no_cut(logs: ThreeLogs, monkeypatch
     _bound(logs)
     _fill(logs)
     logs.note(0)
-    # Killed when the chain has taken note of it: nothing is gone.
+    # Killed after the chain recorded the removal, before any file is deleted.
     logs.trails[0].log.close()
     logs.trails[0].history.close()
     _assert_verifies(logs)
@@ -198,7 +198,7 @@ def test_a_removal_that_a_kill_interrupts_is_no_cut(logs: ThreeLogs, monkeypatch
 
 
 def test_retention_keeps_logs_that_verify(logs: ThreeLogs) -> None:
-    """Also when the records of one removal are removed by another partition, and one log is idle."""
+    """Even if another partition has since removed its records of a removal, and one log is idle."""
     _bound(logs, 0)
     _fill(logs, 0)
     for _ in range(3):
@@ -222,7 +222,7 @@ def test_retention_keeps_logs_that_verify(logs: ThreeLogs) -> None:
 
 
 def test_a_removal_while_an_export_is_read_is_no_cut(logs: ThreeLogs, tmp_path: Path) -> None:
-    """The logs of the others were read before it; what they witnessed is read again at last."""
+    """The other logs are read before the removal; their witness files are read again at the end."""
     _bound(logs)
     _fill(logs)
     export = tmp_path / "export"
@@ -236,7 +236,7 @@ def test_a_removal_while_an_export_is_read_is_no_cut(logs: ThreeLogs, tmp_path: 
     for index in range(3):
         after = export / f"nodes/{index}/audit/{PEERS_AFTER}"
         shutil.copyfile(logs.log_directory(index) / files.PEERS, after)
-    # The first one's own peers were read before the other logs, too.
+    # Partition 0's witness file was also read before the other logs.
     (export / f"nodes/0/audit/{files.PEERS}").unlink()
     shutil.copytree(logs.directory / "nodes/0/owner", export / "nodes/0/owner")
     report = verify(export, logs.pool_id)
@@ -257,9 +257,10 @@ def test_removed_first_records_are_no_retention(logs: ThreeLogs) -> None:
 
 
 def _cut_beginning(audit: Path, cut: int) -> int:
-    """Remove the first records of a log of one file, and the checkpoints before; return the first one kept.
+    """Remove the first records of a single-file log and their checkpoints.
 
-    Whoever has the disk can compute the frontier that the header needs.
+    An attacker with disk access can compute the frontier that the header needs.
+    Return the number of the first remaining checkpoint.
     """
     (path,) = files.list_files(audit, files.RECORDS)
     first, *records = path.read_bytes().splitlines(keepends=True)
@@ -303,7 +304,7 @@ def _note_record(logs: ThreeLogs, kept: RetentionBoundary) -> bytes:
 def test_a_removal_that_was_forged_at_a_stopped_partition_is_detected(
     tmp_path: Path, claim: Callable[[ThreeLogs, RetentionBoundary], bytes]
 ) -> None:
-    """One disk is enough to append a line: the partition signs it when it goes on, the peers cosign that."""
+    """Access to one disk is enough to append a line, which is then signed and cosigned after a restart."""
     logs = ThreeLogs(tmp_path / "pool")
     audit = logs.log_directory(0)
     try:
@@ -331,7 +332,7 @@ def test_a_removal_that_was_forged_at_a_stopped_partition_is_detected(
 
 
 def test_a_removal_that_no_checkpoint_covers_is_no_retention(copied: Path, honest: Honest) -> None:
-    """Whoever has an export can append to any log, and describe it as he likes; he signs nothing."""
+    """Anyone with an export can append to its logs and edit its metadata, but cannot sign."""
     cut = 20
     kept_number = _cut_beginning(copied / "nodes/0/audit", cut)
     (path,) = files.list_files(copied / "nodes/0/audit", files.RECORDS)
@@ -405,7 +406,7 @@ def _rewrite_the_oldest(directory: Path) -> None:
 def test_a_file_that_is_not_the_logs_own_makes_no_record_go(
     logs: ThreeLogs, change: Callable[[Path], None]
 ) -> None:
-    """Whoever has the disk could else make the partition itself say on the chain that its records go."""
+    """Otherwise an attacker with disk access could make the partition commit a removal of its records."""
     _bound(logs, retention_bytes=10**9)
     _fill(logs)
     before = _first(logs)
@@ -419,7 +420,7 @@ def test_a_file_that_is_not_the_logs_own_makes_no_record_go(
 
 
 def test_records_that_were_made_longer_stay_for_verification(logs: ThreeLogs) -> None:
-    """Their file counts like any other: older ones go for it, it does not."""
+    """Their file counts toward the limit like any other: older files are removed, but it remains."""
     _bound(logs, retention_bytes=10**9)
     _fill(logs)
     path = files.list_files(logs.log_directory(0), files.RECORDS)[-2]

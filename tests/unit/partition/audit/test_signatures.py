@@ -1,4 +1,4 @@
-"""G7: what is signed, by whom, and when: material that a key has really signed and must not have."""
+"""G7: what is signed, by whom and when, tested with valid signatures that should not exist."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def _checkpoints(logs: ThreeLogs, index: int = 0) -> list[Checkpoint]:
 
 
 def _replace(logs: ThreeLogs, number: int, note: Note) -> None:
-    """Put another note in the place of a checkpoint of log 0, or after the last one."""
+    """Replace a checkpoint of log 0 with another note, or append the note."""
     path, lines = _lines(logs, 0)
     places = [place for place, line in enumerate(lines) if "checkpoint" in line]
     if number <= len(places):
@@ -110,7 +110,7 @@ def test_a_header_that_names_other_records_before_it_is_detected(logs: ThreeLogs
 
 
 def test_what_a_witness_notes_must_be_signed(logs: ThreeLogs) -> None:
-    """Else it could be made to say that it knows more than it does."""
+    """Otherwise the witness file could be edited to claim a newer checkpoint than the witness saw."""
     path = logs.log_directory(1) / files.PEERS
     document = json.loads(path.read_bytes())
     for entry in document["logs"]:
@@ -197,7 +197,7 @@ def test_a_cosignature_that_does_not_fit_is_not_kept(
     assert len(trail_0.history.newest.signatures) == 1
 
 
-# -- what is durable before somebody relies on it ----------------------------------------
+# -- durability ---------------------------------------------------------------------------
 
 
 @pytest.fixture
@@ -216,7 +216,7 @@ def held(monkeypatch: pytest.MonkeyPatch) -> Iterator[threading.Event]:
 
 
 def _checkpoint_numbers(logs: ThreeLogs, held: threading.Event) -> tuple[int, int]:
-    """Return the newest checkpoint that is made while nothing is synced, and the one after that."""
+    """Return the newest checkpoint number while syncs are blocked, and again after they finish."""
     numbers = []
     for done in (False, True):
         if done:
@@ -266,7 +266,7 @@ def synced(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 def test_a_checkpoint_is_durable_before_a_peer_sees_it(
     logs: ThreeLogs, synced: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A power failure must not let its number be given twice."""
+    """A power failure must not cause a checkpoint number to be reused."""
     trail_0 = logs.trails[0]
     path, _ = _lines(logs, 0)
     seen: list[list[str]] = []

@@ -1,4 +1,4 @@
-"""G7: the Merkle tree is the one of RFC 6962, and its proofs show what they say and nothing else."""
+"""G7: the Merkle tree follows RFC 6962, and only valid proofs verify."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def _tree(leaves: list[bytes]) -> Tree:
 
 
 def _naive_root(leaves: list[bytes]) -> bytes:
-    """MTH of RFC 6962 section 2.1, word by word."""
+    """A literal implementation of MTH from RFC 6962 section 2.1."""
     if not leaves:
         return hashlib.sha256(b"").digest()
     if len(leaves) == 1:

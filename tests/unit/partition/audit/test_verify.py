@@ -1,4 +1,4 @@
-"""G7: whatever is done to a log afterwards, verification says so; an honest log passes."""
+"""G7: verification detects any later tampering with a log, and an untampered log passes."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_an_honest_pool_verifies(honest: Honest) -> None:
     report = verify(honest.directory, honest.pool_id, ((honest.checkpoints[0], "backup"),))
     assert report.ok, _texts(report)
     assert [log.records for log in report.logs] == [39, 42, 39]
-    # Seven of them: the witnesses each hold two, and the one that was given.
+    # Seven anchors: two at each witness, plus the one passed in.
     assert report.anchors == 7
     assert [log.sequences for log in report.logs] == [(1, 9)] * 3
     assert all(log.covered == log.first_record + log.records for log in report.logs)
@@ -52,7 +52,7 @@ def test_a_cut_is_detected(copied: Path, honest: Honest, count: int) -> None:
 def test_a_cut_together_with_its_checkpoints_is_detected_by_the_witnesses(
     copied: Path, honest: Honest
 ) -> None:
-    """Whoever owns the partition's disk can make log and checkpoints fit each other again."""
+    """An attacker with the partition's disk can make the log and its checkpoints consistent again."""
     audit = copied / "nodes/0/audit"
     (checkpoints,) = audit.glob("checkpoints-*")
     lines = checkpoints.read_bytes().splitlines(keepends=True)
@@ -62,7 +62,7 @@ def test_a_cut_together_with_its_checkpoints_is_detected_by_the_witnesses(
     _change(_records(copied, 0), lambda records: records[: size + 1])
     report = verify(copied, honest.pool_id)
     assert "a checkpoint that partition 1 holds" in _texts(report)
-    # Without the witnesses only an anchor kept elsewhere tells: that is what backups are given.
+    # Without the witnesses only an external anchor reveals it, which is why backups contain anchors.
     for index in range(3):
         (copied / f"nodes/{index}/audit/peers.json").unlink()
         (path,) = (copied / f"nodes/{index}/audit").glob("checkpoints-*")
@@ -82,7 +82,7 @@ def test_a_rewritten_record_is_detected(copied: Path, honest: Honest) -> None:
 
 
 def test_one_change_is_one_finding_of_each_holder_of_checkpoints(tmp_path: Path) -> None:
-    """It is named with its place; all roots after it differ, too, and say no more."""
+    """The finding names the position. All later roots differ too, but add no findings."""
     logs = ThreeLogs(tmp_path / "pool")
     for _ in range(5):
         logs.read(0, 2)
@@ -196,7 +196,7 @@ def test_a_log_that_was_begun_anew_is_detected(tmp_path: Path) -> None:
     (lost,) = report.lost
     assert (lost.checkpoint.size, lost.known) == (6, False)
     assert lost.held_by == ("partition 1", "partition 2"), "both cosigned its last checkpoint"
-    # The operator knows of this loss: the gap is stated and nothing else is forgiven.
+    # The operator declares this loss: the gap is reported, and no other loss is excused.
     directories = {index: logs.log_directory(index) for index in range(3)}
     verifier = Verifier(logs.pool_id, owner_root(logs.directory))
     known = verifier.verify(directories, known_lost=[lost.log_id])
@@ -211,7 +211,7 @@ def test_a_log_that_was_begun_anew_is_detected(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("deleted", [False, True])
 def test_a_witness_that_was_put_back_is_detected(tmp_path: Path, *, deleted: bool) -> None:
-    """G7: before a log is cut to what the witness still knows, and before the other witness forgets, too."""
+    """G7: detected before a log is truncated to match, and before the other witness is rolled back."""
     logs = ThreeLogs(tmp_path / "pool")
     path = logs.log_directory(1) / files.PEERS
     try:
@@ -263,7 +263,7 @@ def test_a_partition_that_was_replaced_need_not_know_what_it_cosigned_before(tmp
 
 @pytest.mark.parametrize("with_log", [True, False])
 def test_two_honest_keys_of_one_name_are_no_finding(tmp_path: Path, *, with_log: bool) -> None:
-    """A partition whose disk was lost counts its starts anew; its audit log may be there all the same."""
+    """A partition that lost its disk restarts its boot count, but its audit log may have survived."""
     logs = ThreeLogs(tmp_path / "pool")
     try:
         for index in range(3):
@@ -292,7 +292,7 @@ def test_two_honest_keys_of_one_name_are_no_finding(tmp_path: Path, *, with_log:
 
 
 def test_an_export_of_a_running_pool_knows_its_newest_cosignatures(tmp_path: Path) -> None:
-    """What is witnessed while the logs are read stands in the second copy only."""
+    """Checkpoints witnessed while the logs are read appear only in the second copy of the witness file."""
     logs = ThreeLogs(tmp_path / "pool")
     try:
         logs.read(0, 3)
@@ -344,7 +344,7 @@ def test_a_mutation_without_a_record_is_detected(tmp_path: Path) -> None:
     logs = ThreeLogs(tmp_path / "pool")
     try:
         logs.mutate(count=2)
-        logs.sequence += 1  # committed, and put on record nowhere
+        logs.sequence += 1  # committed, but audited nowhere
         logs.trails[1].log.sequence += 1
         logs.trails[2].log.sequence += 1
         logs.mutate()
@@ -359,7 +359,7 @@ def test_a_mutation_without_a_record_is_detected(tmp_path: Path) -> None:
 @pytest.mark.parametrize("changed", ["rewritten", "dropped", "repeated"])
 @pytest.mark.parametrize("number", [0, 1, 2])
 def test_each_record_of_a_group_commit_is_compared(tmp_path: Path, number: int, changed: str) -> None:
-    """G7: what a kill left without a checkpoint is changed on the disk; its own partition signs that."""
+    """G7: records without a checkpoint are modified on disk after a kill; the partition then signs them."""
     logs = ThreeLogs(tmp_path / "pool")
 
     def change(lines: list[bytes]) -> list[bytes]:
@@ -400,7 +400,7 @@ def test_each_record_of_a_group_commit_is_compared(tmp_path: Path, number: int, 
 
 
 def test_a_transaction_that_is_still_written_is_no_finding(copied: Path, honest: Honest) -> None:
-    """As an export of a running pool may catch it, or a kill leave it."""
+    """An export of a running pool, or a kill, can leave a partial transaction."""
     sequence = 1 + verify(copied, honest.pool_id).logs[0].sequences[1]
     record = Operation("KeyDelete", "spiffe://pool/client/one").record(sequence, 3)
     _change(_records(copied, 0), lambda lines: [*lines, record + b"\n"])
@@ -450,7 +450,7 @@ def test_a_peer_that_was_away_cosigns_what_it_missed(tmp_path: Path) -> None:
 
 
 def test_checkpoints_go_on_in_a_new_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A crash may leave the new file empty: numbers are not given twice."""
+    """A crash may leave the new file empty; checkpoint numbers are still not reused."""
     monkeypatch.setattr("hsm_pool.partition.audit.history._FILE_BYTES", 3_000)
     logs = ThreeLogs(tmp_path / "pool")
     try:

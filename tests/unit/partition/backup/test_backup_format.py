@@ -1,4 +1,4 @@
-"""The format of backups: what is changed, cut, mixed or of another domain is refused (G3, G6, G8)."""
+"""G3, G6, G8: backups that are modified, truncated, mixed or from another domain are rejected."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ DOMAIN = Domain("d" * 32, 1)
 
 
 def keys_of(domain: Domain, key: SecretBytes) -> bundle.KeyOf:
-    """Return the backup keys of a pool that has one, of one generation."""
+    """Return a backup key lookup for a pool with a single generation."""
     return {domain.generation: key}.get
 
 
@@ -74,7 +74,7 @@ MANIFEST, (FIRST, SECOND) = made([b"first part", b"second part"])
 
 @given(st.data())
 def test_a_changed_manifest_is_refused(data: st.DataObject) -> None:
-    """G6: any field, also with a form that parses; there is one error for all."""
+    """G6: covers every field, including well-formed values. The error is always the same."""
     fields: dict[str, Any] = json.loads(MANIFEST)
     name = data.draw(st.sampled_from(sorted(fields)))
     old = fields[name]
@@ -97,7 +97,7 @@ def test_junk_is_refused(junk: bytes | int) -> None:
 
 
 def test_parts_are_bound_to_backup_and_place() -> None:
-    """G6: swapped, of another backup, out of range, changed."""
+    """G6: covers parts that are swapped, from another backup, out of range or modified."""
     other, (foreign, _) = made([b"first part", b"second part"])
     assert opened(MANIFEST, 0, FIRST) == opened(other, 0, foreign)
     for index, part in (
@@ -123,7 +123,7 @@ def test_another_domain_or_generation_is_refused(domain: Domain) -> None:
 
 
 def test_the_public_key_alone_makes_no_manifest() -> None:
-    """G6: whoever knows only the public key cannot forge: the MAC needs the private one."""
+    """G6: the MAC requires the private key, so the public key is not enough to forge a manifest."""
     forged = json.loads(MANIFEST)
     forged["keys"] = 4
     for mac in (forged["mac"], "", "A" * 43):
@@ -169,7 +169,7 @@ def stored(keys: PoolKeys, key_id: str, versions: int, material: bytes) -> conte
 
 
 def test_material_moves_from_pool_to_pool() -> None:
-    """G3: records come back equal but for their seal; the material opens under the new pool's keys."""
+    """G3: records differ only in their sealing, and the material opens with the new pool's keys."""
     here, there = (PoolKeys.generate(pool * 32, 1, KEY) for pool in "ab")
     keys = [stored(here, f"k{number}", number + 1, bytes([number]) * 32) for number in range(3)]
     moved = contents.parse_part(there, contents.serialize_part(here, keys))
@@ -191,7 +191,7 @@ def test_material_moves_from_pool_to_pool() -> None:
 
 @pytest.mark.parametrize("change", ["order", "fewer", "more", "other key", "none", "materials", "nothing"])
 def test_a_key_and_its_versions_belong_together(change: str) -> None:
-    """G2, G8: whoever made the part; a key that names other versions than it has could not be served."""
+    """G2, G8: a key that lists other versions than it has could not be served, whoever wrote the part."""
     keys = PoolKeys.generate("a" * 32, 1, KEY)
     plaintext = contents.serialize_part(keys, [stored(keys, "k", 3, b"m" * 32)])
     message = record_pb2.BackupPart.FromString(plaintext.reveal())
@@ -233,7 +233,7 @@ def test_parts_and_batches_hold_everything_once() -> None:
 
 
 def test_a_certificate_that_is_larger_than_a_part_is_in_several() -> None:
-    """G1: no restore takes a part of more bytes, and with it was lost what all other parts hold."""
+    """G1 regression: restore rejected the oversized part, which lost all the other parts too."""
     keys = PoolKeys.generate("a" * 32, 1, KEY)
     large = stored(keys, "kv1/secrets/web", 40, b"m" * 60_000)
     other = stored(keys, "kv1/secrets/other", 2, b"m")
@@ -246,7 +246,7 @@ def test_a_certificate_that_is_larger_than_a_part_is_in_several() -> None:
 
 
 def test_the_largest_backup_of_its_own_can_be_sent_back() -> None:
-    """G1: over REST, too, where it is written as base64 twice."""
+    """G1: this includes REST, where the backup is base64-encoded twice."""
     keys = PoolKeys.generate("a" * 32, 1, KEY)
     large, versions = stored(keys, "kv1/certificates/web", 1, b"m" * limits.CERTIFICATE_BYTES_MAX), 0
     with pytest.raises(LimitExceeded):
@@ -264,7 +264,7 @@ def test_the_format_page_names_what_the_code_does() -> None:
 
 
 def test_a_renewal_that_waits_for_its_issuer_is_kept_with_its_key() -> None:
-    """G1: the private key is in the version that comes. Older backups lack that, but not its name."""
+    """G1: the pending version holds the private key. Older backups name that version but omit it."""
     keys = PoolKeys.generate("a" * 32, 1, KEY)
     whole = stored(keys, "kv1/certificates/web", 2, b"m" * 32)
     had, comes = whole.key.version_ids

@@ -1,4 +1,4 @@
-"""What the ceremony child gives to a partition, and what it refuses, as its own process (G3, G4, G6)."""
+"""G3, G4, G6: what the ceremony child process returns to a partition, and what it rejects."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def made(officers: list[TestOfficer], pool_id: str = POOL) -> domain.NewDomain:
 def opened(
     officers: list[TestOfficer], new: domain.NewDomain, keys: PoolKeys, *, give_keys: bool
 ) -> ceremony_pb2.SubmitResult:
-    """Have a quorum open the keys that stand in a store."""
+    """Have a quorum of officers unseal the given stored keys."""
     sealed = epochs.sealed(container.parse(new.file), keys, 1)
     command = ceremony_pb2.OpenCommand(
         security_domain_file=new.file,
@@ -57,9 +57,9 @@ def opened(
 def test_keys_that_no_partition_has_sealed_are_not_the_pool_s(
     give_keys: bool, officers: list[TestOfficer], other_officers: list[TestOfficer]
 ) -> None:
-    """G3, G6: whoever holds the store can seal keys that he knows to the public recovery key.
+    """G3, G6: an attacker who controls the store can seal known keys to the public recovery key.
 
-    Given to a partition they would be the pool's: he would read every key that is made afterwards.
+    If a partition adopted them as the pool's keys, the attacker could read every key created later.
     """
     new = made(officers)
     own = PoolKeys.generate(POOL, 1, SecretBytes(new.backup_private_key.reveal()))
@@ -79,7 +79,7 @@ def test_keys_that_no_partition_has_sealed_are_not_the_pool_s(
 def test_a_restore_blob_is_not_taken_in_the_place_of_an_announced_file(
     officers: list[TestOfficer], other_officers: list[TestOfficer]
 ) -> None:
-    """G4: officers of one domain have agreed; the blob of another one does not finish what they began."""
+    """G4: a blob from another domain cannot complete a ceremony that one domain's officers began."""
     others = other_officers
     documents = []
     for people, pool_id in ((officers, POOL), (others, "q" * 32)):

@@ -1,4 +1,4 @@
-"""An attempt that nobody finishes ends by itself, with its child (G3, G4)."""
+"""G3, G4: an unfinished attempt expires, and its child process exits."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ REQUESTER = Requester(
 def test_an_attempt_that_nobody_asks_for_ends_with_its_child(
     monkeypatch: pytest.MonkeyPatch, officers: list[TestOfficer]
 ) -> None:
-    """G3, G4: no call is needed; the status shows no shares of it any more."""
+    """G3, G4: expiry needs no call, and the status no longer shows the attempt's shares."""
     monkeypatch.setattr(limits, "CEREMONY_SECONDS", 1)
     held = ceremonies.Ceremonies(provisioned())
     try:
@@ -45,7 +45,7 @@ def test_an_attempt_that_nobody_asks_for_ends_with_its_child(
 def test_an_expired_exchange_key_is_gone(
     monkeypatch: pytest.MonkeyPatch, officers: list[TestOfficer]
 ) -> None:
-    """A real child and real shares; only the partition around them, and the clock, are the test's."""
+    """Uses a real child and real shares; only the partition and the clock are stubs."""
     now = [1000.0]
     monkeypatch.setattr(ceremony_attempts, "boot_time", lambda: now[0])
     partition = provisioned()
@@ -75,7 +75,7 @@ def test_an_expired_exchange_key_is_gone(
 
 
 def test_a_timer_ends_no_attempt_but_its_own(officers: list[TestOfficer]) -> None:
-    """G4: it may have fired, and waited for the lock, while its attempt was cancelled and another begun."""
+    """G4: a timer may fire and wait for the lock while its attempt is cancelled and another begins."""
     certificates = [officer.certificate_der for officer in officers]
     held = ceremonies.Ceremonies(provisioned())
     try:

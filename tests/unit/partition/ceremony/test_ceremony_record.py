@@ -1,4 +1,4 @@
-"""Whose share it was is on record, for each share of a ceremony (G7)."""
+"""G7: the audit record of each submitted share names its officer."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ ACCESS = Access(("client/administrator",), DataAction.SECURITY_DOMAIN_UPLOAD)
 def test_the_old_officer_who_decides_a_change_is_named(
     officers: list[TestOfficer], other_officers: list[TestOfficer]
 ) -> None:
-    """With his share the new file is made, and nobody has submitted for that one yet."""
+    """That officer's share creates the new file, for which no share has been submitted yet."""
     old, new = officers, other_officers
     file = domain.create("p" * 32, 1, [officer.certificate_der for officer in old], 2).file
     held = Ceremonies(activated(file))

@@ -1,4 +1,4 @@
-"""G4, G8: whoever asks for a ceremony is told why none can begin, and a partition without keys mends that."""
+"""G4, G8: the caller learns why a ceremony cannot start; a partition without keys restarts to fix it."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def signals(monkeypatch: pytest.MonkeyPatch) -> list[tuple[int, int]]:
 
 @pytest.fixture
 def program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Return a file that this process's rules hold for, as if it were confined."""
+    """Return a file that this process's sandbox rules refer to, as if it were confined."""
     file = tmp_path / "program"
     file.touch()
     monkeypatch.setattr(confinement, "_held", HeldFiles([file]))
@@ -47,7 +47,7 @@ def program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def start(*, keys: bool) -> None:
-    """Begin what any child refuses: a domain of no pool."""
+    """Start a child with a request that it always rejects: a domain without a pool ID."""
     partition: Any = SimpleNamespace(
         holding_keys=lambda: object() if keys else None, settings=SimpleNamespace(index=2)
     )
@@ -60,7 +60,7 @@ def start(*, keys: bool) -> None:
 def test_a_partition_whose_program_was_replaced_restarts_or_says_so(
     program: Path, signals: list[tuple[int, int]], monkeypatch: pytest.MonkeyPatch, missing: str
 ) -> None:
-    """What holds keys is never ended here: it may be the last one that does."""
+    """A partition that holds keys never restarts itself here, because it may be the last holder."""
     monkeypatch.setattr(sys, "executable", missing)
     with pytest.raises((CeremonyState, FileNotFoundError)) as own_reasons:
         start(keys=False)
@@ -75,7 +75,7 @@ def test_a_partition_whose_program_was_replaced_restarts_or_says_so(
 
 
 def test_a_refusal_restarts_nothing(program: Path, signals: list[tuple[int, int]]) -> None:
-    """The child has started, whatever was replaced."""
+    """The child did start, so the replaced files do not matter."""
     program.unlink()
     with pytest.raises(CeremonyState, match="the pool id must be"):
         start(keys=False)
@@ -83,7 +83,7 @@ def test_a_refusal_restarts_nothing(program: Path, signals: list[tuple[int, int]
 
 
 def test_a_partition_that_still_starts_does_not_call_the_pool_active() -> None:
-    """It does not know yet; who asks again is told."""
+    """It does not know the pool's state yet, so the caller must retry."""
     held = Ceremonies(with_status(Status(PartitionState.STARTING)))
     try:
         with pytest.raises(PartitionStarting):

@@ -1,4 +1,4 @@
-"""A rotation of the key-encryption key and a ceremony do not cross (G4)."""
+"""G4: a key-encryption key rotation and a ceremony never overlap."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ REQUESTER = Requester(
 def test_no_key_is_rotated_while_a_ceremony_is_open(
     monkeypatch: pytest.MonkeyPatch, officers: list[TestOfficer]
 ) -> None:
-    """The ceremony would be refused at its last share; a real child, only the partition is the test's."""
+    """A rotation would make the ceremony fail at its last share. The child is real, the partition a stub."""
     rotated: list[object] = []
     monkeypatch.setattr(epochs, "rotate", lambda *_: rotated.append(_) or 2)
     certificates = [officer.certificate_der for officer in officers]
@@ -46,7 +46,7 @@ def test_no_key_is_rotated_while_a_ceremony_is_open(
     ("state", "error"), [(PartitionState.PROVISIONED, NotActivated), (PartitionState.LOCKED, PoolLocked)]
 )
 def test_what_needs_an_active_pool_says_why_it_is_none(state: PartitionState, error: type[MHSMError]) -> None:
-    """The commands end with 3, as every other one does there."""
+    """The CLI commands then exit with code 3, like all other commands on an inactive pool."""
     held = Ceremonies(with_status(Status(state)))
     for begin in (held.verify, lambda: held.rotate_key_encryption_key(REQUESTER)):
         with pytest.raises(error):

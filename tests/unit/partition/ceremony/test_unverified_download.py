@@ -1,8 +1,7 @@
-"""What a download without proofs answers when another one overtakes it (G4).
+"""G4: the response to a download without proofs when another download replaces it.
 
-The moment lies between the commit of the one and its answer; on a real pool it cannot be held open,
-so the partition around the decision is a stand-in here. tests/integration/test_rest_security_domain.py
-has the whole.
+The race is between the commit and the response. A real pool cannot be paused there, so the partition
+is a stub. tests/integration/test_rest_security_domain.py has the end-to-end tests.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ def header(generation: int, certificates: list[bytes]) -> record_pb2.PoolHeader:
 
 
 class Partition:
-    """Holds the keys; its header becomes the other one while an answer waits for a second holder."""
+    """Holds the keys, and switches headers while the download waits for a second key holder."""
 
     def __init__(self, first: record_pb2.PoolHeader, then: record_pb2.PoolHeader) -> None:
         self._then = then
@@ -53,7 +52,7 @@ def download(first: record_pb2.PoolHeader, then: record_pb2.PoolHeader) -> recor
 
 
 def test_a_download_that_was_overtaken_says_so() -> None:
-    """Its caller would keep a file whose shares are other officers', and open nothing with his."""
+    """Otherwise the caller would keep a file that only other officers can open."""
     with pytest.raises(CeremonyState, match="replaced this one"):
         download(header(1, MINE), header(2, OTHER))
 

@@ -1,4 +1,4 @@
-"""The pure core against small stories (G8: a refusal changes nothing)."""
+"""Short scenarios for the pure core (G8: a rejected command changes nothing)."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def test_a_key_lives_through_its_whole_cycle() -> None:
 
 
 def test_a_refused_command_changes_nothing() -> None:
-    """G8: every refusal leaves the state as it was."""
+    """G8: every rejection leaves the state unchanged."""
     state = MutableState()
     run(state, create("a", 1))
     before = {name: state.get(name) for name in state.names()}
@@ -93,7 +93,7 @@ def test_a_refused_command_changes_nothing() -> None:
 
 
 def test_a_pool_that_was_made_smaller_holds_less() -> None:
-    """The limits are on the chain, so that no partition has others; soft-deleted keys count."""
+    """The limits are stored in the chain, so all partitions agree on them. Soft-deleted keys count."""
     state = MutableState()
     state.apply({POOL: PoolRecord(keys_max=2, versions_per_key_max=2)})
     assert codec.decode(*codec.encode(lifecycle.pool_record(state))) == lifecycle.pool_record(state)
@@ -116,7 +116,7 @@ def test_a_pool_that_was_made_smaller_holds_less() -> None:
 
 
 def restored(key_id: str, versions: int) -> RestoreKey:
-    """Return the restore of a key as another pool had it."""
+    """Return a command that restores a key from another pool."""
     elsewhere = MutableState()
     for number in range(versions):
         run(elsewhere, create(key_id, number))
@@ -139,7 +139,7 @@ def test_limits_of_versions_and_keys(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize("operation", USES)
 def test_use_of_disabled_and_expired_versions(operation: KeyOperation) -> None:
-    """G2: a disabled key does nothing. Azure: decrypt, unwrap and verify go on outside of its times."""
+    """G2: a disabled key does nothing. As in Azure, decrypt, unwrap and verify ignore the validity period."""
     state = MutableState()
     run(state, create("a", 1, key_operations=USES, not_before_ms=100, expires_ms=200))
     version = lifecycle.version_of(state, lifecycle.active_key(state, oid("a")))
@@ -162,7 +162,7 @@ def test_use_of_disabled_and_expired_versions(operation: KeyOperation) -> None:
 
 
 def test_a_restart_needs_a_drained_partition_and_two_others() -> None:
-    """G5: whatever the controller asks for, two go on serving; a restart itself changes nothing."""
+    """G5: whatever the controller requests, two partitions keep serving. A restart changes no state."""
     everybody = frozenset({0, 1, 2})
     state = MutableState()
     with pytest.raises(errors.NotDrained):
@@ -177,7 +177,7 @@ def test_a_restart_needs_a_drained_partition_and_two_others() -> None:
 
 
 def test_the_security_version_of_a_pool_only_rises() -> None:
-    """G5: firmware below what the whole pool ran is neither activated nor reported; records keep it."""
+    """G5: firmware below the version that all partitions ran is rejected, and the floor is stored."""
     everybody = frozenset({0, 1, 2})
     state = MutableState()
     run(state, DrainPartition(0, everybody))
@@ -219,7 +219,7 @@ def test_the_housekeeping_role_is_held_by_one_and_falls_to_the_next() -> None:
 
 
 def test_the_boot_count_that_evidence_may_claim_only_rises() -> None:
-    """G5, G6: neither the newest renewal that was seen nor an admission is undercut."""
+    """G5, G6: the minimum is never below the newest observed renewal or the latest admission."""
     state = MutableState()
     assert membership.boot_count_min(state.pool(), 2, 0) == 0
     assert membership.boot_count_min(state.pool(), 2, 7) == 7
@@ -233,7 +233,7 @@ def test_the_boot_count_that_evidence_may_claim_only_rises() -> None:
 
 
 def test_only_a_dead_partition_is_replaced_and_a_repeat_goes_on_with_it() -> None:
-    """G5: two others serve, the one to be replaced does not; the member that goes is named once."""
+    """G5: two others must serve and the replaced one must not. The etcd member to remove is fixed once."""
     everybody = frozenset({0, 1, 2})
     state = MutableState()
     with pytest.raises(errors.PartitionServes):
@@ -251,8 +251,8 @@ def test_only_a_dead_partition_is_replaced_and_a_repeat_goes_on_with_it() -> Non
         with pytest.raises(errors.PartitionReplaced):
             run(state, ResumePartition(2, old))
     with pytest.raises(errors.FloorOfTwo):
-        run(state, AdmitPartition(NOW, 1, 5, 66, frozenset({0, 2})))  # one store member at a time
-    run(state, AdmitPartition(NOW, 2, 5, 0, others))  # asked again after the member was removed
+        run(state, AdmitPartition(NOW, 1, 5, 66, frozenset({0, 2})))  # one etcd member at a time
+    run(state, AdmitPartition(NOW, 2, 5, 0, others))  # a retry after the etcd member was removed
     run(state, CompleteAdmission(2, 9))  # of another admission
     assert state.pool().admissions == {2: Admission(1, first, 77, made_up_ms=once)}
     run(state, CompleteAdmission(2, 1))
@@ -268,7 +268,7 @@ def test_only_a_dead_partition_is_replaced_and_a_repeat_goes_on_with_it() -> Non
 
 
 def test_a_partition_is_replaced_four_times_at_once_and_then_once_an_hour() -> None:
-    """G5: nobody uses up the replacements of a partition, nor a disk with what they leave behind."""
+    """G5: replacements cannot be exhausted, and their leftovers cannot fill a disk."""
     others = frozenset({0, 1})
     state = MutableState()
     now_ms = NOW
@@ -360,7 +360,7 @@ def test_a_silent_partition_holds_a_mutation_until_its_lease_has_run_out() -> No
     tracker = FreshnessTracker(0)
     tracker.observe_renewal(1, renewal(1, 4, 10.0))
     tracker.applied(5, (("key", "a"),), 11.0)
-    # A later renewal that does not show the sequence gives no longer hold, and releases nothing.
+    # A later renewal without the sequence neither extends the wait nor ends it.
     tracker.observe_renewal(1, renewal(2, 4, 12.0))
     assert not tracker.advance(10.0 + WAIT_SECONDS - 0.001)
     assert tracker.next_release() == pytest.approx(10.0 + WAIT_SECONDS)
@@ -391,7 +391,7 @@ def test_surrendered_and_long_silent_partitions_are_not_awaited() -> None:
 
 
 def test_after_a_reload_everything_is_pending() -> None:
-    """G2: what changed while the watch was broken is not known, so every record waits."""
+    """G2: changes made while the watch was broken are unknown, so every record is pending."""
     tracker = FreshnessTracker(0)
     tracker.observe_renewal(1, renewal(1, 4, 10.0))
     tracker.reset(9, 10.1)
@@ -416,7 +416,7 @@ def test_the_clock_of_one_is_compared_with_the_median_of_three() -> None:
 
 
 def test_the_newest_checkpoint_of_a_log_is_noted() -> None:
-    """G7: an older one changes nothing; a log that was begun anew counts from 1 again."""
+    """G7: an older checkpoint changes nothing; a recreated log counts from 1 again."""
     state = MutableState()
     for number, text in ((3, "one\n3"), (2, "one\n2"), (3, "one\n3"), (4, "one\n4"), (1, "two\n1")):
         before = state.get(checkpoint_name(1))
@@ -429,7 +429,7 @@ def test_the_newest_checkpoint_of_a_log_is_noted() -> None:
 
 
 def test_what_is_kept_of_a_log_is_noted_and_never_taken_back() -> None:
-    """G7: by a note of another checkpoint neither; a log that was begun anew is whole again."""
+    """G7: not even when another checkpoint is recorded. A recreated log starts with no boundary."""
     state = MutableState()
     noted = []
     for command in (

@@ -1,4 +1,4 @@
-"""Names of keys are one whatever the case of their letters (Azure), and stored keys keep theirs (G1, G2)."""
+"""G1, G2: key names are case-insensitive, as in Azure, and stored keys keep their spelling."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def do(state: MutableState, command: Command) -> Any:
 
 
 def as_first_released(*key_ids: str) -> MutableState:
-    """Return a pool of the first release, where names that differ in case were names of several keys."""
+    """Return a pool from the first release, in which key names were case-sensitive."""
     state = MutableState()
     for key_id in key_ids:
         alone = MutableState()
@@ -109,7 +109,7 @@ def test_a_key_is_found_in_every_case_and_keeps_its_name() -> None:
 def test_material_that_is_sealed_for_another_spelling_changes_nothing(
     make: Callable[[str], CreateKeyVersion | RotateKey],
 ) -> None:
-    """G1, G2: of two creates at once, one makes the key, and the other learns its name and adds a version."""
+    """G1, G2: of two concurrent creates, one creates the key; the other adds a version under its name."""
     state = MutableState()
     do(state, create("a"))
     do(state, UpdateRotationPolicy(1, oid("A"), RotationPolicy(expiry_time="P90D")))
@@ -121,7 +121,7 @@ def test_material_that_is_sealed_for_another_spelling_changes_nothing(
 
 
 def test_old_keys_that_differ_in_case_only_stay_two() -> None:
-    """G1: each is meant by its exact name; another spelling is refused with both names."""
+    """G1: each is addressed by its exact name; any other spelling fails with an error that names both."""
     state = as_first_released("signer", "Signer")
     for exact in ("Signer", "signer"):
         assert lifecycle.active_key(state, oid(exact)).object_id == oid(exact)
@@ -156,7 +156,7 @@ def test_a_restore_overwrites_no_key_of_another_spelling() -> None:
 
 
 def test_that_no_spelling_is_there_waits_for_each_of_them() -> None:
-    """G2: a purge that a partition may not have applied yet is awaited, however the key is asked for."""
+    """G2: a read in any spelling waits for a purge that a partition may not have applied yet."""
     tracker = FreshnessTracker(0)
     tracker.observe_renewal(1, PeerRenewal(1, 1, 0, surrendered=False, observed_at=0.0))
     tracker.applied(1, (object_name(oid("Signer")),), now=0.0)
@@ -173,7 +173,7 @@ def test_that_no_spelling_is_there_waits_for_each_of_them() -> None:
 
 
 def test_what_one_transaction_changes_is_read_in_every_case() -> None:
-    """G2: a refusal that rests on a purge of the same transaction is not given before that is committed."""
+    """G2: an error that depends on a purge in the same transaction is not returned before the commit."""
     state = MutableState()
     do(state, create("Signer"))
     do(state, DeleteKey(1, oid("Signer")))
@@ -219,7 +219,7 @@ def test_a_role_holds_at_a_key_whatever_the_case_of_its_scope() -> None:
 
 
 def test_a_role_at_one_of_two_old_keys_is_none_at_the_other() -> None:
-    """G8: not even once the key that it was given for is purged, and its name means the other one."""
+    """G8: not even after the role's key is purged and its name resolves to the other key."""
     state = as_first_released("signer", "Signer")
     give(state, "/keys/Signer")
     give(state, "/keys/signer", "client/b")
@@ -237,7 +237,7 @@ def test_a_role_at_one_of_two_old_keys_is_none_at_the_other() -> None:
 
 
 def test_every_version_can_be_exportable_and_a_rotation_keeps_it() -> None:
-    """Azure: exportable is said of each version, with its release policy; a rotation takes both over."""
+    """As in Azure, exportable and the release policy are per version, and a rotation copies both."""
     state = MutableState()
     do(state, create("a"))
     assert do(state, create("a", exportable=True, release_policy=POLICY)).version.key.exportable

@@ -1,4 +1,4 @@
-"""Every row of the algorithm table, by enumeration: what fits works, what does not is refused (G8)."""
+"""G8: every row of the algorithm table: valid combinations work and all others are rejected."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ KINDS = [
 
 @pytest.fixture(scope="module")
 def keys() -> dict[tuple[KeyType, Curve, int], tuple[KeyMaterial, LoadedKey]]:
-    """One key of each kind, made for this run."""
+    """One key of each kind, generated for this run."""
     made = {kind: generate(*kind) for kind in KINDS}
     return {kind: (material, load(material.key_type, material.material)) for kind, material in made.items()}
 
@@ -55,7 +55,7 @@ def named(name: str) -> Algorithm:
 
 
 def fitting(algorithm: Algorithm) -> tuple[KeyType, Curve, int]:
-    """Return the kind of key of an algorithm."""
+    """Return the kind of key that an algorithm needs."""
     return next(
         kind
         for kind in KINDS
@@ -74,7 +74,7 @@ def test_each_algorithm_round_trips(keys, algorithm: Algorithm) -> None:
         operations.verify(key, algorithm, digest, signature)
         damaged = bytes([signature[0] ^ 1]) + signature[1:]
         half = len(signature) // 2
-        longer = signature[:half] + b"\0" + signature[half:]  # the same s, in one octet more
+        longer = signature[:half] + b"\0" + signature[half:]  # the same s, one byte longer
         for bad in (damaged, longer, signature[:-1], signature + b"\0", b"", bytes(len(signature))):
             with pytest.raises(operations.InvalidSignature):
                 operations.verify(key, algorithm, digest, bad)
@@ -109,7 +109,7 @@ S, V, E, D, W, U, SW, SU = (
 )
 RSA_KINDS = {(KeyType.RSA, Curve.NONE, bits) for bits in (2048, 3072, 4096)}
 OCT_KINDS = {(KeyType.OCT, Curve.NONE, bits) for bits in (128, 192, 256)}
-ML_KEM_KINDS = {  # FIPS 203, table 3: octets of the public key
+ML_KEM_KINDS = {  # FIPS 203, table 3: public key size in bytes
     name: (KeyType.AKP, Curve.NONE, 8 * public_key_bytes)
     for name, public_key_bytes in (("ML-KEM-768", 1184), ("ML-KEM-1024", 1568))
 }
@@ -138,7 +138,7 @@ PUBLISHED: dict[str, tuple[set[tuple[KeyType, Curve, int]], set[KeyOperation]]] 
     **{name: (OCT_KINDS, {W, U, SW, SU}) for name in ("CKM_AES_KEY_WRAP", "CKM_AES_KEY_WRAP_PAD")},
     **{f"HS{bits}": (OCT_KINDS, {S, V}) for bits in (256, 384, 512)},
 }
-"""RFC 7518, RFC 8812 and Azure's documentation, written down apart from the table."""
+"""From RFC 7518, RFC 8812 and Azure's documentation, independent of the product's table."""
 
 
 def test_find_accepts_what_fits_and_nothing_else() -> None:
@@ -157,7 +157,7 @@ def test_find_accepts_what_fits_and_nothing_else() -> None:
 
 
 def test_a_refusal_says_what_the_key_is_and_what_fits() -> None:
-    """In Azure's words, so that the next try can be right."""
+    """The error uses Azure's terms, so that the caller can correct the request."""
     with pytest.raises(
         errors.AlgorithmNotSupported, match=r"EC P-256: for sign it supports ES256, not RS256"
     ):
@@ -175,7 +175,7 @@ def test_a_refusal_says_what_the_key_is_and_what_fits() -> None:
 
 
 def test_functions_refuse_what_does_not_fit(keys) -> None:
-    """By enumeration: an algorithm of another operation, or a key of another type (defence behind find)."""
+    """Every algorithm of another operation and key of another type (defense in depth behind find)."""
     functions = {
         S: lambda key, algorithm: operations.sign(key, algorithm, bytes(algorithm.digest_bytes)),
         V: lambda key, algorithm: operations.verify(key, algorithm, bytes(algorithm.digest_bytes), b"x"),
@@ -184,7 +184,7 @@ def test_functions_refuse_what_does_not_fit(keys) -> None:
         W: lambda key, algorithm: operations.wrap_key(key, algorithm, bytes(16)),
         U: lambda key, algorithm: operations.unwrap_key(key, algorithm, bytes(24)),
     }
-    refused, securely = 0, {W: SW, U: SU}  # which the same functions do
+    refused, securely = 0, {W: SW, U: SU}  # handled by the same functions
     for algorithm, kind, operation in itertools.product(ALGORITHMS, KINDS, functions):
         served = {operation, securely.get(operation)} & algorithm.operations
         if kind[0] is algorithm.key_type and served:
@@ -197,7 +197,7 @@ def test_functions_refuse_what_does_not_fit(keys) -> None:
 
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: f"{kind[0].name}-{kind[1].name}-{kind[2]}")
 def test_key_operations_by_kind(kind: tuple[KeyType, Curve, int]) -> None:
-    """Azure's defaults, which leave HMAC out; each operation alone, and twice."""
+    """Azure's defaults, which exclude HMAC; each operation alone and duplicated."""
     key_type, _, size_bits = kind
     default = {
         KeyType.RSA: {S, V, E, D, W, U},
@@ -228,7 +228,7 @@ def test_nonces_of_gcm_do_not_repeat(keys) -> None:
 
 
 def test_both_forms_of_an_ecdsa_signature_verify(keys) -> None:
-    """(r, s) and (r, -s), as FIPS 186-5 has it; the low-S rule of some block chains is not applied."""
+    """Both (r, s) and (r, -s) verify, as in FIPS 186-5; the low-S rule of some blockchains is not applied."""
     order = 0xFFFFFFFF_FFFFFFFF_FFFFFFFF_FFFFFFFE_BAAEDCE6_AF48A03B_BFD25E8C_D0364141
     _, key = keys[KeyType.EC, Curve.P256K, 256]
     algorithm = next(a for a in ALGORITHMS if a.name == "ES256K")
@@ -241,7 +241,7 @@ def test_both_forms_of_an_ecdsa_signature_verify(keys) -> None:
 
 
 def kem_failures(keys) -> list[Callable[[], bytes]]:
-    """Return what does not unwrap with an ML-KEM key, by whatever part of it is wrong."""
+    """Return ML-KEM unwrap calls that must fail, one for each way to corrupt the input."""
     failures: list[Callable[[], bytes]] = []
     for name, kind in ML_KEM_KINDS.items():
         key, algorithm = keys[kind][1], named(f"{name}-HKDF-SHA256-A256KW")
@@ -264,7 +264,7 @@ def flipped(octets: bytes, position: int) -> bytes:
 
 
 def test_every_cause_of_a_failed_decryption_looks_the_same(keys) -> None:
-    """G3: one error, one text, whatever the cause."""
+    """G3: the error and its message are the same for every cause."""
     _, rsa_key = keys[KeyType.RSA, Curve.NONE, 2048]
     _, oct_key = keys[KeyType.OCT, Curve.NONE, 256]
     oaep = next(a for a in ALGORITHMS if a.name == "RSA-OAEP-256")
@@ -299,7 +299,7 @@ def test_every_cause_of_a_failed_decryption_looks_the_same(keys) -> None:
         lambda: operations.decrypt(oct_key, gcm, data(good.ciphertext, nonce[:8], tag)),
         lambda: operations.decrypt(oct_key, gcm, data(good.ciphertext, bytes(12), tag)),
         lambda: operations.decrypt(oct_key, gcm, data(good.ciphertext + b"x", nonce, tag)),
-        # Cut elsewhere, the whole is still the octets that the library takes.
+        # Split differently, the concatenation is still the input that the library accepts.
         lambda: operations.decrypt(oct_key, gcm, data(good.ciphertext + tag[:4], nonce, tag[4:])),
         lambda: operations.decrypt(oct_key, gcm, data(good.ciphertext[:2], nonce, good.ciphertext[2:] + tag)),
         lambda: operations.decrypt(oct_key, gcm, good, b"other additional data"),
@@ -322,9 +322,9 @@ def test_every_cause_of_a_failed_decryption_looks_the_same(keys) -> None:
 
 
 def test_wrong_paddings_of_pkcs1_are_no_oracle(keys) -> None:
-    """G3: implicit rejection. A wrong padding gives octets as a right one does, the same each time.
+    """G3: implicit rejection. Invalid padding returns deterministic bytes, as valid padding does.
 
-    They are made from the key and the ciphertext: another key gives others, so nobody can foresee them.
+    The bytes are derived from the key and the ciphertext, so nobody can predict them without the key.
     """
     _, key = keys[KeyType.RSA, Curve.NONE, 2048]
     pkcs1 = named("RSA1_5")
@@ -353,7 +353,7 @@ def test_wrong_paddings_of_pkcs1_are_no_oracle(keys) -> None:
 
 
 def test_cbc(keys) -> None:
-    """The caller's vector or one of the pool's; zeros up to the block stay, as with Azure's service."""
+    """The IV is the caller's or generated. Zero padding is not removed, as in Azure's service."""
     _, key = keys[KeyType.OCT, Curve.NONE, 256]
     plain, padded = named("A256CBC"), named("A256CBCPAD")
     vector = os.urandom(16)
@@ -370,7 +370,7 @@ def test_cbc(keys) -> None:
             operations.encrypt(key, algorithm, b"x", b"additional data", vector)
         with pytest.raises(errors.InvalidField):
             operations.decrypt(key, algorithm, chosen, b"additional data")
-        with pytest.raises(errors.InvalidField):  # a tag that nobody would compare
+        with pytest.raises(errors.InvalidField):  # a tag that would never be checked
             operations.decrypt(key, algorithm, operations.EncryptedData(chosen.ciphertext, vector, bytes(16)))
         full = operations.encrypt(key, algorithm, bytes(limits.PAYLOAD_BYTES_MAX))
         assert operations.decrypt(key, algorithm, full) == bytes(limits.PAYLOAD_BYTES_MAX)
@@ -445,7 +445,7 @@ def test_payload_bounds(keys) -> None:
 
 @pytest.mark.parametrize("kind", ML_KEM_KINDS.values(), ids=ML_KEM_KINDS)
 def test_an_ml_kem_wrap_is_opened_by_what_its_standards_say(keys, kind: tuple[KeyType, Curve, int]) -> None:
-    """FIPS 203, RFC 9629 and RFC 3394 without any of the product's code; each wrap is another."""
+    """Unwraps by FIPS 203, RFC 9629 and RFC 3394 without any product code. No two wraps are equal."""
     material, key = keys[kind]
     algorithm = next(a for a in ALGORITHMS if a.size_bits == kind[2])
     assert algorithm.preview
@@ -489,7 +489,7 @@ def der(key, encryption: serialization.KeySerializationEncryption | None = None)
 
 
 def tagged(tag: int, content: bytes) -> bytes:
-    """Encode a value of less than 65,536 octets by DER (X.690)."""
+    """Encode a value shorter than 65,536 bytes in DER (X.690)."""
     length = len(content)
     if length < 128:
         return bytes([tag, length]) + content
@@ -499,9 +499,9 @@ def tagged(tag: int, content: bytes) -> bytes:
 
 
 def rsa_of(p: int, q: int, e: int, modulus: int = 0) -> SecretBytes:
-    """Encode the RSA key of two primes as PKCS#8 (RFC 8017, A.1.2), or one with another modulus.
+    """Encode the RSA key of two primes as PKCS#8 (RFC 8017, A.1.2), optionally with a wrong modulus.
 
-    By hand, for the library refuses to encode what it should refuse to read.
+    The encoding is manual because the library refuses to serialize invalid keys.
     """
     d = pow(e, -1, math.lcm(p - 1, q - 1))
     numbers = (0, modulus or p * q, e, d, p, q, d % (p - 1), d % (q - 1), pow(q, -1, p))
@@ -546,13 +546,13 @@ def test_imports_that_the_pool_does_not_hold_are_refused(keys) -> None:
 
 @pytest.mark.parametrize("public_exponent", [0, *algorithms.RSA_EXPONENTS])
 def test_public_exponents_of_new_keys(public_exponent: int) -> None:
-    """The key has the exponent that was asked for, signs and decrypts by it, and its numbers are right."""
+    """The key has the requested exponent, signs and decrypts correctly, and its numbers are valid."""
     made = generate(KeyType.RSA, Curve.NONE, 2048, public_exponent)
     key = load(made.key_type, made.material)
     numbers = key.private.private_numbers()
     assert numbers.public_numbers.e == (public_exponent or 65_537)
     assert numbers.d.bit_length() > 1024  # FIPS 186-5, A.1.1
-    numbers.private_key()  # proves it
+    numbers.private_key()  # validates the numbers
     operations.verify(key, named("RS256"), bytes(32), operations.sign(key, named("RS256"), bytes(32)))
     oaep = named("RSA-OAEP-256")
     assert operations.decrypt(key, oaep, operations.encrypt(key, oaep, b"plain")) == b"plain"
@@ -568,7 +568,7 @@ def test_other_public_exponents_are_refused() -> None:
 
 
 def test_public_exponents_of_imports() -> None:
-    """Odd, 65537 to 2^32: the bounds themselves, from both sides."""
+    """Exponents must be odd and from 65537 to 2^32; both bounds are tested from both sides."""
     numbers = rsa.generate_private_key(65537, 2048).private_numbers()
     coprime = math.lcm(numbers.p - 1, numbers.q - 1)
 
@@ -584,7 +584,7 @@ def test_public_exponents_of_imports() -> None:
 
 
 def test_huge_numbers_are_refused_before_they_are_proved() -> None:
-    """G8: proving a key of 19,630 bits, which fits into a message, would take more than a minute."""
+    """G8: validating a 19,630-bit key, which fits in a message, would take more than a minute."""
     p, q = 2**9689 - 1, 2**9941 - 1  # prime (Mersenne)
     e = next(e for e in itertools.count(65_537, 2) if math.gcd(e, math.lcm(p - 1, q - 1)) == 1)
     modulus = rsa.generate_private_key(65537, 2048).public_key().public_numbers().n
@@ -597,7 +597,7 @@ def test_huge_numbers_are_refused_before_they_are_proved() -> None:
 
 
 def test_rsa_keys_with_a_short_prime_are_refused() -> None:
-    """FIPS 186-5: 4096 bits of which 879 are one prime are no key of 4096 bits."""
+    """FIPS 186-5: a 4096-bit modulus with an 879-bit prime is not a valid 4096-bit key."""
     p = 2**3217 - 1  # prime (Mersenne)
     short = rsa.generate_private_key(65537, 2 * 879).private_numbers().p
     e = next(e for e in itertools.count(65_537, 2) if math.gcd(e, math.lcm(p - 1, short - 1)) == 1)
@@ -607,7 +607,7 @@ def test_rsa_keys_with_a_short_prime_are_refused() -> None:
 
 
 def test_damaged_imports_are_refused_or_whole(keys, full: bool, seed: int) -> None:
-    """G8: any octets are either a key that works or a typed refusal, never another error."""
+    """G8: any input yields either a working key or a typed error, never another exception."""
     chance = random.Random(seed)
     whole = [
         material.material.reveal()
@@ -641,7 +641,7 @@ def test_kinds_that_cannot_be_made_are_refused() -> None:
 
 
 def test_the_openssl_program_verifies_what_we_sign(keys, tmp_path: Path) -> None:
-    """Another implementation, the signature turned into DER."""
+    """Checks against an independent implementation, with the signature converted to DER."""
     import subprocess
 
     from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
@@ -708,14 +708,14 @@ def test_loading_what_does_not_fit_its_type(keys) -> None:
 
 
 def test_the_key_generator_is_bounded() -> None:
-    """G8: a time-out, a full queue and a closed generator are typed answers."""
+    """G8: a timeout, a full queue and a closed generator each raise a typed error."""
     generator = KeyGenerator()
     answers: queue.Queue[KeyMaterial | Exception] = queue.Queue()
 
     def ask() -> None:
         try:
             answers.put(generator.generate(KeyType.RSA, Curve.NONE, 3072, timeout_seconds=60))
-        except Exception as error:  # noqa: BLE001 - every answer is looked at
+        except Exception as error:  # noqa: BLE001 - every result is checked
             answers.put(error)
 
     try:

@@ -1,4 +1,4 @@
-"""Somebody who publishes firmware."""
+"""A firmware publisher for tests."""
 
 from __future__ import annotations
 

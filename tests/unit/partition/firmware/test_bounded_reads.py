@@ -1,4 +1,4 @@
-"""A repository that does not answer holds up nobody (G5)."""
+"""G5: an unresponsive repository blocks no caller."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Images: the same octets from the same sources, and nothing unpacks that is not one (G5, G8)."""
+"""G5, G8: image builds are reproducible, and only valid images are unpacked."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def test_an_image_follows_from_its_content(sources: dict[str, Path], tmp_path: P
 
 
 def test_the_installed_distribution_is_an_image(tmp_path: Path) -> None:
-    """What runs here unpacks and measures as what runs here."""
+    """An image of the installed distribution unpacks to the same measurement."""
     content = build(installed_roots(), MANIFEST)
     assert len(content) < image.IMAGE_BYTES_MAX
     unpack(content, tmp_path / "1")
@@ -63,7 +63,7 @@ def test_the_installed_distribution_is_an_image(tmp_path: Path) -> None:
 
 
 def test_what_runs_outside_of_the_boundary_is_not_measured(sources: dict[str, Path]) -> None:
-    """G5: an edit of a command or of the demo changes no HSM; in an image everything counts."""
+    """G5: editing the CLI or the demo does not change the measurement. In an image every file counts."""
     before, image_before = measure(sources), measure(sources, b"a")
     for folder in ("cli", "client", "node", "tools"):
         (sources["hsm_pool"] / folder).mkdir()
@@ -122,7 +122,7 @@ WHOLE = {
     ids=range(15),
 )
 def test_what_is_no_image_leaves_nothing(entries: dict[str, bytes], tmp_path: Path) -> None:
-    """G5, G8: no path leads out, nothing foreign comes in, nothing half-unpacked stays."""
+    """G5, G8: no path escapes, no foreign file is accepted and no partial output remains."""
     with pytest.raises(FirmwareRefused):
         unpack(zipped(entries), tmp_path / "images" / "7")
     assert list((tmp_path / "images").iterdir()) == []
@@ -140,7 +140,7 @@ def test_an_image_that_holds_too_much_is_refused(tmp_path: Path, monkeypatch: py
 
 
 def test_a_damaged_image_is_refused(sources: dict[str, Path], tmp_path: Path, seed: int) -> None:
-    """G8: a typed refusal wherever the damage is, or what its measurement says; metadata names that."""
+    """G8: damage causes a typed error or shows in the measurement, which the metadata pins."""
     draw = random.Random(seed)
     (sources["hsm_pool"] / "partition" / "large.py").write_text(
         "".join(f"VALUE = {draw.random()}\n" for _ in range(500))
@@ -160,7 +160,7 @@ def test_a_damaged_image_is_refused(sources: dict[str, Path], tmp_path: Path, se
 
 
 def test_what_is_damaged_is_named(sources: dict[str, Path], tmp_path: Path) -> None:
-    """G8: damage of the packed octets is said as such; it is not a file of another kind."""
+    """G8: corrupt compressed data is reported as damage, not as a wrong file type."""
     (sources["hsm_pool"] / "partition" / "large.py").write_text(
         "".join(f"VALUE = {number**9}\n" for number in range(500))
     )
@@ -175,7 +175,7 @@ def test_what_is_damaged_is_named(sources: dict[str, Path], tmp_path: Path) -> N
 
 
 def test_an_image_of_two_files_with_one_name_is_refused(tmp_path: Path) -> None:
-    """G8: also a file that would be a directory."""
+    """G8: this includes a name that is used for both a file and a directory."""
     for names in (
         ("hsm_pool/a.py", "hsm_pool/a.py"),
         ("hsm_pool/a.py", "hsm_pool/a.py/b.py"),
@@ -183,7 +183,7 @@ def test_an_image_of_two_files_with_one_name_is_refused(tmp_path: Path) -> None:
     ):
         output = io.BytesIO()
         with warnings.catch_warnings():
-            warnings.simplefilter("ignore", UserWarning)  # zipfile's own, of two names
+            warnings.simplefilter("ignore", UserWarning)  # zipfile warns about duplicate names
             with zipfile.ZipFile(output, "w") as archive:
                 for name, content in [*WHOLE.items(), *((name, b"") for name in names)]:
                     archive.writestr(name, content)
@@ -192,7 +192,7 @@ def test_an_image_of_two_files_with_one_name_is_refused(tmp_path: Path) -> None:
 
 
 def test_an_image_is_packed_in_one_way(tmp_path: Path) -> None:
-    """G8: neither encrypted, nor with another compression than the builder's."""
+    """G8: encryption and compression methods other than the builder's are rejected."""
     output = io.BytesIO()
     with zipfile.ZipFile(output, "w", zipfile.ZIP_LZMA) as archive:
         for name, content in WHOLE.items():

@@ -1,4 +1,4 @@
-"""When a partition keeps its image, what it reports of it, and whom it admits (G5)."""
+"""G5: when a partition confirms its image, what it reports, and which peers it admits."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ NONCE, DATA = b"n" * 16, bytes(32)
 
 
 class Clock:
-    """Seconds that pass when the test says so."""
+    """A manually advanced clock."""
 
     def __init__(self) -> None:
         self.now = 1000.0
@@ -53,7 +53,7 @@ def clock() -> Clock:
 
 @pytest.fixture
 def slots(tmp_path: Path) -> Slots:
-    """A node on which version 2 was activated; nothing of it is read here."""
+    """A node on which version 2 was activated. The image's content is never read."""
     made = Slots(tmp_path / "firmware")
     for version in (2, 3):
         (tmp_path / "firmware" / "images" / str(version)).mkdir(parents=True)
@@ -79,14 +79,14 @@ def pool(tmp_path: Path) -> TestPool:
 
 
 def runs(monkeypatch: pytest.MonkeyPatch, version: int, security_version: int) -> None:
-    """Let this process be an image."""
+    """Make this process appear to run the given image."""
     monkeypatch.setattr(firmware, "running", lambda: Running(version, security_version, bytes(48)))
 
 
 def test_an_image_is_kept_when_it_has_served_for_a_while(
     settings: PartitionSettings, pool: TestPool, slots: Slots, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """G5: neither a start, nor the keys, nor the first lease; until then the floor does not rise above it."""
+    """G5: starting, getting the keys or a first lease is not enough; until then it cannot raise the floor."""
     runs(monkeypatch, 2, 2)
     of_partition = PartitionFirmware(settings, pool.anchors, clock)
     record = PoolRecord(90)
@@ -131,7 +131,7 @@ def test_an_image_that_served_before_is_reported_at_once(
 def test_a_repository_that_does_not_answer_holds_up_nobody(
     settings: PartitionSettings, pool: TestPool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """G5: a peer is healed with what was verified before, work goes on, and the controller tries again."""
+    """G5: healing uses previously verified metadata, work continues, and the controller retries."""
     monkeypatch.setattr(firmware, "_REFRESH_SECONDS", 0.05)
     monkeypatch.setattr(firmware, "_PREVIOUS_READ_SECONDS", 0.05)
     asked, put_right = threading.Event(), threading.Event()
@@ -167,7 +167,7 @@ def admits(of_partition: PartitionFirmware, node: Node, security_version: int) -
 def test_the_floor_holds_for_peers_under_a_policy_of_the_owner(
     settings: PartitionSettings, pool: TestPool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """G5: from the moment the chain says it, and at the next start before anybody says it."""
+    """G5: it applies as soon as the chain has it, and after a restart before the chain is read."""
     conditions = [{"claim": "mhsm.security_version", "greaterOrEquals": 1}]
     document = {"version": "1.0.0", "anyOf": [{"authority": admission.AUTHORITY, "allOf": conditions}]}
     Path(settings.admission_policy_file).write_text(json.dumps(document))
@@ -204,7 +204,7 @@ def published(
 def test_an_older_version_is_neither_staged_nor_activated(
     published: PartitionSettings, pool: TestPool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """G5: signed, verified, of the same security version, and here already: it is refused all the same."""
+    """G5: rejected even though it is signed, verified, already staged and of the same security version."""
     runs(monkeypatch, 3, 2)
     of_partition = PartitionFirmware(published, pool.anchors)
     of_partition.stage(3, 2)
@@ -225,7 +225,7 @@ def test_an_older_version_is_neither_staged_nor_activated(
 def test_a_partition_below_the_floor_does_not_serve_and_peers_below_it_are_refused(
     published: PartitionSettings, pool: TestPool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """G5: as soon as the chain says it, and at each start after that."""
+    """G5: applies as soon as the chain has the floor, and at every later start."""
     of_partition = PartitionFirmware(published, pool.anchors)
     of_partition.refresh()
     node = pool.nodes[2]
@@ -258,13 +258,13 @@ def test_a_partition_below_the_floor_does_not_serve_and_peers_below_it_are_refus
 def test_a_partition_that_is_refused_runs_what_the_pool_runs(
     published: PartitionSettings, pool: TestPool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """G5: a node on a new disk; what it takes is newer, published and verified, or nothing happens."""
+    """G5: a node on a new disk switches only to a newer, published and verified image."""
     signals: list[tuple[int, int]] = []
     monkeypatch.setattr(firmware.os, "kill", lambda *sent: signals.append(sent))
     assert published.firmware is not None
     slots = Slots(Path(published.firmware.directory))
     of_partition = PartitionFirmware(published, pool.anchors)
-    for version in (0, 3, 4, 6):  # what is installed, older, its own, not published
+    for version in (0, 3, 4, 6):  # installed, older, current, not published
         of_partition.follow(version)
         assert (slots.active().version, signals) == (0, [])
     runs(monkeypatch, 0, 2)

@@ -1,4 +1,4 @@
-"""A partition takes an image only as far as the publisher's keys vouch for it (G5)."""
+"""G5: a partition accepts an image only if the publisher's keys vouch for it."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def publisher(tmp_path: Path) -> Publisher:
 
 
 def test_a_published_image_is_fetched(publisher: Publisher) -> None:
-    """And known afterwards, also without the repository; later ones are found."""
+    """It stays known without the repository, and later images are found."""
     assert publisher.source.known() == {}
     first = publisher.publish(1, b"first image")
     assert publisher.source.fetch(1) == (first, b"first image")
@@ -136,7 +136,7 @@ def a_loop(publisher: Publisher) -> None:
 
 
 def a_way_out(publisher: Publisher) -> None:
-    """A link to the very file, elsewhere on the machine."""
+    """Replace the file with a symlink to the same file outside the repository."""
     path = metadata(publisher, "timestamp.json")
     path.rename(publisher.keys / "timestamp.json")
     path.symlink_to(publisher.keys / "timestamp.json")
@@ -171,7 +171,7 @@ ATTACKS: list[Callable[[Any], None]] = [
 def test_a_repository_that_was_attacked_is_refused(
     publisher: Publisher, attack: Callable[[Publisher], None]
 ) -> None:
-    """G5: one typed refusal, and what was known before stays known."""
+    """G5: the error is typed, and previously known images stay known."""
     publisher.publish(1, b"first image")
     publisher.source.fetch(1)
     publisher.publish(2, b"second image")
@@ -184,7 +184,7 @@ def test_a_repository_that_was_attacked_is_refused(
 
 @pytest.mark.parametrize("name", ["metadata/timestamp.json", "targets"])
 def test_a_pipe_in_the_place_of_a_file_is_refused(publisher: Publisher, name: str) -> None:
-    """G5: whoever holds the repository cannot have a partition wait for ever, with its commands refused."""
+    """G5: control of the repository is not enough to make a partition hang and reject commands."""
     publisher.publish(1, b"first image")
     path = publisher.directory / name if name != "targets" else publisher.target(1)
     good = path.read_bytes()
@@ -198,7 +198,7 @@ def test_a_pipe_in_the_place_of_a_file_is_refused(publisher: Publisher, name: st
 
 
 def test_a_repository_that_was_rolled_back_is_refused(publisher: Publisher, tmp_path: Path) -> None:
-    """G5: metadata that was seen once is never older again."""
+    """G5: metadata older than what was already seen is rejected."""
     publisher.publish(1, b"first image")
     shutil.copytree(publisher.directory, tmp_path / "old")
     publisher.publish(2, b"second image")
@@ -211,7 +211,7 @@ def test_a_repository_that_was_rolled_back_is_refused(publisher: Publisher, tmp_
 
 
 def test_a_frozen_repository_is_refused_until_it_is_renewed(publisher: Publisher) -> None:
-    """G5: whoever shows old metadata for ever is found out when the timestamp expires."""
+    """G5: a freeze attack is detected when the timestamp expires."""
     image = publisher.publish(1, b"first image")
     frozen = Metadata.from_file(str(metadata(publisher, "timestamp.json")))
     frozen.signed.version += 1
@@ -228,7 +228,7 @@ def test_a_frozen_repository_is_refused_until_it_is_renewed(publisher: Publisher
 def test_a_repository_whose_metadata_has_ended_is_renewed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """G5: a pool can be patched for longer than its root metadata holds; old and new nodes follow."""
+    """G5: a pool can be updated after its root metadata expires, on both old and new nodes."""
     with monkeypatch.context() as a_year_ago:
         a_year_ago.setattr(repository_module, "OFFLINE_VALIDITY", timedelta(seconds=-1))
         publisher = Publisher(tmp_path)
@@ -256,7 +256,7 @@ def test_a_repository_whose_metadata_has_ended_is_renewed(
 
 
 def test_the_publisher_cannot_publish_wrongly(publisher: Publisher) -> None:
-    """G8: versions rise, keys fit and are two; whatever is refused leaves the repository as it was."""
+    """G8: versions must rise and two valid keys must sign. A rejection leaves the repository unchanged."""
     publisher.publish(5, b"image")
     keys = publisher.keys
     online = (keys / "snapshot.key", keys / "timestamp.key")

@@ -1,4 +1,4 @@
-"""Which image a node starts, and when it gives one up (G5)."""
+"""G5: which image a node starts, and when it falls back to the previous one."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def test_an_image_that_does_not_start_is_given_up_for_the_one_before(slots: Slot
 
 
 def test_an_image_that_never_served_is_nothing_to_go_back_to(slots: Slots, sources: dict[str, Path]) -> None:
-    """G5: activated twice without a start between; the fallback is what served last."""
+    """G5: after two activations without a start in between, the fallback is the image that served last."""
     stage(slots, sources, 3)
     slots.activate(1, b"before")
     slots.starting()
@@ -90,7 +90,7 @@ def test_an_image_that_never_served_is_nothing_to_go_back_to(slots: Slots, sourc
 
 
 def test_only_what_served_is_confirmed(slots: Slots) -> None:
-    """G5: the old image, which still runs, says nothing of the one that was activated meanwhile."""
+    """G5: the old image, which is still running, cannot confirm one that was activated meanwhile."""
     slots.activate(1, b"before")
     slots.activate(2, b"before")
     slots.confirm(1)
@@ -119,7 +119,7 @@ def test_the_one_before_is_not_started_below_the_security_version(
 def test_a_security_version_that_was_noted_in_part_is_noted_again(
     slots: Slots, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """G5: killed between the two files, the node later went back to what refuses to start, for good."""
+    """G5 regression: after a kill between the two writes, the node fell back to an unstartable image."""
     slots.activate(1, b"before")
     slots.confirm(1)
     slots.activate(2, b"before")
@@ -140,7 +140,7 @@ def test_a_security_version_that_was_noted_in_part_is_noted_again(
 
 
 def test_what_is_installed_is_not_started_below_the_security_version(slots: Slots) -> None:
-    """G5: the agent is of the installed distribution and knows its security version."""
+    """G5: the agent is part of the installed distribution and knows its security version."""
     for floor, started in ((SECURITY_VERSION, None), (SECURITY_VERSION + 1, slots.path(1))):
         slots.activate(1, b"before")
         slots.raise_floor(floor)
@@ -150,7 +150,7 @@ def test_what_is_installed_is_not_started_below_the_security_version(slots: Slot
 
 
 def test_a_new_partition_proves_its_image_again(slots: Slots) -> None:
-    """What runs at a node may be why the old partition died."""
+    """The node's image may be the reason why the old partition died."""
     slots.mark_unconfirmed()
     assert slots.active().confirmed, "there is nothing but what is installed"
     slots.activate(1, b"before")
@@ -178,7 +178,7 @@ def test_a_start_that_neither_serves_nor_waits_hangs(slots: Slots) -> None:
 
 
 def test_staging_is_repeatable_and_checks_what_was_unpacked(slots: Slots, sources: dict[str, Path]) -> None:
-    """G5: an image is what its metadata says, also the second time."""
+    """G5: an image must match its metadata, even when it is staged again."""
     stage(slots, sources, 1)
     manifest = Manifest(3, 1)
     content = build(sources, manifest)

@@ -1,4 +1,4 @@
-"""Calls are measured under the names of OpenTelemetry's semantic conventions; dashboards rest on them."""
+"""Call metrics use the names of OpenTelemetry's semantic conventions, which dashboards rely on."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Spans reach a collector with the caller's trace context, and hold nothing else of him (G3, G8)."""
+"""G3, G8: spans reach a collector with the caller's trace context and no other caller data."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ SIGN = "/mhsm.crypto.v1.CryptoService/Sign"
 
 @pytest.fixture
 def collector(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Collector, str]]:
-    monkeypatch.setattr(traces, "_EXPORT_SECONDS", 60)  # what a busy machine sends late is not lost
+    monkeypatch.setattr(traces, "_EXPORT_SECONDS", 60)  # allows late exports on a busy machine
     server = grpc.server(ThreadPoolExecutor(2))
     made = Collector()
     trace_service_pb2_grpc.add_TraceServiceServicer_to_server(made, server)

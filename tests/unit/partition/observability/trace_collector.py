@@ -12,7 +12,7 @@ SAMPLED, NOT_SAMPLED = f"00-{TRACE_ID}-{PARENT_ID}-01", f"00-{TRACE_ID}-{PARENT_
 
 
 class Collector(trace_service_pb2_grpc.TraceServiceServicer):
-    """An OTLP collector that keeps what it is sent."""
+    """An OTLP collector that stores the requests it receives."""
 
     def __init__(self) -> None:
         self.requests: list[Any] = []

@@ -1,4 +1,4 @@
-"""Keys and certificates of these tests, made by OpenSSL, and what other programs read of ours."""
+"""Test keys and certificates generated with OpenSSL, and a runner for external tools."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def public_der(one: PrivateKey) -> bytes:
 
 
 def run(*command: str | Path, octets: bytes = b"") -> str:
-    """Return what a program prints; it has to succeed."""
+    """Run a program, assert that it succeeds and return its output."""
     if shutil.which(str(command[0])) is None:
         pytest.skip(f"{command[0]} is not installed")
     done = subprocess.run(command, input=octets, capture_output=True, check=False, timeout=120)

@@ -1,4 +1,4 @@
-"""A vault's own authority stays the same for its whole life, and nobody else's (G3)."""
+"""G3: a vault's CA is stable for the vault's lifetime and is not shared with any other vault."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ POLICY = certificate_policy.of_document(
     {"key_props": {"kty": "EC"}, "x509_props": {"subject": "CN=web"}, "issuer": {"name": "ours"}}
 )
 BEFORE = VaultRecord("kv1", NOW_MS)
-"""As an older version made it."""
+"""A vault as an older version created it."""
 
 
 @pytest.fixture(scope="module")
@@ -50,7 +50,7 @@ def served() -> Served:
 
 
 def made(served: Served) -> VaultRecord:
-    """Make a vault as a partition does."""
+    """Create a vault as a partition does."""
     settings = SimpleNamespace(pool_id=served.serving.keyring().pool_id)
     partition: Any = SimpleNamespace(serving=lambda: served.serving, settings=settings)
     request: Request[Any] = Request(lambda: None, b"", lambda reply: reply, lambda _: b"", lambda _: None)
@@ -62,7 +62,7 @@ def made(served: Served) -> VaultRecord:
 
 
 def authority(keys: PoolKeys, vault: VaultRecord, material: KeyMaterial) -> bytes:
-    """Have a certificate issued; return its authority's."""
+    """Issue a certificate and return its CA's certificate."""
     return making.issued(keys, vault, POLICY, material, NOW_MS)[1]
 
 
@@ -70,7 +70,7 @@ def authority(keys: PoolKeys, vault: VaultRecord, material: KeyMaterial) -> byte
 def test_it_goes_with_its_vault_into_the_pool_that_takes_a_lost_ones_place(
     served: Served, material: KeyMaterial, *, older: bool
 ) -> None:
-    """Whoever trusts it has to trust the certificates that are renewed there."""
+    """Clients that trust the CA must also trust the certificates that the new pool renews."""
     vault = BEFORE if older else made(served)
     keys, others = served.serving.keyring(), PoolKeys.generate("1" * 32, 1, SecretBytes(os.urandom(32)))
     backup = contents.serialize_part(keys, [StoredAccess(vault)])
@@ -102,7 +102,7 @@ def test_a_new_epoch_leaves_it(served: Served, material: KeyMaterial, *, older: 
 
 
 def test_who_held_the_keys_of_an_old_epoch_cannot_pose_as_that_of_a_later_vault(served: Served) -> None:
-    """Old officers open old copies of the store, and nothing that was made after them."""
+    """Former officers can open old copies of the store, but nothing created after their time."""
     old = served.serving.keyring()
     publish(served.replica, keys=old.with_epoch(2).at_epoch(2))
     vault = made(served)

@@ -1,4 +1,4 @@
-"""Certificates as people bring them: every usual form is taken, and every refusal names its cause."""
+"""Certificate import accepts every common format, and every error names its cause."""
 
 from __future__ import annotations
 
@@ -249,7 +249,7 @@ def test_what_the_importer_says_comes_first_but_for_the_key() -> None:
 
 
 def test_an_old_certificate_without_extensions_has_a_policy() -> None:
-    """As Azure answered for a certificate of OpenSSL that is valid for a hundred years."""
+    """Matches Azure's response for an OpenSSL certificate that is valid for a hundred years."""
     subject = "O=Internet Widgits Pty Ltd, S=Some-State, C=AU"
     asked = of_document(
         {"x509_props": {"subject": subject, "ekus": [], "key_usage": [], "basic_constraints": {"ca": True}}}

@@ -1,4 +1,4 @@
-"""Requests and certificates that the pool makes, as OpenSSL reads them."""
+"""The CSRs and certificates that the pool creates, as OpenSSL reads them."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def policy(**x509_props: Any) -> CertificatePolicy:
 
 
 def told(command: str, der: bytes) -> str:
-    """Return what OpenSSL tells of a certificate or a request, in lines without indentation."""
+    """Return OpenSSL's text dump of a certificate or CSR, without indentation."""
     text = run(
         "openssl", command, "-inform", "DER", "-noout", "-text", "-nameopt", "utf8,sep_comma_plus", octets=der
     )
@@ -97,7 +97,7 @@ def test_without_a_subject_the_other_names_are_critical() -> None:
 
 
 def test_an_authority_of_the_pools_own_is_always_the_same() -> None:
-    """Partitions make it anew for each certificate, and people trust it once."""
+    """Partitions recreate the CA certificate for each issuance, but clients install it only once."""
     for kind in ("EC", "RSA"):
         assert len({certificates.create_ca("CN=Our CA", key(kind), NOW_MS) for _ in range(3)}) == 1
 
@@ -123,7 +123,7 @@ def test_an_authority_of_the_pools_own_issues_what_others_trust(tmp_path: Path) 
 
 @given(st.lists(st.sampled_from(KEY_USAGES), unique=True), st.booleans())
 def test_any_key_usage_can_be_asked_for(usages: list[str], ca: bool) -> None:
-    """Azure takes decipherOnly by itself, and its clients' tests ask for it."""
+    """Azure accepts decipherOnly on its own, and its SDK tests request it."""
     asked = policy(key_usage=usages, basic_constraints={"ca": ca}, ekus=[])
     said = certificate_reading.x509_props(certificates.create_self_signed(asked, key(), NOW_MS))
     assert said["key_usage"] == [usage for usage in KEY_USAGES if usage in usages]

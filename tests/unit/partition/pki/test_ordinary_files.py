@@ -124,7 +124,7 @@ def test_damage_is_named_in_every_encoding(import_file: Import, text: str, cause
 
 
 def test_a_chain_that_ends_anywhere_within_a_certificate_is_rejected() -> None:
-    """Only a lone run of dashes is taken for a separator, and the last dashes carry no information."""
+    """Only a lone run of dashes counts as a separator, and the last dashes carry no information."""
     for length in range(len("-----B"), len(ROOT_PEM) - len("-----\n")):
         with pytest.raises(InvalidField, match="certificate 2 is cut off"):
             over_api((KEY_PEM + LEAF_PEM + ROOT_PEM[:length]).encode())

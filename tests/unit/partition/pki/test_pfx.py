@@ -118,7 +118,7 @@ def test_node_serves_with_it(tmp_path: Path) -> None:
 
 
 def test_it_has_the_form_that_azure_writes() -> None:
-    """Go's standard package and old Java read no other (design: the secret behind a certificate)."""
+    """Go's standard package and old Java read no other format (design: the secret behind a certificate)."""
     octets = certificate_files.as_pfx(key(), CHAIN).reveal()
     whole = pkcs12.Pfx.load(octets)
     mac = whole["mac_data"]
@@ -144,7 +144,7 @@ def test_without_a_key_it_holds_the_certificates() -> None:
 
 
 def in_ber(der: bytes) -> bytes:
-    """Write a PFX as Mozilla's programs do: of unknown length, octets in pieces."""
+    """Re-encode a PFX as Mozilla's tools do: indefinite lengths and chunked octet strings."""
     _, method, tag, header, content, _ = asn1_parser.parse(der)
     if method:
         inner, at = b"", 0
@@ -166,7 +166,7 @@ def test_a_pfx_of_unknown_length_opens() -> None:
 
 
 def test_the_newest_kind_of_mac_is_known() -> None:
-    """PBMAC1 (RFC 9579), which OpenSSL writes where FIPS holds."""
+    """PBMAC1 (RFC 9579), which OpenSSL writes in FIPS mode."""
     import hashlib
     import hmac
 
@@ -190,7 +190,7 @@ def test_the_newest_kind_of_mac_is_known() -> None:
 
 
 def with_rounds(place: str, rounds: int) -> bytes:
-    """Return a PFX that asks for so many rounds, each in a place that only its own opening shows."""
+    """Return a PFX with the given iteration count in one place: its MAC, certificates or key."""
     whole = pkcs12.Pfx.load(certificate_files.as_pfx(key(), CHAIN).reveal())
     if place == "mac":
         whole["mac_data"]["iterations"] = rounds

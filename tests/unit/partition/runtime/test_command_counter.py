@@ -1,4 +1,4 @@
-"""G5: a command of the controller is obeyed once at most, whatever crashes."""
+"""G5: a controller command is executed at most once, even across crashes."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_repeats_and_older_ones_are_refused_also_after_a_restart(tmp_path: Path)
 def test_a_crash_between_writing_and_acting_refuses_the_repeat(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The counter is on disk when accept returns; a write that fails is no acceptance."""
+    """The counter is on disk when accept returns; a failed write does not count as accepted."""
     written: list[bytes] = []
     original = command_counter.write_atomically
 
@@ -81,7 +81,7 @@ def test_counters_cannot_be_used_up(tmp_path: Path) -> None:
 
 
 def test_a_clock_that_was_ahead_keeps_no_command_out(tmp_path: Path) -> None:
-    """What was drained meanwhile could not be resumed before the time came that the clock had shown."""
+    """Regression: a drained partition could not be resumed until real time caught up with that clock."""
     ahead = NOW + 24 * 3600 * 1000
     CommandCounter(tmp_path).accept(ahead, ahead + 10_000, ahead)
     counter = CommandCounter(tmp_path)

@@ -145,7 +145,7 @@ def test_firmware_below_the_floor_never_holds_a_lease(tmp_path: Path) -> None:
 
 
 def test_a_partition_that_is_refused_does_not_call_for_a_quorum(harness, officers) -> None:
-    """While others hold the keys the pool is not locked: an empty disk calls for a replacement."""
+    """While others hold the keys, the pool is not locked: a partition with an empty disk must be replaced."""
 
     def refused() -> None:
         raise EvidenceRefused("the evidence is from an earlier incarnation")

@@ -1,4 +1,4 @@
-"""Rotations that are due, while a pool is full and afterwards."""
+"""Scheduled rotations while a pool is full and afterwards."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.support.states import MutableState
 def test_a_key_is_rotated_once_that_is_possible_again(
     monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
-    """Not tried in each pass meanwhile, which makes a key each time; but tried again. No partition ends."""
+    """The rotation is retried with a delay, since each attempt generates a key. No partition crashes."""
     newest = SimpleNamespace(object_id=oid("signer"), version_id="0" * 32)
     submitted: list[float] = []
     clock = [1_000.0]

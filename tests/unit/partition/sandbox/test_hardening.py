@@ -1,4 +1,4 @@
-"""G3: what a process does to itself against others, seen from outside."""
+"""G3: process hardening, observed from outside the process."""
 
 from __future__ import annotations
 
@@ -68,9 +68,9 @@ except PermissionError:
 
 @contextmanager
 def running(measures: str, before: str = "") -> Iterator[tuple[subprocess.Popen[str], list[str]]]:
-    """Run a process that takes measures; gives it and the measures that it says are in force.
+    """Run a process that applies hardening measures; yield it and the measures it reports as active.
 
-    The lines that it reads afterwards run in a thread that was there before.
+    The process executes later input lines in a thread that existed before the hardening.
     """
     child = subprocess.Popen(
         [sys.executable, "-c", _CHILD.format(before=before, measures=measures)],
@@ -115,7 +115,7 @@ def test_another_process_of_the_same_user_reads_no_memory(measures: str, expecte
 
 
 def ask(child: subprocess.Popen[str], line: str) -> str:
-    """Have a line run; return "done", or the type of its OSError."""
+    """Run a line in the child; return "done" or the name of the OSError that it raised."""
     assert child.stdin
     assert child.stdout
     child.stdin.write(line + "\n")
@@ -124,7 +124,7 @@ def ask(child: subprocess.Popen[str], line: str) -> str:
 
 
 def seccomp_of(process_id: int) -> list[tuple[str, str]]:
-    """Return the mode and the number of filters of each thread, as the kernel says."""
+    """Return the seccomp mode and filter count of each thread, as the kernel reports them."""
     found = []
     for file in Path(f"/proc/{process_id}/task").glob("*/status"):
         status = dict(line.split(":", 1) for line in file.read_text().splitlines())
@@ -180,7 +180,7 @@ sys.exit(child.main())
 
 @needs_seccomp
 def test_a_ceremony_child_starts_with_its_own_filter() -> None:
-    """G3: whoever reads shares cannot open a socket, whatever the partition may do."""
+    """G3: the process that reads shares cannot open a socket, even though the partition can."""
     completed = subprocess.run(
         [sys.executable, "-c", _STARTED], capture_output=True, text=True, timeout=60, check=False, cwd=ROOT
     )
@@ -231,7 +231,7 @@ for line in lines:
     ],
 )
 def test_landlock_leaves_what_was_named(restrict: str, reached: list[int], tmp_path: Path) -> None:
-    """G3, G5: the first case, without it, is the positive control. It holds for root, too."""
+    """G3, G5: the unrestricted first case is the positive control. The rules apply to root too."""
     files = []
     for name in ("other", "own"):
         (tmp_path / name).mkdir()
@@ -297,7 +297,7 @@ for line in (
 @needs_landlock
 @pytest.mark.parametrize("restrict", ["yes", "no"])
 def test_a_confined_process_is_found_to_be_so(restrict: str, tmp_path: Path) -> None:
-    """G3: ports to bind, directories to list and programs to start are named; "no" is the control."""
+    """G3: only allowed ports, directories and programs are accessible; "no" is the control."""
     (tmp_path / "file").touch()
     with socket.socket() as held:  # two sockets may be bound to a port on which none listens
         held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -317,7 +317,7 @@ def test_a_confined_process_is_found_to_be_so(restrict: str, tmp_path: Path) -> 
 
 @needs_landlock
 def test_landlock_is_refused_while_another_thread_runs() -> None:
-    """It would hold for one thread only."""
+    """The restriction would apply to one thread only."""
     with running("") as (child, _):
         line = "\\n".join(
             ("try:", "    hardening.drop_all_access()", "except RuntimeError:", "    raise OSError from None")

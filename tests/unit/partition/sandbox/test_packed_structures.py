@@ -1,4 +1,4 @@
-"""What is handed to the kernel has its layout, also where Python wants it said (3.14 and later)."""
+"""Packed structures passed to the kernel declare their layout, as Python 3.14 and later expect."""
 
 from __future__ import annotations
 

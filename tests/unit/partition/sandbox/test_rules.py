@@ -1,4 +1,4 @@
-"""G3: what Landlock is told, for each kernel, and how far it holds when the system replaces files."""
+"""G3: the Landlock rules for each kernel version, and how they hold up when system files are replaced."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _BIND, _CONNECT = 1, 2
 
 @pytest.mark.parametrize("abi", range(1, NEWEST + 1))
 def test_a_kernel_is_told_what_it_knows(abi: int) -> None:
-    """It refuses rules with a right that it does not know; the first versions are those of landlock(7)."""
+    """A kernel rejects rules with unknown access rights. The ABI versions are from landlock(7)."""
     rules = landlock.rules(abi, **WHERE, connect_ports=[5], bind_ports=[6])
     known = {
         right: since for right, since in ((_MOVE_ELSEWHERE, 2), (_CUT, 3), (_DEVICES, 5)) if abi >= since
@@ -67,7 +67,7 @@ print(FirmwareSource(repository, state, content).fetch(1)[1].decode())
 
 @needs_landlock
 def test_firmware_is_fetched_under_the_first_version_of_landlock(tmp_path: Path) -> None:
-    """G5: it moves no file into another directory, not even by the TUF library: that kernel refuses it."""
+    """G5: that kernel forbids moving files between directories, so not even the TUF library may do it."""
     publisher = Publisher(tmp_path)
     publisher.publish(1, b"an image")
     publisher.state.mkdir()
@@ -81,7 +81,7 @@ def test_firmware_is_fetched_under_the_first_version_of_landlock(tmp_path: Path)
         timeout=60,
     )
     assert (completed.returncode, completed.stdout) == (0, "an image\n"), completed.stderr
-    # What it kept is what others keep: the state of a partition that was updated before goes on.
+    # The stored state has the usual layout, so the state of a previously updated partition still works.
     assert FirmwareSource(publisher.directory, publisher.state, publisher.root).known().keys() == {1}
 
 
@@ -101,7 +101,7 @@ print(*landlock.system_configuration())
 @needs_root
 @pytest.mark.parametrize("who", ["ordinary", "capable", "root"])
 def test_only_an_ordinary_user_is_given_the_whole_configuration(who: str) -> None:
-    """The modes of its files keep from such a user what is secret there, and from nobody else."""
+    """File modes protect the secrets in /etc from an ordinary user, but not from a privileged one."""
     completed = subprocess.run(
         [sys.executable, "-c", _AS_USER, who], capture_output=True, text=True, check=True, timeout=60
     )
@@ -118,7 +118,7 @@ def test_only_an_ordinary_user_is_given_the_whole_configuration(who: str) -> Non
     [("usr/bin/program", "usr/bin"), ("link", "usr/bin"), ("home/program", "home/program")],
 )
 def test_a_directory_of_programs_stands_for_each(tmp_path: Path, program: str, expected: str) -> None:
-    """An upgrade replaces the program; of a directory that may hold anything else, it is the program only."""
+    """An upgrade replaces the file, so bin directories are allowed whole; elsewhere only the program is."""
     for directory in ("usr/bin", "home"):
         (tmp_path / directory).mkdir(parents=True)
         (tmp_path / directory / "program").touch()
@@ -141,7 +141,7 @@ print(hardening.Measure.SYSTEM_CALL_FILTER in hardening.in_force())
 @needs_landlock
 @needs_seccomp
 def test_a_filter_is_loaded_after_ldconfig_replaced_its_cache() -> None:
-    """The new cache is out of reach, as ldconfig itself is after an upgrade."""
+    """The new cache is inaccessible, as is ldconfig itself after an upgrade."""
     completed = subprocess.run(
         [sys.executable, "-c", _WITHOUT_CACHE],
         capture_output=True,

@@ -1,4 +1,4 @@
-"""Admission: bounded, and fair by the work that calls really are (G8: an overload is an answer)."""
+"""Admission control is bounded and fair by measured work (G8: overload gets an error response)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ BOUNDS_HERE = Bounds(running=4, running_of_principal=3, waiting=6)
 
 
 class Machine:
-    """A queue under a clock of its own; calls of known length end when their time has come."""
+    """A queue with a simulated clock; each call has a known duration."""
 
     def __init__(self, bounds: Bounds = BOUNDS_HERE) -> None:
         self.admission = FairQueue(bounds)
@@ -45,7 +45,7 @@ class Machine:
                 self.ends[ticket] = self.now + self.length[ticket]
 
     def step(self) -> None:
-        """Go on to the end of the next call."""
+        """Advance the clock to the end of the next call."""
         ticket = min(self.ends, key=lambda entry: self.ends[entry])
         self.now = self.ends.pop(ticket)
         self.served[ticket.principal] = self.served.get(ticket.principal, 0.0) + self.length[ticket]
@@ -62,7 +62,7 @@ def test_the_modest_one_runs_at_once_whatever_the_greedy_one_holds() -> None:
 def test_a_full_queue_refuses_the_newest_of_the_greediest_only() -> None:
     machine = Machine()
     greedy = [machine.arrive("greedy", 1.0) for _ in range(20)]
-    machine.arrive("third", 1.0)  # takes the place that greedy may not have
+    machine.arrive("third", 1.0)  # takes the slot that greedy may not have
     modest = [machine.arrive("modest", 1.0) for _ in range(3)]
     assert all(ticket.standing is Standing.WAITING for ticket in modest)
     assert machine.admission.waiting == BOUNDS_HERE.waiting
@@ -72,7 +72,7 @@ def test_a_full_queue_refuses_the_newest_of_the_greediest_only() -> None:
 
 
 def test_who_used_least_is_next_and_a_batch_counts_as_the_work_it_is() -> None:
-    """Of two principals the one with calls ten times as long gets about a tenth of the calls."""
+    """Of two principals, the one whose calls take ten times as long gets about a tenth as many calls."""
     machine = Machine(Bounds(1, 1, 6))
     counts = {"batches": 0, "single": 0}
     for name, seconds in (("batches", 1.0), ("single", 0.1)):
@@ -90,7 +90,7 @@ def test_who_used_least_is_next_and_a_batch_counts_as_the_work_it_is() -> None:
 
 
 def test_whatever_happens_the_bounds_hold_and_nobody_is_forgotten(seed: int) -> None:
-    """A random history: never more than the bounds, and every call ends up run or refused."""
+    """In a random history the bounds always hold, and every call either runs or is rejected."""
     chance = random.Random(seed)
     machine = Machine()
     tickets: list[Ticket] = []
@@ -136,7 +136,7 @@ def test_the_delay_follows_the_measured_service_time() -> None:
 
 
 def test_a_call_that_only_waits_lets_another_one_run() -> None:
-    """As many as the bound says; each runs on at once, and only its own seconds are charged."""
+    """Paused calls are bounded, resume immediately and are charged only for their running time."""
     admission = FairQueue(Bounds(1, 1, 6, paused=1))
     first, _ = admission.arrive("a", 0.0)
     second, _ = admission.arrive("a", 0.0)
@@ -179,7 +179,7 @@ def test_the_store_gives_the_place_of_a_waiting_call_away() -> None:
     assert admission.counts(Load.OPERATION)[:2] == (0, 0)
 
 
-# -- the shell ---------------------------------------------------------------------------
+# -- CallQueues, with real threads -------------------------------------------------------
 
 
 def test_calls_wait_for_their_turn_and_a_refusal_says_when_to_come_back() -> None:
@@ -208,7 +208,7 @@ def test_calls_wait_for_their_turn_and_a_refusal_says_when_to_come_back() -> Non
     with admission.slot("modest", Load.OPERATION, Deadline.after(60)):
         assert admission.counts(Load.OPERATION)[0] == bounds.running_of_principal + 1
     with admission.slot("greedy", Load.CONTROL, Deadline.after(60)):
-        pass  # health, status and ceremonies are apart
+        pass  # health, status and ceremonies have a separate queue
     go_on.set()
     for caller in callers:
         caller.join(60)
@@ -299,7 +299,7 @@ MUTATIONS = {
 
 
 def test_every_method_has_its_kind() -> None:
-    """What waits for the store does not hold the places of what computes, and neither those of operators."""
+    """Calls that wait for the store, calls that compute and operator calls use separate slots."""
     for method in DATA_ACTIONS:
         wanted = Load.MUTATION if method.rpartition("/")[2] in MUTATIONS else Load.OPERATION
         if "SecurityDomainService" in method:

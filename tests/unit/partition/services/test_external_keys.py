@@ -1,4 +1,4 @@
-"""External keys at one partition, against an external key manager on this machine, well-behaved or not."""
+"""External keys at one partition, tested against local well-behaved and misbehaving key managers."""
 
 from __future__ import annotations
 
@@ -75,13 +75,13 @@ SERVICE = "/mhsm.external_keys.v1.ExternalKeyManagerService/"
 
 @pytest.fixture(autouse=True)
 def patience(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A busy machine is not what is tested; who is slow on purpose is slower."""
+    """Raise the timeouts for busy machines; deliberately slow servers still exceed them."""
     monkeypatch.setattr(limits, "EXTERNAL_KEY_ANSWER_SECONDS", 20.0)
     monkeypatch.setattr(limits, "EXTERNAL_KEY_CONNECT_SECONDS", 20.0)
 
 
 class Pool:
-    """One partition that may reach an external key manager, and who calls it."""
+    """One partition that may reach an external key manager, and helpers to call it."""
 
     def __init__(self) -> None:
         self.served = Served()
@@ -133,7 +133,7 @@ def external() -> dict[str, Key]:
 
 @pytest.fixture
 def manager(pool: Pool, external: dict[str, Key]) -> Iterator[ExternalKeyManager]:
-    """One that the pool is connected to, and that knows the pool by what the pool says."""
+    """An external key manager that the pool is connected to and that trusts the pool's client certificate."""
     known = pool.keys.client_certificate(call_of(ADMINISTRATOR, SERVICE + "GetEkmCertificate"))
     with ExternalKeyManager(dict(external), known.ca_certificates, known.subject_common_name) as running:
         pool.connect(running.host, running.server_ca_certificate)
@@ -143,7 +143,7 @@ def manager(pool: Pool, external: dict[str, Key]) -> Iterator[ExternalKeyManager
 def asked(
     manager: ExternalKeyManager, monkeypatch: pytest.MonkeyPatch, meanwhile: Callable[[], None]
 ) -> None:
-    """Have something happen while the external key manager wraps, for the first time."""
+    """Run a callback during the external key manager's first wrap or unwrap request."""
     answer, done = manager.answer, list[None]()
 
     def answered(path: str, question: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -161,7 +161,7 @@ def asked(
 def test_a_key_is_used_where_it_lies(
     pool: Pool, manager: ExternalKeyManager, external: dict[str, Key], key: str, algorithm: str
 ) -> None:
-    """G3: nothing of its material is in the pool."""
+    """G3: none of the key's material is in the pool."""
     made = pool.create("a", key)
     assert (made.key.external_key_id, made.key.key_operations) == (
         key,
@@ -184,7 +184,7 @@ def test_a_key_is_used_where_it_lies(
 def test_nothing_leaves_that_a_change_meanwhile_forbids(
     pool: Pool, manager: ExternalKeyManager, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """G2: key, roles and connection are looked at again when the external key manager has answered."""
+    """G2: the key, roles and connection are checked again after the external key manager responds."""
     pool.create("a", "aes")
     state = ReplicaState(pool.served.replica)
 
@@ -212,7 +212,7 @@ def test_nothing_leaves_that_a_change_meanwhile_forbids(
 
 
 def test_all_else_is_refused_in_words(pool: Pool, manager: ExternalKeyManager) -> None:
-    """G8: what only a key of the pool does, and an external key that becomes one or was none."""
+    """G8: covers operations that need a pool key, and conversions between external and pool keys."""
     pool.create("a", "aes")
     pool.served.do(create("own", 1))
     use = Use(KeyReference(oid("a")), "A256GCM")
@@ -244,7 +244,7 @@ def test_all_else_is_refused_in_words(pool: Pool, manager: ExternalKeyManager) -
 
 
 def test_a_pool_has_one_connection(pool: Pool, manager: ExternalKeyManager) -> None:
-    """Made once, replaced and deleted only where there is one; without it no external key is used."""
+    """It is created once and must exist to be replaced or deleted. External keys cannot work without it."""
     authority = manager.server_ca_certificate
     pool.create("a", "aes")
     with pytest.raises(ExternalKeyManagerExists):
@@ -264,7 +264,7 @@ def test_a_pool_has_one_connection(pool: Pool, manager: ExternalKeyManager) -> N
 
 
 def test_only_the_host_that_the_operator_named_is_reached(pool: Pool, manager: ExternalKeyManager) -> None:
-    """G8: whoever may set up the connection cannot send partitions anywhere else."""
+    """G8: permission to set up the connection does not allow pointing partitions at other hosts."""
     authority, host = manager.server_ca_certificate, manager.host
     connection = Connection("other.example.com", [authority])
     call = call_of(ADMINISTRATOR, SERVICE + "UpdateEkmConnection")
@@ -279,7 +279,7 @@ def test_only_the_host_that_the_operator_named_is_reached(pool: Pool, manager: E
 
 
 def test_the_connection_may_use_a_private_endpoint(pool: Pool, manager: ExternalKeyManager) -> None:
-    """It is a name for the host, kept for as long as the connection uses it."""
+    """The endpoint is an alias for the host and cannot be deleted while the connection uses it."""
     endpoints = ExternalEndpoints(pool.partition)
     call = call_of(ADMINISTRATOR, SERVICE + "CreateEkmPrivateEndpoint")
     made = endpoints.create(call, "near", manager.host)
@@ -339,7 +339,7 @@ def test_the_connection_may_use_a_private_endpoint(pool: Pool, manager: External
 def test_a_connection_that_cannot_be_is_refused_by_its_field(
     pool: Pool, manager: ExternalKeyManager, more: dict[str, Any], field: str
 ) -> None:
-    """G8: and nothing is changed."""
+    """G8: the stored connection is unchanged."""
     before = pool.keys.connection(call_of(ADMINISTRATOR, SERVICE + "GetEkmConnection"))
     given = {"host": manager.host, "server_ca_certificates": [manager.server_ca_certificate], **more}
     call = call_of(ADMINISTRATOR, SERVICE + "UpdateEkmConnection")
@@ -387,7 +387,7 @@ def test_a_connection_that_cannot_be_is_refused_by_its_field(
     ],
 )
 def test_a_host_is_a_name_and_nothing_else(text: str, endpoint: tuple[str, int] | None) -> None:
-    """G8: no address in any spelling, no user, no path."""
+    """G8: IP addresses in any notation, user names and paths are rejected."""
     if endpoint:
         assert host_names.endpoint(text) == endpoint
     else:
@@ -396,7 +396,7 @@ def test_a_host_is_a_name_and_nothing_else(text: str, endpoint: tuple[str, int] 
 
 
 def test_all_partitions_show_the_same_authority(pool: Pool) -> None:
-    """It follows from the pool's keys: with a new epoch of theirs comes another one, for new connections."""
+    """The CA is derived from the pool's keys, so a new epoch has a new CA for new connections."""
     keys = pool.served.serving.keyring()
     first, again = (external_key_identity.authority(keys, 1) for _ in range(2))
     assert first == again
@@ -405,11 +405,11 @@ def test_all_partitions_show_the_same_authority(pool: Pool) -> None:
     first.verify_directly_issued_by(first)
 
 
-# -- who answers badly --------------------------------------------------------------------
+# -- misbehaving key managers -------------------------------------------------------------
 
 
 class Misbehaving:
-    """A TLS server on this machine that does with each connection whatever it is told."""
+    """A local TLS server that handles each connection with a given function."""
 
     def __init__(self, directory: Path, behave: Callable[[ssl.SSLSocket], None]) -> None:
         authority = Authority("misbehaving")
@@ -504,7 +504,7 @@ def test_who_answers_badly_gives_a_typed_error(
     refusal: type[MHSMError],
     words: str,
 ) -> None:
-    """G8: definite, since a question changes nothing; whoever is slow holds no thread."""
+    """G8: the error is definite because the request changes nothing, and a slow server holds no thread."""
     if behave in (is_silent, drips):
         monkeypatch.setattr(limits, "EXTERNAL_KEY_ANSWER_SECONDS", 0.25)
     with misbehaving(tmp_path, behave) as server:
@@ -517,7 +517,7 @@ def test_who_answers_badly_gives_a_typed_error(
 def test_who_is_not_certified_or_not_there_gives_a_typed_error(
     pool: Pool, manager: ExternalKeyManager, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """G8: another authority, another name, nobody at the port, and a name that nobody resolves in time."""
+    """G8: covers a wrong CA, a wrong name, a closed port and a DNS timeout."""
     check = call_of(ADMINISTRATOR, SERVICE + "CheckEkmConnection")
     assert pool.keys.check(check)["api_version"] == external_key_proxy.API_VERSION
     other = x509.load_pem_x509_certificate(Authority("other").certificate_pem)
@@ -547,7 +547,7 @@ def test_who_is_not_certified_or_not_there_gives_a_typed_error(
 def test_calls_that_wait_for_it_take_nobody_elses_place(
     pool: Pool, manager: ExternalKeyManager, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """G8: so many may wait, each with its place given away; the next is refused at once."""
+    """G8: a limited number of calls may wait, each releasing its slot; the next is rejected immediately."""
     pool.create("a", "aes")
     arrived, release = threading.Semaphore(0), threading.Event()
     paused: list[str] = []

@@ -1,4 +1,4 @@
-"""G1: all that one pool holds comes back in another one, part by part, batch by batch."""
+"""G1: everything in one pool is restored into another, part by part and batch by batch."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ HERE, THERE = (PoolKeys.generate(pool * 32, 1, SecretBytes(os.urandom(32))) for 
 
 
 def key(key_id: str, versions: int = 1, octets: int = 32, **facts: object) -> list[Record]:
-    """Return a key, or what else a vault holds, with material of its own in each version."""
+    """Return the records of a key or other object, with distinct material in each version."""
     ids = tuple(f"{number:032x}" for number in range(versions))
     payload = payload_for(key_id)
     if isinstance(payload, KeyPayload):
@@ -96,7 +96,7 @@ def everything() -> list[Record]:
 
 
 def opened(keys: PoolKeys, record: Record | None) -> object:
-    """Return a record with what is sealed in it in the open."""
+    """Return a record together with its unsealed secret."""
     if isinstance(record, ObjectVersion):
         return replace(record, sealed_material=SEALED), open_version(keys, record).reveal()
     if isinstance(record, VaultRecord):

@@ -1,4 +1,4 @@
-"""G7: a repeat that gets the first answer is on record with what that answer names."""
+"""G7: a retry that replays the first response is audited with the IDs from that response."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What operations promise whatever wire they are called by."""
+"""Guarantees of the services that hold for every transport."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ WHO = "client/somebody"
 def test_a_batch_that_is_too_large_is_refused_before_its_items_are_looked_at(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """G8: a message holds 150,000 empty items, which would cost a partition seconds that renew its lease."""
+    """G8: a message can hold 150,000 empty items; processing them would delay lease renewal by seconds."""
     served = Served()
     served.give(WHO, "Crypto User", "/")
     served.hold("a", generate(KeyType.OCT, Curve.NONE, 256), (KeyOperation.ENCRYPT,))
@@ -77,7 +77,7 @@ def test_a_batch_that_is_too_large_is_refused_before_its_items_are_looked_at(
 def test_a_change_that_took_effect_is_not_refused_because_a_token_expired_meanwhile(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """G8: the caller would read that nothing was changed."""
+    """G8: an error would tell the caller that nothing was changed."""
     served, now = Served(), [time.time()]
     served.give(WHO, "Administrator", "/")
     ReplicaState(served.replica).apply({RESTORE: RestoreRecord("0" * 32, RestorePhase.STAGING, b"", 1)})
@@ -98,7 +98,7 @@ def test_a_change_that_took_effect_is_not_refused_because_a_token_expired_meanwh
 
 
 def test_no_backup_is_made_of_a_certificate_that_no_restore_takes() -> None:
-    """G1: else that is found out when the certificate is gone."""
+    """G1: otherwise the problem would surface only after the certificate is gone."""
     served, key_id = Served(), "kv1/certificates/web"
     policy = AccessPolicy(WHO, ("certificates/all",))
     served.do(CreateVault(VaultRecord("kv1", 1, role_based=False, policies=(policy,))))
@@ -118,7 +118,7 @@ def test_no_backup_is_made_of_a_certificate_that_no_restore_takes() -> None:
 
 
 def test_a_key_that_is_deleted_meanwhile_is_not_backed_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    """G2: a partition that was paused gave out what others had deleted and purged since."""
+    """G2 regression: a paused partition returned a key that others had since deleted and purged."""
     served = Served()
     served.give(WHO, "Crypto User", "/")
     served.hold("a", generate(KeyType.OCT, Curve.NONE, 256), (KeyOperation.ENCRYPT,))
@@ -138,7 +138,7 @@ def test_a_key_that_is_deleted_meanwhile_is_not_backed_up(monkeypatch: pytest.Mo
 
 
 def test_a_backup_names_the_state_that_it_holds(monkeypatch: pytest.MonkeyPatch) -> None:
-    """G1: who looks up whether a write is in it would rely on one that came while it waited."""
+    """G1: otherwise a write that arrived while the backup waited would appear to be included in it."""
     served = Served()
     served.give(WHO, "Administrator", "/")
     replica = served.replica
@@ -162,7 +162,7 @@ def test_a_backup_names_the_state_that_it_holds(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_whoever_lost_his_last_right_is_refused_before_his_request_is_read() -> None:
-    """What was decided about a caller is kept only while the vault that allowed it is as it was."""
+    """A cached authorization decision is valid only while the vault that granted it is unchanged."""
     served = Served()
     policy = AccessPolicy(WHO, ("secrets/get",))
     served.do(CreateVault(VaultRecord("kv1", 1, role_based=False, policies=(policy,))))

@@ -1,4 +1,4 @@
-"""A store that went from one epoch to the next, and what others write into it."""
+"""A store that moved from one epoch to the next, and helpers to forge transactions in it."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def pool_of(epoch: int) -> PoolRecord:
 
 @dataclass
 class Story:
-    """A store in epoch 2, the keys of then and of now, and what it was before."""
+    """A store in epoch 2, with the old and new keys and its earlier content."""
 
     old: PoolKeys
     new: PoolKeys
@@ -55,7 +55,7 @@ class Story:
         self.new = self.new.at_epoch(self.head.epoch)
 
     def replica(self, keys: PoolKeys | None = None) -> Replica:
-        """Return a replica that has applied all of it, in order."""
+        """Return a replica that has applied all transactions in order."""
         replica = Replica(keys or copy_of(self.new, 1), 0, 1)
         for revision, made in enumerate(self.made, start=2):
             replica.apply(revision_of(made.puts, revision))
@@ -77,13 +77,13 @@ def forge(
     audit: Sequence[bytes] = (b"audit",),
     header: bytes = b"",
 ) -> Puts:
-    """Return what the holder of these keys writes after the newest transaction."""
+    """Return the writes of a transaction that the holder of these keys appends to the chain."""
     made = chain.build_transaction(keys, 0, story.head, story.table, changes or MALLORY, audit, header)
     return dict(made.puts)
 
 
 def resigned(keys: PoolKeys, puts: Puts, epoch: int, change: Callable[[record_pb2.LogEntry], None]) -> Puts:
-    """Return a transaction with its log entry changed, and the MACs of an epoch made anew."""
+    """Return a transaction with a modified log entry and MACs recomputed for an epoch."""
     (slot,) = [key for key in puts if key.startswith(chain.LOG_PREFIX)]
     entry = record_pb2.LogEntry.FromString(puts[slot])
     change(entry)

@@ -1,4 +1,4 @@
-"""A real etcd of one member, with the certificates and flags of a pool's."""
+"""A real single-member etcd with the certificates and flags that a pool uses."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ START_SECONDS_MAX = 60.0
 
 @contextlib.contextmanager
 def running_etcd(directory: Path) -> Iterator[StoreSettings]:
-    """Run it, and give what a partition needs to reach it; its log lies in the directory."""
+    """Run etcd and yield the settings that a partition needs to reach it. Its log is in the directory."""
     binary = shutil.which("etcd")
     assert binary
     provision(directory / "data", NewPool(attended=True, recoverable_days=7, etcd_binary=binary))

@@ -1,4 +1,4 @@
-"""G6: the chain of transactions, the digest of the table, and what a partition keeps on its disk."""
+"""G6: the transaction chain, the table digest and the state that a partition stores on disk."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def table_of(*steps: dict[bytes, bytes]) -> TableDigest:
 def test_the_digest_after_is_the_digest_when_it_is_done(
     before: dict[bytes, bytes], changes: dict[bytes, bytes]
 ) -> None:
-    """G6: what a log entry promises is what the table has once the entry is applied."""
+    """G6: the digest predicted for a log entry equals the table's digest after the entry is applied."""
     table = table_of(before)
     root = table.root()
     promised = table.after(changes.items()).root()
@@ -66,7 +66,7 @@ def test_the_digest_after_is_the_digest_when_it_is_done(
 def test_the_digest_depends_on_the_table_only(
     first: dict[bytes, bytes], second: dict[bytes, bytes], seed: int
 ) -> None:
-    """G6: neither order nor history enter, and different tables have different digests."""
+    """G6: order and history do not matter, and different tables have different digests."""
     merged = {key: value for key, value in {**first, **second}.items() if value}
     items = list(merged.items())
     random.Random(seed).shuffle(items)
@@ -100,7 +100,7 @@ def genesis(pool_id: str = POOL) -> Head:
 
 
 def history(keys: PoolKeys, length: int = 4) -> tuple[list[chain.Transaction], Replica]:
-    """Return transactions that follow each other, and a replica that has applied them."""
+    """Return consecutive transactions and a replica that has applied them."""
     replica = Replica(keys, 0, 1)
     made = []
     for number in range(length):
@@ -138,7 +138,7 @@ def test_a_transaction_follows_its_head(keys: PoolKeys) -> None:
 
 
 def test_an_entry_links_to_nothing_but_the_entry_before_it(keys: PoolKeys) -> None:
-    """G6: left out, repeated, reordered, of another branch or of another pool."""
+    """G6: covers entries that are skipped, duplicated, reordered, or from another branch or pool."""
     made, _ = history(keys)
     branch, _ = history(keys)  # the same records: only random ids and nonces differ
     heads = [genesis(), *(chain.read_head(keys, one.puts[chain.HEAD_KEY]) for one in made)]
@@ -159,7 +159,7 @@ def test_an_entry_links_to_nothing_but_the_entry_before_it(keys: PoolKeys) -> No
 @given(data=st.data())
 @settings(max_examples=100, deadline=None)
 def test_a_changed_head_or_entry_is_noticed(keys: PoolKeys, data: st.DataObject) -> None:
-    """G6: every byte of a head and of an entry is under their MACs."""
+    """G6: the MACs cover every byte of a head and of an entry."""
     made, _ = history(keys, 2)
     head, entry = made[1].puts[chain.HEAD_KEY], entry_of(made[1])
     for value, read in ((head, chain.read_head), (entry, chain.read_log_entry)):
@@ -173,7 +173,7 @@ def test_a_changed_head_or_entry_is_noticed(keys: PoolKeys, data: st.DataObject)
 @given(value=st.binary(max_size=200))
 @settings(max_examples=100, deadline=None)
 def test_what_is_no_head_or_entry_is_noticed(keys: PoolKeys, value: bytes) -> None:
-    """G6, G8: any octets are Tampered, never another error."""
+    """G6, G8: arbitrary bytes raise Tampered, never another error."""
     for read in (chain.read_head, chain.read_log_entry):
         with pytest.raises(Tampered):
             read(keys, value)
@@ -185,7 +185,7 @@ def head_of(keys: PoolKeys, label: bytes, body: bytes, digest: bytes) -> bytes:
 
 
 def test_heads_and_entries_of_another_pool_are_noticed(keys: PoolKeys) -> None:
-    """G6: the keys of another pool, and a MAC that was made for something else."""
+    """G6: covers another pool's keys and a MAC with the wrong label."""
     (made, *_), _ = history(PoolKeys.generate(POOL, 1, SecretBytes(bytes(32))), 1)
     with pytest.raises(Tampered, match="the head of the chain does not have a valid MAC"):
         chain.read_head(keys, made.puts[chain.HEAD_KEY])
@@ -200,7 +200,7 @@ def test_heads_and_entries_of_another_pool_are_noticed(keys: PoolKeys) -> None:
 
 
 def test_a_replica_takes_each_transaction_once_and_in_order(keys: PoolKeys) -> None:
-    """G6: a lost, doubled or reordered event, and records that do not belong to it."""
+    """G6: covers lost, duplicated and reordered events, and records that do not belong to the transaction."""
     made, done = history(keys)
     for wrong in ((1,), (0, 2), (0, 1, 1), (0, 1, 0)):
         replica = Replica(keys, 0, 1)
@@ -223,7 +223,7 @@ def test_a_replica_takes_each_transaction_once_and_in_order(keys: PoolKeys) -> N
 
 
 def test_an_answer_leaves_only_if_what_it_rests_on_still_holds(keys: PoolKeys) -> None:
-    """G2: made anew when the record changed while it was computed; nothing leaves without the lease."""
+    """G2: the response is recomputed if the record changed meanwhile, and is never sent without a lease."""
     _, replica = history(keys)
     name = name_of(ObjectRecord(oid("key-3"), ()))
     revision = 10
@@ -260,7 +260,7 @@ def test_an_answer_leaves_only_if_what_it_rests_on_still_holds(keys: PoolKeys) -
 
 
 def test_a_limit_is_refused_when_all_that_was_counted_is_stable(keys: PoolKeys) -> None:
-    """G2: else it tells of a key that another partition, which may hold a lease, still says is not there."""
+    """G2: otherwise the error reveals a key that another partition with a lease still reports as missing."""
     _, replica = history(keys)
 
     def full(_: object) -> None:
@@ -301,7 +301,7 @@ def test_a_cached_read_is_repeated_after_its_record_changes(keys: PoolKeys) -> N
 
 
 def test_a_replica_keeps_nothing_of_a_removed_record(keys: PoolKeys) -> None:
-    """Memory does not grow with keys that were made and purged; one of the same name may come again."""
+    """Memory does not grow as keys are created and purged, and a purged name can be reused."""
     made, replica = history(keys)
     record = ObjectRecord(oid("key-3"), ("a" * 32,))
     for number in range(4):
@@ -320,7 +320,7 @@ def test_a_replica_keeps_nothing_of_a_removed_record(keys: PoolKeys) -> None:
     ids=["empty", "garbage", "short", "forged"],
 )
 def test_a_renewal_that_is_none_is_noticed(keys: PoolKeys, value: bytes) -> None:
-    """G6: whoever writes into a partition's renewals is noticed, with a reason, not with a crash."""
+    """G6: a forged renewal raises Tampered with a reason instead of crashing."""
     _, replica = history(keys, 1)
     with pytest.raises(Tampered, match="renewal"):
         replica.apply(Revision(3, (KeyValue(f"{chain.FRESH_PREFIX}1", value),)))
@@ -337,7 +337,7 @@ def state(tmp_path: Path) -> Iterator[StateDirectory]:
 
 
 def test_the_last_head_comes_back(tmp_path: Path, keys: PoolKeys) -> None:
-    """G6: the newest head that was noted, over any number of restarts."""
+    """G6: the newest stored head survives any number of restarts."""
     for sequence in range(1, 8):
         directory = StateDirectory(tmp_path / "state")
         if sequence == 1:
@@ -360,7 +360,7 @@ def test_a_torn_write_leaves_the_head_before(tmp_path: Path, keys: PoolKeys, len
     directory.close()
     path = tmp_path / "state" / "head"
     content = path.read_bytes()
-    path.write_bytes(os.urandom(length) + content[length:])  # the slot whose turn it is holds sequence 1
+    path.write_bytes(os.urandom(length) + content[length:])  # the next slot to be written holds sequence 1
     directory = StateDirectory(tmp_path / "state")
     assert directory.read_head(keys) == (2, b"\2" * 32)
     directory.write_head(keys, 3, b"\3" * 32)
@@ -374,7 +374,7 @@ def test_a_torn_write_leaves_the_head_before(tmp_path: Path, keys: PoolKeys, len
 
 
 def test_a_forged_state_file_is_noticed(tmp_path: Path, keys: PoolKeys) -> None:
-    """G6: slots that do not carry the pool's MAC are not the same as no slots."""
+    """G6: slots without the pool's MAC are not treated as empty."""
     directory = StateDirectory(tmp_path / "state")
     directory.write_head(PoolKeys.generate(POOL, 1, SecretBytes(bytes(32))), 9, b"d" * 32)
     with pytest.raises(Tampered, match="state file"):
@@ -389,7 +389,7 @@ def test_a_forged_state_file_is_noticed(tmp_path: Path, keys: PoolKeys) -> None:
 
 
 def test_a_state_directory_has_one_owner(tmp_path: Path) -> None:
-    """G2: a newer incarnation is proof that the older process is dead; the lock makes it true."""
+    """G2: the lock ensures that a newer incarnation proves that the older process is dead."""
     first = StateDirectory(tmp_path / "state")
     with pytest.raises(RuntimeError, match="still running"):
         StateDirectory(tmp_path / "state")
@@ -402,7 +402,7 @@ def test_a_state_directory_has_one_owner(tmp_path: Path) -> None:
 def test_the_platform_seal_opens_with_its_own_platform_and_pool_only(
     state: StateDirectory, keys: PoolKeys, tmp_path: Path
 ) -> None:
-    """G3, G6: round trip, another platform, another pool, a changed file; nothing plain on the disk."""
+    """G3, G6: covers a round trip, another platform or pool, a modified file, and no plaintext on disk."""
     platform = SecretBytes(os.urandom(32))
     assert state.read_seal(platform, POOL) is None
     state.write_seal(platform, keys)

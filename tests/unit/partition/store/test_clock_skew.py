@@ -1,4 +1,4 @@
-"""G2: clocks are compared by renewals that arrive, not by those of partitions that died long ago."""
+"""G2: clock skew is measured from live renewals, not from those of partitions that died long ago."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def _renewal(keys: PoolKeys, index: int, counter: int, age_ms: int) -> bytes:
 
 
 def test_a_pool_that_lay_locked_for_long_becomes_fresh_again() -> None:
-    """The first partition after an unlock finds only old renewals; its own clock is not wrong for that."""
+    """The first partition after an unlock finds only old renewals, which must not count as clock skew."""
     keys = PoolKeys.generate(POOL_ID, 1, SecretBytes(bytes(32)))
     genesis = chain.Head(0, chain.genesis_digest(POOL_ID), b"")
     pool = PoolRecord(header_digest=chain.value_digest(b"header"))
@@ -48,7 +48,7 @@ def test_a_pool_that_lay_locked_for_long_becomes_fresh_again() -> None:
 
 
 def test_a_clock_that_runs_apart_from_two_others_is_not_fresh() -> None:
-    """The positive control: two living partitions agree, and the own clock is a minute ahead of them."""
+    """Positive control: two live partitions agree, and the local clock is a minute ahead of them."""
     keys = PoolKeys.generate(POOL_ID, 1, SecretBytes(bytes(32)))
     genesis = chain.Head(0, chain.genesis_digest(POOL_ID), b"")
     pool = PoolRecord(header_digest=chain.value_digest(b"header"))

@@ -1,4 +1,4 @@
-"""G1, G2: what the store's client gets from a real etcd, in replies of bounded size and under alarms."""
+"""G1, G2: the store client against a real etcd, with limited response sizes and under alarms."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
 from tests.unit.partition.store.etcd_member import running_etcd
 
 REPLY_BYTES_MAX = 3 * 1024 * 1024
-"""In the place of 64 MiB, so that little has to be written; etcd sends parts of 2 MiB."""
+"""Replaces 64 MiB so that tests write less data; etcd sends fragments of 2 MiB."""
 VALUES = [bytes([number]) * 400_000 for number in range(3)]
 REVISIONS = 8
 
@@ -30,7 +30,7 @@ def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreSettings]:
 
 @pytest.fixture
 def client(store: StoreSettings, monkeypatch: pytest.MonkeyPatch) -> Iterator[EtcdClient]:
-    """A client that takes replies of REPLY_BYTES_MAX, and waits for a slow disk."""
+    """A client that accepts responses of up to REPLY_BYTES_MAX and tolerates a slow disk."""
     monkeypatch.setattr(etcd_client, "CALL_SECONDS", 20.0)
     bounded = (*etcd_client.CHANNEL_OPTIONS, ("grpc.max_receive_message_length", REPLY_BYTES_MAX))
     monkeypatch.setattr(etcd_client, "CHANNEL_OPTIONS", bounded)
@@ -39,7 +39,7 @@ def client(store: StoreSettings, monkeypatch: pytest.MonkeyPatch) -> Iterator[Et
 
 
 def write(client: EtcdClient, name: str) -> list[int]:
-    """Write more than fits into a reply, in revisions of three keys each; return the revisions."""
+    """Write more than fits in one response, in revisions of three keys each, and return the revisions."""
     revisions = []
     for _ in range(REVISIONS):
         answer = client.transact(None, None, {f"{name}/{key}": value for key, value in enumerate(VALUES)})
@@ -49,7 +49,7 @@ def write(client: EtcdClient, name: str) -> list[int]:
 
 
 def test_a_watcher_that_catches_up_gets_every_revision_whole(client: EtcdClient) -> None:
-    """In one reply they came as one message that no client takes: it began again for ever."""
+    """Regression: all revisions came in one oversized message, so the watch restarted forever."""
     written = write(client, "watched")
     delivered = []
     for revision in client.watch(written[0], threading.Event()):
@@ -72,11 +72,11 @@ def test_a_table_of_large_records_is_read_in_smaller_pages(client: EtcdClient) -
 
 
 VERSIONS = [f"many/{number}" for number in range(3 * (limits.VAULT_VERSIONS_MAX + 1))]
-"""Records of the largest certificate, with its key and its secret: they come and go at once."""
+"""The records of the largest certificate with its key and secret, written and deleted atomically."""
 
 
 def test_as_many_records_as_a_certificate_has_are_one_revision(client: EtcdClient) -> None:
-    """G1: else its purge, and a restore that has to remove it, are refused and tried again for ever."""
+    """G1: otherwise its purge, or a restore that must remove it, would fail and be retried forever."""
     made = client.transact(None, None, dict.fromkeys(VERSIONS, b"made"), read_key="many/0")
     assert isinstance(made, Committed)
     assert made.read == b"made"
@@ -88,7 +88,7 @@ def test_as_many_records_as_a_certificate_has_are_one_revision(client: EtcdClien
 
 
 def test_a_transaction_has_no_more_operations_than_etcd_takes() -> None:
-    """It counts those of each level, and gives a level below what is left."""
+    """Etcd counts the operations at each nesting level and leaves the remainder to the level below."""
 
     def check(operations: Sequence[rpc_pb2.RequestOp], left: int) -> int:
         assert len(operations) <= left
@@ -107,7 +107,7 @@ def test_what_a_member_never_takes_is_told_from_an_open_outcome(client: EtcdClie
 
 
 def test_connections_are_asked_for_life_no_more_often_than_etcd_allows() -> None:
-    """By default every 5 s, and never while no call is open; else it ends them, and with them the watch."""
+    """By default etcd allows a ping every 5 s, only during calls; otherwise it disconnects the watch."""
     options = dict(etcd_client.CHANNEL_OPTIONS)
     assert options["grpc.keepalive_time_ms"] > 5_000
     assert not options.get("grpc.keepalive_permit_without_calls")
@@ -116,7 +116,7 @@ def test_connections_are_asked_for_life_no_more_often_than_etcd_allows() -> None
 def test_corruption_is_told_from_a_full_store_and_never_disarmed(
     client: EtcdClient, store: StoreSettings
 ) -> None:
-    """G1: writes that are taken again would bury what one member lost."""
+    """G1: accepting writes again would hide what one member lost."""
     channel = inner_channels.open_channel(store.endpoints[0], inner_channels.credentials(store.identity))
     with channel:
         alarm = rpc_pb2_grpc.MaintenanceStub(channel).Alarm

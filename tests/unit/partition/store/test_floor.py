@@ -1,4 +1,4 @@
-"""G5: for the floor of two counts who says that it holds a lease, and only as long as it held that one."""
+"""G5: a partition counts toward the floor of two only for the duration of a lease that it reports."""
 
 from __future__ import annotations
 
@@ -43,13 +43,13 @@ class Store:
         self.partitions = [self.started(index) for index in range(3)]
 
     def started(self, index: int) -> Replica:
-        """Return a partition that has loaded the table as it stands."""
+        """Return a partition that has loaded the current table."""
         replica = Replica(self.keys, index, 1)
         replica.load(self.revision, self.table, (self.head.sequence, self.head.digest))
         return replica
 
     def renewal(self, index: int, clock_seconds: float = 0.0) -> record_pb2.Renewal:
-        """Return a renewal that a partition sends now, by a clock that is so far ahead."""
+        """Return the renewal that a partition sends now, with its clock ahead by ``clock_seconds``."""
         self.counters[index] += 1
         renewal = self.partitions[index].new_renewal(self.counters[index])
         renewal.wall_time_ms = int((time.time() + clock_seconds) * 1000)
@@ -93,7 +93,7 @@ def drains(partition: Replica, serving: frozenset[int]) -> bool:
 
 
 def test_all_three_serve_and_one_may_be_drained(clock: list[float]) -> None:
-    """The positive control. A first renewal gives the lease, the second one tells of it."""
+    """Positive control: the first renewal grants the lease and the second one reports it."""
     store = Store()
     store.renew_all(rounds=1)
     assert all(partition.lease_remaining() for partition in store.partitions)
@@ -104,7 +104,7 @@ def test_all_three_serve_and_one_may_be_drained(clock: list[float]) -> None:
 
 
 def test_a_partition_whose_clock_is_off_does_not_count_for_the_floor(clock: list[float]) -> None:
-    """It sends renewals and takes no lease: with one of the others drained, one alone would serve."""
+    """It sends renewals but gets no lease, so draining another partition would leave only one serving."""
     store = Store()
     store.renew_all()
     for _ in range(7):
@@ -114,14 +114,14 @@ def test_a_partition_whose_clock_is_off_does_not_count_for_the_floor(clock: list
     for partition in store.partitions[:2]:
         assert partition.serving() == {0, 1}
         assert not drains(partition, partition.serving())
-        # All the same it may hold a lease, for whoever waits until none is left.
+        # Anything that waits for all leases to end must still assume that it holds one.
         assert partition.lease_holders() == EVERYBODY
     admit = AdmitPartition(1, 2, 2, 0, store.partitions[0].serving())
     assert 2 in membership.apply(admit, State())[POOL].admissions, "what does not serve can be replaced"
 
 
 def test_it_counts_no_longer_than_the_lease_it_told_of(clock: list[float]) -> None:
-    """Its clock goes off: the last lease ends, and with it the count, not another three seconds later."""
+    """When its clock drifts, it stops counting as its last lease ends, not three seconds later."""
     store = Store()
     store.renew_all()
     while store.partitions[2].lease_remaining():
@@ -132,7 +132,7 @@ def test_it_counts_no_longer_than_the_lease_it_told_of(clock: list[float]) -> No
 
 
 def test_a_partition_whose_watch_is_stuck_does_not_count_for_the_floor(clock: list[float]) -> None:
-    """What it sends is committed, but it does not see it come back."""
+    """Its renewals are committed, but it never observes them."""
     store = Store()
     store.renew_all()
     for _ in range(7):
@@ -145,7 +145,7 @@ def test_a_partition_whose_watch_is_stuck_does_not_count_for_the_floor(clock: li
 
 
 def test_a_renewal_of_an_unknown_time_does_not_count_for_the_floor(clock: list[float]) -> None:
-    """A partition that starts finds the last words of one that may have died long ago."""
+    """A starting partition finds the last renewal of a peer that may have died long ago."""
     store = Store()
     store.renew_all()
     clock[0] += 60.0
@@ -171,7 +171,7 @@ def test_a_partition_that_surrenders_counts_no_more(clock: list[float]) -> None:
 
 
 def test_a_partition_that_is_quarantined_surrenders_and_counts_no_more(clock: list[float]) -> None:
-    """It goes on following the store; it must not be counted for that, nor waited for."""
+    """It keeps following the store, but must be neither counted nor waited for."""
     store = Store()
     store.renew_all()
     store.partitions[2].stop()
@@ -184,7 +184,7 @@ def test_a_partition_that_is_quarantined_surrenders_and_counts_no_more(clock: li
 
 
 def test_a_renewal_of_an_older_firmware_counts_as_before(clock: list[float]) -> None:
-    """It says nothing of its lease: a roll-out that was begun can be ended with the next version."""
+    """It does not report its lease, but still counts so that a started rollout can finish."""
     store = Store()
     store.renew_all()
     clock[0] += 2 * limits.LEASE_SECONDS
@@ -198,7 +198,7 @@ def test_a_renewal_of_an_older_firmware_counts_as_before(clock: list[float]) -> 
 
 
 def test_a_partition_that_has_just_started_waits_for_the_word_of_the_others(clock: list[float]) -> None:
-    """Else the first command to it would be refused, although three serve."""
+    """Otherwise its first command would be rejected even though three partitions serve."""
     store = Store()
     store.renew_all()
     store.partitions[0] = started = store.started(0)
@@ -206,7 +206,7 @@ def test_a_partition_that_has_just_started_waits_for_the_word_of_the_others(cloc
     assert (started.serving(), started.lease_holders()) == ({0}, EVERYBODY)
 
     with ThreadPoolExecutor(1) as waiting:
-        with started._condition:  # so it waits before it hears anything
+        with started._condition:  # so that it waits before any renewal arrives
             awaited = waiting.submit(started.await_serving)
             assert not awaited.done()
         until_it_waits(started)
@@ -216,7 +216,7 @@ def test_a_partition_that_has_just_started_waits_for_the_word_of_the_others(cloc
 
 
 def until_it_waits(replica: Replica) -> None:
-    """Return when a thread waits for news of the replica; one that does not wait at all fails the test."""
+    """Return once a thread waits on the replica's condition; fail if none does."""
     deadline = time.monotonic() + 10
     while time.monotonic() < deadline:
         with replica._condition:

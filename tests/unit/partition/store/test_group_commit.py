@@ -1,4 +1,4 @@
-"""Three partitions that write at once, with their own threads, on a store in memory that loses answers."""
+"""Three partitions write concurrently, on real threads, to an in-memory store that loses responses."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ WRITERS = 6
 
 
 class Store:
-    """What the partitions use of etcd; a share of the answers to transactions is lost, before or after."""
+    """An in-memory etcd that fails a share of transactions, either before or after committing them."""
 
     def __init__(self, first: Mapping[str, bytes], lost: float) -> None:
         self.lock = threading.Lock()
@@ -105,7 +105,7 @@ class Store:
         raise Ambiguous("cancelled")
 
     def roll_back(self, revision: int) -> None:
-        """Put back what was there at a revision, as from a snapshot; all watches break."""
+        """Roll back to a revision, as a snapshot restore does, and break all watches."""
         with self.lock:
             del self.history[revision:]
             for watch in self.watches:
@@ -114,7 +114,7 @@ class Store:
         self.values = self.load()[1]
 
     def watch_stalled(self) -> None:
-        """Nothing: there is no other member."""
+        """Do nothing: there is no other member to switch to."""
 
     def close(self) -> None:
         with self.lock:
@@ -141,7 +141,7 @@ class Partitions:
         until(lambda: all(replica.lease_remaining() for replica in self.replicas), 60, "three leases")
 
     def write(self, places: Sequence[int], count: int) -> list[str]:
-        """Let a writer at each of these partitions make keys, one after the other; return all names."""
+        """Run one writer per given partition, each creating keys in sequence, and return all key names."""
         made: list[str] = []
 
         def run(writer: int, place: int) -> None:
@@ -176,7 +176,7 @@ def partitions(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Parti
 
 @pytest.mark.parametrize("partitions", [0.2], indirect=True)
 def test_writers_at_all_partitions_lose_nothing_when_answers_are_lost(partitions: Partitions) -> None:
-    """G1: whoever was not first decides anew, an open outcome is found out: each key is there, once."""
+    """G1: conflicts are retried and unknown outcomes are resolved, so each key exists exactly once."""
     made = partitions.write([0, 1, 2] * (WRITERS // 3), 8)
     assert len(made) == 8 * WRITERS
     for replica in partitions.replicas:
@@ -187,7 +187,7 @@ def test_writers_at_all_partitions_lose_nothing_when_answers_are_lost(partitions
 
 @pytest.mark.parametrize("partitions", [0.0], indirect=True)
 def test_those_who_write_at_one_partition_go_together(partitions: Partitions) -> None:
-    """Each transaction costs a renewal of every partition: there are far fewer of them than writes."""
+    """Each transaction costs a renewal from every partition, so writes must share transactions."""
     made = partitions.write([0] * WRITERS, 20)
     assert len(made) == 20 * WRITERS
     assert partitions.store.committed <= len(made) / 2
@@ -195,7 +195,7 @@ def test_those_who_write_at_one_partition_go_together(partitions: Partitions) ->
 
 @pytest.mark.parametrize("partitions", [0.0], indirect=True)
 def test_what_the_store_never_takes_is_refused_and_blocks_nobody(partitions: Partitions) -> None:
-    """G8: it was sent again and again before, and those who came after it waited in vain."""
+    """G8 regression: the transaction was retried forever and blocked later writes."""
     partitions.write([0], 1)
     partitions.store.operations_max = 3
     with pytest.raises(PayloadTooLarge):
@@ -209,7 +209,7 @@ def test_what_the_store_never_takes_is_refused_and_blocks_nobody(partitions: Par
 def test_an_outcome_that_is_not_known_any_more_is_said_to_be_unknown(
     partitions: Partitions, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """G1: after an absence of more transactions than are remembered it is neither denied nor done again."""
+    """G1: after missing more transactions than are remembered, a write is neither failed nor repeated."""
     monkeypatch.setattr(loading, "RECENT_TRANSACTIONS", 0)
     with pytest.raises(CommitUnknown):
         partitions.committers[0].submit(Mutation(create("once", 1)), Deadline.after(20))
@@ -218,7 +218,7 @@ def test_an_outcome_that_is_not_known_any_more_is_said_to_be_unknown(
 
 @pytest.mark.parametrize("partitions", [0.0], indirect=True)
 def test_an_answer_that_cannot_be_made_is_the_matter_of_its_caller_alone(partitions: Partitions) -> None:
-    """G8: the thread that commits ended with it, and with that thread the partition."""
+    """G8 regression: the exception killed the commit thread, and with it the partition."""
 
     def too_deep(_: object) -> bytes:
         nested: dict[str, object] = {}
@@ -238,7 +238,7 @@ def test_an_answer_that_cannot_be_made_is_the_matter_of_its_caller_alone(partiti
 def test_a_disk_that_cannot_be_written_costs_the_lease_only(
     partitions: Partitions, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """G1: the process ended, and with the last one an attended pool was locked. It goes on by itself."""
+    """G1 regression: the process exited, locking an attended pool if it was the last. It now recovers."""
     asked = threading.Event()
 
     def fails(*_: object) -> None:
@@ -256,7 +256,7 @@ def test_a_disk_that_cannot_be_written_costs_the_lease_only(
 
 @pytest.mark.parametrize("partitions", [0.0], indirect=True)
 def test_a_store_that_is_rolled_back_under_a_partition_is_noticed_at_once(partitions: Partitions) -> None:
-    """G6: nobody served, and none said why, until the store had as many revisions as before."""
+    """G6 regression: no partition served or gave a reason until the store regained its old revision."""
     partitions.write([0], 1)
     store = partitions.store
     with store.lock:

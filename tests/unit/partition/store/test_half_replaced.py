@@ -1,4 +1,4 @@
-"""G5: a replacement that was begun and has not ended is visible; its old partition is refused for good."""
+"""G5: an unfinished replacement is visible, and the old partition is permanently rejected."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def replica_of(index: int, incarnation: int) -> Replica:
 
 
 def service_of(replica: Replica, directory: Path) -> EnclaveService:
-    """Return the enclave interface before a partition that is drained and holds no lease."""
+    """Return the enclave service of a partition that is drained and holds no lease."""
 
     def decide_without_a_lease(*_: object) -> bytes:
         raise NotFresh("this partition holds no freshness lease at the moment")
@@ -90,7 +90,7 @@ def test_a_replacement_has_ended_when_the_new_partition_was_seen(
 
 
 def test_the_old_partition_refuses_its_resume_definitely_although_it_cannot_decide(tmp_path: Path) -> None:
-    """It holds no lease and never will again: "not fresh" would have it repeated for ever."""
+    """It will never hold a lease again, so a "not fresh" error would be retried forever."""
     service = service_of(replica_of(2, 3), tmp_path)
     with pytest.raises(PartitionReplaced) as refused:
         resume(service)

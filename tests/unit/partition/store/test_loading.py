@@ -1,6 +1,6 @@
-"""G6, G7: a whole table, read at a start, counts only if it is exactly what the chain says.
+"""G6, G7: a table loaded at startup is accepted only if it exactly matches the chain.
 
-Whoever tampers has no key, or those of an old epoch only, unless a test says otherwise.
+Unless a test says otherwise, the attacker has no keys, or only those of an old epoch.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ def told() -> Story:
 
 
 def known_of(story: Story, sequence: int) -> tuple[int, bytes]:
-    """Return what a partition that has applied a sequence has noted of it."""
+    """Return the head that a partition stores after applying a sequence."""
     return sequence, digest_of(story.made[sequence - 1])
 
 
@@ -87,7 +87,7 @@ def refused(story: Story, values: Mapping[str, bytes], known: tuple[int, bytes] 
 
 
 def test_an_honest_table_is_read_whole(told: Story) -> None:
-    """G1, positive control: from every head that may be known, and with none."""
+    """G1, positive control: the table loads from every possible known head, and from none."""
     for known in (None, *(known_of(told, sequence) for sequence in range(1, 6))):
         loaded = read_table(told.new, told.store, known)
         assert loaded.head == told.head
@@ -105,7 +105,7 @@ def test_an_honest_table_is_read_whole(told: Story) -> None:
 
 
 def test_records_are_taken_in_the_order_in_which_they_were_written(told: Story) -> None:
-    """The oldest answers are forgotten first, after a start too; their places in the store are random."""
+    """Stored responses are evicted oldest first, even after a restart; their order in the store is random."""
     written = [RequestRecord(bytes([number]) * 32, b"d" * 32, b"r", number) for number in range(12)]
     for record in written:
         told.commit({name_of(record): record})
@@ -117,7 +117,7 @@ def test_records_are_taken_in_the_order_in_which_they_were_written(told: Story) 
 
 
 def test_slots_of_the_log_are_not_swapped_copied_or_emptied(told: Story) -> None:
-    """G6, G7: at any place, though records, head and its entry are whole."""
+    """G6, G7: detected at any position, even though the records, the head and its entry are intact."""
     for first, second in pairwise(range(1, 6)):
         early, late = entry_of(told, first), entry_of(told, second)
         copied = {f"log_{second}": early}
@@ -129,7 +129,7 @@ def test_slots_of_the_log_are_not_swapped_copied_or_emptied(told: Story) -> None
 
 
 def test_an_entry_that_lost_its_race_does_not_take_the_winners_place() -> None:
-    """G6, G7: it is honest and fits before and after; only the audit records in it are others."""
+    """G6, G7: the entry is authentic and fits its position; only its audit records differ."""
     keys = PoolKeys.generate(POOL_ID, 1, SecretBytes(bytes(32)))
     story = Story(keys, keys)
     story.commit({POOL: pool_of(1)}, header_of(1))
@@ -139,7 +139,7 @@ def test_an_entry_that_lost_its_race_does_not_take_the_winners_place() -> None:
         lost.append(rival.puts[chain.log_key(rival.sequence)])
         story.commit({})
     read_table(keys, story.store, None)
-    # In the middle the entry after it says so, at the end only the head.
+    # In the middle the next entry reveals it; at the end only the head does.
     refused(story, tampered(story, log_3=lost[1]), None, "digest of the previous log entry")
     refused(story, tampered(story, log_4=lost[2]), None, "does not match the digest of its log entry")
     refused(
@@ -152,7 +152,7 @@ def test_an_entry_that_lost_its_race_does_not_take_the_winners_place() -> None:
 
 
 def test_the_head_that_was_applied_is_in_the_store(told: Story) -> None:
-    """G6: a branch, a slot with another entry, or none."""
+    """G6: covers a fork, a slot with another entry and an empty slot."""
     for sequence in range(1, 6):
         other = (sequence, b"x" * 32)
         refused(told, told.store, other, f"does not contain the head of sequence {sequence} ")
@@ -162,7 +162,7 @@ def test_the_head_that_was_applied_is_in_the_store(told: Story) -> None:
 
 
 def test_a_store_that_ends_before_the_applied_head_was_rolled_back(told: Story) -> None:
-    """G6: also if the log was left as it is; a read that lags looks the same once, so it has its own type."""
+    """G6: even with the log intact. A lagging read looks the same once, so the error has its own type."""
     for sequence in (1, 4):
         story = Story(told.old, told.new)
         for made in told.made[:sequence]:
@@ -177,7 +177,7 @@ def test_a_store_that_ends_before_the_applied_head_was_rolled_back(told: Story) 
 def test_without_a_known_head_the_newest_entries_are_checked(
     told: Story, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """G6: those whose ids are remembered; the first slot of them says itself whose it is."""
+    """G6: covers the entries whose IDs are remembered; the first is checked by its own sequence number."""
     monkeypatch.setattr(loading, "RECENT_TRANSACTIONS", 2)
     loaded = read_table(told.new, tampered(told, log_1=None, log_2=None, log_3=None), None)
     assert list(loaded.recent) == [4, 5]
@@ -189,7 +189,7 @@ def test_without_a_known_head_the_newest_entries_are_checked(
 def test_a_partition_that_slept_longer_than_the_log_is_long(
     told: Story, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """G1, G6: what is left of the log is checked; a head whose slot is still there must be in it."""
+    """G1, G6: the remaining log is checked, and a known head must match if its slot still exists."""
     monkeypatch.setattr(limits, "LOG_RING_ENTRIES", 4)
     story = Story(told.old, told.new)
     story.commit({POOL: pool_of(1)}, header_of(1))
@@ -207,7 +207,7 @@ def test_a_partition_that_slept_longer_than_the_log_is_long(
 
 
 def test_of_the_log_only_what_is_needed_is_read(told: Story, monkeypatch: pytest.MonkeyPatch) -> None:
-    """G6, G7: from the head that was applied and the last entry on record, also past the end of the ring."""
+    """G6, G7: reading starts at the applied head and the last audited entry, and wraps around the ring."""
     monkeypatch.setattr(limits, "LOG_RING_ENTRIES", 7)
     monkeypatch.setattr(loading, "RECENT_TRANSACTIONS", 2)
     story = Story(told.old, told.new)
@@ -237,7 +237,7 @@ def test_of_the_log_only_what_is_needed_is_read(told: Story, monkeypatch: pytest
 
 
 def test_records_are_those_of_the_newest_sequence(told: Story) -> None:
-    """G6: put back, removed, added again, swapped, under another key."""
+    """G6: covers records that are rolled back, removed, re-added, swapped or moved to another key."""
     first, second, third = (place(told, number) for number in (1, 2, 3))
     old = told.made[1].puts[first]
     assert old != told.store[first]
@@ -255,7 +255,7 @@ def test_records_are_those_of_the_newest_sequence(told: Story) -> None:
 
 
 def test_a_record_that_was_sealed_under_another_records_id_is_refused(told: Story) -> None:
-    """G6: by a partition that is at fault: its seal fits, and what is in it belongs elsewhere."""
+    """G6: a faulty partition produced a valid seal around content that belongs to another ID."""
     record_type, body = codec.encode(ObjectRecord(oid("key-1"), ("a" * 32,)))
     own, other = (told.new.opaque_id(object_name(oid(name))) for name in ("key-1", "key-2"))
     sealed = {one: seal_record(told.new, 1, record_type, one, 2, b"p" * 32, body) for one in (own, other)}
@@ -294,7 +294,7 @@ def two_epochs() -> Story:
 
 
 def test_the_chain_never_goes_back_to_an_old_epoch() -> None:
-    """G4, G6: who has the old keys meets a partition that knows of epoch 1 only, whatever it has noted."""
+    """G4, G6: old keys cannot deceive a partition that is still at epoch 1, whatever its known head."""
     story = two_epochs()
     slept = copy_of(story.new, 1)
     values = {**story.store, **forge(story.old, story)}
@@ -305,7 +305,7 @@ def test_the_chain_never_goes_back_to_an_old_epoch() -> None:
 
 
 def test_head_entry_and_pool_record_are_of_one_epoch() -> None:
-    """G4, G6: who has the keys of epoch 1 writes a pool record that says 2; or one of them is at fault."""
+    """G4, G6: a holder of epoch 1 keys writes a pool record for epoch 2, or the head or entry disagrees."""
     story = two_epochs()
     branch = Story(story.old, copy_of(story.new, 1))
     for made in story.made[:2]:
@@ -349,7 +349,7 @@ def test_what_is_not_on_record_yet_is_read_from_the_log(told: Story) -> None:
 
 
 def test_audit_records_of_another_entry_are_refused(told: Story) -> None:
-    """G7: also where the walk over the chain did not come by, before the head that is known."""
+    """G7: this includes entries before the known head, which the chain walk did not visit."""
     table = read_table(told.new, told.store, known_of(told, 5))
     for sequence in range(1, 6):
         for value in (None, entry_of(told, 1 + sequence % 5)):

@@ -1,4 +1,4 @@
-"""G4, G6: who holds the keys of old epochs only can add nothing to the chain, and rewrite nothing in it."""
+"""G4, G6: the keys of old epochs can neither extend nor rewrite the chain."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ from tests.unit.partition.store.epoch_story import (
 
 @pytest.fixture
 def story() -> Story:
-    """Two transactions in epoch 1, the third puts epoch 2 in force, the fourth is in it."""
+    """Two transactions in epoch 1, a third that activates epoch 2, and a fourth in epoch 2."""
     old = PoolKeys.generate(POOL_ID, 1, SecretBytes(bytes(32)))
     told = Story(old, old.with_epoch(2))
     told.commit({POOL: pool_of(1)}, header_of(1))
@@ -56,7 +56,7 @@ def story() -> Story:
 
 
 def refuse(story: Story, puts: Puts, match: str) -> None:
-    """Check that neither a replica that follows nor one that starts takes what was written."""
+    """Check that both a running replica and a starting one reject the writes."""
     replica = story.replica()
     root = replica.snapshot.table.root()
     with pytest.raises(Tampered, match=match):
@@ -98,22 +98,22 @@ def test_the_transaction_that_puts_an_epoch_in_force_is_its_first(story: Story) 
 
 
 def test_a_transaction_under_an_old_epoch_is_refused(story: Story) -> None:
-    """G4, G6: an old quorum with the store, with and without a pool record that says epoch 1 again."""
+    """G4, G6: an old quorum controls the store, with and without a pool record that reverts to epoch 1."""
     refuse(story, forge(story.old, story), "epoch 2 has replaced")
     back: dict[RecordName, Record | None] = {**MALLORY, POOL: pool_of(1)}
     refuse(story, forge(story.old, story, back, header=header_of(1)), "epoch 2 has replaced")
-    # Who holds the new keys, too, cannot go back either.
+    # Even a holder of the new keys cannot go back.
     refuse(story, forge(copy_of(story.new, 2), story, back, header=header_of(1)), "epoch 2 has replaced")
 
 
 def test_an_old_quorum_cannot_put_an_epoch_in_force(story: Story) -> None:
-    """G4: an epoch 3 of its own has no key here; nor does it end partitions that follow."""
+    """G4: no partition has the key of the forged epoch 3, and running partitions do not crash."""
     own = story.old.with_epoch(3)
     puts = forge(own, story, {**MALLORY, POOL: pool_of(3)}, header=header_of(3))
     replica = story.replica()
     with pytest.raises(Tampered, match="the head of the chain does not have a valid MAC of this pool"):
         replica.apply(revision_of(puts))
-    # Such a head looks like an epoch that was slept through: who meets it gets its key from a peer or none.
+    # At startup such a head looks like a missed epoch, whose key can come only from a peer.
     with pytest.raises(MissingEpoch):
         replica.load(101, {**story.store, **puts}, None)
     with pytest.raises(Tampered):
@@ -123,7 +123,7 @@ def test_an_old_quorum_cannot_put_an_epoch_in_force(story: Story) -> None:
 
 @pytest.mark.parametrize(("head_epoch", "entry_epoch"), [(1, 2), (2, 1), (1, 1)])
 def test_a_mac_under_an_old_epoch_is_refused(story: Story, head_epoch: int, entry_epoch: int) -> None:
-    """G4, G6: each of head and entry by itself, even of a transaction that is honest otherwise."""
+    """G4, G6: the head and the entry are each checked, even in an otherwise valid transaction."""
 
     def change(entry: record_pb2.LogEntry) -> None:
         entry.epoch = entry_epoch
@@ -133,7 +133,7 @@ def test_a_mac_under_an_old_epoch_is_refused(story: Story, head_epoch: int, entr
 
 
 def test_a_record_sealed_under_an_old_epoch_is_refused(story: Story) -> None:
-    """G4, G6: in an entry that is of the epoch in force otherwise."""
+    """G4, G6: the rest of the entry uses the active epoch."""
     puts = forge(copy_of(story.new, 2), story)
     (name,) = [key for key in puts if key.startswith(chain.RECORD_PREFIX)]
     opaque_id = bytes.fromhex(name.split("/")[1])
@@ -173,7 +173,7 @@ def test_a_transaction_without_its_audit_records_is_refused(story: Story, kind: 
 
 
 def test_a_branch_from_before_the_activation_is_refused(story: Story) -> None:
-    """G4, G6: also by a partition that never noted a head, if its keys say which epoch is in force."""
+    """G4, G6: even a partition with no stored head rejects it, if its keys name the active epoch."""
     table, head = TableDigest(), Head(0, chain.genesis_digest(POOL_ID), b"")
     old_records = {k: v for k, v in story.before.items() if k.startswith(chain.RECORD_PREFIX)}
     table.update((bytes.fromhex(k.split("/")[1]), chain.value_digest(v)) for k, v in old_records.items())
@@ -189,7 +189,7 @@ def test_a_branch_from_before_the_activation_is_refused(story: Story) -> None:
 
 
 def test_a_branch_cannot_take_records_of_the_new_epoch(story: Story) -> None:
-    """G4: a partition that holds the key of epoch 2 and slept before its activation mixes no epochs."""
+    """G4: a partition that holds the key of epoch 2 but missed its activation does not mix epochs."""
     table, before = TableDigest(), story.before
     record = next(key for key in story.made[3].puts if key.startswith(chain.RECORD_PREFIX))
     mixed = {**before, record: story.store[record]}
@@ -202,7 +202,7 @@ def test_a_branch_cannot_take_records_of_the_new_epoch(story: Story) -> None:
 
 
 def test_history_of_an_old_epoch_cannot_be_rewritten(story: Story) -> None:
-    """G6, G7: a partition that puts it on record takes the entries that the newest one leads to."""
+    """G6, G7: a partition audits only the entries that the newest entry links back to."""
 
     class Log:
         sequence, refuses = 0, False
@@ -227,7 +227,7 @@ def test_history_of_an_old_epoch_cannot_be_rewritten(story: Story) -> None:
 
 
 def test_a_renewal_under_an_old_epoch_counts_for_nothing(story: Story) -> None:
-    """G2, G4: it gives no lease, takes none, and moves no clock; its sender goes by the same rule."""
+    """G2, G4: it neither grants nor ends a lease and moves no clock. Its sender applies the same rule."""
     replica = story.replica()
     told = Replica(copy_of(story.old, 1), 1, 9)
     told.mutation_log.refuses = True  # type: ignore[misc]
@@ -241,7 +241,7 @@ def test_a_renewal_under_an_old_epoch_counts_for_nothing(story: Story) -> None:
     replica.apply(revision_of({fresh: forged.SerializeToString()}, 101))
     assert replica.lease_holders() == {1}
     assert replica.peer_incarnation(1) == 1
-    # Found at a start, it may have counted where it was written: its sender is waited for.
+    # A renewal found at startup may have been valid when written, so its sender is waited for.
     started = Replica(copy_of(story.new, 2), 0, 2)
     store = {**story.store, fresh: forged.SerializeToString()}
     started.load(101, store, (story.head.sequence, story.head.digest))
@@ -252,7 +252,7 @@ def test_a_renewal_under_an_old_epoch_counts_for_nothing(story: Story) -> None:
 
 
 def test_a_partition_takes_no_lease_from_a_renewal_that_an_activation_overtook(story: Story) -> None:
-    """G2: the others leave it, so its sender must."""
+    """G2: the other partitions ignore that renewal, so its sender must too."""
     replica = Replica(copy_of(story.new, 1), 0, 1)
     for revision, made in enumerate(story.made[:2], start=2):
         replica.apply(revision_of(made.puts, revision))
@@ -267,10 +267,10 @@ def test_a_partition_takes_no_lease_from_a_renewal_that_an_activation_overtook(s
 
 
 def test_who_a_dead_partition_was_is_known_after_a_new_epoch(story: Story) -> None:
-    """G5: one that was replaced, served and died before the epoch of now can be replaced once more.
+    """G5: a replacement that served and died before the current epoch can itself be replaced.
 
-    Its last renewal says so; but it is measured against no later one, which would end the waiting
-    for a lease, and says nothing that restarts alone cannot have come to (G2, G4).
+    Its last renewal shows its incarnation. That renewal is never compared with later ones, which would end
+    the wait for a lease, and it is trusted only for incarnations that restarts alone can reach (G2, G4).
     """
     first = membership.INCARNATIONS_PER_ADMISSION
     replaced = replace(pool_of(2), admissions={2: Admission(1, first, 0, ready=True, made_up_ms=1)})

@@ -1,4 +1,4 @@
-"""G3, G6: what is sealed opens in its own place only, and shows little more than that it exists."""
+"""G3, G6: sealed data opens only in its own context and reveals little beyond its existence."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def keys_of(pool_id: str, secret: SecretBytes) -> PoolKeys:
 
 @pytest.fixture(scope="module")
 def secret() -> SecretBytes:
-    """Pool keys with two epochs, the second one in force."""
+    """Pool keys with two epochs, of which the second is active."""
     message = record_pb2.PoolKeysSecret(
         key_encryption_keys={1: os.urandom(32), 2: os.urandom(32)},
         name_key=os.urandom(32),
@@ -53,7 +53,7 @@ def keys(secret: SecretBytes) -> PoolKeys:
 
 @dataclass(frozen=True)
 class Place:
-    """Where a record stands, as far as its envelope and its key in the store say."""
+    """A record's position, as given by its envelope and its key in the store."""
 
     opaque_id: bytes
     record_type: int = record_pb2.RECORD_TYPE_KEY
@@ -76,7 +76,7 @@ ELSEWHERE = {
 
 
 def moved(value: bytes, place: Place) -> bytes:
-    """Return a sealed record whose envelope says that it belongs elsewhere."""
+    """Return a sealed record whose envelope claims another position."""
     envelope = record_pb2.Envelope.FromString(value)
     envelope.record_type = record_pb2.RecordType.ValueType(place.record_type)
     envelope.sequence, envelope.previous_digest = place.sequence, place.previous_digest
@@ -90,7 +90,7 @@ def seal(keys: PoolKeys, place: Place, body: bytes = BODY) -> bytes:
 
 
 def test_a_record_opens_where_it_was_sealed(keys: PoolKeys) -> None:
-    """G6, positive control: unchanged, and rewritten by the same helper to its own place."""
+    """G6, positive control: unchanged, and rewritten by the same helper with its own position."""
     value = seal(keys, HERE)
     assert open_record(keys, HERE.opaque_id, value) == (HERE.record_type, HERE.sequence, BODY)
     assert open_record(keys, HERE.opaque_id, moved(value, HERE)) == (HERE.record_type, HERE.sequence, BODY)
@@ -98,7 +98,7 @@ def test_a_record_opens_where_it_was_sealed(keys: PoolKeys) -> None:
 
 @pytest.mark.parametrize("place", ELSEWHERE.values(), ids=ELSEWHERE.keys())
 def test_a_record_does_not_open_elsewhere(keys: PoolKeys, place: Place) -> None:
-    """G6: swapped, replayed, spliced or renamed, each alone is noticed."""
+    """G6: swapping, replaying, splicing and renaming are each detected."""
     with pytest.raises(Tampered):
         open_record(keys, place.opaque_id, moved(seal(keys, HERE), place))
 
@@ -129,7 +129,7 @@ def test_no_record_of_a_table_opens_under_anothers_id(keys: PoolKeys) -> None:
 @given(data=st.data())
 @settings(max_examples=200, deadline=None)
 def test_a_changed_byte_is_noticed(keys: PoolKeys, data: st.DataObject) -> None:
-    """G6: whatever byte of a record is changed, it is Tampered: never another body, never another error."""
+    """G6: changing any byte of a record raises Tampered, never another error or a different body."""
     value = seal(keys, HERE)
     position = data.draw(st.integers(0, len(value) - 1))
     change = data.draw(st.integers(1, 255))
@@ -141,7 +141,7 @@ def test_a_changed_byte_is_noticed(keys: PoolKeys, data: st.DataObject) -> None:
 @given(value=st.binary(max_size=600))
 @settings(max_examples=200, deadline=None)
 def test_what_is_no_record_is_noticed(keys: PoolKeys, value: bytes) -> None:
-    """G6, G8: any octets are Tampered, never another error."""
+    """G6, G8: arbitrary bytes raise Tampered, never another error."""
     with pytest.raises(Tampered):
         open_record(keys, HERE.opaque_id, value)
 
@@ -155,7 +155,7 @@ def test_sealing_twice_shows_nothing_in_common(keys: PoolKeys) -> None:
 
 
 def test_sizes_are_padded_to_buckets(keys: PoolKeys) -> None:
-    """G3: the store learns the bucket of a record, not its size; what was padded comes back exactly."""
+    """G3: the store sees a record's size bucket, not its size, and the padding is removed exactly."""
     buckets = (256, 512, 1024, 2048, 4096, 8192, 12288)
     sizes = set()
     for length in (0, 1, 251, 252, 253, 508, 509, 1020, 2044, 4092, 4093, 8188, 8189, 12284):
@@ -229,7 +229,7 @@ def test_material_does_not_open_for_another_version(keys: PoolKeys, version: Ver
 
 
 def test_material_is_bound_to_pool_and_epoch_and_unchanged(keys: PoolKeys, secret: SecretBytes) -> None:
-    """G6: another pool with the same keys, another epoch, another nonce, another octet."""
+    """G6: covers another pool with the same keys, another epoch, another nonce and modified ciphertext."""
     sealed = seal_for(keys, Version())
     with pytest.raises(Tampered):
         open_for(keys_of(OTHER_POOL, secret), Version(), sealed)
@@ -264,7 +264,7 @@ def test_a_keyring_keeps_its_epoch_when_another_is_activated(keys: PoolKeys) -> 
 def test_material_opens_that_an_older_version_sealed_as_of_two_epochs(
     keys: PoolKeys, derived_from: int
 ) -> None:
-    """What was stored stays usable: versions up to 2026-12 read the epoch three times while they sealed."""
+    """Stored data stays usable: versions up to 2026-12 read the epoch three times while sealing."""
     binding = sealing._material_binding(
         POOL, 1, oid("key"), "a" * 32, KeyPayload(KeyType.EC, Curve.P256, 256)
     )
@@ -274,7 +274,7 @@ def test_material_opens_that_an_older_version_sealed_as_of_two_epochs(
 
 
 def test_a_record_and_material_are_sealed_under_different_keys(keys: PoolKeys) -> None:
-    """G6: what is sealed as a record cannot be taken for material."""
+    """G6: a sealed record cannot be opened as key material."""
     envelope = record_pb2.Envelope.FromString(seal(keys, HERE))
     with pytest.raises(Tampered):
         open_for(keys, Version(), SealedMaterial(2, envelope.nonce, envelope.ciphertext))
@@ -284,7 +284,7 @@ def test_a_record_and_material_are_sealed_under_different_keys(keys: PoolKeys) -
 
 
 def test_opaque_ids_are_unambiguous_and_keyed(keys: PoolKeys) -> None:
-    """G3: names are not to be guessed from ids without the key, and no two names share one."""
+    """G3: names cannot be guessed from IDs without the key, and no two names share an ID."""
     names = [("key", "a"), ("key", "b"), ("version", "a"), ("version", "a", "b"), ("request", "a"), ("pool",)]
     ids = {keys.opaque_id(name) for name in names}
     assert len(ids) == len(names)
@@ -294,7 +294,7 @@ def test_opaque_ids_are_unambiguous_and_keyed(keys: PoolKeys) -> None:
 
 
 def test_pool_keys_come_back_from_their_export_and_do_not_show(keys: PoolKeys) -> None:
-    """G3: export is the only way out; repr and pickle are none."""
+    """G3: export is the only way to extract the keys; repr and pickle do not reveal them."""
     again = PoolKeys(POOL, keys.export())
     assert open_record(again, HERE.opaque_id, seal(keys, HERE))[2] == BODY
     assert again.mac(2, b"l", b"d") == keys.mac(2, b"l", b"d") != keys.mac(1, b"l", b"d")
@@ -312,7 +312,7 @@ def test_pool_keys_come_back_from_their_export_and_do_not_show(keys: PoolKeys) -
 
 @pytest.mark.parametrize("field", ["name_key", "backup_private_keys", "epoch", "key_encryption_keys"])
 def test_malformed_pool_keys_are_refused(field: str, secret: SecretBytes) -> None:
-    """G8: keys of a wrong length, and an epoch in force without a key."""
+    """G8: covers keys of the wrong length and an active epoch without a key."""
     message = record_pb2.PoolKeysSecret.FromString(secret.reveal())
     match field:
         case "epoch":
@@ -328,7 +328,7 @@ def test_malformed_pool_keys_are_refused(field: str, secret: SecretBytes) -> Non
 
 
 def test_keys_are_added_to_those_that_are_there(keys: PoolKeys) -> None:
-    """G1: what was sealed under an epoch still opens, also if the other set has another key of it."""
+    """G1: data sealed under an epoch still opens, even if the other keyring has a different key for it."""
     here, there = keys, keys.with_epoch(3)
     own = record_pb2.PoolKeysSecret.FromString(there.export().reveal())
     own.key_encryption_keys[2] = os.urandom(32)
@@ -340,7 +340,7 @@ def test_keys_are_added_to_those_that_are_there(keys: PoolKeys) -> None:
 
 
 def test_the_backup_key_of_a_generation_that_was_begun_again_is_the_newer_one(keys: PoolKeys) -> None:
-    """G1: what the first beginning left behind would open no backup of the domain that came in force."""
+    """G1: the key from the abandoned attempt would open no backup of the domain that became active."""
     here = PoolKeys(POOL, keys.export())
     first, second = (SecretBytes(os.urandom(32)) for _ in range(2))
     for epoch, key in ((3, first), (4, second)):

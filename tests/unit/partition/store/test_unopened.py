@@ -1,4 +1,4 @@
-"""G1, G6: a pool that was loaded is the pool that was written, though most of it was not opened yet."""
+"""G1, G6: a loaded pool equals the written pool, even though most records are decrypted lazily."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def version(number: int, tags: dict[str, str] | None = None) -> ObjectVersion:
 
 @pytest.fixture
 def story() -> Story:
-    """Three keys with a version each, and as many answers as one would forget at a time."""
+    """Three keys with one version each, and as many stored responses as one eviction would remove."""
     keys = PoolKeys.generate(POOL_ID, 1, SecretBytes(bytes(32)))
     told = Story(keys, keys)
     told.commit({POOL: pool_of(1)}, header_of(1))
@@ -64,7 +64,7 @@ def story() -> Story:
 
 @pytest.fixture
 def opened(monkeypatch: pytest.MonkeyPatch) -> list[RecordName]:
-    """The names of the records that were opened since."""
+    """The names of the records that are decrypted from now on."""
     found: list[RecordName] = []
     open_as_record = lazy_records.open_as_record
 
@@ -87,7 +87,7 @@ def loaded(story: Story) -> Replica:
 def test_a_repeat_gets_the_first_answer_and_only_that_one_is_opened(
     story: Story, opened: list[RecordName]
 ) -> None:
-    """G1: whoever repeats a request after the partition has started again."""
+    """G1: a request is retried after the partition has restarted."""
     state = loaded(story).state
     assert opened == []
     assert (state.request_count(), state.get(request_name(b"other"))) == (ANSWERS, None)
@@ -100,7 +100,7 @@ def test_a_repeat_gets_the_first_answer_and_only_that_one_is_opened(
 
 
 def test_answers_are_forgotten_in_order_and_new_ones_are_the_youngest(story: Story) -> None:
-    """By partitions that have loaded them and by one that has applied them all."""
+    """Holds for a partition that loaded the responses and for one that applied them all."""
     replicas = [story.replica(story.new), loaded(story)]
     new = answer(99)
     story.commit({name_of(answer(0)): None, name_of(answer(5)): None, name_of(new): new})
@@ -114,7 +114,7 @@ def test_answers_are_forgotten_in_order_and_new_ones_are_the_youngest(story: Sto
 
 
 def test_a_changed_version_is_the_new_one_and_a_purged_one_is_gone(story: Story) -> None:
-    """G2: also where the old one had been opened, or never was."""
+    """G2: holds whether or not the old version was already decrypted."""
     for look in (True, False):
         replica = loaded(story)
         state = replica.state
@@ -142,7 +142,7 @@ def test_a_changed_version_is_the_new_one_and_a_purged_one_is_gone(story: Story)
 
 
 def test_a_table_that_is_loaded_again_names_what_is_gone(story: Story) -> None:
-    """Parsed private keys are forgotten with their versions."""
+    """Cached private keys are evicted together with their versions."""
     replica = loaded(story)
     name = version_name(oid("key-1"), "a" * 32)
     assert replica.state.get(name)

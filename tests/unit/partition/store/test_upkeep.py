@@ -1,7 +1,6 @@
-"""G1: never are two members of the store blocked at once by what is done for its upkeep.
+"""G1: maintenance never blocks two etcd members at once.
 
-The members are stand-ins of etcd's interface here: a real one cannot be made to defragment for as long as
-a test likes.
+The members are stubs of etcd's API, because a test cannot control how long a real defragmentation takes.
 """
 
 from __future__ import annotations
@@ -34,9 +33,9 @@ LARGE_BYTES = QUOTA_BYTES - 1
 
 
 class Member(rpc_pb2_grpc.MaintenanceServicer, rpc_pb2_grpc.KVServicer):
-    """A member whose file is too large until it has defragmented.
+    """A member whose database file is too large until it is defragmented.
 
-    Unless it is quick, the deadlines of all who call it meanwhile pass, at once, until :meth:`finish`.
+    Unless it is quick, calls fail at once with DEADLINE_EXCEEDED from then until :meth:`finish`.
     """
 
     def __init__(self, identity: Identity) -> None:
@@ -55,7 +54,7 @@ class Member(rpc_pb2_grpc.MaintenanceServicer, rpc_pb2_grpc.KVServicer):
         self._server.start()
 
     def Status(self, _request: Any, _context: Any) -> rpc_pb2.StatusResponse:  # noqa: N802
-        """Answer, also while it defragments, as etcd does."""
+        """Respond even during defragmentation, as etcd does."""
         return rpc_pb2.StatusResponse(db_size=self.size_bytes, version=self.version, errors=self.errors)
 
     def Defragment(self, _request: Any, context: grpc.ServicerContext) -> Any:  # noqa: N802
@@ -74,7 +73,7 @@ class Member(rpc_pb2_grpc.MaintenanceServicer, rpc_pb2_grpc.KVServicer):
             context.abort(grpc.StatusCode.DEADLINE_EXCEEDED, "")
 
     def finish(self) -> None:
-        """Have defragmented."""
+        """Complete the defragmentation."""
         self.size_bytes = 0
         self.ended.set()
 
@@ -84,7 +83,7 @@ class Member(rpc_pb2_grpc.MaintenanceServicer, rpc_pb2_grpc.KVServicer):
 
 @pytest.fixture(scope="module")
 def pool(tmp_path_factory: pytest.TempPathFactory) -> tuple[StoreSettings, Identity]:
-    """Return settings of a store, and what a member shows."""
+    """Return the store settings and a member's TLS identity."""
     directory = tmp_path_factory.mktemp("pool") / "data"
     provision(directory, NewPool(attended=True, recoverable_days=7, etcd_binary="/etcd"))
     node = directory / "nodes" / "0"
@@ -105,7 +104,7 @@ def members(pool: tuple[StoreSettings, Identity]) -> Iterator[list[Member]]:
 def upkeep(
     pool: tuple[StoreSettings, Identity], members: list[Member], monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[StoreUpkeep]:
-    """The upkeep of a partition whose own member is the last one; on a busy machine, too."""
+    """The upkeep of a partition whose own member is the last one, with timeouts for a busy machine."""
     monkeypatch.setattr(etcd_client, "CALL_SECONDS", SECONDS_MAX)
     monkeypatch.setattr(store_maintenance, "_DEFRAGMENT_PAUSE_SECONDS", 0.0)
     endpoints = tuple(member.endpoint for member in reversed(members))
@@ -117,7 +116,7 @@ def upkeep(
 def test_a_member_is_defragmented_when_the_one_before_is_done(
     upkeep: StoreUpkeep, members: list[Member]
 ) -> None:
-    """Its deadline ends the wait, not the work: the next one began, and two of three were blocked."""
+    """Regression: a deadline ends the wait but not the work, so two of three members were blocked."""
     first, second, third = members
     second.quick = third.quick = True
     for _ in range(2):
@@ -148,7 +147,7 @@ def test_nor_while_another_partition_has_one_defragmented(upkeep: StoreUpkeep, m
 def test_a_member_is_not_defragmented_while_another_one_is_down(
     upkeep: StoreUpkeep, members: list[Member]
 ) -> None:
-    """Unless the quota was met: then no write is taken anyway, and nothing else brings the store back."""
+    """Unless the quota is exceeded: then writes fail anyway, and only defragmenting restores the store."""
     first, second, third = members
     third.stop()
     first.quick = second.quick = True
@@ -156,7 +155,7 @@ def test_a_member_is_not_defragmented_while_another_one_is_down(
     assert not first.begun.is_set()
     for member in (first, second):
         member.errors = ["memberID:1 alarm:NOSPACE "]
-    with contextlib.suppress(Ambiguous):  # the alarm is not this member's to end
+    with contextlib.suppress(Ambiguous):  # this stub cannot disarm the alarm
         upkeep._make_room()
     assert first.ended.is_set()
     assert second.ended.is_set()
@@ -173,7 +172,7 @@ def test_versions_that_lose_data_by_it_are_never_defragmented(
 
 
 def test_a_corrupt_store_is_left_as_it_is(upkeep: StoreUpkeep, members: list[Member]) -> None:
-    """Neither compacted, defragmented nor disarmed: it is evidence, and somebody has to choose."""
+    """It is not compacted, defragmented or disarmed: it is evidence, and an operator must decide."""
     upkeep._replica = cast("Any", type("Running", (), {"stopped": False}))
     for member in members:
         member.errors = ["memberID:1 alarm:CORRUPT ", "memberID:1 alarm:NOSPACE "]
@@ -182,7 +181,7 @@ def test_a_corrupt_store_is_left_as_it_is(upkeep: StoreUpkeep, members: list[Mem
 
 
 def test_a_partition_that_starts_has_a_minute_to_read_the_pool(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also when the one that starts had the housekeeping role, which another one has just taken over."""
+    """Even if the starting partition was the housekeeper and another one has just taken over."""
     clock, compacted = [1_000.0], list[int]()
     replica = SimpleNamespace(compaction_revision=lambda: int(clock[0]))
     store = SimpleNamespace(compact=compacted.append)
@@ -192,7 +191,7 @@ def test_a_partition_that_starts_has_a_minute_to_read_the_pool(monkeypatch: pyte
     for clock[0] in (5_000.0, 5_059.0, 5_060.0, 5_120.0):
         upkeep._compact(StoreRoom(1, 1, QUOTA_BYTES), alarm=False)
     assert compacted == [4_999, 5_059]
-    clock[0] = 5_121.0  # where room is short, it comes first
+    clock[0] = 5_121.0  # when space is short, compaction takes priority
     upkeep._compact(StoreRoom(QUOTA_BYTES // 2, QUOTA_BYTES // 2, QUOTA_BYTES), alarm=False)
     upkeep._compact(StoreRoom(QUOTA_BYTES, QUOTA_BYTES, QUOTA_BYTES), alarm=False)
     assert compacted[2:] == [5_120]

@@ -1,4 +1,4 @@
-"""Bearer tokens: what is accepted, and every way to be refused (RFC 7519, RFC 8725; G8)."""
+"""G8: which bearer tokens are accepted, and every reason for rejection (RFC 7519, RFC 8725)."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ from tests.unit.node.provisioning.whole_settings import IDENTITY
 NOW = 1_800_000_000.0
 ISSUER, AUDIENCE = "https://login.example/tenant/v2.0", "https://managedhsm.azure.net"
 OID, APPID, GROUP = (str(uuid.UUID(int=0xABCDEF << 96 | number)) for number in (1, 2, 3))
-"""With letters: their case must not matter."""
+"""These contain letters, to test case-insensitivity."""
 CLAIMS: dict[str, Any] = {
     "iss": ISSUER,
     "aud": AUDIENCE,
@@ -99,7 +99,7 @@ def signed(
 
 
 def signed_with_secret(secret: bytes, key_id: str) -> str:
-    """Return a token under HS256; the library refuses to make one with a public key as its secret."""
+    """Return an HS256 token, built manually because the library rejects a public key as the secret."""
     head, _, _ = raw({"alg": "HS256", "kid": key_id}, CLAIMS).rpartition(".")
     return f"{head}.{encode(hmac.digest(secret, head.encode(), 'sha256'))}"
 
@@ -110,7 +110,7 @@ def raw(header: dict[str, Any], claims: dict[str, Any], signature: bytes = b"") 
 
 
 def signed_by_hand(header: dict[str, Any]) -> str:
-    """Return a token of the issuer with any header; the library refuses to make some."""
+    """Return a token signed by the issuer with any header, including ones that the library rejects."""
     signer = RSA.private_key
     head = raw(header, CLAIMS).rpartition(".")[0]
     return f"{head}.{encode(signer.sign(head.encode(), padding.PKCS1v15(), hashes.SHA256()))}"
@@ -169,7 +169,7 @@ def test_a_token_with_bad_claims_is_refused(place: Place, claims: dict[str, Any]
 
 
 def test_no_algorithm_but_the_two(place: Place) -> None:
-    """The classics: alg none, and HS256 with the public key as its secret (RFC 8725, section 2.1)."""
+    """The classic attacks: alg none, and HS256 with the public key as its secret (RFC 8725, section 2.1)."""
     for name in ("none", "None", "NONE", ""):
         place.refusal(raw({"alg": name, "kid": "rsa"}, CLAIMS))
     for secret in (
@@ -186,7 +186,7 @@ def test_no_algorithm_but_the_two(place: Place) -> None:
 
 
 def test_no_key_but_the_issuers(place: Place) -> None:
-    """A key that the token brings along, or another key under the issuer's name, is not believed."""
+    """A key embedded in the token, or another key with the issuer's key ID, is not trusted."""
     other = RSAKey.generate_key(2048, {"kid": "rsa"})
     place.refusal(signed(other))
     place.refusal(signed(other, header={"jwk": other.as_dict(private=False)}))
@@ -226,7 +226,7 @@ def test_a_changed_token_is_refused(place: Place) -> None:
 
 
 def test_a_signed_token_that_demands_an_unknown_extension_is_refused(place: Place) -> None:
-    """RFC 7515, 4.1.11: also an extension that the library would process; none is known here."""
+    """RFC 7515, 4.1.11: no extension is supported, not even one that the library could process."""
     for demanded in (["exp"], ["alg"], ["b64"], [], "exp", None):
         token = signed_by_hand({"alg": "RS256", "kid": "rsa", "exp": 1, "b64": True, "crit": demanded})
         place.refusal(token)
@@ -234,7 +234,7 @@ def test_a_signed_token_that_demands_an_unknown_extension_is_refused(place: Plac
 
 
 def test_a_token_that_is_too_large_is_refused_however_well_it_is_signed(place: Place) -> None:
-    """G8: before anything of it is read."""
+    """G8: the size is checked before any parsing."""
     small = len(signed(filler=""))
     fits = (limits.TOKEN_BYTES_MAX - small) * 3 // 4 - 8
     assert place.verifier.verify(signed(filler="x" * fits)).principals
@@ -331,7 +331,7 @@ def test_group_overage_is_not_blamed_for_other_errors() -> None:
 
 
 def test_a_rotated_key_is_found_and_the_old_one_forgotten(place: Place) -> None:
-    """An unknown key id fetches the keys anew; what the issuer no longer publishes is refused."""
+    """An unknown key ID triggers a refetch, and keys that the issuer no longer publishes are rejected."""
     old, new = signed(), RSAKey.generate_key(2048, {"kid": "new"})
     place.verifier.verify(old)
     place.publish(new)
@@ -406,7 +406,7 @@ BAD_KEY_SETS = {
 
 @pytest.mark.parametrize("content", BAD_KEY_SETS.values(), ids=BAD_KEY_SETS)
 def test_a_bad_key_set_gives_no_key(place: Place, content: str) -> None:
-    """And nobody is told that his token is bad, which nobody knows."""
+    """Nor is the caller told that the token is invalid, since that is unknown."""
     place.file.write_text(content)
     with pytest.raises((PartitionStarting, Unauthenticated)):
         place.verifier.verify(signed())
@@ -424,7 +424,7 @@ def test_keys_over_http_or_from_elsewhere_cannot_be_configured() -> None:
 
 
 def test_a_redirect_is_not_followed() -> None:
-    """Whoever answers for the issuer cannot send a partition elsewhere."""
+    """The issuer's endpoint cannot redirect a partition elsewhere."""
     asked: list[str] = []
 
     class Redirecting(BaseHTTPRequestHandler):
@@ -469,7 +469,7 @@ def test_the_development_issuers_tokens_are_accepted(tmp_path: Path) -> None:
 
 
 def test_a_token_is_verified_again_when_the_keys_may_have_changed(place: Place) -> None:
-    """What was verified once is known, until the keys are fetched anew or should be (G3)."""
+    """G3: a verified token is cached until the keys are refetched or are due to be."""
     token = signed()
     place.verifier.verify(token)
     assert place.verifier.known(token) is None, "the keys were fetched meanwhile"
@@ -485,7 +485,7 @@ def test_a_token_is_verified_again_when_the_keys_may_have_changed(place: Place) 
 
 
 def test_a_known_token_ends_with_its_time(place: Place) -> None:
-    """It is not asked again whether it has expired."""
+    """A cached token is not verified again, so the cache itself must check the expiry."""
     moment = [NOW]
     settings = TokenSettings("127.0.0.1:1", ISSUER, AUDIENCE, str(place.file), "")
     verifier = TokenVerifier(settings, IssuerKeys(str(place.file), "", place.clock), lambda: moment[0])
@@ -499,7 +499,7 @@ def test_a_known_token_ends_with_its_time(place: Place) -> None:
 
 
 def test_the_development_client_gets_a_token_for_its_secret() -> None:
-    """As Entra ID gives one to an application; nobody else does, and nobody without a secret."""
+    """As with an Entra ID application; a wrong client, or a wrong or missing secret, gets no token."""
     settings = TokenIssuerSettings("0" * 32, "127.0.0.1:1", "https://127.0.0.1:1", AUDIENCE, IDENTITY)
     issuer, client = Issuer(settings, "the secret"), object_id("0" * 32, "development")
     answer = issuer.token_of_client(client, "the secret")
@@ -513,7 +513,7 @@ def test_the_development_client_gets_a_token_for_its_secret() -> None:
 
 
 def test_a_client_assertion_is_exchanged_for_a_token_that_ends_with_it() -> None:
-    """As az logs in: its own token only, not for another client, and never for longer."""
+    """The flow of az login: only the issuer's own token, for the same client, with no later expiry."""
     issuer = Issuer(TokenIssuerSettings("0" * 32, "127.0.0.1:1", ISSUER, AUDIENCE, IDENTITY))
     shown = issuer.token("alice", ["team"])
     answer = issuer.token_for(shown["access_token"], shown["oid"])
@@ -544,7 +544,7 @@ def test_a_client_assertion_is_exchanged_for_a_token_that_ends_with_it() -> None
 
 
 def test_a_token_that_expires_during_a_call_ends_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A stream may outlive its caller's token: each of its messages asks anew who the caller is."""
+    """A stream may outlive its caller's token, so the caller is checked again for each message."""
     caller = Caller(f"token/{OID}", Kind.CLIENT, principals=(OID,), expires_at=NOW)
     rule = OPERATIONS["/mhsm.crypto.v1.CryptoService/StreamOperations"]
     under_way = call.Call(caller, rule, Operation("", caller.uri), Deadline.after(1))
@@ -556,7 +556,7 @@ def test_a_token_that_expires_during_a_call_ends_it(monkeypatch: pytest.MonkeyPa
 
 
 def test_the_issuers_key_outlives_its_process(tmp_path: Path) -> None:
-    """A program's token is good after the pool was stopped and started."""
+    """A client's token stays valid after the pool is stopped and started."""
     first = load_or_create_key(tmp_path / "key.json")
     assert load_or_create_key(tmp_path / "key.json").as_dict(private=True) == first.as_dict(private=True)
     (file,) = tmp_path.iterdir()

@@ -1,4 +1,4 @@
-"""G5: what the guard of the fabric plane lets through, in both directions."""
+"""G5: the messages that the fabric plane's guard allows, in both directions."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_what_is_outside_its_bounds_does_not_pass(message: Message) -> None:
     st.one_of(st.binary(max_size=30), st.integers(0, 2**64 - 1)),
 )
 def test_unknown_fields_are_refused(message: Message, number: int, value: bytes | int) -> None:
-    """A field that the contract does not know could carry anything, either way."""
+    """An unknown field could carry arbitrary data in either direction."""
     octets = message.SerializeToString() + _field(number, value)
     changed = type(message).FromString(octets)
     with pytest.raises(OutsideContract):
@@ -96,7 +96,7 @@ def test_any_octets_are_a_message_of_the_contract_or_refused(octets: bytes) -> N
 
 
 def test_a_message_that_is_too_long_is_refused_unread() -> None:
-    # The same field again and again: legal in protobuf, longer than any honest message.
+    # A field that occurs many times is legal protobuf, but longer than any legitimate message.
     octets = _field(1, 5) * 60
     with pytest.raises(InvalidField):
         enclave_guard._parse_strictly(octets, enclave_pb2.DrainRequest.FromString)

@@ -33,7 +33,7 @@ FLOOD = 50
 
 
 class Obedient(enclave_pb2_grpc.EnclaveServiceServicer, health_pb2_grpc.HealthServicer):
-    """Answers whatever the interceptor lets through."""
+    """Responds to every call that the interceptor allows."""
 
     def __init__(self) -> None:
         self.answer: Callable[[], enclave_pb2.GetStatusResponse] = enclave_pb2.GetStatusResponse
@@ -46,7 +46,7 @@ class Obedient(enclave_pb2_grpc.EnclaveServiceServicer, health_pb2_grpc.HealthSe
 
 
 class Plane:
-    """A fabric plane with a clock that stands still, and what it has put on record."""
+    """A fabric plane with a manual clock and an audit log."""
 
     def __init__(self, directory: Path) -> None:
         self.now = 100.0
@@ -73,7 +73,7 @@ class Plane:
         self.stub = enclave_pb2_grpc.EnclaveServiceStub(self.channel)
 
     def drains(self, calls: int) -> Counter[str]:
-        """Send commands; return the codes of the answers."""
+        """Send Drain commands and count the status codes."""
         request = enclave_pb2.DrainRequest(counter=1, expires_ms=1)
         return Counter(_code(lambda: self.stub.Drain(request, timeout=20)) for _ in range(calls))
 
@@ -81,7 +81,7 @@ class Plane:
         return _code(lambda: self.stub.GetStatus(enclave_pb2.GetStatusRequest(), timeout=20))
 
     def watch(self) -> str:
-        """Call a method that nobody may call; it streams."""
+        """Call a streaming method that no caller is allowed to use."""
         watch = health_pb2_grpc.HealthStub(self.channel).Watch
         return _code(lambda: list(watch(health_pb2.HealthCheckRequest(), timeout=20)))
 
@@ -109,7 +109,7 @@ def plane(tmp_path: Path) -> Iterator[Plane]:
 
 
 def test_refused_calls_are_on_record_once_a_second_with_their_number(plane: Plane) -> None:
-    """Else a flood of calls that nobody obeys pushes all records before it out of the log."""
+    """Otherwise a flood of rejected calls would push all earlier records out of the audit log."""
     burst = limits.ENCLAVE_CALLS_BURST
     assert plane.drains(burst + FLOOD) == {"OK": burst, "RESOURCE_EXHAUSTED": FLOOD}
     refused = [entry for entry in plane.records() if entry["operationName"] == "FrequentCalls"]
@@ -125,7 +125,7 @@ def test_refused_calls_are_on_record_once_a_second_with_their_number(plane: Plan
 
 
 def test_what_was_refused_last_is_on_record_when_the_partition_ends(plane: Plane) -> None:
-    """G7: the controller itself can end it, by a command after the flood."""
+    """G7: the controller itself can stop the partition with a command right after the flood."""
     burst = limits.ENCLAVE_CALLS_BURST
     assert plane.drains(burst + FLOOD) == {"OK": burst, "RESOURCE_EXHAUSTED": FLOOD}
     plane.frequency.close()
@@ -134,7 +134,7 @@ def test_what_was_refused_last_is_on_record_when_the_partition_ends(plane: Plane
 
 
 def test_calls_that_nobody_may_make_are_counted_like_commands(plane: Plane) -> None:
-    """Each of them is a refusal of access, and that is on record: so the bound comes before it."""
+    """Every access denial is audited, so the rate limit must apply before authorization."""
     burst = limits.ENCLAVE_CALLS_BURST
     codes = Counter(plane.watch() for _ in range(burst + FLOOD))
     assert codes == {"PERMISSION_DENIED": burst, "RESOURCE_EXHAUSTED": FLOOD}
@@ -142,7 +142,7 @@ def test_calls_that_nobody_may_make_are_counted_like_commands(plane: Plane) -> N
 
 
 def test_commands_do_not_use_up_the_calls_for_status(plane: Plane) -> None:
-    """G5: whoever floods a partition with commands does not make it look dead; nor the other way round."""
+    """G5: a flood of commands does not make the partition look dead, and status polls block no commands."""
     plane.drains(limits.ENCLAVE_CALLS_BURST + 1)
     codes = Counter(plane.status() for _ in range(limits.ENCLAVE_CALLS_BURST + FLOOD))
     assert codes == {"OK": limits.ENCLAVE_CALLS_BURST, "RESOURCE_EXHAUSTED": FLOOD}
@@ -164,7 +164,7 @@ def test_commands_do_not_use_up_the_calls_for_status(plane: Plane) -> None:
 def test_a_reply_outside_of_the_contract_does_not_leave(
     plane: Plane, reply: enclave_pb2.GetStatusResponse
 ) -> None:
-    """G3, G5: a mistake of a service gives the controller no more than the contract leaves."""
+    """G3, G5: a bug in a service cannot give the controller more than the contract allows."""
     assert plane.status() == "OK"
     plane.service.answer = lambda: reply
     assert plane.status() == "INTERNAL"
@@ -183,7 +183,7 @@ def test_a_reply_outside_of_the_contract_does_not_leave(
     ],
 )
 def test_a_refusal_is_its_code_alone(plane: Plane, refusal: type[errors.MHSMError]) -> None:
-    """G5: no text, no reason, no details; also where a code is one that gRPC itself has words for."""
+    """G5: no message, reason or details, even for codes for which gRPC has a default message."""
 
     def refuse() -> enclave_pb2.GetStatusResponse:
         error = refusal("a text that names a key")

@@ -1,4 +1,4 @@
-"""G3, G5, G6: what the services inside of the pool refuse by themselves, whatever the gate let through."""
+"""G3, G5, G6: checks that the pool's internal services apply in addition to the interceptor's."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ CALL: Any = SimpleNamespace(
 
 
 class Partition:
-    """Partition 0 as the services see it: drained or not, with a lease or without."""
+    """A stub of partition 0 with a configurable drain state and lease."""
 
     def __init__(self) -> None:
         self.settings = SimpleNamespace(index=0, store=SimpleNamespace(member_peer_urls=()))
@@ -54,7 +54,7 @@ class Partition:
             deferred_drain=nullcontext,
             snapshot=SimpleNamespace(state=self.core, head=SimpleNamespace(sequence=7)),
             lease_remaining=lambda: self.lease,
-            # Three that differ, so that it shows which one a command is decided by.
+            # Three different sets, to show which one a command's decision uses.
             await_serving=lambda: frozenset({1, 2}),
             serving=lambda: frozenset({0}),
             lease_holders=lambda: frozenset({0, 1, 2}),
@@ -97,7 +97,7 @@ class Partition:
 
 
 class Commands:
-    """An enclave service and stamps that are above all before."""
+    """Sends commands with increasing counters to an enclave service."""
 
     def __init__(self, directory: Path) -> None:
         self.partition = Partition()
@@ -117,7 +117,7 @@ def commands(tmp_path: Path) -> Commands:
 
 
 def test_nothing_is_obeyed_after_a_restart(commands: Commands, monkeypatch: pytest.MonkeyPatch) -> None:
-    """G5: one that is resumed while its process already ends would be counted as serving, and then gone."""
+    """G5: a partition that is resumed while its process exits would count as serving and then disappear."""
     ended: list[int] = []
     monkeypatch.setattr(controller.os, "kill", lambda process, _: ended.append(process))
     commands.send("Restart")
@@ -129,7 +129,7 @@ def test_nothing_is_obeyed_after_a_restart(commands: Commands, monkeypatch: pyte
 
 
 def test_commands_are_obeyed_when_the_clocks_were_set_back(commands: Commands) -> None:
-    """The time of keys never goes back; measured by it, each command would be void for as long."""
+    """The clock for keys never goes back; if commands used it, they would all expire until it caught up."""
     ahead_ms = 2 * 3600 * 1000
     commands.partition.holding_keys().now_ms = lambda: time.time_ns() // 1_000_000 + ahead_ms
     commands.send("Resume")
@@ -140,7 +140,7 @@ def test_commands_are_obeyed_when_the_clocks_were_set_back(commands: Commands) -
 def test_the_floor_counts_who_serves_by_his_own_word(
     verb: str, commands: Commands, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """G5: not who may hold a lease, and not who is known to at once after a start; status says no more."""
+    """G5: not possible lease holders, nor the set known right after a start. Status reports no more."""
     monkeypatch.setattr(controller.os, "kill", lambda *_: None)
     partition = commands.partition
     partition.holding_keys().replica.drained = verb == "Restart"
@@ -154,7 +154,7 @@ def test_the_floor_counts_who_serves_by_his_own_word(
 
 
 def test_one_command_is_obeyed_at_a_time(commands: Commands) -> None:
-    """G5: the second is refused at once, and may be sent again when the first has ended."""
+    """G5: a second command is rejected immediately and can be retried after the first finishes."""
     begun, go_on = threading.Event(), threading.Event()
 
     def commit() -> None:
@@ -176,7 +176,7 @@ def test_one_command_is_obeyed_at_a_time(commands: Commands) -> None:
 
 @pytest.fixture
 def caller(monkeypatch: pytest.MonkeyPatch) -> Callable[[int], None]:
-    """Set which partition or node calls."""
+    """Return a function that sets the index of the calling partition or node."""
     monkeypatch.setattr(plane_services, "certificate_key", lambda _: b"key")
 
     def set_to(index: int) -> None:
@@ -186,7 +186,7 @@ def caller(monkeypatch: pytest.MonkeyPatch) -> Callable[[int], None]:
 
 
 def test_who_holds_no_lease_gives_no_keys(caller: Callable[[int], None]) -> None:
-    """G3: it may be cut off since long, and not know that the asker was replaced or its key revoked."""
+    """G3: after a long isolation it may not know that the requester was replaced or its key revoked."""
     caller(1)
     partition = Partition()
     service = PeerService(partition)  # type: ignore[arg-type]
@@ -200,7 +200,7 @@ def test_who_holds_no_lease_gives_no_keys(caller: Callable[[int], None]) -> None
 
 
 def test_keys_do_not_leave_when_the_lease_ended_meanwhile(caller: Callable[[int], None]) -> None:
-    """G3: verifying evidence takes time; the right to give is checked again before the answer leaves."""
+    """G3: verifying evidence takes time, so the lease is checked again before the response is sent."""
     caller(1)
     partition = Partition()
 
@@ -213,7 +213,7 @@ def test_keys_do_not_leave_when_the_lease_ended_meanwhile(caller: Callable[[int]
 
 
 def test_a_partition_does_not_heal_from_itself(caller: Callable[[int], None]) -> None:
-    """G3: who has stolen its identity would be given keys as that very partition."""
+    """G3: an attacker who stole a partition's identity would otherwise get the keys from that partition."""
     caller(0)
     with pytest.raises(errors.PermissionDenied):
         PeerService(Partition()).Heal(peer_pb2.HealRequest(), CALL)  # type: ignore[arg-type]
@@ -222,7 +222,7 @@ def test_a_partition_does_not_heal_from_itself(caller: Callable[[int], None]) ->
 def test_an_agent_hears_of_an_admission_when_the_store_has_changed_its_members(
     caller: Callable[[int], None],
 ) -> None:
-    """G1, G6: a member that starts empty before its old id is gone breaks what the store promises."""
+    """G1, G6: an etcd member that starts empty before its old ID is removed breaks etcd's guarantees."""
     partition = Partition()
     service = NodeService(partition)  # type: ignore[arg-type]
     caller(2)

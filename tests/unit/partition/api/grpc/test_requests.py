@@ -1,4 +1,4 @@
-"""The one message of a unary call over real gRPC: read in bounded time, or a typed error (G8)."""
+"""G8: a unary request over real gRPC is read in bounded time or fails with a typed error."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _METHOD = "/test.Test/Unary"
 
 
 class Server(grpc.GenericRpcHandler):
-    """Reads the requests of any method with few threads; notes what it got."""
+    """Reads requests for any method with a few threads and records the results."""
 
     def __init__(self, seconds_max: float) -> None:
         self.reader = RequestReader(slots=3, slots_per_principal=2, seconds_max=seconds_max)
@@ -60,7 +60,7 @@ def server(request: pytest.FixtureRequest) -> Iterator[Server]:
 
 
 def answered(server: Server) -> bool:
-    """Whether a request was answered; on a busy machine even this one may come too late."""
+    """Return whether a request succeeded; on a busy machine even this one may time out."""
     try:
         return bool(server.channel.unary_unary(_METHOD)(b"request", timeout=_SECONDS) == b"answer")
     except grpc.RpcError:
@@ -75,7 +75,7 @@ def test_a_unary_client_sees_no_difference(server: Server) -> None:
 
 @pytest.mark.parametrize("server", [0.2], indirect=True)
 def test_calls_that_never_send_their_request_end_and_leave_their_threads(server: Server) -> None:
-    """More silent calls than threads: all end long before their deadlines, and others are served."""
+    """With more idle calls than threads, all end long before their deadlines and others are served."""
     silent = threading.Event()
 
     def nothing() -> Iterator[bytes]:
@@ -107,7 +107,7 @@ def test_a_call_without_a_request_and_one_too_large_are_refused(server: Server) 
         server.channel.unary_unary(_METHOD)(bytes(limits.MESSAGE_BYTES_MAX + 1), timeout=_SECONDS)
     for _ in range(3):
         assert server.noted.acquire(timeout=_SECONDS)
-    # Of the third one gRPC itself says that it is too large: what was read is no request.
+    # gRPC itself rejects the third as too large, so the reader receives no request.
     assert [type(entry) for entry in server.got[:2]] == [InvalidField, PayloadTooLarge]
     assert isinstance(server.got[2], RequestLost | InvalidField)
 
@@ -129,9 +129,9 @@ def test_a_caller_that_leaves_leaves_no_thread_behind(server: Server) -> None:
 
 
 def test_whoever_sends_no_requests_keeps_only_himself_from_calling(server: Server) -> None:
-    """More silent calls than threads of one: another one is served."""
+    """One principal opens more idle calls than there are threads; another principal is still served."""
     go_on = threading.Event()
-    server.reader.close()  # nobody ends what is late
+    server.reader.close()  # disables the timeout for late requests
 
     def nothing() -> Iterator[bytes]:
         go_on.wait(_SECONDS)

@@ -1,4 +1,4 @@
-"""Answers that nobody reads: counted over real gRPC, bounded, and ended in time (G8)."""
+"""G8: unread responses over real gRPC are counted, bounded and cancelled after a timeout."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _ANSWER_BYTES = 1024 * 1024
 
 
 class Answer:
-    """An answer of a size."""
+    """A response of a given size."""
 
     def __init__(self, octets: int) -> None:
         self._octets = octets
@@ -32,7 +32,7 @@ class Answer:
 
 
 class Server(grpc.GenericRpcHandler):
-    """Answers any call of any principal with a mebibyte."""
+    """Responds to every call with 1 MiB."""
 
     def __init__(self, seconds_max: float) -> None:
         self.answers = UnreadResponses(8 * _ANSWER_BYTES, 4 * _ANSWER_BYTES, seconds_max)
@@ -58,11 +58,11 @@ class Server(grpc.GenericRpcHandler):
         return bytes(_ANSWER_BYTES)
 
     def read(self, principal: str) -> int:
-        """Call and read the answer."""
+        """Call and read the response."""
         return len(self.channel.unary_unary("/test.Test/Call")(principal.encode(), timeout=_SECONDS))
 
     def leave_unread(self, principal: str) -> Any:
-        """Call, and read nothing."""
+        """Call without reading the response."""
         return self.channel.unary_stream("/test.Test/Call")(principal.encode(), timeout=_SECONDS)
 
     def has_room(self, principal: str) -> bool:
@@ -103,7 +103,7 @@ def test_who_leaves_his_answers_unread_is_refused_and_nobody_else(server: Server
 @pytest.mark.parametrize("server", [0.4], indirect=True)
 def test_an_answer_that_is_never_read_is_given_up(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     now = boot_time()
-    monkeypatch.setattr(call_watch, "boot_time", lambda: now)  # none is late before all are there
+    monkeypatch.setattr(call_watch, "boot_time", lambda: now)  # no timeout before all calls arrive
     left = [server.leave_unread("slow") for _ in range(4)]
     until(lambda: not server.has_room("slow"), _SECONDS, "the bound")
     now += 1.0

@@ -1,4 +1,4 @@
-"""The messages of a stream, through the real interceptor: each one stands for itself."""
+"""Each message of a stream is handled independently by the real interceptor."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ METHOD = "/mhsm.crypto.v1.CryptoService/StreamOperations"
 
 
 class Stream:
-    """Streams to keys of one name, in a vault and outside of it; notes how calls are counted."""
+    """Streams to two keys of the same name, in a vault and outside it, and records the call metrics."""
 
     def __init__(self, directory: Path) -> None:
         served = Served()
@@ -77,18 +77,18 @@ def encrypt(name: str) -> bytes:
 
 
 def test_a_message_says_itself_which_key_it_is_for(stream: Stream) -> None:
-    """After one for a key of a vault, the key of that name in the Managed HSM is meant again."""
+    """After a message for a vault key, the same name refers to the Managed HSM key again."""
     names = ["keys/a", "vaults/kv1/keys/a", "keys/a"]
     answers = stream.send(map(encrypt, names))
     assert [answer.encrypt.name.partition("/versions/")[0] for answer in answers] == names
 
 
 def test_a_client_that_leaves_between_two_messages_is_no_failure(stream: Stream) -> None:
-    """Else whoever watches the pool sees a failed call that took as long as the stream was silent."""
+    """Otherwise metrics would show a failed call that lasted as long as the stream was idle."""
 
     def messages() -> Iterator[bytes]:
         yield encrypt("keys/a")
-        raise grpc.RpcError  # so gRPC says it
+        raise grpc.RpcError  # how gRPC reports a disconnect
 
     assert len(list(stream.send(messages()))) == 1
     assert stream.counted == ["OK"]

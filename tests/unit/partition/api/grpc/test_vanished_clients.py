@@ -1,4 +1,4 @@
-"""A client whose machine is gone says no word of it; what it held is given back all the same."""
+"""The resources of a client that vanishes without closing its connection are released."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ SECONDS = 60.0
 
 
 class Cable:
-    """Forwards one connection to a port, until it is cut: then neither side hears of the other."""
+    """Forwards one connection to a port until it is cut; neither side is notified of the cut."""
 
     def __init__(self, port: int) -> None:
         self._listener = socket.create_server(("127.0.0.1", 0))
@@ -43,7 +43,7 @@ class Cable:
 
 
 def test_a_stream_ends_when_its_client_has_vanished() -> None:
-    """G8: a partition has eight places for streams, and each was lost for two hours."""
+    """G8: a partition has eight stream slots, and a vanished client used to hold one for two hours."""
     ended = threading.Event()
 
     def answer(messages: Iterator[bytes], _: Any) -> Iterator[bytes]:

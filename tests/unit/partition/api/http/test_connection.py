@@ -1,4 +1,4 @@
-"""A connection's own bounds, without a network."""
+"""The limits of a single connection, tested without a network."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from hsm_pool.partition.api.http.messages import HttpRequest, HttpResponse
 
 
 class Wire:
-    """Stands for the transport and the server of one connection."""
+    """A stub for the transport and the server of one connection."""
 
     def __init__(self) -> None:
         self.connections: dict[Connection, None] = {}
@@ -41,7 +41,7 @@ class Wire:
 
 
 def test_what_was_sent_ahead_is_answered_before_more_is_read() -> None:
-    """G8: with each answer more was read than it had answered, and all of it lay in memory."""
+    """G8 regression: each response resumed reading, so pipelined requests piled up in memory."""
     wire: Any = Wire()
     connection = Connection(wire)
     connection.connection_made(wire)

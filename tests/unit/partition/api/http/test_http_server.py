@@ -1,4 +1,4 @@
-"""The HTTPS server's bounds, over real TLS; the application is the test's own (G8)."""
+"""G8: the HTTPS server's limits, tested over real TLS with a stub application."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ Connect = Callable[[], ssl.SSLSocket]
 
 
 class Echo:
-    """Answers with what was asked; what is below /long waits in a thread until :attr:`go`."""
+    """Echoes the request; paths under /long wait in a worker thread until :attr:`go` is set."""
 
     def __init__(self) -> None:
         self.go = threading.Event()
@@ -36,7 +36,7 @@ class Echo:
         self.instead: HttpResponse | None = None
 
     def handle(self, request: HttpRequest, *, inline: bool = False, **_: bool) -> HttpResponse:
-        """Answer a request."""
+        """Handle a request."""
         if request.target.startswith("/long"):
             if inline:
                 raise WouldBlock
@@ -47,7 +47,7 @@ class Echo:
         return HttpResponse(200, {}, f"{request.method} {request.target} {len(request.body)}".encode())
 
     def flush_audit(self) -> HttpResponse | None:
-        """Let all brief answers leave, or none."""
+        """Return the error that replaces all inline responses, or None to send them."""
         return self.instead
 
 
@@ -85,7 +85,7 @@ def connect(tmp_path: Path, echo: Echo) -> Iterator[Connect]:
 
 
 def read_answers(connection: ssl.SSLSocket, count: int) -> list[tuple[int, bytes]]:
-    """Return status and body of the next answers."""
+    """Return the status and body of the next responses."""
     stream = connection.makefile("rb")
     found = []
     for _ in range(count):
@@ -99,7 +99,7 @@ def read_answers(connection: ssl.SSLSocket, count: int) -> list[tuple[int, bytes
 
 
 def is_closed(connection: ssl.SSLSocket) -> bool:
-    """Send one more octet; return whether the server has given up."""
+    """Send one more byte and return whether the server has closed the connection."""
     try:
         connection.sendall(b"x")
         connection.settimeout(0.2)
@@ -111,7 +111,7 @@ def is_closed(connection: ssl.SSLSocket) -> bool:
 
 
 def test_a_connection_has_many_requests_and_their_answers_in_order(connect: Connect, echo: Echo) -> None:
-    """Those that were sent ahead, too, and whatever thread does them."""
+    """This includes pipelined requests, whichever thread handles them."""
     connection = connect()
     heads = b"".join(b"GET /%s HTTP/1.1\r\nHost: localhost\r\n\r\n" % path for path in (b"a", b"long", b"b"))
     connection.sendall(heads)
@@ -123,7 +123,7 @@ def test_a_connection_has_many_requests_and_their_answers_in_order(connect: Conn
 
 
 def test_what_takes_long_holds_up_nobody_else(connect: Connect, echo: Echo) -> None:
-    """One connection waits in a thread, another one is answered meanwhile."""
+    """While one connection waits in a worker thread, another one is served."""
     waiting, other = connect(), connect()
     waiting.sendall(b"GET /long HTTP/1.1\r\nHost: localhost\r\n\r\n")
     other.sendall(b"GET /b HTTP/1.1\r\nHost: localhost\r\n\r\n")
@@ -132,7 +132,7 @@ def test_what_takes_long_holds_up_nobody_else(connect: Connect, echo: Echo) -> N
 
 
 def test_what_cannot_be_put_on_record_does_not_leave(connect: Connect, echo: Echo) -> None:
-    """G7: the refusal leaves in its place, on every connection that was answered with it."""
+    """G7: if the audit write fails, an error replaces the response on every affected connection."""
     echo.instead = HttpResponse(503, {}, b"no record")
     connections = [connect() for _ in range(3)]
     for connection in connections:
@@ -145,7 +145,7 @@ def test_what_cannot_be_put_on_record_does_not_leave(connect: Connect, echo: Ech
 
 
 def test_more_requests_at_once_than_are_answered_together(connect: Connect) -> None:
-    """Each gets its answer."""
+    """Every request gets its response."""
     connections = [connect() for _ in range(150)]
     for number, connection in enumerate(connections):
         connection.sendall(b"GET /%d HTTP/1.1\r\nHost: localhost\r\n\r\n" % number)
@@ -154,7 +154,7 @@ def test_more_requests_at_once_than_are_answered_together(connect: Connect) -> N
 
 
 def test_a_client_that_sends_ahead_is_not_read_on_and_on(connect: Connect, echo: Echo) -> None:
-    """While one request is under way, others wait in the client's buffers, not in the partition's memory."""
+    """While a request is in progress, later ones wait in the client's buffers, not in server memory."""
     connection = connect()
     connection.sendall(b"GET /long HTTP/1.1\r\nHost: localhost\r\n\r\n")
     connection.settimeout(1)
@@ -165,7 +165,7 @@ def test_a_client_that_sends_ahead_is_not_read_on_and_on(connect: Connect, echo:
 
 
 def test_a_client_that_reads_no_answer_is_cut_off(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What is answered to him does not pile up, and the connection ends."""
+    """Unread responses do not accumulate, and the connection is closed."""
     monkeypatch.setattr(limits, "REST_REQUEST_SECONDS", 1)
     connection = connect()
     connection.settimeout(10)
@@ -176,7 +176,7 @@ def test_a_client_that_reads_no_answer_is_cut_off(connect: Connect, monkeypatch:
 
 
 def test_unfinished_bodies_keep_nobody_out(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
-    """When there is no room for another one, the oldest makes way."""
+    """When there is no room for another body, the oldest one is evicted."""
     monkeypatch.setattr(limits, "REST_BODIES_BYTES_MAX", 100_000)
     head = b"POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 60000\r\n\r\n"
     unfinished = connect()
@@ -189,7 +189,7 @@ def test_unfinished_bodies_keep_nobody_out(connect: Connect, monkeypatch: pytest
 
 
 def test_an_unexpected_failure_ends_its_connection_only(connect: Connect) -> None:
-    """The requests that came with it are answered."""
+    """The other requests of the same batch get their responses."""
     broken, other = connect(), connect()
     broken.sendall(b"GET /broken HTTP/1.1\r\nHost: localhost\r\n\r\n")
     other.sendall(b"GET /b HTTP/1.1\r\nHost: localhost\r\n\r\n")
@@ -200,7 +200,7 @@ def test_an_unexpected_failure_ends_its_connection_only(connect: Connect) -> Non
 def test_a_request_for_which_there_is_no_thread_ends_its_connection_only(
     connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Those that came with it waited for ever, and their connections with them."""
+    """Regression: the other requests of the batch, and their connections, waited forever."""
 
     def submit(*_: object) -> None:
         raise RuntimeError("can't start new thread")
@@ -215,7 +215,7 @@ def test_a_request_for_which_there_is_no_thread_ends_its_connection_only(
 
 
 def test_another_protocol_is_not_taken_up(connect: Connect) -> None:
-    """``Upgrade`` is answered as if it was not there (RFC 9110, 7.8)."""
+    """The ``Upgrade`` header is ignored (RFC 9110, 7.8)."""
     connection = connect()
     connection.sendall(b"GET /a HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: h2c\r\n\r\n")
     assert read_answers(connection, 1) == [(200, b"GET /a 0")]
@@ -224,7 +224,7 @@ def test_another_protocol_is_not_taken_up(connect: Connect) -> None:
 
 
 def test_trailers_say_nothing_and_have_bounds(connect: Connect) -> None:
-    """What follows a body in chunks is no header, and not endless."""
+    """Trailers after a chunked body are not treated as headers, and their size is limited."""
     connection = connect()
     chunked = b"POST / HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n"
     connection.sendall(chunked + b"Host: other\r\nAuthorization: other\r\n\r\n")
@@ -239,7 +239,7 @@ def test_trailers_say_nothing_and_have_bounds(connect: Connect) -> None:
     "before", [b"", b"GET /a HTTP/1.1\r\nHost: localhost\r\n\r\n"], ids=["first", "second"]
 )
 def test_a_line_without_an_end_is_refused_at_once(connect: Connect, before: bytes) -> None:
-    """Also if all of it comes in one piece, as from a fast client to a busy partition, and nothing more."""
+    """Even if it arrives in a single read with no further data, as from a fast client to a busy server."""
     connection = connect()
     if before:
         connection.sendall(before)
@@ -253,7 +253,7 @@ def test_a_line_without_an_end_is_refused_at_once(connect: Connect, before: byte
     "place", [b"/%b HTTP/1.1\r\n", b"/a HTTP/1.1\r\nX: %b\r\n"], ids=["target", "header"]
 )
 def test_a_head_that_comes_in_pieces_counts_once(connect: Connect, place: bytes, octets: int) -> None:
-    """As large as it may be, and a piece at a time."""
+    """A head close to the size limit is accepted when it arrives in pieces."""
     connection = connect()
     head = b"GET " + place % (b"x" * octets) + b"Host: localhost\r\n\r\n"
     for start in range(0, len(head), 4_000):
@@ -264,7 +264,7 @@ def test_a_head_that_comes_in_pieces_counts_once(connect: Connect, place: bytes,
 def test_an_octet_now_and_then_does_not_keep_a_connection(
     connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A client that is never silent, and never done, is cut off."""
+    """A client that keeps sending but never completes its request is disconnected."""
     monkeypatch.setattr(limits, "REST_REQUEST_SECONDS", 1)
     connection = connect()
     connection.sendall(b"POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1000000\r\n\r\n")
@@ -272,7 +272,7 @@ def test_an_octet_now_and_then_does_not_keep_a_connection(
 
 
 def test_silent_connections_make_way(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever keeps all connections open keeps nobody out."""
+    """A client that holds all connections open does not lock out other clients."""
     monkeypatch.setattr(limits, "REST_CONNECTIONS_MAX", 3)
     silent = [connect() for _ in range(3)]
     for each in silent:
@@ -286,7 +286,7 @@ def test_silent_connections_make_way(connect: Connect, monkeypatch: pytest.Monke
 
 @pytest.mark.parametrize("chunked", [False, True], ids=["length", "chunks"])
 def test_what_stands_in_a_body_is_no_request(connect: Connect, chunked: bool) -> None:
-    """One answer, whoever reads the body."""
+    """The request gets one response, whichever way its body is framed."""
     connection = connect()
     inner = b"GET /inner HTTP/1.1\r\nHost: localhost\r\n\r\n"
     head, body = b"Content-Length: %d" % len(inner), inner
@@ -329,7 +329,7 @@ def test_what_stands_in_a_body_is_no_request(connect: Connect, chunked: bool) ->
 def test_what_is_no_request_is_refused_and_ends_the_connection(
     connect: Connect, echo: Echo, request_octets: bytes, status: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """G8: quickly, in the shape of all errors, and the application hears nothing of it."""
+    """G8: the rejection is fast, uses the standard error format and never reaches the application."""
     connection = connect()
     connection.sendall(request_octets)
     ((found, content),) = read_answers(connection, 1)

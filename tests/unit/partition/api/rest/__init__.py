@@ -1,1 +1,1 @@
-"""Tests of the REST front without a pool."""
+"""Tests of the REST API without a pool."""

@@ -1,4 +1,4 @@
-"""What every route passes, with real tokens and a real audit log; the routes are the test's own (G7, G8)."""
+"""G7, G8: the handling common to all routes, with real tokens, a real audit log and stub routes."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from hsm_pool.partition.tokens.verification import TokenVerifier
 from tests.support.pipelines import pipeline_without_roles
 
 FREE = "/mhsm.pool.v1.PoolService/GetEvidence"
-"""A method that needs no role, so that no state is asked."""
+"""A method that requires no role, so that no state is read."""
 CHALLENGE = 'Bearer authorization="https://issuer/tenant", resource="https://{}"'
 SECRET = "the value that was quoted"
 KEY = new_key()
@@ -70,7 +70,7 @@ def log(tmp_path: Path) -> Iterator[AuditLog]:
 
 @dataclass(frozen=True)
 class Answered:
-    """An answer, with names of headers in lower case."""
+    """A response with lowercase header names."""
 
     status: int
     headers: dict[str, str]
@@ -83,7 +83,7 @@ class Answered:
 
 @dataclass(frozen=True)
 class Client:
-    """Asks a dispatcher, with a token unless it is told otherwise."""
+    """Sends requests to a dispatcher, with a token by default."""
 
     dispatcher: RestDispatcher
     token: str
@@ -101,10 +101,10 @@ class Client:
 
 
 class NoDurations:
-    """Nobody reads the metrics of these calls."""
+    """A stub that discards call metrics."""
 
     def observe(self, method: str, code: str, seconds: float, system: str) -> None:
-        """Forget a call."""
+        """Ignore a call."""
 
 
 @pytest.fixture
@@ -139,7 +139,7 @@ def recorded(tmp_path: Path) -> list[dict[str, Any]]:
 
 
 def test_a_route_sees_version_query_body_and_host_as_its_client_does(client: Client) -> None:
-    """Doubled and trailing slashes, encoded names of the query (as JavaScript has them), the own port."""
+    """Covers doubled and trailing slashes, encoded query names (as from JavaScript) and the port."""
     found = client.call("GET", "//echo//?api%2Dversion=2025-07-01&n=7")
     assert found.json == {"url": "https://localhost:8443/x?api-version=2025-07-01&n=1", "n": 7}
     posted = client.call("POST", "/echo?api-version=7.6-preview.2", b'\xef\xbb\xbf{"a": [1]}')
@@ -158,7 +158,7 @@ def test_a_route_sees_version_query_body_and_host_as_its_client_does(client: Cli
 
 
 def test_the_next_page_is_of_the_same_list(client: Client) -> None:
-    """Else it has what nobody asked for, or lacks what somebody did, as certificates that are waited for."""
+    """Otherwise later pages would add unwanted items or omit wanted ones, such as pending certificates."""
     first = client.call("GET", "/page?api-version=7.5&$filter=a%20eq%20%27b%26c%27&maxresults=2").json
     place = first["nextLink"].removeprefix("https://localhost:8443")
     second = client.call("GET", place).json
@@ -179,10 +179,10 @@ def test_a_refusal_and_an_answer_are_on_record_with_the_id_that_the_client_sees(
 
 
 def test_a_brief_answer_is_on_record_when_it_leaves(client: Client, tmp_path: Path, log: AuditLog) -> None:
-    """G7: many are put on record at once, before any leaves; if that fails a refusal takes their place."""
+    """G7: a batch is audited before any response is sent; if that fails, an error replaces them."""
     headers = {"authorization": f"Bearer {client.token}", "host": "localhost"}
     request = HttpRequest("GET", "/brief?api-version=7.5", headers, b"", "127.0.0.1")
-    for _ in range(2):  # then the issuer's keys are here, and the token is known
+    for _ in range(2):  # caches the issuer's keys and the token
         assert client.call("GET", "/brief?api-version=7.5").status == 200
     before = len(recorded(tmp_path))
     answers = [client.dispatcher.handle(request, inline=True) for _ in range(3)]
@@ -201,7 +201,7 @@ def test_a_brief_answer_is_on_record_when_it_leaves(client: Client, tmp_path: Pa
 
 
 def test_an_unhandled_exception_shows_a_correlation_id_only(client: Client, tmp_path: Path) -> None:
-    """G8: nothing of its text, to the client or in the log."""
+    """G8: the exception's message appears neither in the response nor in the audit log."""
     answer = client.call("GET", "/untyped?api-version=7.5")
     assert (answer.status, answer.json["error"]["code"]) == (500, "InternalError")
     assert SECRET not in answer.text
@@ -210,7 +210,7 @@ def test_an_unhandled_exception_shows_a_correlation_id_only(client: Client, tmp_
 
 
 def test_without_a_token_nothing_is_looked_at(client: Client, tmp_path: Path) -> None:
-    """The challenge comes first, for paths that do not exist, too; it leaves no record."""
+    """The challenge comes first, even for unknown paths, and is not audited."""
     for method, path in (("GET", "/untyped"), ("POST", "/nothing"), ("GET", "/echo?api-version=")):
         answer = client.ask(method, path, host="127.0.0.1:8443")
         assert (answer.status, answer.headers["www-authenticate"]) == (401, CHALLENGE.format("0.0.1:8443"))
@@ -238,7 +238,7 @@ def test_without_a_token_nothing_is_looked_at(client: Client, tmp_path: Path) ->
 def test_a_bad_token_is_azures_refusal_and_reaches_no_route(
     client: Client, monkeypatch: pytest.MonkeyPatch, make: Callable[[pytest.MonkeyPatch], str], why: str
 ) -> None:
-    """G8: with the challenge, so that a client gets a new one; the route would answer with a 500."""
+    """G8: the response has a challenge, so the client gets a new token. The route would return 500."""
     answer = replace(client, token=make(monkeypatch)).call("GET", "/untyped?api-version=7.5")
     assert (answer.status, answer.json["error"]["code"]) == (401, "Unauthorized")
     assert set(answer.json["error"]) == {"code", "message"}
@@ -248,7 +248,7 @@ def test_a_bad_token_is_azures_refusal_and_reaches_no_route(
 
 @pytest.mark.parametrize("kind", BY_REASON.values(), ids=lambda kind: str(kind.reason))
 def test_every_typed_error_has_an_answer(kind: type[MHSMError]) -> None:
-    """G8: a status that the audit record has, too, and a code in Azure's spelling."""
+    """G8: the status matches the audit record's, and the code uses Azure's spelling."""
     error = kind.__new__(kind)
     MHSMError.__init__(error, "said")
     body: Any = errors.body_of(error, "0" * 32)
@@ -259,7 +259,7 @@ def test_every_typed_error_has_an_answer(kind: type[MHSMError]) -> None:
 
 
 def test_a_get_that_may_change_something_has_no_head(client: Client) -> None:
-    """G4: nobody confirms a download by asking for its headers alone."""
+    """G4: a HEAD request must not confirm a download."""
     assert client.call("GET", "/confirm?api-version=7.5").status == 200
     rejected = client.call("HEAD", "/confirm?api-version=7.5")
     assert (rejected.status, rejected.headers["allow"]) == (405, "GET")
@@ -279,6 +279,6 @@ def test_a_get_that_may_change_something_has_no_head(client: Client) -> None:
 def test_the_challenge_names_a_resource_that_clients_find_this_server_below(
     host: str, own: bool, resource: str
 ) -> None:
-    """Azure's clients compare them, unless they are told not to; Entra ID makes tokens for one resource."""
+    """Azure's clients compare host and resource by default; Entra ID issues tokens for one resource."""
     challenge = Challenge("https://issuer/tenant", "https://audience", any_resource=own)
     assert challenge(host) == CHALLENGE.format(resource)

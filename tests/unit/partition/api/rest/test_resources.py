@@ -1,4 +1,4 @@
-"""Azure Resource Manager's clients change what they say of a vault, and nothing else (G8)."""
+"""G8: Azure Resource Manager requests change only the vault properties that they specify."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ UNSAID: Any = Request(lambda: None, b"", lambda _: None, lambda _: b"", lambda _
 
 
 class Resources:
-    """One vault, as commands and as Azure's clients change it."""
+    """One vault that can be changed through the service and through Resource Manager routes."""
 
     def __init__(self) -> None:
         self.served = Served()
@@ -47,7 +47,7 @@ class Resources:
         return call_of(ADMINISTRATOR, f"/mhsm.vaults.v1.VaultService/{method}")
 
     def update(self, change: VaultChange) -> None:
-        """Change it by a command."""
+        """Update the vault through the service, as the CLI does."""
         self.vaults.update(self.call("UpdateVault"), "kv1", change, UNSAID)
 
     def ask(
@@ -81,7 +81,7 @@ def resources() -> Resources:
 def test_networks_of_a_command_outlast_an_update(
     resources: Resources, networks: tuple[str, ...] | None
 ) -> None:
-    """Azure's CLI reads a vault and writes it whole, whatever it changes: it was open to everybody again."""
+    """Regression: Azure's CLI rewrites the whole vault on any update, which reopened it to all networks."""
     denied = {"defaultAction": "Deny", "ipRules": [{"value": "203.0.113.7"}]}
     resources.ask("PATCH", VAULT, {"properties": {"networkAcls": denied}})
     assert resources.vault.addresses == ("203.0.113.7/32",)
@@ -96,7 +96,7 @@ def test_networks_of_a_command_outlast_an_update(
 def test_a_purge_that_was_decided_is_no_failure(
     resources: Resources, error: Exception, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """G8: what is left of it, a partition does. Whoever tried again was told that there is no such vault."""
+    """G8: a partition finishes the purge later. A caller that retried used to get "vault not found"."""
     resources.vaults.delete(resources.call("DeleteVault"), "kv1", UNSAID)
     commit = resources.served.submit
 
@@ -111,7 +111,7 @@ def test_a_purge_that_was_decided_is_no_failure(
 
 
 def test_a_purge_ends_with_its_vault(resources: Resources, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Who waits for the name makes the next vault at once: of that one the purge went on, to no effect."""
+    """Regression: if the name was reused at once, the purge kept running on the new vault to no effect."""
     resources.vaults.delete(resources.call("DeleteVault"), "kv1", UNSAID)
     commit, advanced = resources.served.submit, []
 
@@ -134,7 +134,7 @@ def test_a_purge_ends_with_its_vault(resources: Resources, monkeypatch: pytest.M
 def test_a_vault_that_is_written_again_has_the_access_model_it_had(
     resources: Resources, version: str, *, role_based: bool
 ) -> None:
-    """A template that does not name it, and is deployed again, locked out everybody who had access."""
+    """Regression: redeploying a template that omits the access model locked out every user."""
     policy = AccessPolicy("client/a", ("secrets/get",))
     resources.update(VaultChange(role_based=role_based, policies=[policy]))
     resources.ask("PUT", VAULT, {"properties": {}}, version=version)
@@ -180,7 +180,7 @@ def test_a_right_that_was_taken_meanwhile_does_not_come_back(
     then: tuple[str, ...],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """G2: two change a vault at once. What one reads of it is not written over what the other has done."""
+    """G2: of two concurrent updates of a vault, neither overwrites the other with stale data."""
     somebody = "aaaaaaaa-0000-4000-8000-00000000000a"
     resources.update(VaultChange(policies=[AccessPolicy(somebody, ("secrets/get", "keys/sign"))]))
     commit = resources.served.submit
@@ -198,7 +198,7 @@ def test_a_right_that_was_taken_meanwhile_does_not_come_back(
 
 @pytest.mark.parametrize("wanted", ["principalId eq '{}'", "atScope() and assignedTo('{}')"])
 def test_only_the_roles_of_whom_a_client_asks_for_are_listed(resources: Resources, wanted: str) -> None:
-    """Those of everybody were taken for his: az role assignment list --assignee ... --include-groups."""
+    """Regression: az role assignment list --assignee ... --include-groups listed everyone's roles."""
     people = [str(uuid.UUID(int=number)) for number in range(3)]
     for person in people:
         assigned = RoleAssignment(str(uuid.uuid4()), person, SECRETS_USER.role_definition_id, "/vaults/kv1")

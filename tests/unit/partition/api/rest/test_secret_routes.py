@@ -1,4 +1,4 @@
-"""What the thread that reads for all connections does with secrets, and what it leaves to others."""
+"""Which secret requests run inline on the shared I/O thread, and which are offloaded."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.support.served import call_of
 
 
 def test_a_certificate_is_written_anew_where_nobody_waits() -> None:
-    """It takes ten milliseconds to open a PFX: a few of those at once held up all clients of REST."""
+    """Parsing a PFX takes 10 ms, so a few concurrent conversions used to block all REST clients."""
     sealed = SealedMaterial(1, b"", b"")
     version = ObjectVersion(oid("kv1/secrets/web"), "0" * 32, SecretPayload(PKCS12), sealed)
     found = VersionReply(version, Retention(90, False), managed=True), SecretBytes(b"none")

@@ -1,4 +1,4 @@
-"""What a change of a vault answers is said of the vault as it is."""
+"""The response to a vault change describes the vault's current state."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.served import Served, call_of
 
 
 def test_a_recovered_vault_says_how_much_it_holds() -> None:
-    """It said that it was empty."""
+    """Regression: the response reported an empty vault."""
     served = Served()
     served.give("client/a", "Administrator", "/")
     settings = SimpleNamespace(pool_id=served.serving.keyring().pool_id)

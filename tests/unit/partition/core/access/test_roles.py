@@ -99,7 +99,7 @@ def allowed(state: MutableState, access: Access) -> bool:
 
 
 def test_the_built_in_roles_are_azures() -> None:
-    """The two tables, written down twice, are the same: names, GUIDs, data actions."""
+    """The product's table and the tests' independent copy agree on names, GUIDs and data actions."""
     found = {role.role_name: role for role in roles.BUILT_IN_ROLES.values()}
     assert {name.removeprefix("Managed HSM "): role.role_definition_id for name, role in found.items()} == (
         role_tables.GUIDS
@@ -112,7 +112,7 @@ def test_the_built_in_roles_are_azures() -> None:
 
 @pytest.mark.parametrize("role", role_tables.GUIDS)
 def test_no_access_without_its_data_action_at_its_scope(role: str) -> None:
-    """Each role, given at each scope, against each data action at each scope: the table, no more, no less."""
+    """Each role at each scope allows exactly the data actions and scopes that the table lists."""
     for at in SCOPES:
         state = MutableState()
         give(state, assigned(role_tables.GUIDS[role], at))
@@ -139,7 +139,7 @@ def test_nobody_may_do_anything_without_a_role() -> None:
 
 
 def test_an_administrator_uses_no_key() -> None:
-    """Azure: the Administrator manages the pool, and no key operation is his."""
+    """As in Azure, the Administrator manages the pool but may perform no key operation."""
     assert not any(action.value.startswith(("keys/", "rng/")) for action in roles.ADMINISTRATOR.data_actions)
 
 
@@ -152,7 +152,7 @@ def test_a_group_gives_its_members_what_it_has() -> None:
 
 
 def test_what_a_check_read_is_what_it_depends_on() -> None:
-    """G2: the principal's record is among the reads, granted or not, so its change is awaited."""
+    """G2: a check reads the principal's record, allowed or not, so it waits for pending changes to it."""
     state = MutableState()
     overlay = Overlay(state)
     with pytest.raises(errors.PermissionDenied):
@@ -185,7 +185,7 @@ def test_a_custom_role_allows_its_data_actions_less_the_others() -> None:
 
 
 def test_a_deleted_role_allows_nothing_and_its_assignments_stay() -> None:
-    """As the real service: the assignments become defunct."""
+    """As in the real service, the assignments remain but have no effect."""
     state = MutableState()
     do(state, CreateRoleDefinition(custom()))
     give(state, assigned(guid(1001)))
@@ -206,7 +206,7 @@ def test_a_built_in_role_can_be_neither_changed_nor_deleted(role: roles.BuiltInR
         do(state, CreateRoleDefinition(stolen_id))
     with pytest.raises(errors.InvalidField):
         do(state, CreateRoleDefinition(custom(1, role.role_name.upper())))
-    with pytest.raises(errors.InvalidField):  # as commands take it
+    with pytest.raises(errors.InvalidField):  # the short name that the CLI accepts
         do(state, CreateRoleDefinition(custom(1, role.role_name.removeprefix("Managed HSM ").lower())))
     with pytest.raises(errors.InvalidField):
         do(state, DeleteRoleDefinition(role.role_definition_id))
@@ -257,7 +257,7 @@ def test_what_is_no_scope(scope: str) -> None:
 
 
 def test_an_assignment_lives_once() -> None:
-    """G8: the same name, or the same role, principal and scope again, is refused; a removal works once."""
+    """G8: a duplicate name, or duplicate role, principal and scope, is rejected. Deletion works once."""
     state = MutableState()
     give(state, assigned(USER))
     names = set(state.names())
@@ -312,7 +312,7 @@ def test_a_purged_key_leaves_its_assignments() -> None:
 
 
 def test_lists_and_refusals_rest_on_one_record() -> None:
-    """G2: every change of roles touches it, so a list or "exists" never rests on a change still pending."""
+    """G2: every role change touches it, so lists and "exists" errors never depend on a pending change."""
     state = MutableState()
     steps: list[Command] = [
         CreateRoleDefinition(custom()),
@@ -348,7 +348,7 @@ _commands: st.SearchStrategy[Command] = st.one_of(
 
 @given(st.lists(_commands, max_size=30))
 def test_every_story_of_roles_against_a_set(commands: list[Command]) -> None:
-    """The core against a set of assignments and a dictionary of definitions; also over an overlay."""
+    """Compares the core, on an overlay, with a model of assignments and definitions."""
     overlay = Overlay(MutableState())
     held: dict[tuple[str, str], RoleAssignment] = {}
     definitions: dict[str, tuple[str, ...]] = {USER: ("keys/sign/action",)}
@@ -403,7 +403,7 @@ def test_roles_are_stored_as_they_are() -> None:
 
 @pytest.mark.parametrize("sizes", [(0, 0), (1, 2), (70, 130)])
 def test_a_restore_brings_the_roles_of_the_backup_and_keeps_the_restorers(sizes: tuple[int, int]) -> None:
-    """Whoever restores keeps his assignments; every other one is the backup's; nothing of both is doubled."""
+    """The restoring caller keeps their assignments, all others come from the backup, with no duplicates."""
     administrator = role_tables.GUIDS["Administrator"]
     before, after = sizes
     state = MutableState()
@@ -450,7 +450,7 @@ def test_a_restore_brings_the_roles_of_the_backup_and_keeps_the_restorers(sizes:
 
 @pytest.mark.parametrize("in_backup", [False, True])
 def test_a_restore_keeps_the_custom_role_that_its_restorer_has(in_backup: bool) -> None:
-    """G1: at every step he may go on and afterwards manage roles, also if the backup's role allows less."""
+    """G1: the caller can finish the restore and manage roles, even if the backup's role allows less."""
     actions = (DataAction.RESTORE_START, DataAction.RESTORE_STATUS)
     names = [action.value for action in (*actions, DataAction.ROLE_ASSIGNMENTS_WRITE)]
     his, earlier = custom(1, "restorers", *names), custom(1, "restorers", "keys/read/action")
@@ -474,7 +474,7 @@ def test_a_restore_keeps_the_custom_role_that_its_restorer_has(in_backup: bool) 
 
 
 def test_a_mutation_is_decided_again_in_its_batch() -> None:
-    """G2: a caller who passed every check before loses his role in the very batch that has his mutation."""
+    """G2: a caller who passed the earlier checks loses their role in the same batch as their mutation."""
     keys = PoolKeys.generate("0" * 32, 1, SecretBytes(bytes(32)))
     replica = Replica(keys, 0, 1)
     replica._fresh_until = boot_time() + 60
@@ -505,7 +505,7 @@ def test_a_mutation_is_decided_again_in_its_batch() -> None:
         repeated = submitted(create, may_create, b"earlier")
         accepted, later, changes = committer._decide([*later, repeated], replica.snapshot, leased=True)
         assert (accepted, later, changes) == ([], [], {})
-        for refused in (batch[1], repeated):  # also the repeat of what was answered before
+        for refused in (batch[1], repeated):  # even the retry of a completed request
             assert isinstance(refused.error, errors.PermissionDenied)
             assert not refused.reply
     finally:
@@ -532,7 +532,7 @@ def test_the_initial_administrators_and_nobody_else_begin_with_roles() -> None:
 
 
 def test_a_page_of_assignments_may_end_at_the_longest_scope() -> None:
-    """Else nobody sees those behind it."""
+    """Otherwise the assignments after it could never be listed."""
     scope = roles.parse_scope(f"/vaults/{'v' * 24}/certificates/{'c' * limits.KEY_ID_LENGTH_MAX}")
     position = f"{scope} {guid(1)}"
     assert convert.page_position(convert.page_token(position)) == position

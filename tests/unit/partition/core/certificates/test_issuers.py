@@ -1,4 +1,4 @@
-"""Issuers and contacts, as a request says them and as they are kept."""
+"""How issuers and contacts are parsed from requests and stored."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Certificate policies: Azure's defaults, what is refused and where, and when a certificate comes due."""
+"""Certificate policies: Azure's defaults, validation errors and renewal dates."""
 
 from __future__ import annotations
 

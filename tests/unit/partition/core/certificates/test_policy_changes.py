@@ -1,4 +1,4 @@
-"""Changes of a certificate that come at once: none is lost, and none harms another."""
+"""Concurrent changes to a certificate are not lost and do not interfere with each other."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def served() -> Served:
 
 
 def test_a_certificate_is_changed_before_its_maker_was_answered(served: Served) -> None:
-    """Both are decided together: then the partition does not hold it yet, and ended when it looked for it."""
+    """Regression: with both in one batch, the partition looked for the unapplied certificate and crashed."""
     decided_before = Overlay(served.replica.state)
     publish(served.replica, state=State())
     reply = dispatch.apply(UpdateKeyVersion(NOW_MS, KEY_ID, tags={"a": "b"}), decided_before).reply

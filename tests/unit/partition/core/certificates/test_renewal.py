@@ -1,4 +1,4 @@
-"""Renewals in the pure core: each is decided anew when it is committed (G1)."""
+"""G1: certificate renewals in the pure core; each is checked again when it is committed."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def done(state: MutableState, command: Command) -> None:
 
 @pytest.fixture
 def state(keys: PoolKeys, generator: KeyGenerator) -> MutableState:
-    """A vault with one certificate of a year."""
+    """A vault with one certificate that is valid for a year."""
     state = MutableState()
     done(state, CreateVault(VaultRecord("kv1", 1, 90), ()))
     vault = state.get(vault_name("kv1"))
@@ -97,7 +97,7 @@ def renewal(state: MutableState, keys: PoolKeys, generator: KeyGenerator, now_ms
 def test_a_renewal_that_two_partitions_found_due_happens_once(
     state: MutableState, keys: PoolKeys, generator: KeyGenerator
 ) -> None:
-    """G1: the second one, or one that came too early, is refused."""
+    """G1: a second or premature renewal is rejected."""
     late = NOW_MS + YEAR_MS * 9 // 10
     assert [action.object_id for action in rotation.due_work(state, late)[0]] == [KEY_ID]
     assert rotation.due_work(state, NOW_MS + YEAR_MS * 7 // 10)[0] == []
@@ -116,7 +116,7 @@ def test_a_renewal_that_two_partitions_found_due_happens_once(
 
 
 def test_no_key_is_made_for_an_issuer_that_is_gone(state: MutableState, keys: PoolKeys) -> None:
-    """Renewals are tried again each second: that has to cost nothing."""
+    """Renewals are retried every second, so a failing one must be cheap."""
     policy = replace(POLICY, key_props=KeyProperties(), issuer=Issuer("gone"))
     done(state, ChangeCertificate(NOW_MS, KEY_ID, json.dumps(certificate_policy.as_document(policy))))
     closed = KeyGenerator()
@@ -129,7 +129,7 @@ def test_no_key_is_made_for_an_issuer_that_is_gone(state: MutableState, keys: Po
 def test_a_policy_that_no_certificate_can_follow_ends_no_partition(
     state: MutableState, keys: PoolKeys, said: dict[str, object]
 ) -> None:
-    """G8: whoever may change a policy ended one partition after the other, as soon as it was due."""
+    """G8 regression: such a policy crashed one partition after another as soon as its renewal was due."""
     policy = replace(POLICY, x509_props=replace(POLICY.x509_props, **said))  # type: ignore[arg-type]
     done(state, ChangeCertificate(NOW_MS, KEY_ID, json.dumps(certificate_policy.as_document(policy))))
     closed = KeyGenerator()
@@ -147,7 +147,7 @@ def test_the_key_of_a_certificate_is_not_rotated_by_itself(state: MutableState) 
 
 
 def test_an_authority_ends_with_its_vault(keys: PoolKeys, generator: KeyGenerator) -> None:
-    """G3: who trusts it trusts no other vault, and not the next one of its name."""
+    """G3: trusting a vault's CA does not extend to other vaults, or to a later vault of the same name."""
     policy = replace(POLICY, issuer=Issuer("ours"))
     material = making.new_material(generator, policy, 5)
     first = VaultRecord("kv1", NOW_MS)
@@ -161,7 +161,7 @@ def test_an_authority_ends_with_its_vault(keys: PoolKeys, generator: KeyGenerato
 
 
 def backup(state: MutableState, key_id: ObjectId = KEY_ID) -> RestoreKey:
-    """Return what a backup of it brings back."""
+    """Return the command that restores a backup of the certificate."""
     found = []
     for kind in (ObjectKind.CERTIFICATE, ObjectKind.KEY, ObjectKind.SECRET):
         key = state.get(object_name(key_id.with_kind(kind)))
@@ -173,7 +173,7 @@ def backup(state: MutableState, key_id: ObjectId = KEY_ID) -> RestoreKey:
 
 
 def test_no_secret_gets_under_a_certificate_that_has_still_to_come(state: MutableState) -> None:
-    """G1: it would get the certificate's versions, and end with it. Whichever is restored is refused."""
+    """G1: the secret would get its versions and be deleted with it. Whichever is restored second fails."""
     saved = backup(state)
     done(state, DeleteKey(1, KEY_ID))
     done(state, PurgeDeletedKey(0, KEY_ID))
@@ -198,7 +198,7 @@ def test_no_secret_gets_under_a_certificate_that_has_still_to_come(state: Mutabl
 def test_a_policy_that_is_set_while_a_certificate_is_made_stays(
     state: MutableState, keys: PoolKeys, generator: KeyGenerator
 ) -> None:
-    """G1: an RSA key takes seconds; the policy of before came back with it."""
+    """G1 regression: RSA key generation takes seconds, and the renewal then restored the old policy."""
     made = renewal(state, keys, generator, NOW_MS + YEAR_MS)
     commit = begin_due(state, KEY_ID, NOW_MS + YEAR_MS)
     changed = replace(POLICY, x509_props=replace(POLICY.x509_props, subject="CN=new"))
@@ -216,7 +216,7 @@ def test_a_policy_that_is_set_while_a_certificate_is_made_stays(
 
 
 def test_the_key_of_a_certificate_ends_with_it_and_not_before(state: MutableState) -> None:
-    """G1: due work may come by the key first; whoever then recovers the certificate gets all of it."""
+    """G1: scheduled work may reach the key first, but recovering the certificate must recover all of it."""
     saved = backup(state)
     done(state, DeleteKey(NOW_MS, KEY_ID))
     late = NOW_MS + 90 * rotation.DAY_MS
@@ -235,10 +235,10 @@ def test_the_key_of_a_certificate_ends_with_it_and_not_before(state: MutableStat
 def test_a_key_that_is_kept_is_one_of_the_policy_and_never_leaves_later(
     state: MutableState, keys: PoolKeys, generator: KeyGenerator, content_type: str
 ) -> None:
-    """G3: whoever may change a policy got the key that was not exportable, with the next version."""
+    """G3 regression: a policy change could expose a non-exportable key through the next version."""
 
     def renewed(year: int, **changes: object) -> bytes:
-        """Renew it under a policy that keeps the key; return its public key."""
+        """Renew the certificate under a policy that reuses the key, and return the public key."""
         props = replace(POLICY.key_props, reuse_key=True, **changes)  # type: ignore[arg-type]
         policy = replace(POLICY, key_props=props, content_type=content_type)
         done(state, ChangeCertificate(NOW_MS, KEY_ID, json.dumps(certificate_policy.as_document(policy))))

@@ -1,4 +1,4 @@
-"""The pure core of restores and of epochs: every order of commands, against simple models (G1, G2, G4)."""
+"""G1, G2, G4: restores and epochs in the pure core, in any command order, against simple models."""
 
 from __future__ import annotations
 
@@ -109,7 +109,7 @@ def finish(state: MutableState) -> int:
 def test_a_restore_ends_with_one_set_of_keys_or_the_other(
     before: dict[str, int], backup: dict[str, int], commit: bool
 ) -> None:
-    """G1: whatever was there and whatever comes, also with many versions; in bounded transactions."""
+    """G1: holds for any old and restored keys, even with many versions, in bounded transactions."""
     state = MutableState()
     for key_id, versions in before.items():
         for number in range(versions):
@@ -120,7 +120,7 @@ def test_a_restore_ends_with_one_set_of_keys_or_the_other(
     for start in range(0, max(len(records), 1), 50):
         batch = tuple(records[start : start + 50])
         do(state, StageRecords("r", 0, batch, last=start + 50 >= len(records)))
-        do(state, StageRecords("r", 0, batch, last=start + 50 >= len(records)))  # a repeat does no harm
+        do(state, StageRecords("r", 0, batch, last=start + 50 >= len(records)))  # a retry is harmless
     do(state, CommitRestore("r") if commit else CancelRestore("r"))
     finish(state)
     wanted = backup if commit else before
@@ -148,7 +148,7 @@ def _records(key_id: str, versions: int) -> list[ObjectRecord | ObjectVersion]:
     )
 )
 def test_any_order_of_commands_keeps_the_rules(orders: list[str]) -> None:
-    """G2: no key is made, read or removed by a client in between; a phase never goes back."""
+    """G2: clients cannot create, read or delete keys during a restore, and the phase never goes back."""
     state = MutableState()
     do(state, create("old"))
     commands: dict[str, Command] = {
@@ -211,7 +211,7 @@ def test_a_key_with_all_its_versions_is_removed_and_restored_in_one_transaction(
 
 
 def test_a_key_never_grows_beyond_one_transaction() -> None:
-    """G1: versions with the largest tags, made or changed, until refused; purge and restore fit."""
+    """G1: maximum-size tags are added until the limit is hit; purge and restore still fit."""
     tags = {f"{number:02d}" + "x" * 254: "\U0001f511" * 256 for number in range(15)}
     state = MutableState()
     for number in range(limits.VERSIONS_PER_KEY_MAX):
@@ -239,7 +239,7 @@ def test_a_key_never_grows_beyond_one_transaction() -> None:
 
 
 def test_every_batch_of_a_restore_fits_a_transaction() -> None:
-    """G1: whatever the tags, also when what was staged in full batches is placed and dropped at once."""
+    """G1: holds with the largest tags, even when full staged batches are moved and dropped together."""
     tags = {f"{number:02d}" + "x" * 254: "y" * 256 for number in range(15)}
     state = MutableState()
     do(state, StartRestore("r", b"m", 1))
@@ -255,7 +255,7 @@ def test_every_batch_of_a_restore_fits_a_transaction() -> None:
 
 
 def test_the_largest_vault_is_staged_beside_the_longest_manifest() -> None:
-    """G1: else a backup that has it is never restored."""
+    """G1: otherwise a backup that contains such a vault could never be restored."""
     policies = tuple(AccessPolicy(f"client/{number:032}", tuple(PERMISSIONS)) for number in range(940))
     vault = VaultRecord("kv1", 1, role_based=False, policies=policies)
     assert stored_bytes(vault) < limits.TRANSACTION_BYTES_MAX
@@ -272,7 +272,7 @@ def test_the_largest_vault_is_staged_beside_the_longest_manifest() -> None:
 
 
 def test_a_pool_that_was_made_for_fewer_keys_refuses_a_backup_whole() -> None:
-    """G1: what vaults hold does not count as the HSM's own; a refusal leaves all as it was."""
+    """G1: vault objects do not count toward the HSM's key limit, and a rejection changes nothing."""
     for own in (2, 3):
         state = MutableState()
         state.apply({POOL: PoolRecord(keys_max=2)})
@@ -302,7 +302,7 @@ def test_a_restored_key_counts(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize("kind", ["keys", "secrets"])
 def test_a_restored_certificate_overwrites_no_key_and_no_secret(kind: str) -> None:
-    """G1: somebody may have given its name to another one since it was purged."""
+    """G1: the name may have been reused since the certificate was purged."""
     state = MutableState()
     do(state, CreateVault(VaultRecord("kv1", 1)))
     do(state, create(f"kv1/{kind}/web", "f" * 32))
@@ -313,7 +313,7 @@ def test_a_restored_certificate_overwrites_no_key_and_no_secret(kind: str) -> No
 
 
 def test_a_key_that_was_deleted_when_the_backup_was_taken_comes_back_to_stay() -> None:
-    """G1: whoever restores it alone wants to have it, and its purge date may be over."""
+    """G1: a caller who restores a single key wants to use it, and its purge date may have passed."""
     state = MutableState()
     record, versions = key("k")
     do(state, RestoreKey(replace(record, deleted_time_ms=1, scheduled_purge_time_ms=2), versions))
@@ -340,7 +340,7 @@ def activate(epoch: int, serving: set[int], old: bytes = b"", new: bytes = b"h")
 
 @pytest.mark.parametrize("holders", [{0}, {0, 1}, {0, 2}])
 def test_an_epoch_needs_every_serving_partition_and_two(holders: set[int]) -> None:
-    """G1: a key that one partition alone holds is not used; nor one that a serving one lacks."""
+    """G1: an epoch key is not used if only one partition holds it or a serving partition lacks it."""
     state = MutableState()
     do(state, ProposeEpoch(2, 0))
     for index in holders - {0}:
@@ -360,12 +360,12 @@ def test_an_epoch_needs_every_serving_partition_and_two(holders: set[int]) -> No
 
 
 def test_a_hold_counts_for_the_epoch_that_it_names_only() -> None:
-    """G1: who holds a key that was left behind does not hold the one proposed after it."""
+    """G1: holding the key of an abandoned proposal does not count for a later one."""
     state = MutableState()
     do(state, ProposeEpoch(2, 0))
     do(state, ProposeEpoch(3, 0))
     do(state, HoldEpoch(2, 1))  # late
-    do(state, HoldEpoch(4, 1))  # of nothing yet
+    do(state, HoldEpoch(4, 1))  # not proposed yet
     assert state.pool().holders == {0}
     with pytest.raises(CeremonyState, match="not every serving partition"):
         do(state, activate(3, {0, 1}))
@@ -375,7 +375,7 @@ def test_a_hold_counts_for_the_epoch_that_it_names_only() -> None:
 
 
 def test_a_new_proposal_begins_with_its_proposer_alone() -> None:
-    """G1: the holders of the proposal before it have another key."""
+    """G1: the holders of the previous proposal hold a different key."""
     state = MutableState()
     do(state, ProposeEpoch(2, 0))
     do(state, HoldEpoch(2, 1))
@@ -386,7 +386,7 @@ def test_a_new_proposal_begins_with_its_proposer_alone() -> None:
 
 
 def test_only_the_newest_proposal_is_put_in_force() -> None:
-    """G1, G4: holders are counted for it alone; one that was left behind is never used."""
+    """G1, G4: holders count only for the newest proposal; an abandoned one is never used."""
     state = MutableState()
     do(state, ProposeEpoch(2, 0))
     do(state, ProposeEpoch(3, 0))
@@ -406,7 +406,7 @@ def test_only_the_newest_proposal_is_put_in_force() -> None:
     )
 )
 def test_epochs_only_rise_and_are_held(steps: list[tuple[str, int, int]]) -> None:
-    """G1: against a model that remembers who ever said that he holds which proposal."""
+    """G1: compared with a model that tracks which partitions reported holding each proposal."""
     state = MutableState()
     held: dict[int, set[int]] = {}
     for what, epoch, index in steps:
@@ -430,7 +430,7 @@ def test_epochs_only_rise_and_are_held(steps: list[tuple[str, int, int]]) -> Non
 
 
 def test_a_partition_that_was_drained_says_anew_that_it_holds_the_key() -> None:
-    """G1, G5: it may have been restarted without it, and would end itself as soon as the key is used."""
+    """G1, G5: it may have restarted without the key, and would exit as soon as the key is used."""
     state = MutableState()
     do(state, ProposeEpoch(2, 0))
     for index in (1, 2):
@@ -446,7 +446,7 @@ def test_a_partition_that_was_drained_says_anew_that_it_holds_the_key() -> None:
 
 
 def test_an_epoch_is_not_activated_over_a_drain_or_a_resumption() -> None:
-    """G5: who serves was asked before; the one that came back since serves, and has no such key."""
+    """G5: the serving set was read earlier; a partition that resumed since then lacks the key."""
     state = MutableState()
     do(state, DrainPartition(1, frozenset({0, 1, 2})))
     do(state, ProposeEpoch(2, 0))
@@ -460,7 +460,7 @@ def test_an_epoch_is_not_activated_over_a_drain_or_a_resumption() -> None:
 
 
 def test_a_proposal_is_asked_for_while_somebody_waits_for_it() -> None:
-    """One that was left behind is not asked for for ever; one that a restart has lost is asked for again."""
+    """Requests for an abandoned proposal stop; a key that was lost in a restart is requested again."""
     pool = PoolRecord(next_epoch=2, holders=frozenset({0}))
     asked = epochs.asked(epochs.Asked(), pool, 100.0)
     assert epochs.asked(asked, pool, 105.0) == asked

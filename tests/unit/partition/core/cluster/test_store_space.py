@@ -1,4 +1,4 @@
-"""What a pool keeps is weighed, and a store that fills up refuses clients before the pool (G1, G8)."""
+"""G1, G8: stored data is size-limited, and a filling store rejects clients before internal writes."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ from tests.support.states import MutableState, ReplicaState
 
 SEALED = SealedMaterial(1, b"n" * 12, b"c")
 ROOM = limits.OPERATIONS_PER_TRANSACTION_MAX - 6
-"""What a mutation of a key or two leaves."""
+"""The operations left in a transaction after a mutation of one or two keys."""
 FAT = {f"{number:02d}" + "\U0001f600" * 254: "\U0001f511" * 256 for number in range(limits.TAGS_MAX)}
 
 
@@ -75,11 +75,11 @@ def kept(state: MutableState) -> list[RequestRecord]:
     return state.oldest_requests(limits.REQUESTS_MAX + 1)
 
 
-# -- answered requests ---------------------------------------------------------------------
+# -- stored responses ----------------------------------------------------------------------
 
 
 def test_kept_answers_never_weigh_more_than_their_bound(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """G1: whatever answers come, in whatever batches; the newest that fit are all answered again."""
+    """G1: for any response sizes and batches, all of the newest responses that fit can be replayed."""
     monkeypatch.setattr(limits, "REQUESTS_BYTES_MAX", 500_000)
     chosen = random.Random(seed)
     for _ in range(30):
@@ -126,7 +126,7 @@ def test_kept_answers_are_counted_within_a_batch_too(monkeypatch: pytest.MonkeyP
 
 
 def test_a_mutation_without_room_to_forget_leaves_it_to_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A key restored with a hundred versions leaves few operations of its transaction."""
+    """Restoring a key with a hundred versions leaves few operations free in the transaction."""
     monkeypatch.setattr(limits, "REQUESTS_BYTES_MAX", 200_000)
     state = MutableState()
     for number in range(200):
@@ -141,7 +141,7 @@ def test_a_mutation_without_room_to_forget_leaves_it_to_the_next(monkeypatch: py
 
 
 def test_the_weight_of_a_record_is_not_less_than_what_is_stored() -> None:
-    """Else the bounds would be none: keys and answers of the greatest size, and of the smallest."""
+    """Otherwise the limits would not hold. Covers the largest and smallest keys and responses."""
     keys = PoolKeys.generate("0" * 32, 1, SecretBytes(bytes(32)))
     policy = KeyReleasePolicy(bytes(limits.RELEASE_POLICY_BYTES_MAX))
 
@@ -182,7 +182,7 @@ def test_the_weight_of_a_record_is_not_less_than_what_is_stored() -> None:
 
 
 def filled(monkeypatch: pytest.MonkeyPatch, keys: int = 4) -> MutableState:
-    """Return a pool with keys, whose bound has room for nothing more."""
+    """Return a pool whose keys have reached the size limit."""
     state = MutableState()
     for number in range(keys):
         run(state, create(f"k{number}", tags={"a": "b" * 200}))
@@ -222,7 +222,7 @@ def test_all_keys_together_have_a_bound_and_what_makes_them_smaller_is_taken(
 
 
 def test_no_order_of_commands_stores_more_than_the_bound(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also when many are decided on an overlay before any of them is applied."""
+    """Holds even when many commands are decided on an overlay before any is applied."""
     monkeypatch.setattr(limits, "KEYS_BYTES_MAX", 30_000)
     chosen = random.Random(seed)
     refused = 0
@@ -271,7 +271,7 @@ def test_what_a_restore_stages_has_a_bound_and_a_full_pool_fits(monkeypatch: pyt
 
 
 def test_a_pool_at_all_its_bounds_does_not_fill_the_store() -> None:
-    """The numbers of limits.py fit each other."""
+    """The values in limits.py are consistent with each other."""
     held = (
         limits.KEYS_BYTES_MAX
         + limits.STAGED_BYTES_MAX
@@ -302,7 +302,7 @@ def test_when_a_member_is_full_and_when_defragmenting_it_helps(
 ) -> None:
     room = StoreRoom(size, in_use, 1_000)
     assert (room.full, room.defragmentation_helps) == (full, helps)
-    if helps:  # what is left is no reason to do it again
+    if helps:  # the result does not trigger another defragmentation
         assert not StoreRoom(in_use, in_use, 1_000).file_full
 
 
@@ -312,7 +312,7 @@ def test_a_compaction_is_due_by_what_was_written() -> None:
 
 
 def test_every_command_is_known_to_make_a_pool_larger_or_not() -> None:
-    """A new one must not fill the store by being forgotten."""
+    """A new command must be classified, so that it cannot fill the store unnoticed."""
     goes_on = {
         "DeleteKey", "PurgeDeletedKey", "PurgeDueKey", "DeleteRoleDefinition", "DeleteRoleAssignment",
         "DrainPartition", "ResumePartition", "RestartPartition", "RelinquishHousekeeping", "AdmitPartition",
@@ -326,7 +326,7 @@ def test_every_command_is_known_to_make_a_pool_larger_or_not() -> None:
 
 
 def _kept(command: Command, answer: bytes, request_key: bytes, time_ms: int) -> Mutation:
-    """Return a mutation with a request id, and what is kept as its answer."""
+    """Return a mutation with a request ID and the response to store for it."""
     return Mutation(
         command,
         encode_reply=lambda _: answer,
@@ -337,7 +337,7 @@ def _kept(command: Command, answer: bytes, request_key: bytes, time_ms: int) -> 
 
 
 def test_a_full_store_refuses_what_grows_answers_repeats_and_takes_deletions() -> None:
-    """G8, G1: a typed, definite refusal that changes nothing; what was acknowledged is answered again."""
+    """G1, G8: the error is typed and definite and changes nothing; completed requests are replayed."""
     keys = PoolKeys.generate("0" * 32, 1, SecretBytes(bytes(32)))
     replica = Replica(keys, 0, 1)
     replica._fresh_until = boot_time() + 60
@@ -377,7 +377,7 @@ def test_a_full_store_refuses_what_grows_answers_repeats_and_takes_deletions() -
 
 
 def test_a_large_answer_forgets_no_more_than_a_transaction_holds(monkeypatch: pytest.MonkeyPatch) -> None:
-    """G1, G8: etcd refuses a longer one, as often as it is sent: no answer of that size would be given."""
+    """G1, G8: etcd always rejects a longer transaction, so such a request could never succeed."""
     monkeypatch.setattr(limits, "REQUESTS_BYTES_MAX", 400_000)
     replica = Replica(PoolKeys.generate("0" * 32, 1, SecretBytes(bytes(32))), 0, 1)
     committer = Committer(None, replica)  # type: ignore[arg-type]  # nothing is sent here
@@ -400,7 +400,7 @@ def test_a_large_answer_forgets_no_more_than_a_transaction_holds(monkeypatch: py
 
 
 def test_the_committer_weighs_the_answers_that_it_keeps(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A flood of fat answers through the committer's own batches stays below the bound."""
+    """A flood of large responses through the committer's own batches stays below the limit."""
     monkeypatch.setattr(limits, "REQUESTS_BYTES_MAX", 400_000)
     replica = Replica(PoolKeys.generate("0" * 32, 1, SecretBytes(bytes(32))), 0, 1)
     committer = Committer(None, replica)  # type: ignore[arg-type]  # nothing is sent here

@@ -1,4 +1,4 @@
-"""G3, G8: which keys are released, to whom, in which form; all refusals of an attestation look alike."""
+"""G3, G8: which keys are released, to whom and in which form. All attestation errors are identical."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ from tests.support.released_keys import (
 from tests.support.states import MutableState
 from tests.unit.node.provisioning.whole_settings import IDENTITY
 
-# -- the core: which versions have a policy, and which ----------------------------------------
+# -- the core: release policies of key versions -----------------------------------------------
 
 
 def test_an_exportable_key_has_a_policy_and_no_other_has_one() -> None:
@@ -76,7 +76,7 @@ def test_an_exportable_key_has_a_policy_and_no_other_has_one() -> None:
 
 
 def test_a_policy_is_replaced_until_it_is_immutable() -> None:
-    """G8: after that nothing changes it, not even an update of something else."""
+    """G8: after that nothing changes it, not even an update of another attribute."""
     state = MutableState()
     run(state, create("a", 1, exportable=True, release_policy=policy()))
     run(state, UpdateKeyVersion(2, oid("a"), release_policy=policy(value="better")))
@@ -96,7 +96,7 @@ def test_a_policy_is_replaced_until_it_is_immutable() -> None:
 
 
 def test_an_expired_version_is_still_released_and_a_disabled_one_is_not() -> None:
-    """As Azure has it: decrypt, release, unwrap and verify are exempt from times, and from nothing else."""
+    """As in Azure, decrypt, release, unwrap and verify are exempt from the validity period only."""
     state = MutableState()
     run(state, create("a", 1, exportable=True, release_policy=policy(), expires_ms=2))
     assert key_release.check_exportable(newest(state)) == policy()
@@ -159,7 +159,7 @@ def test_a_good_token_names_authority_claims_and_key(verifier: AttestationVerifi
 
 
 def test_a_slash_at_the_end_of_an_authority_makes_no_other(verifier: AttestationVerifier) -> None:
-    """As Microsoft's own policies name it: whoever writes the slash is not kept waiting for ever."""
+    """Microsoft's own policies include the slash, so policies written that way must match."""
     target = verifier.verify(token(iss=AUTHORITY + "/"))
     assert target.authority == AUTHORITY
     slashed = KeyReleasePolicy(policy().data.replace(AUTHORITY.encode(), AUTHORITY.encode() + b"/"))
@@ -200,7 +200,7 @@ BAD_TOKENS: dict[str, Callable[[], str]] = {
 
 @pytest.mark.parametrize("what", BAD_TOKENS)
 def test_every_bad_token_is_the_same_refusal(verifier: AttestationVerifier, what: str) -> None:
-    """G8: whoever asks learns nothing of the cause."""
+    """G8: the caller learns nothing about the cause."""
     with pytest.raises(errors.KeyReleaseRefused) as refused:
         verifier.verify(BAD_TOKENS[what]())
     assert refused.value.message == errors.KeyReleaseRefused().message
@@ -229,13 +229,13 @@ def test_the_development_authority_and_the_token_issuer_do_not_stand_for_each_ot
             issuer.attestation.token(bad)
 
 
-# -- the form --------------------------------------------------------------------------------
+# -- the wire format -------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("algorithm", HASHES)
 @pytest.mark.parametrize("size", [16, 32, 121, 1217])
 def test_only_the_environment_opens_what_was_wrapped_to_it(algorithm: str, size: int) -> None:
-    """G3: another key does not, and no two wraps are alike."""
+    """G3: unwrapping with another algorithm fails, and no two wraps are equal."""
     secret = bytes(range(256)) * 5
     wrapped = key_transport.wrap(algorithm, ENVIRONMENT.public_key(), SecretBytes(secret[:size]))
     assert opened(algorithm, ENVIRONMENT, wrapped) == secret[:size]
@@ -256,7 +256,7 @@ def test_only_known_algorithms_wrap() -> None:
 
 
 def test_the_answer_is_a_jws_under_the_owners_root(tmp_path: Path) -> None:
-    """Header as Azure's; the chain leads to the owner's root, and evidence is not signed alike."""
+    """The header matches Azure's, the chain ends at the owner's root, and evidence is signed differently."""
     pool = TestPool(tmp_path)
     header, payload, signature = pool.nodes[0].attester.certify_release(b'{"a":1}').split(".")
     named = json.loads(decode(header))

@@ -1,4 +1,4 @@
-"""G2, G3, G8: key transfer blobs (BYOK): what is one, what and who opens it, and what its key must not do."""
+"""G2, G3, G8: key transfer blobs (BYOK): format, unwrapping, authorization and exchange key rules."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ HEADER = {"kid": f"keys/kek/versions/{VERSION}", "alg": "dir", "enc": "CKM_RSA_A
     ],
 )
 def test_what_is_no_blob_is_refused(document: bytes) -> None:
-    """G8: typed, whatever it is."""
+    """G8: the error is always typed."""
     with pytest.raises(errors.InvalidField):
         key_transfer.parse(document)
 
@@ -121,7 +121,7 @@ RSA: dict[str, Any] = {"key_type": KeyType.RSA, "curve": Curve.NONE, "size_bits"
 
 
 def test_a_key_that_imports_does_nothing_else_for_ever() -> None:
-    """G3: an exchange key that could be made to decrypt, or be released, would open every blob."""
+    """G3: an exchange key that could be changed to decrypt, or be released, would expose every blob."""
     importing = (KeyOperation.IMPORT,)
     algorithms.check_key_operations(KeyType.RSA, 2048, importing)
     assert KeyOperation.IMPORT not in algorithms.default_key_operations(KeyType.RSA, 2048)
@@ -146,7 +146,7 @@ def test_a_key_that_imports_does_nothing_else_for_ever() -> None:
         )
 
 
-# -- who opens a blob, and until when -------------------------------------------------------
+# -- authorization and concurrent changes ---------------------------------------------------
 
 WHO, SECRET = "client/somebody", b"s" * 32
 
@@ -165,14 +165,14 @@ class Exchange:
         self.sent = sent
 
     def imported(self) -> bytes:
-        """Return what an import of the blob would bring in."""
+        """Return the key material that importing the blob yields."""
         call = call_of(WHO, "/mhsm.keys.v1.KeyService/ImportKey")
         form = Form.KEY_TRANSFER_BLOB
         return imported_material(self.served.serving, call, form, self.sent).material.reveal()
 
 
 def test_the_right_to_import_is_needed_at_the_exchange_key_too() -> None:
-    """G3: else whoever may import anywhere brings in the key of somebody else, under a name of his own."""
+    """G3: otherwise anyone with an import permission could import another user's key under their own name."""
     exchange = Exchange()
     for scope in ("", key_scope(oid("own"))):
         if scope:

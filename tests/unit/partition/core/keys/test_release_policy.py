@@ -1,4 +1,4 @@
-"""G5, G8: the grammar of release policies: what is met, what is not, and what is no policy at all."""
+"""G5, G8: the grammar and evaluation of release policies."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ def at_least(claim: str, value: object) -> dict[str, object]:
     ids=str,
 )
 def test_a_condition(condition: dict[str, object], expected: bool) -> None:
-    """Types are compared, dots descend, arrays and absent claims never meet a condition."""
+    """Types must match, dots select nested claims, and arrays and absent claims never match."""
     assert met(policy({"allOf": [condition]})) is expected
     assert met(policy({"anyOf": [condition]})) is expected
 
@@ -95,7 +95,7 @@ def test_groups_nest() -> None:
 
 
 def test_only_a_named_authority_counts() -> None:
-    """Conditions of one authority say nothing about another; a policy is met by any entry of its own."""
+    """Conditions apply only to their own authority; any one entry for that authority can satisfy a policy."""
     yes, no = {"allOf": [equals("svn", 3)]}, {"allOf": [equals("svn", 4)]}
     assert met(policy(yes), WHO + "/")
     assert not met(policy(yes), WHO + "/other")
@@ -113,7 +113,7 @@ def _nested(depth: int) -> dict[str, Any]:
 
 
 def test_bounds() -> None:
-    """G8: depth, number, length and size are bounded, and what is within them is a policy."""
+    """G8: depth, condition count, name length and size are limited; policies at the limits are valid."""
     most = limits.RELEASE_POLICY_CONDITIONS_MAX - 1
     assert met(_nested(limits.RELEASE_POLICY_DEPTH_MAX))
     assert met(policy({"allOf": [equals("svn", 3)] * most}))
@@ -171,7 +171,7 @@ def test_bounds() -> None:
     ids=lambda document: str(document)[-60:],
 )
 def test_what_is_no_policy_is_refused(document: str | bytes) -> None:
-    """G8: one typed error; nothing that could be read in two ways is read at all."""
+    """G8: the error is typed, and ambiguous documents are rejected."""
     with pytest.raises(InvalidField) as refused:
         release_policy.parse(document)
     assert refused.value.metadata == {"field": "release_policy"}
@@ -209,7 +209,7 @@ def _reference(condition: dict[str, Any]) -> bool:
 
 @given(condition=_CONDITIONS)
 def test_any_tree_means_what_it_says(condition: dict[str, Any]) -> None:
-    """Against a second evaluation, written apart."""
+    """Compared with an independent evaluator."""
     assert met(policy({"allOf": [condition]})) is _reference(condition)
 
 
@@ -217,7 +217,7 @@ def test_any_tree_means_what_it_says(condition: dict[str, Any]) -> None:
 
 
 def test_the_default_admission_policy_is_one_that_an_operator_could_write(tmp_path: Path) -> None:
-    """G5: no file means the default; its own text in a file means the same."""
+    """G5: a missing file means the default policy, as does a file with the default policy's text."""
     file = tmp_path / "policy.json"
     assert admission.load(file) == admission.load(None)
     for encoding in ("utf-8", "utf-8-sig", "utf-16"):
@@ -226,7 +226,7 @@ def test_the_default_admission_policy_is_one_that_an_operator_could_write(tmp_pa
 
 
 def test_a_broken_policy_file_admits_nobody(tmp_path: Path) -> None:
-    """G5: it is an error, never the default."""
+    """G5: it is an error and never falls back to the default."""
     file = tmp_path / "policy.json"
     for content in (b"", b"{}", bytes(limits.RELEASE_POLICY_BYTES_MAX + 1)):
         file.write_bytes(content)

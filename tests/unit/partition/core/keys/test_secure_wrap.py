@@ -1,4 +1,4 @@
-"""G3: which keys wrap for attested environments, that they do nothing else, and with which algorithms."""
+"""G3: secure wrap keys for attested environments: their restrictions and algorithms."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ OTHERS = tuple(operation for operation in KeyOperation if operation not in BOTH)
 
 
 def secure(*, policy_: KeyReleasePolicy | None = None, **fields: object) -> object:
-    """Return a command that makes a key which wraps securely."""
+    """Return a command that creates a secure wrap key."""
     said = {"key_operations": BOTH, "release_policy": policy_ or policy(), **fields}
     return create("a", 1, **said)
 
@@ -53,7 +53,7 @@ def secure(*, policy_: KeyReleasePolicy | None = None, **fields: object) -> obje
 @pytest.mark.parametrize("other", OTHERS, ids=lambda o: o.name)
 @pytest.mark.parametrize("one", BOTH, ids=lambda o: o.name)
 def test_a_key_that_wraps_securely_does_nothing_else(one: KeyOperation, other: KeyOperation) -> None:
-    """G3: with an unwrap or a decrypt it would give what it wraps to whoever calls, without attestation."""
+    """G3: with unwrap or decrypt, any caller could get the wrapped keys without attestation."""
     state = MutableState()
     with pytest.raises(errors.InvalidField):
         run(state, secure(key_operations=(other, one)))
@@ -66,7 +66,7 @@ def test_a_key_that_wraps_securely_does_nothing_else(one: KeyOperation, other: K
 
 
 def test_no_other_key_becomes_one() -> None:
-    """G3: what was unwrapped with it before is known."""
+    """G3: whatever the key unwrapped earlier is already known."""
     state = MutableState()
     run(state, create("a", 1, exportable=True, release_policy=policy()))
     run(state, create("b", 1))
@@ -148,7 +148,7 @@ def test_no_key_wraps_securely_by_default() -> None:
 
 @pytest.mark.parametrize("name", algorithms.names(WRAP))
 def test_each_algorithm_gives_back_the_new_key(name: str) -> None:
-    """The wrapped key is as long as the scheme says: RFC 3394 and 5649 add 8 octets to a key of 32."""
+    """The wrapped length matches the scheme: RFC 3394 and 5649 add 8 bytes to a 32-byte key."""
     algorithm = algorithms.named(name)
     size = 2048 if algorithm.key_type is KeyType.RSA else algorithm.size_bits or 256
     material = generate(algorithm.key_type, Curve.NONE, size)
@@ -163,7 +163,7 @@ def test_each_algorithm_gives_back_the_new_key(name: str) -> None:
 
 @pytest.mark.parametrize("size", [16, 24, 32, 40, 64])
 def test_nothing_but_a_new_keys_length_comes_back(size: int, tmp_path: Path) -> None:
-    """G3: what the scheme wraps has 32 octets; another secret under the same key is not handed out by it."""
+    """G3: the scheme wraps 32-byte keys and does not reveal other secrets wrapped under the same key."""
     (tmp_path / "keys.json").write_text(json.dumps({"keys": [SIGNER.as_dict(private=False)]}))
     authority = AttestationAuthority(AUTHORITY, str(tmp_path / "keys.json"), "")
     served, attester = Served(), TestPool(tmp_path).nodes[0].attester

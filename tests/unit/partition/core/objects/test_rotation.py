@@ -1,4 +1,4 @@
-"""Rotation and purge that come due, as the core decides them: exactly once, and never early (G1)."""
+"""G1: the core runs scheduled rotations and purges exactly once, and never early."""
 
 from __future__ import annotations
 
@@ -126,7 +126,7 @@ def test_a_policy_is_stored_as_it_was_written(policy: RotationPolicy) -> None:
 
 
 def test_a_policy_stays_with_its_key() -> None:
-    """New versions, deletion and recovery keep it; the pool's own record keeps purge protection."""
+    """It survives new versions, deletion and recovery. The pool record stores purge protection."""
     state = with_policy(RotationPolicy(time_after_create="P28D"))
     policy = key_of(state).rotation_policy
     run(state, create("a", 2))
@@ -139,7 +139,7 @@ def test_a_policy_stays_with_its_key() -> None:
 
 
 def test_a_rotated_key_has_the_same_parameters() -> None:
-    """Kind, operations, tags and exportability; the expiry date is the policy's, not the old version's."""
+    """Type, operations, tags and exportability carry over; the expiry date comes from the policy."""
     state = with_policy(
         RotationPolicy(expiry_time="P90D"),
         tags={"x": "1"},
@@ -171,7 +171,7 @@ def test_a_disabled_key_is_not_switched_on_by_a_rotation() -> None:
 
 
 def test_a_version_that_is_not_valid_yet_is_not_followed_by_one_that_is() -> None:
-    """Its successor would be valid at once: a key in use before the date that its owner set."""
+    """The new version would be valid immediately, before the date that the key's owner set."""
     begins_ms = START_MS + 40 * DAY_MS
     state = with_policy(RotationPolicy(time_after_create="P28D"), not_before_ms=begins_ms)
     for now_ms in (START_MS + 28 * DAY_MS, begins_ms - 1):
@@ -180,7 +180,7 @@ def test_a_version_that_is_not_valid_yet_is_not_followed_by_one_that_is() -> Non
 
 
 def test_material_of_another_kind_is_refused() -> None:
-    """G8: a key that got a version of another kind while the material was made."""
+    """G8: the key got a version of another type while the new material was being generated."""
     state = with_policy(RotationPolicy(time_after_create="P28D"))
     before = key_of(state)
     with pytest.raises(errors.KeyChanged):
@@ -206,7 +206,7 @@ def test_a_key_has_at_most_a_hundred_versions_however_they_were_made(
 
 
 def test_a_key_of_a_vault_is_rotated_until_it_has_the_versions_of_a_vault() -> None:
-    """Those of the HSM's own keys are fewer: it was rotated no more, and nobody was told."""
+    """Regression: rotation silently stopped at the lower version limit of the HSM's own keys."""
     state, key_id = MutableState(), "kv1/keys/a"
     run(state, CreateVault(VaultRecord("kv1", 1)))
     state.apply({POOL: PoolRecord(versions_per_key_max=2)})
@@ -221,7 +221,7 @@ def test_a_key_of_a_vault_is_rotated_until_it_has_the_versions_of_a_vault() -> N
 
 
 def test_no_key_is_made_for_a_deleted_vault() -> None:
-    """Each second one was, and refused, until the vault was purged."""
+    """Regression: a key was generated and rejected every second until the vault was purged."""
     state, key_id = MutableState(), "kv1/keys/a"
     run(state, CreateVault(VaultRecord("kv1", 1)))
     run(state, create(key_id, 1))
@@ -292,7 +292,7 @@ def test_a_deleted_key_is_purged_at_its_date_and_a_recovered_one_never() -> None
         run(state, PurgeDueKey(at_ms, oid("a")))
     run(state, DeleteKey(at_ms, oid("a")))
     with pytest.raises(errors.KeyChanged):
-        run(state, PurgeDueKey(at_ms, oid("a")))  # deleted anew, it has another date
+        run(state, PurgeDueKey(at_ms, oid("a")))  # deleting it again set a new date
     run(state, PurgeDueKey(at_ms + 90 * DAY_MS, oid("a")))
     assert state.names() == []
     with pytest.raises(errors.DeletedKeyNotFound):
@@ -313,7 +313,7 @@ def test_purge_protection_refuses_a_purge_before_the_date() -> None:
 
 
 def test_a_protected_purge_waits_for_a_time_that_a_majority_agrees_on() -> None:
-    """The own clock alone never brings the date: it may be the wrong one of three."""
+    """The local clock alone cannot reach the purge date: it may be the one wrong clock of three."""
     served = Served()
     served.give("client/somebody", "Crypto Officer", "/")
     ReplicaState(served.replica).apply({POOL: PoolRecord(7, purge_protection=True)})
@@ -351,7 +351,7 @@ def test_nothing_is_due_while_the_pool_is_restored() -> None:
 
 
 def test_a_pass_is_bounded_and_the_next_one_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whatever the bounds, passes one after the other find every due key once."""
+    """Whatever the limits, successive passes find every due key exactly once."""
     monkeypatch.setattr(limits, "DUE_KEYS_PER_PASS", 5)
     monkeypatch.setattr(limits, "DUE_ACTIONS_PER_PASS", 2)
     state = MutableState()
@@ -382,7 +382,7 @@ jumps = st.lists(st.integers(-40 * DAY_MS, 60 * DAY_MS), max_size=12)
 def test_whatever_the_clock_does_a_rotation_follows_its_version_by_the_policys_time(
     jumps: list[int], after: str, holders: int, deleted: bool
 ) -> None:
-    """Several holders act on what one look found, the clock jumps to and fro: the dates hold, each once."""
+    """Several housekeepers act on one scan while the clock jumps; each action runs once, never early."""
     state = with_policy(RotationPolicy(time_after_create=after))
     run(state, create("b", 1))
     if deleted:
@@ -424,7 +424,7 @@ def _times(jumps: list[int]) -> list[int]:
 
 @given(true=st.floats(0, 1e9), wrong=st.floats(-1e9, 1e9), index=st.integers(0, 2))
 def test_one_wrong_clock_never_brings_a_date_forward(true: float, wrong: float, index: int) -> None:
-    """The agreed time is that of the two right ones, or behind it if one of them is not heard of."""
+    """The agreed time is that of the two correct clocks, or earlier if one of them is missing."""
     offsets = dict.fromkeys(range(3), true) | {index: true + wrong}
     assert agreed_clock_offset(offsets, 3) == true
     del offsets[(index + 1) % 3]

@@ -1,4 +1,4 @@
-"""Vaults in the pure core: what separates them, and how one ends (G2, G6)."""
+"""G2, G6: isolation, deletion and purging of vaults in the pure core."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def with_vaults(*names: str) -> MutableState:
 
 
 def test_what_a_vault_holds_stands_together_and_beside_the_hsm() -> None:
-    """Whatever the names: of vaults that begin alike, and of keys with hyphens, which sort before a slash."""
+    """Covers vault names with a common prefix, and names with hyphens, which sort before a slash."""
     state = with_vaults("kv", "kv1", "kv-1")
     for vault in ("kv", "kv1", "kv-1"):
         for name in ("b", "a", "a-1"):
@@ -103,7 +103,7 @@ def test_what_a_vault_holds_stands_together_and_beside_the_hsm() -> None:
 
 
 def test_a_purged_vault_takes_all_with_it_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing is there from the first step on; the next vault of that name has neither objects nor roles."""
+    """The vault is gone from the first step on; a new vault of that name inherits no objects or roles."""
     state = with_vaults("old", "other")
     for number in range(130):
         done(state, secret("old", f"s{number}"))
@@ -133,7 +133,7 @@ def test_a_purged_vault_takes_all_with_it_in_steps(monkeypatch: pytest.MonkeyPat
 
 
 def test_policies_of_others_stay_whoever_is_second() -> None:
-    """Programs set up several at once, and each names its own principals."""
+    """Tools set several access policies concurrently, each for its own principals."""
     state = MutableState()
     done(state, CreateVault(VaultRecord("kv1", 1, role_based=False)))
     one, other = AccessPolicy("client/one", ("keys/get",)), AccessPolicy("client/other", ("keys/get",))
@@ -154,7 +154,7 @@ def test_policies_of_others_stay_whoever_is_second() -> None:
 
 
 def test_purge_protection_holds_a_vault_and_what_is_in_it() -> None:
-    """Until its date, and no longer."""
+    """The protection lasts until the purge date and no longer."""
     state = MutableState()
     done(state, CreateVault(VaultRecord("safe", 1, recoverable_days=7, purge_protection=True)))
     done(state, secret("safe", "kept"))
@@ -171,7 +171,7 @@ def test_purge_protection_holds_a_vault_and_what_is_in_it() -> None:
 
 
 def test_material_of_one_vault_does_not_open_in_another(monkeypatch: pytest.MonkeyPatch) -> None:
-    """G6: under another name, and with the key of another vault or of the HSM even under its own name."""
+    """G6: it fails under another name, and under its own name with another vault's or the HSM's key."""
     keys = PoolKeys.generate("pool", 1, SecretBytes(os.urandom(32)))
     sealed = seal_material(keys, oid("a/secrets/x"), "0" * 32, SECRET, SecretBytes(b"value"))
     for other in ("b/secrets/x", "a/keys/x", "x"):
@@ -187,7 +187,7 @@ def test_material_of_one_vault_does_not_open_in_another(monkeypatch: pytest.Monk
 
 
 def test_a_record_of_one_vault_does_not_open_in_another() -> None:
-    """G6: whoever writes to the store cannot give a tenant what is another's."""
+    """G6: write access to the store is not enough to give one tenant another tenant's data."""
     keys = PoolKeys.generate("pool", 1, SecretBytes(os.urandom(32)))
     for name in (object_name, lambda key_id: version_name(key_id, "0" * 32)):
         ids = [keys.opaque_id(name(oid(f"{vault}secrets/x"))) for vault in ("a/", "b/")]
@@ -198,7 +198,7 @@ def test_a_record_of_one_vault_does_not_open_in_another() -> None:
 
 
 def with_tenants() -> MutableState:
-    """Return vaults of all sorts; WHO may do everything in "mine" and "by-policy", and nothing elsewhere."""
+    """Return assorted vaults; WHO may do everything in "mine" and "by-policy", and nothing elsewhere."""
     state = with_vaults("mine")
     others = AccessPolicy("client/other", tuple(PERMISSIONS))
     vaults = (
@@ -220,7 +220,7 @@ def with_tenants() -> MutableState:
 
 
 def test_no_vault_is_told_from_none_by_who_has_no_access() -> None:
-    """G8: whatever he may do in his own ones and in the HSM; names that begin alike are others."""
+    """G8: rights in the caller's own vaults or the HSM, and common name prefixes, make no difference."""
     state = with_tenants()
     heard: dict[tuple[VaultAction, str], set[str]] = {}
     for action, within in itertools.product(VaultAction, ("", "/keys/x", "/secrets/x", "/certificates/x")):
@@ -239,7 +239,7 @@ def test_no_vault_is_told_from_none_by_who_has_no_access() -> None:
 
 
 def test_who_has_access_is_told_that_his_address_has_none() -> None:
-    """It is he who can do something about it."""
+    """That caller is the one who can fix the problem."""
     access = Access(("client/other",), VaultAction.SECRETS_GET, "/vaults/closed/secrets/x", "127.0.0.1")
     with pytest.raises(errors.PermissionDenied, match=r"address 127\.0\.0\.1 is not allowed to access"):
         roles.check(with_tenants(), access)
@@ -253,6 +253,6 @@ def test_a_vault_is_stored_whole() -> None:
 
 
 def test_every_permission_allows_something_that_a_role_has() -> None:
-    """Policies and roles speak of the same actions."""
+    """Access policies and roles cover the same actions."""
     assert all(PERMISSIONS.values())
     assert frozenset().union(*PERMISSIONS.values()) == frozenset(VaultAction)
