@@ -15,7 +15,7 @@ MUTANTS = (
         _SERVICE,
         "        if call.vault:\n",
         "        if False:\n",
-        (f"{_KEYS}::test_all_else_is_refused_in_words",),
+        (f"{_KEYS}::test_unsupported_operations_fail_with_a_clear_error",),
         fails_with="^PermissionDenied",
     ),
     Mutant(
@@ -24,7 +24,7 @@ MUTANTS = (
         _SERVICE,
         "        if not serving.replica.unchanged(read_result):\n",
         "        if False:\n",
-        (f"{_KEYS}::test_nothing_leaves_that_a_change_meanwhile_forbids",),
+        (f"{_KEYS}::test_result_is_withheld_if_a_concurrent_change_forbids_it",),
     ),
     Mutant(
         "whoever sets up the connection sends partitions anywhere",
@@ -40,7 +40,7 @@ MUTANTS = (
         _PROXY,
         "        if not until.remaining():\n            raise TimeoutError\n        connection.settimeout(until.remaining())\n",
         "        connection.settimeout(5)\n",
-        (f"{_KEYS}::test_who_answers_badly_gives_a_typed_error",),
+        (f"{_KEYS}::test_misbehaving_key_manager_causes_a_typed_error",),
     ),
     Mutant(
         "calls that wait for an external key manager keep everybody else's places",
@@ -48,6 +48,6 @@ MUTANTS = (
         _SERVICE,
         "            with call.deadline.idle():\n                yield self._proxy(serving, *read_result.value)\n",
         "            yield self._proxy(serving, *read_result.value)\n",
-        (f"{_KEYS}::test_calls_that_wait_for_it_take_nobody_elses_place",),
+        (f"{_KEYS}::test_calls_waiting_for_the_key_manager_release_their_slots",),
     ),
 )

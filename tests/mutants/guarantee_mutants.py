@@ -71,7 +71,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/core/idempotency.py",
         '    surplus_bytes = view.bytes_held("request") + stored_bytes(record) - limits.REQUESTS_BYTES_MAX\n',
         "    surplus_bytes = 0\n",
-        (f"{_STORE_ROOM}::test_kept_answers_never_weigh_more_than_their_bound",),
+        (f"{_STORE_ROOM}::test_stored_responses_never_exceed_their_size_limit",),
     ),
     Mutant(
         "the newest answers are forgotten when there are too many",
@@ -79,7 +79,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/core/idempotency.py",
         "        changes[request_name(old.request_key)] = None\n",
         "        changes[request_name(record.request_key)] = None\n",
-        (f"{_STORE_ROOM}::test_kept_answers_never_weigh_more_than_their_bound",),
+        (f"{_STORE_ROOM}::test_stored_responses_never_exceed_their_size_limit",),
     ),
     Mutant(
         "keys are counted and not weighed",
@@ -87,7 +87,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/core/objects/pool_limits.py",
         '    if _exceeds_limit(view, changes, limits.KEYS_BYTES_MAX, "key", "version"):\n',
         "    if False:\n",
-        (f"{_STORE_ROOM}::test_all_keys_together_have_a_bound_and_what_makes_them_smaller_is_taken",),
+        (f"{_STORE_ROOM}::test_total_key_size_is_limited_and_shrinking_is_allowed",),
     ),
     Mutant(
         "a store that is nearly full takes whatever comes",
@@ -95,7 +95,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/store/committer.py",
         "                store_space.check(self.room, mutation.command)\n",
         "",
-        (f"{_STORE_ROOM}::test_a_full_store_refuses_what_grows_answers_repeats_and_takes_deletions",),
+        (f"{_STORE_ROOM}::test_full_store_rejects_growth_but_allows_retries_and_deletions",),
     ),
     Mutant(
         "a store that met its quota stays full",
@@ -175,7 +175,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "            if self.unchanged(result):\n",
         "            if True:\n",
         (
-            "tests/unit/partition/store/test_chain.py::test_an_answer_leaves_only_if_what_it_rests_on_still_holds",
+            "tests/unit/partition/store/test_chain.py::test_response_is_sent_only_if_its_reads_are_still_current",
         ),
     ),
     Mutant(
@@ -252,7 +252,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/api/grpc/enclave_guard.py",
         "            self._record_at = now + limits.ENCLAVE_REFUSALS_RECORD_SECONDS\n",
         "",
-        (f"{_FABRIC_PLANE}::test_refused_calls_are_on_record_once_a_second_with_their_number",),
+        (f"{_FABRIC_PLANE}::test_rate_limited_calls_are_audited_once_a_second_with_a_count",),
     ),
     Mutant(
         "commands use up the calls for status",
@@ -260,7 +260,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/api/grpc/enclave_guard.py",
         "                self._polls.take(caller.uri)\n",
         "                self._commands.take(caller.uri)\n",
-        (f"{_FABRIC_PLANE}::test_commands_do_not_use_up_the_calls_for_status",),
+        (f"{_FABRIC_PLANE}::test_commands_and_status_calls_have_separate_rate_limits",),
     ),
     Mutant(
         "a partition is replaced as often as the controller likes",
@@ -286,7 +286,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/store/leases.py",
         "        return self._drained or self._stopped or self.mutation_log.refuses\n",
         "        return self._drained or self.mutation_log.refuses\n",
-        (f"{_FLOOR}::test_a_partition_that_is_quarantined_surrenders_and_counts_no_more",),
+        (f"{_FLOOR}::test_quarantined_partition_surrenders_and_no_longer_counts",),
     ),
     Mutant(
         "the guard looks at requests only",
@@ -294,7 +294,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/api/grpc/enclave_guard.py",
         "            check(reply)\n",
         "",
-        (f"{_FABRIC_PLANE}::test_a_reply_outside_of_the_contract_does_not_leave",),
+        (f"{_FABRIC_PLANE}::test_response_outside_the_contract_is_not_sent",),
     ),
     Mutant(
         "the controller reads why a partition is not available",
@@ -303,7 +303,7 @@ MUTANTS: tuple[Mutant, ...] = (
         '            context.abort(getattr(grpc.StatusCode, failure.code), "")\n',
         '            text = failure.message if failure.code == "UNAVAILABLE" else ""\n'
         "            context.abort(getattr(grpc.StatusCode, failure.code), text)\n",
-        (f"{_FABRIC_PLANE}::test_a_refusal_is_its_code_alone",),
+        (f"{_FABRIC_PLANE}::test_errors_carry_only_a_status_code",),
     ),
     Mutant(
         "a partition obeys while it restarts",
@@ -311,7 +311,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/services/admin/controller.py",
         "            self._ending = True\n",
         "",
-        (f"{_SERVICES}::test_nothing_is_obeyed_after_a_restart",),
+        (f"{_SERVICES}::test_commands_are_rejected_after_a_restart_command",),
     ),
     Mutant(
         "a partition without a lease gives keys",
@@ -319,7 +319,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/api/grpc/plane_services.py",
         "        if not serving.replica.lease_remaining():\n",
         "        if False:\n",
-        (f"{_SERVICES}::test_who_holds_no_lease_gives_no_keys",),
+        (f"{_SERVICES}::test_partition_without_a_lease_gives_no_keys",),
     ),
     Mutant(
         "keys leave although the lease ended while evidence was verified",
@@ -327,7 +327,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/api/grpc/plane_services.py",
         "        self._require_fresh_runtime()  # check again before the keys are sent\n",
         "",
-        (f"{_SERVICES}::test_keys_do_not_leave_when_the_lease_ended_meanwhile",),
+        (f"{_SERVICES}::test_keys_are_not_sent_if_the_lease_expires_during_healing",),
     ),
     Mutant(
         "a new store member starts before the old one was removed",
@@ -335,7 +335,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/api/grpc/plane_services.py",
         "        if admission is None or not admission.ready:\n",
         "        if admission is None:\n",
-        (f"{_SERVICES}::test_an_agent_hears_of_an_admission_when_the_store_has_changed_its_members",),
+        (f"{_SERVICES}::test_agent_sees_an_admission_only_after_the_etcd_membership_change",),
     ),
     Mutant(
         "sealed records are not bound to their id",
@@ -473,7 +473,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/core/cluster/membership.py",
         "            holders = pool.holders - {command.index}\n",
         "            holders = pool.holders\n",
-        (f"{_RESTORE_AND_EPOCHS}::test_a_partition_that_was_drained_says_anew_that_it_holds_the_key",),
+        (f"{_RESTORE_AND_EPOCHS}::test_drained_partition_must_confirm_again_that_it_holds_the_key",),
     ),
     Mutant(
         "an epoch is activated although a partition was resumed since it was asked who serves",
@@ -514,7 +514,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "            write_atomically(self._path, str(counter).encode())\n",
         "",
         (
-            "tests/unit/partition/runtime/test_command_counter.py::test_repeats_and_older_ones_are_refused_also_after_a_restart",
+            "tests/unit/partition/runtime/test_command_counter.py::test_replayed_and_older_counters_are_rejected_across_restarts",
         ),
     ),
     Mutant(
@@ -575,7 +575,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "    if command.index in command.serving:\n",
         "    if False:\n",
         (
-            "tests/unit/partition/core/test_core.py::test_only_a_dead_partition_is_replaced_and_a_repeat_goes_on_with_it",
+            "tests/unit/partition/core/test_core.py::test_only_a_dead_partition_is_replaced_and_retries_are_idempotent",
         ),
     ),
     Mutant(
@@ -603,7 +603,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "                lambda: self._stopped or self.serving() == self.lease_holders(), _RENEWAL_WAIT_SECONDS\n",
         "                lambda: True, _RENEWAL_WAIT_SECONDS\n",
         (
-            "tests/unit/partition/store/test_floor.py::test_a_partition_that_has_just_started_waits_for_the_word_of_the_others",
+            "tests/unit/partition/store/test_floor.py::test_newly_started_partition_waits_for_its_peers_renewals",
         ),
     ),
     Mutant(
@@ -613,7 +613,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "                self._confirm(snapshot, deadline)\n                raise\n",
         "                raise\n",
         (
-            "tests/unit/partition/store/test_chain.py::test_a_limit_is_refused_when_all_that_was_counted_is_stable",
+            "tests/unit/partition/store/test_chain.py::test_limit_error_waits_until_all_counted_records_are_stable",
         ),
         fails_with="^LimitExceeded",
     ),
@@ -624,7 +624,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "        self._audit_rejections(at_once=True)\n",
         "        self._audit_rejections()\n",
         (
-            "tests/unit/partition/api/grpc/test_fabric_plane.py::test_what_was_refused_last_is_on_record_when_the_partition_ends",
+            "tests/unit/partition/api/grpc/test_fabric_plane.py::test_pending_rate_limited_calls_are_audited_at_shutdown",
         ),
     ),
     Mutant(
@@ -634,7 +634,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "DrainPartition(self._index, serving.replica.await_serving())",
         "DrainPartition(self._index, serving.replica.lease_holders())",
         (
-            "tests/unit/partition/api/grpc/test_plane_services.py::test_the_floor_counts_who_serves_by_his_own_word[Drain]",
+            "tests/unit/partition/api/grpc/test_plane_services.py::test_floor_counts_partitions_that_report_themselves_as_serving[Drain]",
         ),
     ),
     Mutant(
@@ -644,7 +644,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "RestartPartition(self._index, serving.replica.await_serving())",
         "RestartPartition(self._index, frozenset({0, 1, 2}))",
         (
-            "tests/unit/partition/api/grpc/test_plane_services.py::test_the_floor_counts_who_serves_by_his_own_word[Restart]",
+            "tests/unit/partition/api/grpc/test_plane_services.py::test_floor_counts_partitions_that_report_themselves_as_serving[Restart]",
         ),
     ),
     Mutant(
@@ -654,7 +654,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "member_id, replica.await_serving())",
         "member_id, frozenset({0, 1, 2} - {index}))",
         (
-            "tests/unit/partition/api/grpc/test_plane_services.py::test_the_floor_counts_who_serves_by_his_own_word[Heal]",
+            "tests/unit/partition/api/grpc/test_plane_services.py::test_floor_counts_partitions_that_report_themselves_as_serving[Heal]",
         ),
     ),
     Mutant(
@@ -688,7 +688,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "            room = limits.OPERATIONS_PER_TRANSACTION_MAX - 3 - len(scratch.changes)\n",
         "            room = 1000\n",
         (
-            "tests/unit/partition/core/cluster/test_store_space.py::test_a_large_answer_forgets_no_more_than_a_transaction_holds",
+            "tests/unit/partition/core/cluster/test_store_space.py::test_evictions_for_a_large_response_fit_in_one_transaction",
         ),
     ),
     Mutant(
@@ -714,7 +714,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "        self._reported[index] = max(incarnation, self._reported.get(index, 0))\n",
         "",
         (
-            "tests/unit/partition/store/test_revoked_epochs.py::test_who_a_dead_partition_was_is_known_after_a_new_epoch",
+            "tests/unit/partition/store/test_revoked_epochs.py::test_dead_partitions_incarnation_is_known_after_a_new_epoch",
         ),
     ),
     Mutant(
@@ -724,7 +724,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "                    if not membership.may_be_of(state.pool(), index, incarnation):\n                        incarnation = 0\n",
         "",
         (
-            "tests/unit/partition/store/test_revoked_epochs.py::test_who_a_dead_partition_was_is_known_after_a_new_epoch",
+            "tests/unit/partition/store/test_revoked_epochs.py::test_dead_partitions_incarnation_is_known_after_a_new_epoch",
         ),
     ),
     Mutant(
@@ -791,7 +791,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/store/committer.py",
         "                if mutation.access:\n",
         "                if False:\n",
-        ("tests/unit/partition/core/access/test_roles.py::test_a_mutation_is_decided_again_in_its_batch",),
+        ("tests/unit/partition/core/access/test_roles.py::test_mutation_is_authorized_again_in_its_batch",),
     ),
     Mutant(
         "roles are not decided with the key",
@@ -885,7 +885,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "            return result.result()\n",
         (
             "tests/unit/partition/firmware/test_bounded_reads.py",
-            f"{_PARTITION_FIRMWARE}::test_a_repository_that_does_not_answer_holds_up_nobody",
+            f"{_PARTITION_FIRMWARE}::test_unresponsive_repository_blocks_no_caller",
         ),
     ),
     Mutant(
@@ -910,7 +910,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/firmware/image.py",
         "    zlib.error,\n",
         "",
-        ("tests/unit/partition/firmware/test_image.py::test_what_is_damaged_is_named",),
+        ("tests/unit/partition/firmware/test_image.py::test_error_names_the_damaged_file",),
         fails_with="^error: .* while decompressing",
     ),
     Mutant(
@@ -947,7 +947,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/runtime/firmware.py",
         "            self.stage(version, self._floor)\n            self.activate(version)\n",
         "            return\n",
-        (f"{_PARTITION_FIRMWARE}::test_a_partition_that_is_refused_runs_what_the_pool_runs",),
+        (f"{_PARTITION_FIRMWARE}::test_rejected_partition_switches_to_the_pools_firmware",),
     ),
     Mutant(
         "a firmware repository leads out of its directory",
@@ -963,7 +963,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/attestation/evidence.py",
         "DebugStatus.ENABLED if dumpable or traced else",
         "DebugStatus.ENABLED if dumpable else",
-        ("tests/unit/partition/attestation/test_evidence.py::test_a_debugger_that_is_attached_shows",),
+        ("tests/unit/partition/attestation/test_evidence.py::test_attached_debugger_is_reported",),
     ),
     Mutant(
         "an image is kept as soon as it holds a lease",
@@ -971,7 +971,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/runtime/firmware.py",
         "        if now - self._served_since >= SERVED_SECONDS:\n",
         "        if True:\n",
-        (f"{_PARTITION_FIRMWARE}::test_an_image_is_kept_when_it_has_served_for_a_while",),
+        (f"{_PARTITION_FIRMWARE}::test_image_is_confirmed_after_serving_for_a_while",),
     ),
     Mutant(
         "an image that may be given up raises the floor",
@@ -979,7 +979,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/runtime/firmware.py",
         "        if self._slots is None or not self._confirmed:\n",
         "        if self._slots is None:\n",
-        (f"{_PARTITION_FIRMWARE}::test_an_image_is_kept_when_it_has_served_for_a_while",),
+        (f"{_PARTITION_FIRMWARE}::test_image_is_confirmed_after_serving_for_a_while",),
     ),
     Mutant(
         "an image that hangs is waited for",
@@ -995,7 +995,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/firmware/slots.py",
         "        if not state.confirmed and state.version == version:\n",
         "        if not state.confirmed:\n",
-        (f"{_SLOTS}::test_only_what_served_is_confirmed",),
+        (f"{_SLOTS}::test_only_the_active_image_can_be_confirmed",),
     ),
     Mutant(
         "a node goes back to an image that never served",
@@ -1003,7 +1003,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/firmware/slots.py",
         "        if state.confirmed:\n            new",
         "        if True:\n            new",
-        (f"{_SLOTS}::test_an_image_that_never_served_is_nothing_to_go_back_to",),
+        (f"{_SLOTS}::test_image_that_never_served_is_not_a_fallback",),
     ),
     Mutant(
         "a node goes back below the security version of the pool",
@@ -1011,7 +1011,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/firmware/slots.py",
         "            self._write(replace(state, previous=state.version))\n",
         "            pass\n",
-        (f"{_SLOTS}::test_the_one_before_is_not_started_below_the_security_version",),
+        (f"{_SLOTS}::test_no_fallback_to_a_previous_image_below_the_floor",),
     ),
     Mutant(
         "a new partition keeps the image that its node ran",
@@ -1028,7 +1028,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "            if admission and command.incarnation < admission.incarnation:\n",
         "            if False:\n",
         (
-            "tests/unit/partition/core/test_core.py::test_only_a_dead_partition_is_replaced_and_a_repeat_goes_on_with_it",
+            "tests/unit/partition/core/test_core.py::test_only_a_dead_partition_is_replaced_and_retries_are_idempotent",
         ),
     ),
     Mutant(
@@ -1046,7 +1046,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/services/pipeline/operations.py",
         '        _read("BackupKey", _A.KEYS_BACKUP, "KeyBackup", scoped=True),\n',
         '        replace(_read("BackupKey", _A.KEYS_BACKUP, "KeyBackup", scoped=True), polled=True),\n',
-        (f"{_EVERY_METHOD}::test_a_call_leaves_one_record_of_its_name",),
+        (f"{_EVERY_METHOD}::test_each_call_leaves_one_record_with_its_operation_name",),
     ),
     Mutant(
         "a mutation does not carry its record",
@@ -1078,7 +1078,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/audit/lost_logs.py",
         "        if partition in present and present[partition] in {None, origin}:\n",
         "        if partition in present:\n",
-        ("tests/unit/partition/audit/test_verify.py::test_a_log_that_was_begun_anew_is_detected",),
+        ("tests/unit/partition/audit/test_verify.py::test_recreated_log_is_detected",),
     ),
     Mutant(
         "one known loss excuses all",
@@ -1086,7 +1086,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/audit/lost_logs.py",
         "log_id_of(newest) in known, partition",
         "bool(known), partition",
-        ("tests/unit/partition/audit/test_verify.py::test_a_log_that_was_begun_anew_is_detected",),
+        ("tests/unit/partition/audit/test_verify.py::test_recreated_log_is_detected",),
     ),
     Mutant(
         "verify believes a removal that no checkpoint covers",
@@ -1094,7 +1094,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/audit/retention.py",
         "            and size <= self._covered.get(index, (0, 0))[0]\n",
         "",
-        (f"{_REMOVAL}::test_a_removal_that_no_checkpoint_covers_is_no_retention",),
+        (f"{_REMOVAL}::test_removal_without_a_checkpoint_is_not_accepted_as_retention",),
     ),
     Mutant(
         "an anchor that nobody signed makes records the word of a log",
@@ -1102,7 +1102,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/audit/verify.py",
         "for own in compared if own.source == _OWN), default=0)",
         "for own in compared), default=0)",
-        (f"{_REMOVAL}::test_a_removal_that_no_checkpoint_covers_is_no_retention",),
+        (f"{_REMOVAL}::test_removal_without_a_checkpoint_is_not_accepted_as_retention",),
     ),
     Mutant(
         "verify believes what a log says of its own removal",
@@ -1126,7 +1126,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/audit/removal.py",
         "elsewhere >= removal.sequence and covered >= removal.size",
         "elsewhere >= removal.sequence",
-        (f"{_REMOVAL}::test_the_oldest_files_go_with_the_retention",),
+        (f"{_REMOVAL}::test_retention_removes_the_oldest_files",),
     ),
     Mutant(
         "old records are removed before another partition has it on record",
@@ -1134,7 +1134,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/audit/removal.py",
         "elsewhere >= removal.sequence and covered >= removal.size",
         "covered >= removal.size",
-        (f"{_REMOVAL}::test_the_oldest_files_go_with_the_retention",),
+        (f"{_REMOVAL}::test_retention_removes_the_oldest_files",),
     ),
     Mutant(
         "a partition removes the last word about another one's log",
@@ -1150,7 +1150,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/audit/removal.py",
         "        if header.first + self._counted[path][1] != after.first:\n",
         "        if False:\n",
-        (f"{_REMOVAL}::test_a_file_that_is_not_the_logs_own_makes_no_record_go",),
+        (f"{_REMOVAL}::test_foreign_file_does_not_trigger_a_removal",),
     ),
     Mutant(
         "an export says itself which logs there must be",
@@ -1158,7 +1158,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/cli/audit/audit_commands.py",
         "partition_directory(directory, index) for index in _PARTITIONS}",
         'partition_directory(directory, index) for index in document.get("partitions", _PARTITIONS)}',
-        (f"{_HOSTILE_LOGS}::test_an_export_does_not_say_which_partitions_there_are",),
+        (f"{_HOSTILE_LOGS}::test_export_metadata_cannot_hide_missing_partitions",),
         (
             (
                 "hsm_pool/partition/audit/verify.py",
@@ -1189,7 +1189,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/audit/verify.py",
         "            for what in self._cosignatures.forgotten(witness, known):\n",
         "            for what in ():\n",
-        (f"{_VERIFY}::test_a_witness_that_was_put_back_is_detected",),
+        (f"{_VERIFY}::test_rolled_back_witness_is_detected",),
     ),
     Mutant(
         "verify takes the first key of a name for the only one",
@@ -1197,7 +1197,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/audit/signers.py",
         "        return next((key for key in known if key.is_named_by(line)), known[0])\n",
         "        return known[0]\n",
-        (f"{_VERIFY}::test_two_honest_keys_of_one_name_are_no_finding",),
+        (f"{_VERIFY}::test_two_legitimate_keys_with_one_name_are_not_a_finding",),
     ),
     Mutant(
         "a query leaves out records of its first second",
@@ -1205,7 +1205,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/audit/query.py",
         "    return whole\n",
         "    return text\n",
-        ("tests/unit/partition/audit/test_log.py::test_a_time_filters_the_same_in_all_its_forms",),
+        ("tests/unit/partition/audit/test_log.py::test_time_filter_treats_all_formats_alike",),
     ),
     Mutant(
         "a checkpoint may be signed by any partition",
@@ -1221,7 +1221,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/audit/witness.py",
         "            key.verify(note.checkpoint, note.signatures[0])\n",
         "            pass\n",
-        (f"{_SIGNATURES}::test_a_witness_cosigns_what_follows_and_nothing_else",),
+        (f"{_SIGNATURES}::test_witness_cosigns_only_a_valid_successor",),
     ),
     Mutant(
         "a cosignature is kept without a look at it",
@@ -1229,7 +1229,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/audit/trail.py",
         "            key.verify_cosignature(note.checkpoint, response.cosignature)\n",
         "            pass\n",
-        (f"{_SIGNATURES}::test_a_cosignature_that_does_not_fit_is_not_kept",),
+        (f"{_SIGNATURES}::test_mismatched_cosignature_is_not_stored",),
     ),
     Mutant(
         "records are never synced",
@@ -1278,7 +1278,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "        self.shown.check(checkpoint)\n",
         "",
         (
-            f"{_PROOF}::test_what_a_proof_does_not_show_is_refused",
+            f"{_PROOF}::test_proof_of_a_false_statement_is_rejected",
             f"{_PROOF}::test_no_byte_of_a_proof_can_be_changed",
         ),
     ),
@@ -1296,7 +1296,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/audit/proof.py",
         "            if proof.render() != data:\n",
         "            if False:\n",
-        (f"{_PROOF}::test_a_proof_has_one_form",),
+        (f"{_PROOF}::test_proof_must_be_canonically_encoded",),
     ),
     Mutant(
         "a proof of consistency may begin with another checkpoint than the one that was kept",
@@ -1304,7 +1304,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/cli/audit/audit_proof_commands.py",
         "    if roots != {shown.old_root}:\n",
         "    if False:\n",
-        (f"{_PROOF}::test_a_proof_of_consistency_begins_with_the_checkpoint_that_was_kept",),
+        (f"{_PROOF}::test_consistency_proof_is_checked_against_the_saved_checkpoint",),
     ),
     Mutant(
         "a witness cosigns for one partition what another one signed",
@@ -1312,7 +1312,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/audit/witness.py",
         "            if key.check(self._root, self._pool_id) != partition or note",
         "            if note",
-        (f"{_EACH_SIGNATURE}::test_a_witness_cosigns_nothing_that_another_partition_signed_for_this_one",),
+        (f"{_EACH_SIGNATURE}::test_witness_rejects_a_checkpoint_signed_by_another_partition",),
     ),
     Mutant(
         "a witness cosigns a log that was rewritten",
@@ -1346,7 +1346,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/core/cluster/fair_queue.py",
         "            ticket = min(allowed, key=lambda entry: self._used[entry.principal])\n",
         "            ticket = allowed[0]\n",
-        (f"{_ADMISSION}::test_who_used_least_is_next_and_a_batch_counts_as_the_work_it_is",),
+        (f"{_ADMISSION}::test_principal_with_the_lowest_usage_goes_first",),
     ),
     Mutant(
         "a full queue refuses whoever comes last",
@@ -1354,7 +1354,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/core/cluster/fair_queue.py",
         "        return next(entry for entry in reversed(waiting) if counts[entry.principal] == most)\n",
         "        return waiting[-1]\n",
-        (f"{_ADMISSION}::test_a_full_queue_refuses_the_newest_of_the_greediest_only",),
+        (f"{_ADMISSION}::test_full_queue_rejects_only_the_heaviest_users_newest_calls",),
     ),
     Mutant(
         "one principal may hold every place",
@@ -1362,7 +1362,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/core/cluster/fair_queue.py",
         "            and self._running_of.get(principal, 0) < self.bounds.running_of_principal\n",
         "",
-        (f"{_ADMISSION}::test_the_modest_one_runs_at_once_whatever_the_greedy_one_holds",),
+        (f"{_ADMISSION}::test_light_user_runs_immediately_despite_a_heavy_user",),
     ),
     Mutant(
         "calls of one principal that send no request hold every thread",
@@ -1370,7 +1370,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/api/grpc/quotas.py",
         " or self._held[principal] + amount > self._principal_limit",
         "",
-        (f"{_REQUESTS}::test_whoever_sends_no_requests_keeps_only_himself_from_calling",),
+        (f"{_REQUESTS}::test_idle_calls_block_only_their_own_principal",),
     ),
     Mutant(
         "a call may take for ever to send its request",
@@ -1378,7 +1378,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/api/grpc/call_watch.py",
         "                watched.context.cancel()\n",
         "                pass\n",
-        (f"{_REQUESTS}::test_calls_that_never_send_their_request_end_and_leave_their_threads",),
+        (f"{_REQUESTS}::test_calls_without_a_request_time_out_and_free_their_threads",),
     ),
     Mutant(
         "a disabled key still decrypts",
@@ -1394,7 +1394,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/api/grpc/responses.py",
         "        self._quotas.add(principal, size)\n",
         "        self._quotas.add(principal, 0)\n",
-        (f"{_ANSWERS}::test_who_leaves_his_answers_unread_is_refused_and_nobody_else",),
+        (f"{_ANSWERS}::test_unread_responses_block_only_their_own_principal",),
         fails_with="not within .*: the bound",
     ),
     Mutant(
@@ -1403,7 +1403,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/core/cluster/fair_queue.py",
         "        return self._newest_of_greediest([*waiting, newest]) is newest\n",
         "        return False\n",
-        (f"{_ADMISSION}::test_a_call_that_finds_no_place_is_refused_before_its_request_is_read",),
+        (f"{_ADMISSION}::test_full_queue_rejects_a_call_before_its_request_is_read",),
     ),
     Mutant(
         "the pipeline reads a request that it will reject",
@@ -1483,7 +1483,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "        if claims.boot_count < expected.boot_count_min:\n",
         "        if False:\n",
         (
-            "tests/unit/partition/attestation/test_evidence.py::test_an_earlier_start_than_was_seen_is_refused",
+            "tests/unit/partition/attestation/test_evidence.py::test_lower_boot_count_than_already_seen_is_rejected",
         ),
     ),
     Mutant(
@@ -1517,7 +1517,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/sandbox/confinement.py",
         "    try:\n        os.scandir",
         "    return True\n    try:\n        os.scandir",
-        (f"{_HARDENING}::test_a_confined_process_is_found_to_be_so",),
+        (f"{_HARDENING}::test_confined_process_is_restricted_and_reports_it",),
     ),
     Mutant(
         "the controller's sandbox shows the whole machine",
@@ -1534,7 +1534,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "    incarnation = max(command.incarnation, number * INCARNATIONS_PER_ADMISSION)\n",
         "    incarnation = command.incarnation\n",
         (
-            "tests/unit/partition/core/test_core.py::test_only_a_dead_partition_is_replaced_and_a_repeat_goes_on_with_it",
+            "tests/unit/partition/core/test_core.py::test_only_a_dead_partition_is_replaced_and_retries_are_idempotent",
         ),
     ),
     Mutant(
@@ -1617,7 +1617,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/sandbox/landlock.py",
         "        _checked(_libc.syscall(_RESTRICT_SELF, ruleset, 0))\n",
         "",
-        (f"{_HARDENING}::test_landlock_leaves_what_was_named",),
+        (f"{_HARDENING}::test_landlock_allows_only_the_listed_access",),
     ),
     Mutant(
         "the controller is not confined",
@@ -1786,7 +1786,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/tokens/attestation.py",
         "            claims = verified_claims(token, self._keys[issuer], claimed, self._now())\n",
         "            claims = json.loads(jws.extract_compact(token.encode()).payload)\n",
-        (f"{_RELEASE}::test_every_bad_token_is_the_same_refusal",),
+        (f"{_RELEASE}::test_every_bad_token_gets_the_same_error",),
     ),
     Mutant(
         "a refused attestation says why",
@@ -1795,7 +1795,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "        except _VERIFICATION_ERRORS:\n            raise KeyReleaseRefused from None\n",
         "        except _VERIFICATION_ERRORS as error:\n            refused = KeyReleaseRefused()\n"
         "            refused.message = str(error)\n            raise refused from None\n",
-        (f"{_RELEASE}::test_every_bad_token_is_the_same_refusal",),
+        (f"{_RELEASE}::test_every_bad_token_gets_the_same_error",),
     ),
     Mutant(
         "what ML-KEM wrapped is not checked when it is unwrapped",
@@ -1816,9 +1816,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/crypto/operations.py",
         "    return SecretBytes(HKDF(hashes.SHA256(), length_bytes, None, other_info).derive(shared_secret.reveal()))\n",
         "    return shared_secret\n",
-        (
-            "tests/unit/partition/crypto/test_operations.py::test_an_ml_kem_wrap_is_opened_by_what_its_standards_say",
-        ),
+        ("tests/unit/partition/crypto/test_operations.py::test_ml_kem_wrap_conforms_to_the_standards",),
         fails_with="^InvalidUnwrap",
     ),
     Mutant(
@@ -1837,7 +1835,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/attestation/key_attestation.py",
         "        if public != dataclasses.replace(claims, part=Part.PUBLIC) or others != certificates:\n",
         "        if False:\n",
-        (f"{_KEY_ATTESTATION}::test_what_does_not_belong_together_is_refused",),
+        (f"{_KEY_ATTESTATION}::test_inconsistent_attestations_are_rejected",),
     ),
     Mutant(
         "a partition attests a key for another one",
@@ -1861,7 +1859,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/core/keys/secure_wrap.py",
         "    if wraps_securely(old) != wraps_securely(new):\n",
         "    if False:\n",
-        (f"{_SECURE_WRAP}::test_no_other_key_becomes_one",),
+        (f"{_SECURE_WRAP}::test_existing_key_cannot_become_a_secure_wrap_key",),
     ),
     Mutant(
         "a secret of another length is unwrapped securely",
@@ -1869,7 +1867,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/services/keys/secure_wrap.py",
         "            if len(material) != secure_wrap.WRAPPED_KEY_BYTES:\n",
         "            if False:\n",
-        (f"{_SECURE_WRAP}::test_nothing_but_a_new_keys_length_comes_back",),
+        (f"{_SECURE_WRAP}::test_secure_unwrap_returns_only_32_byte_keys",),
     ),
     Mutant(
         "whoever may import anywhere opens the blobs of every exchange key",
@@ -1885,7 +1883,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/services/keys/key_creation.py",
         "    if not serving.replica.unchanged(read_result):\n",
         "    if False:\n",
-        (f"{_KEY_TRANSFER}::test_what_a_blob_held_comes_in_only_if_its_exchange_key_is_as_it_was",),
+        (f"{_KEY_TRANSFER}::test_import_fails_if_its_preconditions_change_during_the_unwrap",),
     ),
     Mutant(
         "a secure unwrap asks for no attestation that meets the policy",
@@ -1906,7 +1904,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "    if (KeyOperation.IMPORT in old) != (KeyOperation.IMPORT in new):\n",
         "    if False:\n",
         (
-            "tests/unit/partition/core/keys/test_key_transfer.py::test_a_key_that_imports_does_nothing_else_for_ever",
+            "tests/unit/partition/core/keys/test_key_transfer.py::test_exchange_key_never_allows_other_operations",
         ),
     ),
     Mutant(
@@ -1980,7 +1978,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "        for connection in [other for other in self.connections if other.until <= now]:\n",
         "        for connection in ():\n",
         (
-            "tests/unit/partition/api/http/test_http_server.py::test_an_octet_now_and_then_does_not_keep_a_connection",
+            "tests/unit/partition/api/http/test_http_server.py::test_trickling_bytes_does_not_keep_a_connection_open",
         ),
         fails_with="not within .*: the end of a slow request",
     ),

@@ -65,7 +65,7 @@ MUTANTS = (
         "hsm_pool/partition/ceremony/ceremony_start.py",
         "if partition.holding_keys():",
         "if False:",
-        (f"{_CEREMONY_START}::test_a_partition_whose_program_was_replaced_restarts_or_says_so",),
+        (f"{_CEREMONY_START}::test_reinstalled_partition_restarts_or_asks_for_a_restart",),
         fails_with="^PartitionStarting",
     ),
 )

@@ -30,7 +30,7 @@ MUTANTS = (
         "hsm_pool/partition/core/objects/key_names.py",
         "    if len(others) > 1:\n",
         "    if False:\n",
-        (f"{_NAMES}::test_old_keys_that_differ_in_case_only_stay_two",),
+        (f"{_NAMES}::test_legacy_keys_that_differ_only_in_case_stay_separate",),
         fails_with="^KeyChanged",
     ),
     Mutant(
@@ -39,7 +39,7 @@ MUTANTS = (
         "hsm_pool/partition/core/cluster/freshness.py",
         '    return ("key", folded(name[1])) if name[0] == "key" else name\n',
         "    return name\n",
-        (f"{_NAMES}::test_that_no_spelling_is_there_waits_for_each_of_them",),
+        (f"{_NAMES}::test_pending_change_is_awaited_in_every_spelling",),
     ),
     Mutant(
         "the role at a purged old key passes to the one that differs in case only",
@@ -47,6 +47,6 @@ MUTANTS = (
         "hsm_pool/partition/core/objects/lifecycle.py",
         "    if len(key_names.spellings(view, key.object_id)) > 1:\n",
         "    if False:\n",
-        (f"{_NAMES}::test_a_role_at_one_of_two_old_keys_is_none_at_the_other",),
+        (f"{_NAMES}::test_role_on_one_legacy_key_does_not_apply_to_its_case_variant",),
     ),
 )

@@ -34,7 +34,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/store/etcd_client.py",
         "action=rpc_pb2.AlarmRequest.GET, alarm=rpc_pb2.NOSPACE),",
         "action=rpc_pb2.AlarmRequest.GET),",
-        (f"{_CLIENT}::test_corruption_is_told_from_a_full_store_and_never_disarmed",),
+        (f"{_CLIENT}::test_corruption_alarm_differs_from_a_full_store_and_is_never_disarmed",),
         (
             (
                 "hsm_pool/partition/store/etcd_client.py",
@@ -49,7 +49,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/runtime/jobs/store_maintenance.py",
         "            return status.alarm\n        return False\n",
         "            return status.alarm\n        return True\n",
-        (f"{_UPKEEP}::test_nor_while_another_partition_has_one_defragmented",),
+        (f"{_UPKEEP}::test_member_is_not_defragmented_while_another_one_is_defragmenting",),
     ),
     Mutant(
         "a version that may lose data by it is defragmented",
@@ -57,7 +57,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/runtime/jobs/store_maintenance.py",
         "        if fault and fault.defragmenting:\n",
         "        if fault and fault.refused:\n",
-        (f"{_UPKEEP}::test_versions_that_lose_data_by_it_are_never_defragmented",),
+        (f"{_UPKEEP}::test_etcd_versions_with_data_loss_bugs_are_never_defragmented",),
     ),
     Mutant(
         "an etcd that loses data carries a pool once it was put in the place of another",
@@ -81,7 +81,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/core/state.py",
         "        return self._lazy.get(name) if record is None and self._lazy else record\n",
         "        return record\n",
-        (f"{_UNOPENED}::test_a_repeat_gets_the_first_answer_and_only_that_one_is_opened",),
+        (f"{_UNOPENED}::test_retry_gets_the_stored_response_and_decrypts_only_that_record",),
     ),
     Mutant(
         "a version that was purged is opened once more",

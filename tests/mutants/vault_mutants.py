@@ -7,7 +7,7 @@ from tests.mutants.mutant import Mutant
 _VAULTS = "tests/unit/partition/core/objects/test_vaults.py"
 _AUTHORITIES = "tests/unit/partition/pki/test_authorities.py"
 _ROLES = "hsm_pool/partition/core/access/roles.py"
-_TOLD = f"{_VAULTS}::test_no_vault_is_told_from_none_by_who_has_no_access"
+_TOLD = f"{_VAULTS}::test_unauthorized_caller_cannot_tell_whether_a_vault_exists"
 
 MUTANTS = (
     Mutant(
@@ -49,7 +49,7 @@ MUTANTS = (
         "hsm_pool/partition/store/vault_authority.py",
         " {vault.created_ms} {name}",
         " {name}",
-        ("tests/unit/partition/core/certificates/test_renewal.py::test_an_authority_ends_with_its_vault",),
+        ("tests/unit/partition/core/certificates/test_renewal.py::test_ca_key_is_unique_to_its_vault",),
     ),
     Mutant(
         "certificates have another authority in the pool that takes a lost one's place",
@@ -57,7 +57,7 @@ MUTANTS = (
         "hsm_pool/partition/backup/contents.py",
         "if secret else vault",
         "if not secret else vault",
-        (f"{_AUTHORITIES}::test_it_goes_with_its_vault_into_the_pool_that_takes_a_lost_ones_place",),
+        (f"{_AUTHORITIES}::test_ca_survives_a_restore_into_another_pool",),
     ),
     Mutant(
         "the authority of a new vault follows from the first epoch",
@@ -65,7 +65,7 @@ MUTANTS = (
         "hsm_pool/partition/services/vaults/vaults.py",
         "if serving.replica.record_level() >= _AUTHORITIES:",
         "if False:",
-        (f"{_AUTHORITIES}::test_who_held_the_keys_of_an_old_epoch_cannot_pose_as_that_of_a_later_vault",),
+        (f"{_AUTHORITIES}::test_old_epoch_keys_cannot_open_the_ca_of_a_later_vault",),
     ),
     Mutant(
         "other tenants read the contacts and issuers of a vault over gRPC",

@@ -74,7 +74,7 @@ def test_evidence_verifies(attested: TestPool, node: Node, good: evidence_pb2.Ev
         assert claims.as_dict()["dbgstat"] == "disabled-since-boot"
 
 
-def test_a_token_is_what_the_standards_say(node: Node, good: evidence_pb2.Evidence) -> None:
+def test_tokens_conform_to_the_standards(node: Node, good: evidence_pb2.Evidence) -> None:
     """Parsed without our code or the library that created it: RFC 9052, 9360, 8392 and 9711."""
     for token, own in ((good.platform_token, node.platform), (good.owner_token, node.owner)):
         outer = cbor2.loads(token)
@@ -113,7 +113,7 @@ def test_a_token_is_what_the_standards_say(node: Node, good: evidence_pb2.Eviden
     ],
     ids=str,
 )
-def test_a_claim_that_does_not_fit_is_refused(
+def test_mismatched_claim_is_rejected(
     attested: TestPool, node: Node, good: evidence_pb2.Evidence, changed: dict[str, object], text: str
 ) -> None:
     """G5: signed by the right keys, and still refused."""
@@ -132,7 +132,7 @@ def test_a_claim_that_does_not_fit_is_refused(
     ],
     ids=str,
 )
-def test_evidence_for_another_occasion_is_refused(
+def test_evidence_for_another_context_is_rejected(
     attested: TestPool, good: evidence_pb2.Evidence, expected: Expected, text: str
 ) -> None:
     """G5: evidence that is stale or for another purpose, key or partition (even the verifier's own)."""
@@ -222,14 +222,14 @@ def test_claims_are_not_swapped_between_two_tokens(
     refuses(attested, moved, "platform's token")
 
 
-def test_a_certificate_out_of_date_is_refused(attested: TestPool, good: evidence_pb2.Evidence) -> None:
+def test_expired_certificate_is_rejected(attested: TestPool, good: evidence_pb2.Evidence) -> None:
     """G5: evidence expires with the certificates of its keys."""
     late = Verifier(attested.anchors, admission.load(None), lambda: datetime.now(UTC) + POOL_VALIDITY)
     with pytest.raises(EvidenceRefused, match="does not verify"):
         late.verify(good, EXPECTED)
 
 
-def test_the_roots_are_not_exchanged(attested: TestPool, good: evidence_pb2.Evidence) -> None:
+def test_swapped_roots_are_rejected(attested: TestPool, good: evidence_pb2.Evidence) -> None:
     """G5: an owner certificate is not accepted as a platform certificate, or vice versa."""
     exchanged = TrustAnchors(attested.anchors.owner_root, attested.anchors.platform_root)
     with pytest.raises(EvidenceRefused, match="platform's token"):
@@ -286,7 +286,7 @@ def _is_like(value: object, good: object) -> bool:
 
 @settings(max_examples=100, suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None)
 @given(label=st.integers(0, 16), value=_JUNK)
-def test_a_claim_of_another_kind_is_refused(
+def test_malformed_claim_is_rejected(
     attested: TestPool, node: Node, good: evidence_pb2.Evidence, label: int, value: object
 ) -> None:
     """G8: each claim in turn gets a wrong type, length or range and is signed with the right keys."""
@@ -299,7 +299,9 @@ def test_a_claim_of_another_kind_is_refused(
     refuses(attested, node.signed(octets), "malformed|fresh")
 
 
-def test_claims_have_one_form(attested: TestPool, node: Node, good: evidence_pb2.Evidence) -> None:
+def test_claims_must_be_canonically_encoded(
+    attested: TestPool, node: Node, good: evidence_pb2.Evidence
+) -> None:
     """G8: reordered, unknown or duplicate claims and trailing bytes are rejected."""
     octets = claims_of(good).encode()
     claims = cbor2.loads(octets)
@@ -311,14 +313,14 @@ def test_claims_have_one_form(attested: TestPool, node: Node, good: evidence_pb2
     assert Claims.decode(octets) == claims_of(good)
 
 
-def test_a_key_of_another_curve_makes_no_evidence() -> None:
+def test_signer_requires_a_p256_key() -> None:
     """G5: only ES256 is supported."""
     certificate, _ = Authority("root").issue("spiffe://x/y")
     with pytest.raises(ValueError, match="P-256"):
         Signer(certificate, private_key_pem(ec.generate_private_key(ec.SECP384R1())))
 
 
-def test_a_debugger_shows() -> None:
+def test_unhardened_process_reports_debugging_enabled() -> None:
     """G5: the status comes from the kernel. This process is not hardened, so a debugger could attach."""
     assert debug_status() is DebugStatus.ENABLED
 
@@ -335,7 +337,7 @@ print(debug_status().text)
 
 
 @pytest.mark.parametrize(("how", "shown"), [("alone", "disabled-since-boot"), ("traced", "enabled")])
-def test_a_debugger_that_is_attached_shows(how: str, shown: str) -> None:
+def test_attached_debugger_is_reported(how: str, shown: str) -> None:
     """G5: this holds even in a process that no longer allows debuggers to attach."""
     command = [sys.executable, "-c", _TRACED, how]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)
@@ -442,7 +444,7 @@ def test_a_nonce_is_good_for_one_healing(session: Healing) -> None:
             session.give(session.attempt.request(nonce))
 
 
-def test_nonces_are_few_and_do_not_last(session: Healing, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nonces_are_bounded_and_expire(session: Healing, monkeypatch: pytest.MonkeyPatch) -> None:
     """G8: requesting nonces cannot exhaust memory, and an expired nonce is rejected."""
     first = session.giver.begin()
     for _ in range(100):
@@ -473,7 +475,7 @@ def test_only_the_attested_partition_is_healed(session: Healing) -> None:
             session.give(request)
 
 
-def test_a_floor_holds_whatever_the_policy_says(attested: TestPool, node: Node) -> None:
+def test_security_version_floor_overrides_the_policy(attested: TestPool, node: Node) -> None:
     """G5: an owner's policy that allows an older security version does not lower the floor."""
     good = node.attester.attest(NONCE, DATA)
     verifier = Verifier(attested.anchors, admission.load(None))
@@ -484,7 +486,7 @@ def test_a_floor_holds_whatever_the_policy_says(attested: TestPool, node: Node) 
     verifier.verify(node.changed(good, security_version=SECURITY_VERSION + 1), EXPECTED)
 
 
-def test_an_earlier_start_than_was_seen_is_refused(session: Healing) -> None:
+def test_lower_boot_count_than_already_seen_is_rejected(session: Healing) -> None:
     """G5, G6: a partition whose disk was rolled back claims a lower boot count. Valid counts pass."""
     for seen in (0, 3, BOOT_COUNT):
         session.give(session.attempt.request(session.giver.begin()), boot_count_min=seen)
@@ -492,7 +494,7 @@ def test_an_earlier_start_than_was_seen_is_refused(session: Healing) -> None:
         session.give(session.attempt.request(session.giver.begin()), boot_count_min=BOOT_COUNT + 1)
 
 
-def test_a_giver_that_is_not_admitted_is_believed_nothing(session: Healing) -> None:
+def test_giver_that_fails_the_policy_is_rejected(session: Healing) -> None:
     """G5: the healing partition verifies the giver with the same policy."""
     node = session.pool.nodes[0]
     for changed in ({"debug_status": DebugStatus.ENABLED}, {"measurement": bytes(48)}, {"nonce": NONCE}):
@@ -503,7 +505,7 @@ def test_a_giver_that_is_not_admitted_is_believed_nothing(session: Healing) -> N
             attempt.open(response, 0)
 
 
-def test_an_answer_counts_from_the_asked_partition_only(session: Healing) -> None:
+def test_response_is_accepted_only_from_the_requested_partition(session: Healing) -> None:
     """G6: rejects responses from another partition, for another attempt, reflected or modified."""
     request = session.attempt.request(session.giver.begin())
     response = session.give(request)

@@ -66,7 +66,7 @@ def attested(node: Node, **fields: Any) -> KeyAttestation:
     return key_attestation.attest(made(**fields), node.attester)
 
 
-def test_an_attestation_verifies_and_says_what_the_key_is(pool: TestPool, node: Node) -> None:
+def test_attestation_verifies_and_describes_the_key(pool: TestPool, node: Node) -> None:
     claims = verify(attested(node), pool.anchors, datetime.now(UTC))
     assert claims == KeyClaims(
         pool_id=POOL,
@@ -89,7 +89,7 @@ def test_an_attestation_verifies_and_says_what_the_key_is(pool: TestPool, node: 
     assert (said.key_type, said.public_key, said.origin) == (KeyType.OCT, b"", KeyOrigin.IMPORTED)
 
 
-def test_it_is_the_same_after_an_update_and_holds_nothing_else(node: Node) -> None:
+def test_attestation_is_unchanged_by_updates_and_omits_tags(node: Node) -> None:
     """Azure's clients compare attestations. Another partition signs the same claims with its own keys."""
     state = MutableState()
     run(state, create("a", 1, public_key_der=PUBLIC_KEY, tags={"customers-tag": "customers-tag"}))
@@ -107,7 +107,7 @@ def test_it_is_the_same_after_an_update_and_holds_nothing_else(node: Node) -> No
     assert b"customers-tag" not in first.private_key + first.public_key + first.certificates_pem
 
 
-def test_another_version_is_attested_otherwise_and_a_rotated_one_was_made_here() -> None:
+def test_origin_is_per_version_and_rotated_versions_are_generated() -> None:
     """Each version has its own origin, which is stored."""
     state = MutableState()
     run(state, create("a", 1, origin=KeyOrigin.IMPORTED))
@@ -123,7 +123,7 @@ def test_another_version_is_attested_otherwise_and_a_rotated_one_was_made_here()
     assert codec.decode(*codec.encode(old)) == old
 
 
-def test_members_have_azures_names_and_come_back(node: Node) -> None:
+def test_json_uses_azures_field_names_and_round_trips(node: Node) -> None:
     whole = attested(node)
     members = whole.to_json()
     assert set(members) == {
@@ -171,7 +171,7 @@ def flipped(octets: bytes, position: int) -> bytes:
     return octets[:position] + bytes([octets[position] ^ 1]) + octets[position + 1 :]
 
 
-def test_every_changed_octet_is_refused(pool: TestPool, node: Node) -> None:
+def test_modified_bytes_are_rejected(pool: TestPool, node: Node) -> None:
     """G6: covers positions throughout both blobs."""
     whole = attested(node)
     for field in ("private_key", "public_key"):
@@ -223,7 +223,7 @@ def bad(pool: TestPool, other: TestPool, whole: KeyAttestation) -> dict[str, Key
     }
 
 
-def test_what_does_not_belong_together_is_refused(pool: TestPool, other_pool: TestPool, node: Node) -> None:
+def test_inconsistent_attestations_are_rejected(pool: TestPool, other_pool: TestPool, node: Node) -> None:
     whole = attested(node)
     verify(whole, pool.anchors, datetime.now(UTC))
     for what, wrong in bad(pool, other_pool, whole).items():
@@ -270,7 +270,7 @@ def test_both_roots_must_have_certified(pool: TestPool, node: Node) -> None:
         verify(attested(node), swapped, datetime.now(UTC))
 
 
-def test_evidence_and_a_key_attestation_do_not_stand_for_each_other(pool: TestPool, node: Node) -> None:
+def test_evidence_and_key_attestations_are_not_interchangeable(pool: TestPool, node: Node) -> None:
     """G5: the same keys sign both, but with different profiles."""
     evidence = node.attester.attest(b"n" * 16, bytes(32))
     whole = attested(node)
@@ -289,7 +289,7 @@ def test_evidence_and_a_key_attestation_do_not_stand_for_each_other(pool: TestPo
         pool.verifier.verify(mixed, Expected(b"n" * 16, bytes(32)))
 
 
-def test_a_certificate_out_of_date_is_refused(pool: TestPool, node: Node) -> None:
+def test_certificate_outside_its_validity_is_rejected(pool: TestPool, node: Node) -> None:
     whole = attested(node)
     for moved in (-POOL_VALIDITY, POOL_VALIDITY):
         with pytest.raises(EvidenceRefused):
@@ -315,7 +315,7 @@ def test_a_certificate_out_of_date_is_refused(pool: TestPool, node: Node) -> Non
         (-70199, "more"),
     ],
 )
-def test_claims_of_another_kind_are_refused(label: int, value: Any) -> None:
+def test_malformed_claims_are_rejected(label: int, value: Any) -> None:
     claims = cbor2.loads(KeyClaims.of(made(), Part.PRIVATE, POOL, 1).encode())
     with pytest.raises(ValueError, match=r"."):
         KeyClaims.decode(cbor2.dumps({**claims, label: value}, canonical=True))

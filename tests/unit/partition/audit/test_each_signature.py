@@ -88,7 +88,7 @@ def logs(tmp_path: Path) -> Iterator[ThreeLogs]:
     three.close()
 
 
-def test_a_witness_cosigns_nothing_that_another_partition_signed_for_this_one(logs: ThreeLogs) -> None:
+def test_witness_rejects_a_checkpoint_signed_by_another_partition(logs: ThreeLogs) -> None:
     """The other partition's key is certified, and the checkpoint names the requester's log."""
     last = Note.parse(_newest(logs)).checkpoint
     following = dataclasses.replace(last, number=last.number + 1, previous=last.digest)

@@ -142,7 +142,7 @@ def calls(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Calls]:
 
 
 @pytest.mark.parametrize("method", METHODS)
-def test_a_call_leaves_one_record_of_its_name(calls: Calls, method: str) -> None:
+def test_each_call_leaves_one_record_with_its_operation_name(calls: Calls, method: str) -> None:
     """Covers success, rejection, unknown outcome, internal error and each unauthorized kind of caller."""
     name, on_record = audit_name(method), method not in NOT_ON_RECORD
     calls.records()
@@ -169,7 +169,7 @@ def test_a_stream_leaves_one_record_a_message(calls: Calls, method: str) -> None
     assert calls.records() == [(name, who, "OK"), (name, who, "NOT_FOUND")]
 
 
-def test_a_record_says_which_method_it_is_of() -> None:
+def test_operation_names_identify_their_method() -> None:
     """No two methods share a name, except the two halves of a healing and the versions of reflection."""
     names = Counter(audit_name(method) for method in METHODS if method not in NOT_ON_RECORD)
     assert {name for name, count in names.items() if count > 1} == {"Heal", "ServerReflectionInfo"}

@@ -144,7 +144,7 @@ def test_a_hostile_file_is_a_finding(export: Path, pattern: str, change: Callabl
         b'{"operationName":"AuditChainGap","properties":{"last":Infinity}}',
     ],
 )
-def test_a_hostile_record_that_no_checkpoint_covers_counts_for_nothing(export: Path, record: bytes) -> None:
+def test_hostile_record_without_a_checkpoint_is_ignored(export: Path, record: bytes) -> None:
     (path,) = (export / "partition-0").glob("records-*")
     assert findings(run_with(export, path, path.read_bytes() + record + b"\n")) == []
 
@@ -160,7 +160,9 @@ def test_a_directory_in_place_of_a_file_is_a_finding(export: Path, tmp_path: Pat
 
 @hypothesis.given(data=st.data(), content=st.binary(max_size=200))
 @hypothesis.settings(max_examples=25)
-def test_any_octets_in_a_files_place_are_a_finding(export: Path, data: st.DataObject, content: bytes) -> None:
+def test_file_replaced_by_arbitrary_bytes_is_a_finding(
+    export: Path, data: st.DataObject, content: bytes
+) -> None:
     path = data.draw(st.sampled_from(paths(export)))
     result = run_with(export, path, content)
     if path.name in OWN_FILES:
@@ -209,14 +211,14 @@ def _places(value: Any) -> list[tuple[Any, Any]]:
     "content",
     [b"", DEEP, b'{"a":' * 15_000, b'{"audit_checkpoints":5}', b'{"audit_checkpoints":[Infinity]}', b"\xff"],
 )
-def test_a_file_that_is_no_anchor_is_refused(export: Path, tmp_path: Path, content: bytes) -> None:
+def test_invalid_anchor_file_is_rejected(export: Path, tmp_path: Path, content: bytes) -> None:
     (tmp_path / "anchor").write_bytes(content)
     result = run(export, "--anchor", str(tmp_path / "anchor"))
     assert result.exit_code == 1
     assert "holds no checkpoint of an audit log" in result.stderr
 
 
-def test_an_anchor_of_another_pool_is_wrong_usage_and_no_tampering(
+def test_anchor_of_another_pool_is_a_user_error_not_tampering(
     export: Path, honest: Honest, tmp_path: Path
 ) -> None:
     """As after a recovery in a new pool, with the old pool's backup."""
@@ -237,7 +239,7 @@ def test_an_anchor_of_another_pool_is_wrong_usage_and_no_tampering(
     )
 
 
-def test_an_export_does_not_say_which_partitions_there_are(export: Path, tmp_path: Path) -> None:
+def test_export_metadata_cannot_hide_missing_partitions(export: Path, tmp_path: Path) -> None:
     """G7: logs deleted from an export are reported missing, whatever the export's metadata lists."""
     copy = tmp_path / "export"
     shutil.copytree(export, copy)
@@ -248,14 +250,14 @@ def test_an_export_does_not_say_which_partitions_there_are(export: Path, tmp_pat
     assert findings(run(copy)) == ["there is no log"] * 3
 
 
-def test_a_log_that_is_there_is_not_lost(export: Path) -> None:
+def test_known_lost_is_rejected_for_a_log_that_is_not_lost(export: Path) -> None:
     """A caller who declares it lost has the wrong pool or the wrong point in time."""
     result = run(export, "--known-lost", "0" * 32)
     assert result.exit_code == 1
     assert result.stderr.startswith(f"mhsm: log {'0' * 32} is not lost")
 
 
-def test_an_anchor_that_is_newer_than_the_export_may_be_no_cut(export: Path, tmp_path: Path) -> None:
+def test_anchor_newer_than_the_export_gets_a_hint(export: Path, tmp_path: Path) -> None:
     """Only the creation times distinguish this from truncation, so the user gets a hint to check them."""
     document = json.loads((export / "export.json").read_bytes())
     lines = document["audit_checkpoints"][0].split("\n")

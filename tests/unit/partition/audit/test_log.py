@@ -41,7 +41,7 @@ def _root(records: list[bytes]) -> bytes:
     return tree.root()
 
 
-def test_a_log_goes_on_where_it_was(tmp_path: Path) -> None:
+def test_reopened_log_continues_where_it_stopped(tmp_path: Path) -> None:
     log = AuditLog(tmp_path, IDENTITY, 0)
     for _ in range(10):
         log.append(_record())
@@ -75,7 +75,7 @@ def test_files_rotate_and_old_proofs_are_read_from_them(tmp_path: Path) -> None:
     again.close()
 
 
-def test_a_new_file_is_begun_when_the_one_before_is_on_disk(
+def test_previous_file_is_synced_before_a_new_one_starts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The header describes the preceding records, so a power failure must not lose them."""
@@ -102,7 +102,7 @@ def test_a_new_file_is_begun_when_the_one_before_is_on_disk(
     assert len(files.list_files(tmp_path, files.RECORDS)) > 3
 
 
-def test_a_file_that_was_begun_in_part_is_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_partially_created_file_is_discarded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The log continues in the previous file. The next start used to mistake this for truncation."""
     log = AuditLog(tmp_path, IDENTITY, 0, file_bytes=2_000)
 
@@ -118,7 +118,7 @@ def test_a_file_that_was_begun_in_part_is_none(tmp_path: Path, monkeypatch: pyte
     again.close()
 
 
-def test_mutations_are_appended_once_and_a_gap_is_said(tmp_path: Path) -> None:
+def test_mutations_are_appended_once_and_gaps_are_recorded(tmp_path: Path) -> None:
     log = AuditLog(tmp_path, IDENTITY, 0)
     log.append_mutations(1, [_record("KeyCreate", 1, 1)])
     log.append_mutations(1, [_record("KeyCreate", 1, 1)])
@@ -148,7 +148,7 @@ def test_a_file_names_the_newest_mutation_before_it(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("cut", [1, 40, 300, 700])
-def test_what_a_kill_cut_is_removed_whole(tmp_path: Path, cut: int) -> None:
+def test_partial_write_is_removed_entirely(tmp_path: Path, cut: int) -> None:
     """A partially written record was never acknowledged, and a transaction is stored atomically."""
     log = AuditLog(tmp_path, IDENTITY, 0)
     log.append_mutations(1, [_record("KeyCreate", 1, 1)])
@@ -245,7 +245,7 @@ def test_a_full_disk_stops_operations_and_no_record_is_half_written(
     assert log.root(log.size) == _root(_records(small_disk / "audit"))
 
 
-def test_a_full_disk_costs_counted_records_if_that_was_chosen(small_disk: Path) -> None:
+def test_continue_mode_counts_records_lost_to_a_full_disk(small_disk: Path) -> None:
     log = AuditLog(small_disk / "audit", IDENTITY, 0, on_failure="continue")
     for _ in range(2_000):
         log.append(_record())
@@ -277,7 +277,7 @@ except AuditUnavailable as error:
 """
 
 
-def test_a_log_that_can_be_written_again_is_made_durable(
+def test_log_is_synced_when_it_becomes_writable_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Regression: the sync waited for the next record, so in an idle pool the last had no checkpoint."""
@@ -335,7 +335,7 @@ def test_a_query_filters_and_pages(tmp_path: Path) -> None:
     assert query.page(tmp_path, 0, 31, 9, Filter(until_time=query.normalize_time("2020-01-01"))).records == []
 
 
-def test_a_key_filters_by_its_whole_name() -> None:
+def test_key_filter_matches_the_whole_name() -> None:
     """The match is case-insensitive. Records without a key match no name."""
     admitted = []
     for name in ("signer", "Signer", "signer2", None):
@@ -348,7 +348,7 @@ def test_a_key_filters_by_its_whole_name() -> None:
 @pytest.mark.parametrize(
     "text", ["05", "05Z", "05:00Z", "05:00:00", "05:00:00Z", "05:00:00.0Z", "05:00:00.000"]
 )
-def test_a_time_filters_the_same_in_all_its_forms(text: str) -> None:
+def test_time_filter_treats_all_formats_alike(text: str) -> None:
     """The start is inclusive and the end exclusive, to the millisecond."""
     time = query.normalize_time(f"2026-11-26T{text}")
     for shown, after in (("04:59:59.999", False), ("05:00:00.000", True), ("05:00:00.500", True)):
@@ -360,12 +360,12 @@ def test_a_time_filters_the_same_in_all_its_forms(text: str) -> None:
 @pytest.mark.parametrize(
     "text", ["", "2026", "2026-13-01", "2026-11-26T24Z", "2026-11-26T05:60", "2026-11-2\u0666", "2026-11-26T"]
 )
-def test_what_is_no_time_is_refused(text: str) -> None:
+def test_invalid_time_is_rejected(text: str) -> None:
     with pytest.raises(ValueError):
         query.normalize_time(text)
 
 
-def test_what_is_on_the_chain_has_been_done() -> None:
+def test_committed_operation_is_recorded_as_a_success() -> None:
     """Even if the caller timed out just before and was told that the outcome is unknown."""
     operation = Operation("KeyDelete", "spiffe://pool/client/one")
     operation.refused(CommitUnknown.code, CommitUnknown.reason)
@@ -408,9 +408,7 @@ def test_a_record_holds_the_allowed_fields_and_nothing_else() -> None:
     assert (fields["httpStatusCode"], fields["resultType"]) == (503, "Failed")
 
 
-def test_a_question_goes_on_where_many_records_were_removed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_query_advances_past_many_removed_records(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """G7 regression: the query returned the same page forever at the gap."""
     monkeypatch.setattr(limits, "AUDIT_SCAN_RECORDS_MAX", 2)
     header = files.Header("log", 8, (b"h" * 32,), 0).line()

@@ -73,7 +73,7 @@ def run(file: Path, pool: Path, *arguments: str) -> Result:
     return result
 
 
-def test_a_proof_of_a_record_needs_its_file_and_the_root(
+def test_inclusion_proof_needs_only_its_file_and_the_root(
     logs: ThreeLogs, inclusion: Proof, tmp_path: Path
 ) -> None:
     file = tmp_path / "proof.json"
@@ -90,7 +90,7 @@ def test_a_proof_of_a_record_needs_its_file_and_the_root(
     assert run(file, tmp_path / "no pool").exit_code == 1
 
 
-def test_a_proof_of_consistency_begins_with_the_checkpoint_that_was_kept(
+def test_consistency_proof_is_checked_against_the_saved_checkpoint(
     logs: ThreeLogs, consistency: Proof, old: Note, tmp_path: Path
 ) -> None:
     file, kept = tmp_path / "proof.json", tmp_path / "kept"
@@ -107,7 +107,7 @@ def test_a_proof_of_consistency_begins_with_the_checkpoint_that_was_kept(
     assert run(file, logs.directory, "--old-checkpoint", str(kept)).exit_code == 1
 
 
-def test_a_record_does_not_begin_with_a_checkpoint(
+def test_inclusion_proof_rejects_the_old_checkpoint_option(
     logs: ThreeLogs, inclusion: Proof, old: Note, tmp_path: Path
 ) -> None:
     file, kept = tmp_path / "proof.json", tmp_path / "kept"
@@ -173,12 +173,14 @@ def _forms(proof: Proof) -> dict[str, bytes]:
         "nothing",
     ],
 )
-def test_a_proof_has_one_form(inclusion: Proof, form: str) -> None:
+def test_proof_must_be_canonically_encoded(inclusion: Proof, form: str) -> None:
     with pytest.raises(ProofRefused, match="not an audit log proof"):
         Proof.parse(_forms(inclusion)[form])
 
 
-def test_what_a_proof_does_not_show_is_refused(logs: ThreeLogs, inclusion: Proof, consistency: Proof) -> None:
+def test_proof_of_a_false_statement_is_rejected(
+    logs: ThreeLogs, inclusion: Proof, consistency: Proof
+) -> None:
     root = owner_root(logs.directory)
     assert isinstance(inclusion.shown, Inclusion)
     assert isinstance(consistency.shown, Consistency)

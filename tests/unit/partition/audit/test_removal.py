@@ -65,7 +65,7 @@ def _assert_verifies(logs: ThreeLogs) -> None:
     assert report.ok, _texts(report)
 
 
-def test_a_damaged_old_file_ends_no_partition(logs: ThreeLogs) -> None:
+def test_damaged_old_file_does_not_crash_the_partition(logs: ThreeLogs) -> None:
     """Regression: a returning peer needed a proof from that file, which killed the cosigning thread."""
     _bound(logs, retention_bytes=1_000_000)
     logs.read(0)
@@ -81,7 +81,7 @@ def test_a_damaged_old_file_ends_no_partition(logs: ThreeLogs) -> None:
     assert "partition 1" in logs.trails[0].failure()
 
 
-def test_the_oldest_files_go_with_the_retention(logs: ThreeLogs) -> None:
+def test_retention_removes_the_oldest_files(logs: ThreeLogs) -> None:
     _bound(logs)
     _fill(logs)
     logs.note(0)
@@ -144,7 +144,7 @@ def test_a_witness_that_was_away_for_longer_than_the_retention_cosigns_again(
     _assert_verifies(logs)
 
 
-def test_a_witness_goes_on_from_the_chain_only_when_it_must(logs: ThreeLogs) -> None:
+def test_witness_resumes_from_the_chain_only_when_necessary(logs: ThreeLogs) -> None:
     """While the records are retained, the witness rejects a rewritten log whatever the chain says."""
     logs.read(0, 5)
     logs.checkpoint()
@@ -165,7 +165,9 @@ def test_a_witness_goes_on_from_the_chain_only_when_it_must(logs: ThreeLogs) -> 
             logs.trails[2].witness.cosign(request, 0, forged)
 
 
-def test_a_removal_that_a_kill_interrupts_is_no_cut(logs: ThreeLogs, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_removal_is_not_reported_as_truncation(
+    logs: ThreeLogs, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The log verifies at every step of a removal, and a restart completes the removal."""
     directory = logs.log_directory(0)
     unlink = Path.unlink
@@ -221,7 +223,7 @@ def test_retention_keeps_logs_that_verify(logs: ThreeLogs) -> None:
     _assert_verifies(logs)
 
 
-def test_a_removal_while_an_export_is_read_is_no_cut(logs: ThreeLogs, tmp_path: Path) -> None:
+def test_removal_during_an_export_is_not_reported_as_truncation(logs: ThreeLogs, tmp_path: Path) -> None:
     """The other logs are read before the removal; their witness files are read again at the end."""
     _bound(logs)
     _fill(logs)
@@ -243,7 +245,7 @@ def test_a_removal_while_an_export_is_read_is_no_cut(logs: ThreeLogs, tmp_path: 
     assert report.ok, _texts(report)
 
 
-def test_removed_first_records_are_no_retention(logs: ThreeLogs) -> None:
+def test_deleting_the_first_records_is_not_mistaken_for_retention(logs: ThreeLogs) -> None:
     _bound(logs, retention_bytes=10**9)
     _fill(logs)
     _assert_verifies(logs)
@@ -331,7 +333,7 @@ def test_a_removal_that_was_forged_at_a_stopped_partition_is_detected(
     assert f"0: checkpoints 1 to {first_number - 1} were removed" in texts
 
 
-def test_a_removal_that_no_checkpoint_covers_is_no_retention(copied: Path, honest: Honest) -> None:
+def test_removal_without_a_checkpoint_is_not_accepted_as_retention(copied: Path, honest: Honest) -> None:
     """Anyone with an export can append to its logs and edit its metadata, but cannot sign."""
     cut = 20
     kept_number = _cut_beginning(copied / "nodes/0/audit", cut)
@@ -403,9 +405,7 @@ def _rewrite_the_oldest(directory: Path) -> None:
         pytest.param(_rewrite_the_oldest, id="changed before it goes"),
     ],
 )
-def test_a_file_that_is_not_the_logs_own_makes_no_record_go(
-    logs: ThreeLogs, change: Callable[[Path], None]
-) -> None:
+def test_foreign_file_does_not_trigger_a_removal(logs: ThreeLogs, change: Callable[[Path], None]) -> None:
     """Otherwise an attacker with disk access could make the partition commit a removal of its records."""
     _bound(logs, retention_bytes=10**9)
     _fill(logs)
@@ -419,7 +419,7 @@ def test_a_file_that_is_not_the_logs_own_makes_no_record_go(
     assert _first(logs) == before
 
 
-def test_records_that_were_made_longer_stay_for_verification(logs: ThreeLogs) -> None:
+def test_enlarged_records_are_retained_for_verification(logs: ThreeLogs) -> None:
     """Their file counts toward the limit like any other: older files are removed, but it remains."""
     _bound(logs, retention_bytes=10**9)
     _fill(logs)

@@ -97,7 +97,7 @@ def test_a_partition_that_cosigns_itself_is_detected(logs: ThreeLogs) -> None:
     assert "a partition has cosigned its own checkpoint" in _findings(logs)
 
 
-def test_a_header_that_names_other_records_before_it_is_detected(logs: ThreeLogs) -> None:
+def test_header_that_mismatches_the_preceding_records_is_detected(logs: ThreeLogs) -> None:
     logs.trails[0].log._file_bytes = 1_000
     logs.read(0, 12)
     logs.checkpoint()
@@ -109,7 +109,7 @@ def test_a_header_that_names_other_records_before_it_is_detected(logs: ThreeLogs
     assert "its header does not match the preceding records" in _findings(logs)
 
 
-def test_what_a_witness_notes_must_be_signed(logs: ThreeLogs) -> None:
+def test_checkpoints_in_the_witness_file_must_be_signed(logs: ThreeLogs) -> None:
     """Otherwise the witness file could be edited to claim a newer checkpoint than the witness saw."""
     path = logs.log_directory(1) / files.PEERS
     document = json.loads(path.read_bytes())
@@ -141,7 +141,7 @@ def _request(logs: ThreeLogs, note: Note, signer: int = 0) -> peer_pb2.CosignReq
     )
 
 
-def test_a_witness_cosigns_what_follows_and_nothing_else(logs: ThreeLogs) -> None:
+def test_witness_cosigns_only_a_valid_successor(logs: ThreeLogs) -> None:
     last, signer = _checkpoints(logs)[-1], logs.trails[0].signer
     witness = logs.trails[1].witness
     following = dataclasses.replace(last, number=last.number + 1, previous=last.digest)
@@ -178,9 +178,7 @@ def test_a_witness_remembers_a_bounded_number_of_logs(logs: ThreeLogs) -> None:
         begin(AUDIT_LOGS_MAX)
 
 
-def test_a_cosignature_that_does_not_fit_is_not_kept(
-    logs: ThreeLogs, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_mismatched_cosignature_is_not_stored(logs: ThreeLogs, monkeypatch: pytest.MonkeyPatch) -> None:
     trail_0, last = logs.trails[0], _checkpoints(logs)[-1]
 
     def another(index: int, request: peer_pb2.CosignRequest) -> peer_pb2.CosignResponse:
@@ -284,7 +282,7 @@ def test_a_checkpoint_is_durable_before_a_peer_sees_it(
     assert str(trail_0.log.file) in seen[0]
 
 
-def test_a_new_file_of_records_is_durable_with_its_name(logs: ThreeLogs, synced: list[str]) -> None:
+def test_new_record_file_and_its_directory_are_synced(logs: ThreeLogs, synced: list[str]) -> None:
     log = logs.trails[0].log
     log._file_bytes = 1
     synced.clear()

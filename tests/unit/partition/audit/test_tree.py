@@ -123,7 +123,7 @@ def test_every_proof_verifies_and_a_changed_one_does_not(count: int, data: st.Da
 
 @settings(max_examples=100, deadline=None)
 @given(st.integers(0, 150), st.integers(0, 150), st.data())
-def test_a_tree_goes_on_from_its_frontier(before: int, after: int, data: st.DataObject) -> None:
+def test_tree_resumes_from_its_frontier(before: int, after: int, data: st.DataObject) -> None:
     """Rotation: the frontier is all that later roots need of earlier records."""
     leaves = _numbered(before + after)
     whole = _tree(leaves)
@@ -140,7 +140,7 @@ def test_a_tree_goes_on_from_its_frontier(before: int, after: int, data: st.Data
     assert whole.consistency_proof(before) == resumed.consistency_proof(before)
 
 
-def test_what_was_forgotten_is_not_invented() -> None:
+def test_proofs_and_roots_of_forgotten_leaves_fail() -> None:
     tree = _tree(_numbered(64))
     tree.forget(33)
     with pytest.raises(Forgotten):

@@ -44,14 +44,12 @@ def test_an_honest_pool_verifies(honest: Honest) -> None:
 
 
 @pytest.mark.parametrize("count", [1, 7, 30])
-def test_a_cut_is_detected(copied: Path, honest: Honest, count: int) -> None:
+def test_truncation_is_detected(copied: Path, honest: Honest, count: int) -> None:
     _change(_records(copied, 0), lambda lines: lines[:-count])
     assert "the log was truncated" in _texts(verify(copied, honest.pool_id))
 
 
-def test_a_cut_together_with_its_checkpoints_is_detected_by_the_witnesses(
-    copied: Path, honest: Honest
-) -> None:
+def test_witnesses_detect_truncation_of_records_and_checkpoints(copied: Path, honest: Honest) -> None:
     """An attacker with the partition's disk can make the log and its checkpoints consistent again."""
     audit = copied / "nodes/0/audit"
     (checkpoints,) = audit.glob("checkpoints-*")
@@ -81,7 +79,7 @@ def test_a_rewritten_record_is_detected(copied: Path, honest: Honest) -> None:
     assert "2: the first" in _texts(verify(copied, honest.pool_id))
 
 
-def test_one_change_is_one_finding_of_each_holder_of_checkpoints(tmp_path: Path) -> None:
+def test_one_change_gives_one_finding_per_checkpoint_holder(tmp_path: Path) -> None:
     """The finding names the position. All later roots differ too, but add no findings."""
     logs = ThreeLogs(tmp_path / "pool")
     for _ in range(5):
@@ -167,7 +165,7 @@ def test_a_partition_that_is_left_out_is_detected(copied: Path, honest: Honest) 
 
 
 @pytest.mark.parametrize("left", [(0,), ()])
-def test_logs_of_which_no_trace_is_left_are_missed(
+def test_logs_deleted_without_a_trace_are_reported_missing(
     copied: Path, honest: Honest, left: tuple[int, ...]
 ) -> None:
     """G7: no witness and no anchor is needed for it: a pool has three partitions."""
@@ -177,7 +175,7 @@ def test_logs_of_which_no_trace_is_left_are_missed(
     assert [f"{index}: there is no log" for index in range(3) if index not in left] == texts
 
 
-def test_a_log_that_was_begun_anew_is_detected(tmp_path: Path) -> None:
+def test_recreated_log_is_detected(tmp_path: Path) -> None:
     logs = ThreeLogs(tmp_path / "pool")
     try:
         logs.read(0, 5)
@@ -210,7 +208,7 @@ def test_a_log_that_was_begun_anew_is_detected(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("deleted", [False, True])
-def test_a_witness_that_was_put_back_is_detected(tmp_path: Path, *, deleted: bool) -> None:
+def test_rolled_back_witness_is_detected(tmp_path: Path, *, deleted: bool) -> None:
     """G7: detected before a log is truncated to match, and before the other witness is rolled back."""
     logs = ThreeLogs(tmp_path / "pool")
     path = logs.log_directory(1) / files.PEERS
@@ -262,7 +260,7 @@ def test_a_partition_that_was_replaced_need_not_know_what_it_cosigned_before(tmp
 
 
 @pytest.mark.parametrize("with_log", [True, False])
-def test_two_honest_keys_of_one_name_are_no_finding(tmp_path: Path, *, with_log: bool) -> None:
+def test_two_legitimate_keys_with_one_name_are_not_a_finding(tmp_path: Path, *, with_log: bool) -> None:
     """A partition that lost its disk restarts its boot count, but its audit log may have survived."""
     logs = ThreeLogs(tmp_path / "pool")
     try:
@@ -325,7 +323,7 @@ def test_a_forged_checkpoint_is_detected(copied: Path, honest: Honest) -> None:
     assert "checkpoint signature of" in _texts(verify(copied, honest.pool_id))
 
 
-def test_a_signer_that_nothing_certifies_is_refused(copied: Path, honest: Honest) -> None:
+def test_uncertified_signer_is_rejected(copied: Path, honest: Honest) -> None:
     (path,) = (copied / "nodes/0/audit").glob("checkpoints-*")
 
     def swap(lines: list[bytes]) -> list[bytes]:
@@ -399,7 +397,7 @@ def test_each_record_of_a_group_commit_is_compared(tmp_path: Path, number: int, 
         assert f"0: mutation 2 has {count} of its 3 records" in texts
 
 
-def test_a_transaction_that_is_still_written_is_no_finding(copied: Path, honest: Honest) -> None:
+def test_partially_written_transaction_is_not_a_finding(copied: Path, honest: Honest) -> None:
     """An export of a running pool, or a kill, can leave a partial transaction."""
     sequence = 1 + verify(copied, honest.pool_id).logs[0].sequences[1]
     record = Operation("KeyDelete", "spiffe://pool/client/one").record(sequence, 3)
@@ -449,7 +447,7 @@ def test_a_peer_that_was_away_cosigns_what_it_missed(tmp_path: Path) -> None:
     assert verify(logs.directory, logs.pool_id).ok
 
 
-def test_checkpoints_go_on_in_a_new_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_checkpoints_continue_in_a_new_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A crash may leave the new file empty; checkpoint numbers are still not reused."""
     monkeypatch.setattr("hsm_pool.partition.audit.history._FILE_BYTES", 3_000)
     logs = ThreeLogs(tmp_path / "pool")

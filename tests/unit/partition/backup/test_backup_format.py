@@ -64,7 +64,7 @@ def opened(
 
 
 @given(st.lists(st.binary(max_size=300), min_size=1, max_size=6))
-def test_what_was_sealed_comes_back(parts: list[bytes]) -> None:
+def test_sealed_parts_round_trip(parts: list[bytes]) -> None:
     manifest, sealed = made(parts)
     assert [opened(manifest, index, part) for index, part in enumerate(sealed)] == parts
 
@@ -96,7 +96,7 @@ def test_junk_is_refused(junk: bytes | int) -> None:
         bundle.open_manifest(MANIFEST[:junk] if isinstance(junk, int) else junk, DOMAIN.pool_id, KEYS)
 
 
-def test_parts_are_bound_to_backup_and_place() -> None:
+def test_parts_are_bound_to_their_backup_and_index() -> None:
     """G6: covers parts that are swapped, from another backup, out of range or modified."""
     other, (foreign, _) = made([b"first part", b"second part"])
     assert opened(MANIFEST, 0, FIRST) == opened(other, 0, foreign)
@@ -122,7 +122,7 @@ def test_another_domain_or_generation_is_refused(domain: Domain) -> None:
         bundle.open_manifest(MANIFEST, DOMAIN.pool_id, keys_of(DOMAIN, SecretBytes(os.urandom(32))))
 
 
-def test_the_public_key_alone_makes_no_manifest() -> None:
+def test_public_key_alone_cannot_forge_a_manifest() -> None:
     """G6: the MAC requires the private key, so the public key is not enough to forge a manifest."""
     forged = json.loads(MANIFEST)
     forged["keys"] = 4
@@ -131,7 +131,7 @@ def test_the_public_key_alone_makes_no_manifest() -> None:
             bundle.open_manifest(canonical({**forged, "mac": mac}), DOMAIN.pool_id, KEYS)
 
 
-def test_a_key_backup_is_no_full_backup() -> None:
+def test_key_backups_and_full_backups_are_not_interchangeable() -> None:
     single = bundle.seal_key_backup(DOMAIN, KEY, SNAPSHOT, b"one key")
     assert bundle.open_key_backup(single, DOMAIN.pool_id, KEYS).reveal() == b"one key"
     fields = json.loads(single)
@@ -190,7 +190,7 @@ def test_material_moves_from_pool_to_pool() -> None:
 
 
 @pytest.mark.parametrize("change", ["order", "fewer", "more", "other key", "none", "materials", "nothing"])
-def test_a_key_and_its_versions_belong_together(change: str) -> None:
+def test_key_must_match_its_versions(change: str) -> None:
     """G2, G8: a key that lists other versions than it has could not be served, whoever wrote the part."""
     keys = PoolKeys.generate("a" * 32, 1, KEY)
     plaintext = contents.serialize_part(keys, [stored(keys, "k", 3, b"m" * 32)])
@@ -232,7 +232,7 @@ def test_parts_and_batches_hold_everything_once() -> None:
     assert contents.into_batches([]) == [()]
 
 
-def test_a_certificate_that_is_larger_than_a_part_is_in_several() -> None:
+def test_certificate_larger_than_a_part_is_split() -> None:
     """G1 regression: restore rejected the oversized part, which lost all the other parts too."""
     keys = PoolKeys.generate("a" * 32, 1, KEY)
     large = stored(keys, "kv1/secrets/web", 40, b"m" * 60_000)
@@ -245,7 +245,7 @@ def test_a_certificate_that_is_larger_than_a_part_is_in_several() -> None:
     assert versions == [name_of(version) for whole in (large, other) for version in whole.versions]
 
 
-def test_the_largest_backup_of_its_own_can_be_sent_back() -> None:
+def test_largest_single_object_backup_fits_in_a_restore_request() -> None:
     """G1: this includes REST, where the backup is base64-encoded twice."""
     keys = PoolKeys.generate("a" * 32, 1, KEY)
     large, versions = stored(keys, "kv1/certificates/web", 1, b"m" * limits.CERTIFICATE_BYTES_MAX), 0
@@ -258,12 +258,12 @@ def test_the_largest_backup_of_its_own_can_be_sent_back() -> None:
     assert len(canonical({"value": encode(backup)})) < limits.REST_BODY_BYTES_MAX
 
 
-def test_the_format_page_names_what_the_code_does() -> None:
+def test_format_page_documents_every_manifest_field() -> None:
     page = (Path(ROOT) / "hsm_pool/partition/backup/FORMAT.md").read_text()
     assert set(re.findall(r"`([a-z_]+)`(?=[ ,|])", page)) >= set(json.loads(MANIFEST))
 
 
-def test_a_renewal_that_waits_for_its_issuer_is_kept_with_its_key() -> None:
+def test_pending_renewal_is_backed_up_with_its_key() -> None:
     """G1: the pending version holds the private key. Older backups name that version but omit it."""
     keys = PoolKeys.generate("a" * 32, 1, KEY)
     whole = stored(keys, "kv1/certificates/web", 2, b"m" * 32)
@@ -281,7 +281,7 @@ def test_a_renewal_that_waits_for_its_issuer_is_kept_with_its_key() -> None:
     assert moved.records[0] == replace(key, certificate=replace(waits, pending=None))
 
 
-def test_a_backup_has_all_that_a_pool_holds(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backup_includes_every_object_of_the_pool(monkeypatch: pytest.MonkeyPatch) -> None:
     """G1: each vault may hold more than the HSM itself."""
     monkeypatch.setattr(limits, "KEYS_MAX", 2)
     keys = PoolKeys.generate("a" * 32, 1, KEY)

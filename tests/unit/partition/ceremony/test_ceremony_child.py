@@ -54,7 +54,7 @@ def opened(
 
 
 @pytest.mark.parametrize("give_keys", [True, False], ids=["recovery", "verification"])
-def test_keys_that_no_partition_has_sealed_are_not_the_pool_s(
+def test_keys_not_sealed_by_a_partition_are_rejected(
     give_keys: bool, officers: list[TestOfficer], other_officers: list[TestOfficer]
 ) -> None:
     """G3, G6: an attacker who controls the store can seal known keys to the public recovery key.
@@ -76,7 +76,7 @@ def test_keys_that_no_partition_has_sealed_are_not_the_pool_s(
         opened(officers, new, without, give_keys=give_keys)
 
 
-def test_a_restore_blob_is_not_taken_in_the_place_of_an_announced_file(
+def test_restore_blob_cannot_replace_the_announced_file(
     officers: list[TestOfficer], other_officers: list[TestOfficer]
 ) -> None:
     """G4: a blob from another domain cannot complete a ceremony that one domain's officers began."""

@@ -23,7 +23,7 @@ REQUESTER = Requester(
 )
 
 
-def test_an_attempt_that_nobody_asks_for_ends_with_its_child(
+def test_idle_attempt_expires_and_its_child_exits(
     monkeypatch: pytest.MonkeyPatch, officers: list[TestOfficer]
 ) -> None:
     """G3, G4: expiry needs no call, and the status no longer shows the attempt's shares."""
@@ -74,7 +74,7 @@ def test_an_expired_exchange_key_is_gone(
         held.close()
 
 
-def test_a_timer_ends_no_attempt_but_its_own(officers: list[TestOfficer]) -> None:
+def test_timer_expires_only_its_own_attempt(officers: list[TestOfficer]) -> None:
     """G4: a timer may fire and wait for the lock while its attempt is cancelled and another begins."""
     certificates = [officer.certificate_der for officer in officers]
     held = ceremonies.Ceremonies(provisioned())

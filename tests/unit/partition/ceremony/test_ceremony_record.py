@@ -14,7 +14,7 @@ from tests.support.running_pool import TestOfficer
 ACCESS = Access(("client/administrator",), DataAction.SECURITY_DOMAIN_UPLOAD)
 
 
-def test_the_old_officer_who_decides_a_change_is_named(
+def test_old_officer_who_completes_the_quorum_is_audited(
     officers: list[TestOfficer], other_officers: list[TestOfficer]
 ) -> None:
     """That officer's share creates the new file, for which no share has been submitted yet."""

@@ -57,7 +57,7 @@ def start(*, keys: bool) -> None:
 
 
 @pytest.mark.parametrize("missing", ["/nowhere/python", "/bin/false"])
-def test_a_partition_whose_program_was_replaced_restarts_or_says_so(
+def test_reinstalled_partition_restarts_or_asks_for_a_restart(
     program: Path, signals: list[tuple[int, int]], monkeypatch: pytest.MonkeyPatch, missing: str
 ) -> None:
     """A partition that holds keys never restarts itself here, because it may be the last holder."""
@@ -74,7 +74,9 @@ def test_a_partition_whose_program_was_replaced_restarts_or_says_so(
     assert signals == [(os.getpid(), signal.SIGTERM)]
 
 
-def test_a_refusal_restarts_nothing(program: Path, signals: list[tuple[int, int]]) -> None:
+def test_rejected_request_does_not_restart_the_partition(
+    program: Path, signals: list[tuple[int, int]]
+) -> None:
     """The child did start, so the replaced files do not matter."""
     program.unlink()
     with pytest.raises(CeremonyState, match="the pool id must be"):
@@ -82,7 +84,7 @@ def test_a_refusal_restarts_nothing(program: Path, signals: list[tuple[int, int]
     assert signals == []
 
 
-def test_a_partition_that_still_starts_does_not_call_the_pool_active() -> None:
+def test_starting_partition_does_not_report_the_pool_as_active() -> None:
     """It does not know the pool's state yet, so the caller must retry."""
     held = Ceremonies(with_status(Status(PartitionState.STARTING)))
     try:

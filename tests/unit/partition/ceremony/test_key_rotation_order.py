@@ -45,7 +45,9 @@ def test_no_key_is_rotated_while_a_ceremony_is_open(
 @pytest.mark.parametrize(
     ("state", "error"), [(PartitionState.PROVISIONED, NotActivated), (PartitionState.LOCKED, PoolLocked)]
 )
-def test_what_needs_an_active_pool_says_why_it_is_none(state: PartitionState, error: type[MHSMError]) -> None:
+def test_ceremonies_fail_with_the_reason_when_the_pool_is_inactive(
+    state: PartitionState, error: type[MHSMError]
+) -> None:
     """The CLI commands then exit with code 3, like all other commands on an inactive pool."""
     held = Ceremonies(with_status(Status(state)))
     for begin in (held.verify, lambda: held.rotate_key_encryption_key(REQUESTER)):

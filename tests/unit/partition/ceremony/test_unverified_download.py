@@ -51,12 +51,12 @@ def download(first: record_pb2.PoolHeader, then: record_pb2.PoolHeader) -> recor
     return UnprovedDownload(partition, nothing).download(MINE, 2, requester, Deadline.after(10))
 
 
-def test_a_download_that_was_overtaken_says_so() -> None:
+def test_replaced_download_fails() -> None:
     """Otherwise the caller would keep a file that only other officers can open."""
     with pytest.raises(CeremonyState, match="replaced this one"):
         download(header(1, MINE), header(2, OTHER))
 
 
-def test_a_download_that_nobody_overtook_answers_with_its_own_file() -> None:
+def test_uncontested_download_returns_its_own_file() -> None:
     mine = header(1, MINE)
     assert download(mine, mine).azure_security_domain_file == MINE[0]

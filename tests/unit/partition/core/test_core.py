@@ -51,7 +51,7 @@ NOW = 1_800_000_000_000
 """Unix milliseconds."""
 
 
-def test_a_key_lives_through_its_whole_cycle() -> None:
+def test_key_goes_through_its_full_lifecycle() -> None:
     state = MutableState()
     run(state, create("a", 1))
     run(state, create("a", 2))
@@ -92,7 +92,7 @@ def test_a_refused_command_changes_nothing() -> None:
         assert {name: state.get(name) for name in state.names()} == before
 
 
-def test_a_pool_that_was_made_smaller_holds_less() -> None:
+def test_configured_pool_limits_are_enforced() -> None:
     """The limits are stored in the chain, so all partitions agree on them. Soft-deleted keys count."""
     state = MutableState()
     state.apply({POOL: PoolRecord(keys_max=2, versions_per_key_max=2)})
@@ -232,7 +232,7 @@ def test_the_boot_count_that_evidence_may_claim_only_rises() -> None:
     assert membership.boot_count_min(state.pool(), 1, 7) == 7
 
 
-def test_only_a_dead_partition_is_replaced_and_a_repeat_goes_on_with_it() -> None:
+def test_only_a_dead_partition_is_replaced_and_retries_are_idempotent() -> None:
     """G5: two others must serve and the replaced one must not. The etcd member to remove is fixed once."""
     everybody = frozenset({0, 1, 2})
     state = MutableState()
@@ -401,7 +401,7 @@ def test_after_a_reload_everything_is_pending() -> None:
     assert tracker.pending_sequence(("key", "never seen")) == 0
 
 
-def test_old_and_repeated_renewals_are_no_news() -> None:
+def test_old_and_duplicate_renewals_are_ignored() -> None:
     tracker = FreshnessTracker(0)
     assert tracker.observe_renewal(1, renewal(5, 4, 10.0))
     assert not tracker.observe_renewal(1, renewal(5, 9, 11.0))
@@ -415,7 +415,7 @@ def test_the_clock_of_one_is_compared_with_the_median_of_three() -> None:
     assert clock_skew_seconds({0: 100.0, 2: 250.0}, 2) == 0.0
 
 
-def test_the_newest_checkpoint_of_a_log_is_noted() -> None:
+def test_newest_checkpoint_of_a_log_is_recorded() -> None:
     """G7: an older checkpoint changes nothing; a recreated log counts from 1 again."""
     state = MutableState()
     for number, text in ((3, "one\n3"), (2, "one\n2"), (3, "one\n3"), (4, "one\n4"), (1, "two\n1")):
@@ -428,7 +428,7 @@ def test_the_newest_checkpoint_of_a_log_is_noted() -> None:
     assert state.get(checkpoint_name(0)) is None
 
 
-def test_what_is_kept_of_a_log_is_noted_and_never_taken_back() -> None:
+def test_retention_boundary_is_recorded_and_never_moves_back() -> None:
     """G7: not even when another checkpoint is recorded. A recreated log starts with no boundary."""
     state = MutableState()
     noted = []

@@ -120,7 +120,7 @@ def test_material_that_is_sealed_for_another_spelling_changes_nothing(
     assert len(lifecycle.active_key(state, oid("A")).version_ids) == 2
 
 
-def test_old_keys_that_differ_in_case_only_stay_two() -> None:
+def test_legacy_keys_that_differ_only_in_case_stay_separate() -> None:
     """G1: each is addressed by its exact name; any other spelling fails with an error that names both."""
     state = as_first_released("signer", "Signer")
     for exact in ("Signer", "signer"):
@@ -155,7 +155,7 @@ def test_a_restore_overwrites_no_key_of_another_spelling() -> None:
 # -- what is pending (G2) ------------------------------------------------------------------
 
 
-def test_that_no_spelling_is_there_waits_for_each_of_them() -> None:
+def test_pending_change_is_awaited_in_every_spelling() -> None:
     """G2: a read in any spelling waits for a purge that a partition may not have applied yet."""
     tracker = FreshnessTracker(0)
     tracker.observe_renewal(1, PeerRenewal(1, 1, 0, surrendered=False, observed_at=0.0))
@@ -172,7 +172,7 @@ def test_that_no_spelling_is_there_waits_for_each_of_them() -> None:
     assert tracker.pending_sequence(object_name(oid("signer"))) == 0
 
 
-def test_what_one_transaction_changes_is_read_in_every_case() -> None:
+def test_changes_within_a_transaction_are_read_case_insensitively() -> None:
     """G2: an error that depends on a purge in the same transaction is not returned before the commit."""
     state = MutableState()
     do(state, create("Signer"))
@@ -204,7 +204,7 @@ def may_sign(state: MutableState, scope: str, who: str = "client/a") -> bool:
     return True
 
 
-def test_a_role_holds_at_a_key_whatever_the_case_of_its_scope() -> None:
+def test_key_scope_of_a_role_is_case_insensitive() -> None:
     state = MutableState()
     do(state, create("Signer"))
     given = give(state, "/keys/SIGNER")
@@ -218,7 +218,7 @@ def test_a_role_holds_at_a_key_whatever_the_case_of_its_scope() -> None:
     assert not may_sign(state, "/keys/Signer")
 
 
-def test_a_role_at_one_of_two_old_keys_is_none_at_the_other() -> None:
+def test_role_on_one_legacy_key_does_not_apply_to_its_case_variant() -> None:
     """G8: not even after the role's key is purged and its name resolves to the other key."""
     state = as_first_released("signer", "Signer")
     give(state, "/keys/Signer")

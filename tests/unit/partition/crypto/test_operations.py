@@ -156,7 +156,7 @@ def test_find_accepts_what_fits_and_nothing_else() -> None:
             algorithms.find(unknown, KeyType.RSA, Curve.NONE, 2048, KeyOperation.SIGN)
 
 
-def test_a_refusal_says_what_the_key_is_and_what_fits() -> None:
+def test_error_names_the_key_type_and_its_valid_options() -> None:
     """The error uses Azure's terms, so that the caller can correct the request."""
     with pytest.raises(
         errors.AlgorithmNotSupported, match=r"EC P-256: for sign it supports ES256, not RS256"
@@ -321,7 +321,7 @@ def test_every_cause_of_a_failed_decryption_looks_the_same(keys) -> None:
     assert len(texts) == 1
 
 
-def test_wrong_paddings_of_pkcs1_are_no_oracle(keys) -> None:
+def test_invalid_pkcs1_padding_is_not_an_oracle(keys) -> None:
     """G3: implicit rejection. Invalid padding returns deterministic bytes, as valid padding does.
 
     The bytes are derived from the key and the ciphertext, so nobody can predict them without the key.
@@ -352,7 +352,7 @@ def test_wrong_paddings_of_pkcs1_are_no_oracle(keys) -> None:
     assert operations.decrypt(key, pkcs1, right) == secret
 
 
-def test_cbc(keys) -> None:
+def test_cbc_handles_ivs_and_padding(keys) -> None:
     """The IV is the caller's or generated. Zero padding is not removed, as in Azure's service."""
     _, key = keys[KeyType.OCT, Curve.NONE, 256]
     plain, padded = named("A256CBC"), named("A256CBCPAD")
@@ -444,7 +444,7 @@ def test_payload_bounds(keys) -> None:
 
 
 @pytest.mark.parametrize("kind", ML_KEM_KINDS.values(), ids=ML_KEM_KINDS)
-def test_an_ml_kem_wrap_is_opened_by_what_its_standards_say(keys, kind: tuple[KeyType, Curve, int]) -> None:
+def test_ml_kem_wrap_conforms_to_the_standards(keys, kind: tuple[KeyType, Curve, int]) -> None:
     """Unwraps by FIPS 203, RFC 9629 and RFC 3394 without any product code. No two wraps are equal."""
     material, key = keys[kind]
     algorithm = next(a for a in ALGORITHMS if a.size_bits == kind[2])
@@ -470,7 +470,7 @@ def test_an_ml_kem_wrap_is_opened_by_what_its_standards_say(keys, kind: tuple[Ke
 
 
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: f"{kind[0].name}-{kind[1].name}-{kind[2]}")
-def test_exported_material_comes_back_the_same(keys, kind: tuple[KeyType, Curve, int]) -> None:
+def test_exported_material_round_trips(keys, kind: tuple[KeyType, Curve, int]) -> None:
     material, _ = keys[kind]
     again = import_symmetric(material.material) if kind[0] is KeyType.OCT else import_pkcs8(material.material)
     assert (again.key_type, again.curve, again.size_bits) == kind
@@ -511,7 +511,7 @@ def rsa_of(p: int, q: int, e: int, modulus: int = 0) -> SecretBytes:
     return SecretBytes(tagged(0x30, tagged(0x02, b"\0") + algorithm + content))
 
 
-def test_imports_that_the_pool_does_not_hold_are_refused(keys) -> None:
+def test_unsupported_or_malformed_imports_are_rejected(keys) -> None:
     """G8: each with a typed error and no internal text."""
     rsa_material = keys[KeyType.RSA, Curve.NONE, 2048][0].material.reveal()
     ec_material = keys[KeyType.EC, Curve.P256, 256][0]
@@ -583,7 +583,7 @@ def test_public_exponents_of_imports() -> None:
             import_pkcs8(rsa_of(numbers.p, numbers.q, e))
 
 
-def test_huge_numbers_are_refused_before_they_are_proved() -> None:
+def test_huge_numbers_are_rejected_before_validation() -> None:
     """G8: validating a 19,630-bit key, which fits in a message, would take more than a minute."""
     p, q = 2**9689 - 1, 2**9941 - 1  # prime (Mersenne)
     e = next(e for e in itertools.count(65_537, 2) if math.gcd(e, math.lcm(p - 1, q - 1)) == 1)
@@ -606,7 +606,7 @@ def test_rsa_keys_with_a_short_prime_are_refused() -> None:
         import_pkcs8(rsa_of(p, short, e))
 
 
-def test_damaged_imports_are_refused_or_whole(keys, full: bool, seed: int) -> None:
+def test_damaged_imports_are_rejected_or_usable(keys, full: bool, seed: int) -> None:
     """G8: any input yields either a working key or a typed error, never another exception."""
     chance = random.Random(seed)
     whole = [
@@ -627,7 +627,7 @@ def test_damaged_imports_are_refused_or_whole(keys, full: bool, seed: int) -> No
         load(material.key_type, material.material)
 
 
-def test_kinds_that_cannot_be_made_are_refused() -> None:
+def test_unsupported_key_kinds_cannot_be_generated() -> None:
     for kind in (
         (KeyType.RSA, Curve.NONE, 1024),
         (KeyType.RSA, Curve.P256, 2048),
@@ -659,7 +659,7 @@ def test_the_openssl_program_verifies_what_we_sign(keys, tmp_path: Path) -> None
     subprocess.run([*command, "-signature", str(tmp_path / "signature"), str(text)], check=True)
 
 
-def test_parsed_keys_are_kept_up_to_the_capacity() -> None:
+def test_parsed_keys_are_cached_up_to_the_capacity() -> None:
     cache = LoadedKeyCache(2)
     loads: list[str] = []
 
@@ -681,7 +681,7 @@ def test_parsed_keys_are_kept_up_to_the_capacity() -> None:
     assert loads == ["a", "b", "c", "a", "a"]
 
 
-def test_a_key_that_is_forgotten_while_it_is_parsed_is_not_kept() -> None:
+def test_key_evicted_while_it_is_parsed_is_not_cached() -> None:
     """G3: after discard and clear nothing of the key is held."""
     for forget in (lambda cache: cache.discard("a"), lambda cache: cache.clear()):
         cache = LoadedKeyCache(2)
@@ -700,7 +700,7 @@ def test_a_key_that_is_forgotten_while_it_is_parsed_is_not_kept() -> None:
         assert len(loads) == 2, "parsed again once, then kept"
 
 
-def test_loading_what_does_not_fit_its_type(keys) -> None:
+def test_loading_material_of_the_wrong_type_fails(keys) -> None:
     for kind, other in itertools.permutations((KeyType.RSA, KeyType.EC), 2):
         material = next(m for (key_type, _, _), (m, _) in keys.items() if key_type is kind)
         with pytest.raises(ValueError, match="does not match the key type"):

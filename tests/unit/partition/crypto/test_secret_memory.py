@@ -150,7 +150,7 @@ def test_ordinary_memory_can_be_swapped_and_dumped() -> None:
 
 
 @pytest.mark.parametrize("force_fallback", [False, True])
-def test_primitives_take_the_view(force_fallback: bool) -> None:
+def test_primitives_accept_the_memory_view(force_fallback: bool) -> None:
     memory = SecretMemory(32, force_fallback=force_fallback)
     key = secrets.token_bytes(32)
     memory.write(key)

@@ -24,7 +24,7 @@ def test_a_read_gives_its_result_or_its_error() -> None:
     reads.close()
 
 
-def test_a_read_that_hangs_is_not_waited_for_and_the_next_ones_are_refused_until_it_ends() -> None:
+def test_hung_read_times_out_and_blocks_new_reads_until_it_ends() -> None:
     reads, put_right, ended = BoundedReads(), threading.Event(), threading.Event()
 
     def hangs() -> None:

@@ -41,7 +41,7 @@ def sources(tmp_path: Path) -> dict[str, Path]:
     return roots
 
 
-def test_an_image_follows_from_its_content(sources: dict[str, Path], tmp_path: Path) -> None:
+def test_image_depends_only_on_its_content(sources: dict[str, Path], tmp_path: Path) -> None:
     first = build(sources, MANIFEST)
     os.utime(sources["hsm_pool"] / "__init__.py", (1, 1))
     assert build(sources, MANIFEST) == first
@@ -53,7 +53,7 @@ def test_an_image_follows_from_its_content(sources: dict[str, Path], tmp_path: P
     assert [path.name for path in (tmp_path / "images").iterdir()] == ["7"]
 
 
-def test_the_installed_distribution_is_an_image(tmp_path: Path) -> None:
+def test_installed_distribution_builds_into_an_image(tmp_path: Path) -> None:
     """An image of the installed distribution unpacks to the same measurement."""
     content = build(installed_roots(), MANIFEST)
     assert len(content) < image.IMAGE_BYTES_MAX
@@ -62,7 +62,7 @@ def test_the_installed_distribution_is_an_image(tmp_path: Path) -> None:
     assert measure(unpacked) == measure(installed_roots())
 
 
-def test_what_runs_outside_of_the_boundary_is_not_measured(sources: dict[str, Path]) -> None:
+def test_code_outside_the_boundary_is_not_measured(sources: dict[str, Path]) -> None:
     """G5: editing the CLI or the demo does not change the measurement. In an image every file counts."""
     before, image_before = measure(sources), measure(sources, b"a")
     for folder in ("cli", "client", "node", "tools"):
@@ -121,7 +121,7 @@ WHOLE = {
     ],
     ids=range(15),
 )
-def test_what_is_no_image_leaves_nothing(entries: dict[str, bytes], tmp_path: Path) -> None:
+def test_invalid_image_is_rejected_and_leaves_no_files(entries: dict[str, bytes], tmp_path: Path) -> None:
     """G5, G8: no path escapes, no foreign file is accepted and no partial output remains."""
     with pytest.raises(FirmwareRefused):
         unpack(zipped(entries), tmp_path / "images" / "7")
@@ -159,7 +159,7 @@ def test_a_damaged_image_is_refused(sources: dict[str, Path], tmp_path: Path, se
     assert refused > 100
 
 
-def test_what_is_damaged_is_named(sources: dict[str, Path], tmp_path: Path) -> None:
+def test_error_names_the_damaged_file(sources: dict[str, Path], tmp_path: Path) -> None:
     """G8: corrupt compressed data is reported as damage, not as a wrong file type."""
     (sources["hsm_pool"] / "partition" / "large.py").write_text(
         "".join(f"VALUE = {number**9}\n" for number in range(500))
@@ -191,7 +191,7 @@ def test_an_image_of_two_files_with_one_name_is_refused(tmp_path: Path) -> None:
             unpack(output.getvalue(), tmp_path / "7")
 
 
-def test_an_image_is_packed_in_one_way(tmp_path: Path) -> None:
+def test_encrypted_or_differently_compressed_image_is_rejected(tmp_path: Path) -> None:
     """G8: encryption and compression methods other than the builder's are rejected."""
     output = io.BytesIO()
     with zipfile.ZipFile(output, "w", zipfile.ZIP_LZMA) as archive:
@@ -206,7 +206,7 @@ def test_an_image_is_packed_in_one_way(tmp_path: Path) -> None:
 
 
 @given(octets=st.binary(max_size=200))
-def test_any_octets_are_refused(octets: bytes, tmp_path_factory: pytest.TempPathFactory) -> None:
+def test_arbitrary_bytes_are_rejected(octets: bytes, tmp_path_factory: pytest.TempPathFactory) -> None:
     with pytest.raises(FirmwareRefused):
         unpack(octets, tmp_path_factory.mktemp("any") / "7")
     with pytest.raises(FirmwareRefused):

@@ -83,7 +83,7 @@ def runs(monkeypatch: pytest.MonkeyPatch, version: int, security_version: int) -
     monkeypatch.setattr(firmware, "running", lambda: Running(version, security_version, bytes(48)))
 
 
-def test_an_image_is_kept_when_it_has_served_for_a_while(
+def test_image_is_confirmed_after_serving_for_a_while(
     settings: PartitionSettings, pool: TestPool, slots: Slots, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """G5: starting, getting the keys or a first lease is not enough; until then it cannot raise the floor."""
@@ -105,7 +105,7 @@ def test_an_image_is_kept_when_it_has_served_for_a_while(
     assert of_partition.report(record) == ReportSecurityVersion(1, 2)
 
 
-def test_an_image_that_was_activated_while_another_served_is_not_kept_for_that(
+def test_image_is_not_confirmed_by_another_images_serving_time(
     settings: PartitionSettings, pool: TestPool, slots: Slots, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     runs(monkeypatch, 2, 2)
@@ -128,7 +128,7 @@ def test_an_image_that_served_before_is_reported_at_once(
         of_partition.report(PoolRecord(90, security_version_floor=3))
 
 
-def test_a_repository_that_does_not_answer_holds_up_nobody(
+def test_unresponsive_repository_blocks_no_caller(
     settings: PartitionSettings, pool: TestPool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """G5: healing uses previously verified metadata, work continues, and the controller retries."""
@@ -255,7 +255,7 @@ def test_a_partition_below_the_floor_does_not_serve_and_peers_below_it_are_refus
         PartitionFirmware(published, pool.anchors)
 
 
-def test_a_partition_that_is_refused_runs_what_the_pool_runs(
+def test_rejected_partition_switches_to_the_pools_firmware(
     published: PartitionSettings, pool: TestPool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """G5: a node on a new disk switches only to a newer, published and verified image."""

@@ -225,7 +225,7 @@ def test_a_frozen_repository_is_refused_until_it_is_renewed(publisher: Publisher
     assert publisher.source.fetch(1)[0] == image
 
 
-def test_a_repository_whose_metadata_has_ended_is_renewed(
+def test_repository_with_expired_metadata_can_be_renewed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """G5: a pool can be updated after its root metadata expires, on both old and new nodes."""
@@ -255,7 +255,7 @@ def test_a_repository_whose_metadata_has_ended_is_renewed(
     assert old.fetch(2)[1] == b"second image"
 
 
-def test_the_publisher_cannot_publish_wrongly(publisher: Publisher) -> None:
+def test_invalid_publications_are_rejected(publisher: Publisher) -> None:
     """G8: versions must rise and two valid keys must sign. A rejection leaves the repository unchanged."""
     publisher.publish(5, b"image")
     keys = publisher.keys
@@ -298,7 +298,7 @@ def test_nothing_is_overwritten(publisher: Publisher) -> None:
         Repository.create(publisher.directory, publisher.keys)
 
 
-def test_an_interrupted_publication_can_be_repeated(
+def test_interrupted_publication_can_be_retried(
     publisher: Publisher, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """G8: until the timestamp is replaced nothing is visible, and the same command completes it."""

@@ -43,7 +43,7 @@ def test_a_new_node_runs_the_installed_distribution(tmp_path: Path) -> None:
         slots.activate(1, b"before")
 
 
-def test_what_was_activated_is_started_and_stays_when_it_is_confirmed(slots: Slots) -> None:
+def test_activated_image_is_started_and_stays_once_confirmed(slots: Slots) -> None:
     slots.activate(1, b"before")
     assert slots.starting() == slots.path(1)
     slots.confirm(1)
@@ -55,7 +55,7 @@ def test_what_was_activated_is_started_and_stays_when_it_is_confirmed(slots: Slo
     assert slots.active().previous_measurement == b"before".hex()
 
 
-def test_an_image_that_does_not_start_is_given_up_for_the_one_before(slots: Slots) -> None:
+def test_image_that_fails_to_start_falls_back_to_the_previous_one(slots: Slots) -> None:
     slots.activate(1, b"before")
     slots.starting()
     slots.confirm(1)
@@ -70,7 +70,7 @@ def test_an_image_that_does_not_start_is_given_up_for_the_one_before(slots: Slot
     assert slots.active().failed == INSTALLED
 
 
-def test_an_image_that_never_served_is_nothing_to_go_back_to(slots: Slots, sources: dict[str, Path]) -> None:
+def test_image_that_never_served_is_not_a_fallback(slots: Slots, sources: dict[str, Path]) -> None:
     """G5: after two activations without a start in between, the fallback is the image that served last."""
     stage(slots, sources, 3)
     slots.activate(1, b"before")
@@ -89,7 +89,7 @@ def test_an_image_that_never_served_is_nothing_to_go_back_to(slots: Slots, sourc
     assert (slots.active().version, slots.active().confirmed) == (1, True), "1 has served"
 
 
-def test_only_what_served_is_confirmed(slots: Slots) -> None:
+def test_only_the_active_image_can_be_confirmed(slots: Slots) -> None:
     """G5: the old image, which is still running, cannot confirm one that was activated meanwhile."""
     slots.activate(1, b"before")
     slots.activate(2, b"before")
@@ -99,9 +99,7 @@ def test_only_what_served_is_confirmed(slots: Slots) -> None:
     assert slots.active().confirmed
 
 
-def test_the_one_before_is_not_started_below_the_security_version(
-    slots: Slots, sources: dict[str, Path]
-) -> None:
+def test_no_fallback_to_a_previous_image_below_the_floor(slots: Slots, sources: dict[str, Path]) -> None:
     """G5: it would refuse to start, and the node would have nothing to run."""
     manifest = Manifest(3, 2)
     slots.stage(build(sources, manifest), manifest, measure(sources, manifest.serialise()))
@@ -116,9 +114,7 @@ def test_the_one_before_is_not_started_below_the_security_version(
     assert not slots.active().confirmed
 
 
-def test_a_security_version_that_was_noted_in_part_is_noted_again(
-    slots: Slots, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_partially_written_floor_is_completed_on_retry(slots: Slots, monkeypatch: pytest.MonkeyPatch) -> None:
     """G5 regression: after a kill between the two writes, the node fell back to an unstartable image."""
     slots.activate(1, b"before")
     slots.confirm(1)
@@ -139,7 +135,7 @@ def test_a_security_version_that_was_noted_in_part_is_noted_again(
     assert (slots.floor(), slots.active().previous) == (2, 2)
 
 
-def test_what_is_installed_is_not_started_below_the_security_version(slots: Slots) -> None:
+def test_no_fallback_to_an_installed_distribution_below_the_floor(slots: Slots) -> None:
     """G5: the agent is part of the installed distribution and knows its security version."""
     for floor, started in ((SECURITY_VERSION, None), (SECURITY_VERSION + 1, slots.path(1))):
         slots.activate(1, b"before")
@@ -194,7 +190,7 @@ def test_staging_is_repeatable_and_checks_what_was_unpacked(slots: Slots, source
     assert not slots.staged(1)
 
 
-def test_a_file_that_is_not_readable_is_said_so(slots: Slots, tmp_path: Path) -> None:
+def test_unreadable_state_file_is_an_error(slots: Slots, tmp_path: Path) -> None:
     (tmp_path / "firmware" / "active.json").write_bytes(b"{")
     with pytest.raises(FirmwareRefused):
         slots.starting()

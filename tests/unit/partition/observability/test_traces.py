@@ -82,7 +82,7 @@ def test_a_caller_may_ask_for_no_trace(collector: tuple[Collector, str]) -> None
         [("traceparent", b"\xff")],
     ],
 )
-def test_a_trace_context_that_is_none_is_ignored(
+def test_invalid_trace_context_is_ignored(
     collector: tuple[Collector, str], metadata: list[tuple[str, str | bytes]]
 ) -> None:
     """G8: the call is served and begins a trace of its own."""
@@ -94,7 +94,7 @@ def test_a_trace_context_that_is_none_is_ignored(
 
 
 @pytest.mark.full
-def test_without_a_collector_nothing_grows_and_the_end_is_bounded() -> None:
+def test_missing_collector_causes_no_leak_and_no_hang_on_close() -> None:
     before = threading.active_count()
     tracing = Tracing(TraceSettings("127.0.0.1:1"), "0" * 32, 0)
     for _ in range(10_000):

@@ -67,7 +67,7 @@ def authority(keys: PoolKeys, vault: VaultRecord, material: KeyMaterial) -> byte
 
 
 @pytest.mark.parametrize("older", [True, False])
-def test_it_goes_with_its_vault_into_the_pool_that_takes_a_lost_ones_place(
+def test_ca_survives_a_restore_into_another_pool(
     served: Served, material: KeyMaterial, *, older: bool
 ) -> None:
     """Clients that trust the CA must also trust the certificates that the new pool renews."""
@@ -80,7 +80,7 @@ def test_it_goes_with_its_vault_into_the_pool_that_takes_a_lost_ones_place(
     assert authority(others, moved, material) == authority(keys, vault, material)
 
 
-def test_that_of_a_vault_of_before_is_still_the_one_that_clients_trust(served: Served) -> None:
+def test_legacy_vault_keeps_its_original_ca_key(served: Served) -> None:
     """The first version derived it from the key of the first epoch."""
     keys = served.serving.keyring()
     info = (f"mhsm/authority/v1 {part} {NOW_MS} ours".encode() for part in (1, 2))
@@ -88,7 +88,9 @@ def test_that_of_a_vault_of_before_is_still_the_one_that_clients_trust(served: S
     assert vault_authority.key_of(keys, BEFORE, "ours").private_numbers() == first.private_numbers()
 
 
-def test_a_backup_of_an_older_version_is_restored_without_it(served: Served, material: KeyMaterial) -> None:
+def test_backup_from_an_older_version_restores_without_a_ca_secret(
+    served: Served, material: KeyMaterial
+) -> None:
     part = record_pb2.BackupPart(vaults=[codec.encode_vault(BEFORE)])
     (restored,) = contents.parse_part(served.serving.keyring(), SecretBytes(part.SerializeToString()))
     assert restored == StoredAccess(BEFORE)
@@ -96,12 +98,12 @@ def test_a_backup_of_an_older_version_is_restored_without_it(served: Served, mat
 
 
 @pytest.mark.parametrize("older", [True, False])
-def test_a_new_epoch_leaves_it(served: Served, material: KeyMaterial, *, older: bool) -> None:
+def test_new_epoch_does_not_change_the_ca(served: Served, material: KeyMaterial, *, older: bool) -> None:
     vault, keys = BEFORE if older else made(served), served.serving.keyring()
     assert authority(keys.with_epoch(2), vault, material) == authority(keys, vault, material)
 
 
-def test_who_held_the_keys_of_an_old_epoch_cannot_pose_as_that_of_a_later_vault(served: Served) -> None:
+def test_old_epoch_keys_cannot_open_the_ca_of_a_later_vault(served: Served) -> None:
     """Former officers can open old copies of the store, but nothing created after their time."""
     old = served.serving.keyring()
     publish(served.replica, keys=old.with_epoch(2).at_epoch(2))

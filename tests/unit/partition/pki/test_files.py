@@ -78,7 +78,7 @@ WRAPPED = "\r\n".join(CONTAINER[at : at + 64] for at in range(0, len(CONTAINER),
         lambda text: b64(text.encode("utf-8-sig")) + "\n",
     ],
 )
-def test_pem_is_taken_however_it_was_saved(change: Callable[[str], str]) -> None:
+def test_pem_is_accepted_in_any_text_encoding(change: Callable[[str], str]) -> None:
     found = imported(change(PLAIN))
     assert found.key.material.reveal() == pkcs8(key())
     assert (found.chain, found.leaf, found.content_type) == (CHAIN["EC"], LEAF, PEM)
@@ -86,7 +86,7 @@ def test_pem_is_taken_however_it_was_saved(change: Callable[[str], str]) -> None
 
 @pytest.mark.parametrize("form", [PrivateFormat.PKCS8, PrivateFormat.TraditionalOpenSSL])
 @pytest.mark.parametrize("kind", ["RSA", "EC"])
-def test_private_keys_of_every_label_are_taken(kind: str, form: PrivateFormat) -> None:
+def test_private_keys_of_every_label_are_accepted(kind: str, form: PrivateFormat) -> None:
     found = imported(private_pem(kind, form) + certificates_pem(*CHAIN[kind]))
     assert found.key.material.reveal() == pkcs8(key(kind))
     assert found.key.public_key_der == public_der(key(kind))
@@ -101,7 +101,7 @@ def test_private_keys_of_every_label_are_taken(kind: str, form: PrivateFormat) -
         lambda text: f"\n {text} \n",
     ],
 )
-def test_a_pfx_is_taken_in_any_base64(change: Callable[[str], str]) -> None:
+def test_pfx_is_accepted_in_any_base64_variant(change: Callable[[str], str]) -> None:
     found = imported(change(WRAPPED))
     assert (found.chain, found.leaf, found.content_type) == (CHAIN["EC"], LEAF, PKCS12)
 
@@ -138,7 +138,7 @@ OLD_ENCRYPTED = private_pem("EC", PrivateFormat.TraditionalOpenSSL, b"pw")
         (PLAIN.replace("-----END PRIVATE", "!-----END PRIVATE"), "damaged"),
     ],
 )
-def test_what_cannot_be_imported_is_refused_with_its_cause(value: str, cause: str) -> None:
+def test_invalid_import_is_rejected_with_its_cause(value: str, cause: str) -> None:
     with pytest.raises(InvalidField, match=cause) as refused:
         imported(value)
     assert refused.value.metadata == {"field": "value"}
@@ -158,7 +158,7 @@ def test_a_wrong_password_is_refused_and_not_quoted() -> None:
 
 
 @given(st.binary(max_size=300) | st.binary(max_size=60).map(lambda octets: b"0\x82\1\0\2\1\3" + octets))
-def test_any_octets_are_refused(octets: bytes) -> None:
+def test_arbitrary_bytes_are_rejected(octets: bytes) -> None:
     for read in (imported, lambda value: parse_merge([value], public_der(key()), keep_order=False)):
         for value in (b64(octets), octets.decode("latin-1"), f"-----BEGIN CERTIFICATE-----{b64(octets)}"):
             with pytest.raises(InvalidField):
@@ -167,7 +167,7 @@ def test_any_octets_are_refused(octets: bytes) -> None:
 
 @settings(max_examples=30)
 @given(st.data())
-def test_a_damaged_certificate_is_refused_or_taken(data: Any) -> None:
+def test_damaged_certificate_raises_only_invalid_field(data: Any) -> None:
     octets = bytearray(LEAF)
     for _ in range(data.draw(st.integers(1, 3))):
         octets[data.draw(st.integers(4, len(octets) - 1))] = data.draw(st.integers(0, 255))
@@ -193,7 +193,7 @@ def bundle() -> bytes:
         [b64(bundle())],
     ],
 )
-def test_a_merged_certificate_comes_in_many_forms(x5c: list[str]) -> None:
+def test_merge_accepts_many_certificate_formats(x5c: list[str]) -> None:
     assert parse_merge(x5c, public_der(key()), keep_order=False) == CHAIN["EC"]
 
 
@@ -208,7 +208,7 @@ def test_a_merge_needs_the_certificate_of_the_pending_key(x5c: list[str]) -> Non
         parse_merge(x5c, public_der(key()), keep_order=False)
 
 
-def test_the_policy_of_an_import_says_what_the_certificate_says() -> None:
+def test_import_derives_the_policy_from_the_certificate() -> None:
     policy = derived_policy(imported(PLAIN))
     assert policies.as_document(policy) == {
         "key_props": {"exportable": True, "kty": "EC", "key_size": 256, "reuse_key": False, "crv": "P-256"},
@@ -229,7 +229,7 @@ def test_the_policy_of_an_import_says_what_the_certificate_says() -> None:
     assert policies.of_document(policies.as_document(policy)) == policy
 
 
-def test_what_the_importer_says_comes_first_but_for_the_key() -> None:
+def test_given_policy_takes_precedence_except_for_key_type_and_size() -> None:
     given_policy = {
         "key_props": {"kty": "RSA-HSM", "key_size": 4096, "reuse_key": True},
         "secret_props": {"contentType": "application/x-pkcs12"},

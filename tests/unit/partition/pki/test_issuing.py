@@ -42,7 +42,7 @@ def told(command: str, der: bytes) -> str:
 
 
 @pytest.mark.parametrize("kind", ["RSA", "EC", "P-384", "P-521", "P-256K"])
-def test_a_request_asks_for_what_the_policy_says(kind: str) -> None:
+def test_csr_reflects_the_policy(kind: str) -> None:
     request = certificates.signing_request(policy(**WHOLE), key(kind))
     run("openssl", "req", "-inform", "DER", "-noout", "-verify", octets=request)
     text = told("req", request)
@@ -60,7 +60,7 @@ def test_a_request_asks_for_what_the_policy_says(kind: str) -> None:
         assert name in text
 
 
-def test_a_self_signed_certificate_is_as_azures() -> None:
+def test_self_signed_certificate_matches_azures() -> None:
     der = certificates.create_self_signed(policy(validity_months=1), key("RSA"), NOW_MS)
     text = told("x509", der)
     assert "Version: 3" in text
@@ -82,7 +82,7 @@ def test_a_self_signed_certificate_is_as_azures() -> None:
         ("2026-12-01T00:00:00", 100_000, "9999-12-31T23:59:59"),
     ],
 )
-def test_it_is_valid_for_calendar_months(now: str, months: int, end: str) -> None:
+def test_validity_is_counted_in_calendar_months(now: str, months: int, end: str) -> None:
     now_ms, end_ms = (
         int(datetime.fromisoformat(at).replace(tzinfo=UTC).timestamp()) * 1000 for at in (now, end)
     )
@@ -90,19 +90,19 @@ def test_it_is_valid_for_calendar_months(now: str, months: int, end: str) -> Non
     assert certificate_reading.facts(der).expires_ms == end_ms
 
 
-def test_without_a_subject_the_other_names_are_critical() -> None:
+def test_sans_are_critical_without_a_subject() -> None:
     found = policies.of_document({"x509_props": {"sans": {"ipAddresses": ["10.0.0.1"]}}})
     text = told("x509", certificates.create_self_signed(found, key(), NOW_MS))
     assert "X509v3 Subject Alternative Name: critical\nIP Address:10.0.0.1" in text
 
 
-def test_an_authority_of_the_pools_own_is_always_the_same() -> None:
+def test_built_in_ca_certificate_is_deterministic() -> None:
     """Partitions recreate the CA certificate for each issuance, but clients install it only once."""
     for kind in ("EC", "RSA"):
         assert len({certificates.create_ca("CN=Our CA", key(kind), NOW_MS) for _ in range(3)}) == 1
 
 
-def test_an_authority_of_the_pools_own_issues_what_others_trust(tmp_path: Path) -> None:
+def test_built_in_ca_issues_certificates_that_openssl_verifies(tmp_path: Path) -> None:
     authority = certificates.create_ca("CN=Our CA, O=Example", key("RSA"), NOW_MS)
     assert "X509v3 Basic Constraints: critical\nCA:TRUE" in told("x509", authority)
     issued = certificates.issue(policy(**WHOLE), key().public_key(), authority, key("RSA"), NOW_MS)
@@ -142,7 +142,7 @@ def test_any_key_usage_can_be_asked_for(usages: list[str], ca: bool) -> None:
         ({"sans": {"upns": ["\ud800"]}}, "sans"),
     ],
 )
-def test_names_that_no_certificate_takes_are_refused(x509_props: dict[str, Any], field: str) -> None:
+def test_unencodable_names_are_rejected(x509_props: dict[str, Any], field: str) -> None:
     with pytest.raises(InvalidField) as refused:
         certificates.signing_request(policy(**x509_props), key())
     assert refused.value.metadata["field"] == f"policy.x509_props.{field}"
@@ -153,7 +153,7 @@ SANS = st.fixed_dictionaries(dict.fromkeys(("dns_names", "emails", "upns", "uris
 
 
 @given(st.text(max_size=30), SANS)
-def test_whatever_is_asked_for_is_issued_or_refused(subject: str, sans: dict[str, list[str]]) -> None:
+def test_arbitrary_names_are_issued_or_rejected(subject: str, sans: dict[str, list[str]]) -> None:
     try:
         asked = policies.of_document({"x509_props": {"subject": f'CN="{subject}"', "sans": sans}})
         certificates.create_self_signed(asked, key(), NOW_MS)

@@ -68,7 +68,7 @@ def test_every_form_of_openssl_opens(pem: Path, password: str, options: str) -> 
         assert refused.value.metadata["field"] == "pwd"
 
 
-def test_a_store_of_java_opens(tmp_path: Path) -> None:
+def test_java_key_store_opens(tmp_path: Path) -> None:
     store = tmp_path / "store.p12"
     run(
         *(
@@ -89,7 +89,7 @@ def test_a_store_of_java_opens(tmp_path: Path) -> None:
     assert (len(found.keys), len(found.certificates)) == (1, 1)
 
 
-def test_what_is_written_opens_everywhere_without_a_password(tmp_path: Path) -> None:
+def test_written_pfx_opens_without_a_password(tmp_path: Path) -> None:
     path = tmp_path / "ours.pfx"
     path.write_bytes(certificate_files.as_pfx(key(), CHAIN).reveal())
     assert pfx.load(path.read_bytes(), "").certificates == list(CHAIN)
@@ -106,7 +106,7 @@ def test_java_finds_the_key_with_its_chain(tmp_path: Path) -> None:
     assert "Certificate chain length: 2" in listed
 
 
-def test_node_serves_with_it(tmp_path: Path) -> None:
+def test_node_loads_the_written_pfx(tmp_path: Path) -> None:
     path = tmp_path / "ours.pfx"
     path.write_bytes(
         certificate_files.as_pfx(
@@ -117,7 +117,7 @@ def test_node_serves_with_it(tmp_path: Path) -> None:
     run("node", "-e", f"require('tls').createSecureContext({{pfx: {read}, passphrase: ''}})", path)
 
 
-def test_it_has_the_form_that_azure_writes() -> None:
+def test_written_pfx_uses_azures_format() -> None:
     """Go's standard package and old Java read no other format (design: the secret behind a certificate)."""
     octets = certificate_files.as_pfx(key(), CHAIN).reveal()
     whole = pkcs12.Pfx.load(octets)
@@ -138,7 +138,7 @@ def test_it_has_the_form_that_azure_writes() -> None:
     )
 
 
-def test_without_a_key_it_holds_the_certificates() -> None:
+def test_pfx_without_a_key_holds_the_certificates() -> None:
     found = pfx.load(certificate_files.as_pfx(None, CHAIN).reveal(), "")
     assert (found.keys, found.certificates) == ([], list(CHAIN))
 
@@ -160,12 +160,12 @@ def in_ber(der: bytes) -> bytes:
     return der
 
 
-def test_a_pfx_of_unknown_length_opens() -> None:
+def test_pfx_with_indefinite_lengths_opens() -> None:
     octets = in_ber(certificate_files.as_pfx(key(), CHAIN).reveal())
     assert pfx.load(octets, "").certificates == list(CHAIN)
 
 
-def test_the_newest_kind_of_mac_is_known() -> None:
+def test_pbmac1_is_supported() -> None:
     """PBMAC1 (RFC 9579), which OpenSSL writes in FIPS mode."""
     import hashlib
     import hmac
@@ -210,7 +210,7 @@ def with_rounds(place: str, rounds: int) -> bytes:
 
 @pytest.mark.parametrize("rounds", [2**31 - 1, 2**200, 0, -1])
 @pytest.mark.parametrize("place", ["mac", "certificates", "key"])
-def test_absurd_rounds_are_refused_before_they_are_done(place: str, rounds: int) -> None:
+def test_invalid_iteration_counts_are_rejected_before_derivation(place: str, rounds: int) -> None:
     """G8: 2^31 rounds would take half an hour."""
     with pytest.raises(InvalidField, match="iterations") as refused:
         pfx.load(with_rounds(place, rounds), "")
@@ -220,7 +220,7 @@ def test_absurd_rounds_are_refused_before_they_are_done(place: str, rounds: int)
 @given(
     st.binary(min_size=16, max_size=16), st.binary(max_size=64).map(lambda octets: octets[: len(octets) & ~7])
 )
-def test_rc2_is_that_of_the_library(secret: bytes, octets: bytes) -> None:
+def test_rc2_matches_the_library(secret: bytes, octets: bytes) -> None:
     encryptor = Cipher(RC2(secret), CBC(secret[:8])).encryptor()
     assert rc2.decrypt_cbc(secret, secret[:8], encryptor.update(octets) + encryptor.finalize()) == octets
 
@@ -237,6 +237,6 @@ def test_a_damaged_pfx_is_refused_or_opens(data: Any) -> None:
         assert refused.metadata["field"] in {"value", "pwd"}
 
 
-def test_a_secret_is_not_shown() -> None:
+def test_repr_does_not_show_private_keys() -> None:
     found = pfx.load(certificate_files.as_pfx(key(), CHAIN).reveal(), "")
     assert repr(found.keys) == f"[{SecretBytes(os.urandom(1))!r}]"

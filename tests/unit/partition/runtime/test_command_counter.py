@@ -25,7 +25,7 @@ def refused(counter: CommandCounter, number: int, expires_ms: int = SOON, now_ms
     return False
 
 
-def test_repeats_and_older_ones_are_refused_also_after_a_restart(tmp_path: Path) -> None:
+def test_replayed_and_older_counters_are_rejected_across_restarts(tmp_path: Path) -> None:
     counter = CommandCounter(tmp_path)
     counter.accept(5, SOON, NOW)
     for again in (counter, CommandCounter(tmp_path)):
@@ -35,7 +35,7 @@ def test_repeats_and_older_ones_are_refused_also_after_a_restart(tmp_path: Path)
     assert refused(CommandCounter(tmp_path), 6)
 
 
-def test_a_crash_between_writing_and_acting_refuses_the_repeat(
+def test_counter_is_persisted_before_a_command_is_accepted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The counter is on disk when accept returns; a failed write does not count as accepted."""
@@ -80,7 +80,7 @@ def test_counters_cannot_be_used_up(tmp_path: Path) -> None:
     counter.accept(SOON + 1, SOON + 1_000, NOW + 1_000)
 
 
-def test_a_clock_that_was_ahead_keeps_no_command_out(tmp_path: Path) -> None:
+def test_clock_that_was_ahead_does_not_block_later_commands(tmp_path: Path) -> None:
     """Regression: a drained partition could not be resumed until real time caught up with that clock."""
     ahead = NOW + 24 * 3600 * 1000
     CommandCounter(tmp_path).accept(ahead, ahead + 10_000, ahead)

@@ -110,7 +110,7 @@ def test_keys_that_arrive_while_peers_are_asked_are_not_forgotten(harness, offic
     assert harness.search(61) is PartitionState.SERVING
 
 
-def test_a_pool_is_locked_as_soon_as_all_say_that_nobody_has_its_keys(harness, officers) -> None:
+def test_pool_is_locked_once_all_peers_report_having_no_keys(harness, officers) -> None:
     """A silent peer may have the keys, so it gets more time."""
 
     def silent() -> None:
@@ -144,7 +144,7 @@ def test_firmware_below_the_floor_never_holds_a_lease(tmp_path: Path) -> None:
         assert Slots(tmp_path / "pool/nodes/0/firmware").floor() == 0, "an unmet floor is not persisted"
 
 
-def test_a_partition_that_is_refused_does_not_call_for_a_quorum(harness, officers) -> None:
+def test_rejected_partition_does_not_ask_for_a_quorum(harness, officers) -> None:
     """While others hold the keys, the pool is not locked: a partition with an empty disk must be replaced."""
 
     def refused() -> None:
@@ -175,7 +175,7 @@ def test_a_locked_partition_is_unlocked_with_the_newest_security_domain(harness,
     assert (harness.search(61), harness.partition.status.header) == (PartitionState.LOCKED, new)
 
 
-def test_a_ceremony_outlives_a_moment_without_a_store(harness) -> None:
+def test_ceremony_survives_a_brief_store_outage(harness) -> None:
     """G4: if the last share failed, all officers would have to submit again."""
     failures = [Ambiguous("UNAVAILABLE")] * 2
 

@@ -17,9 +17,7 @@ from tests.support.states import MutableState
 @pytest.mark.parametrize(
     "error", [LimitExceeded("the keys of a pool take at most 512 MiB: purge some"), ValueError("unforeseen")]
 )
-def test_a_key_is_rotated_once_that_is_possible_again(
-    monkeypatch: pytest.MonkeyPatch, error: Exception
-) -> None:
+def test_failed_rotation_is_retried_after_a_delay(monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
     """The rotation is retried with a delay, since each attempt generates a key. No partition crashes."""
     newest = SimpleNamespace(object_id=oid("signer"), version_id="0" * 32)
     submitted: list[float] = []

@@ -230,7 +230,7 @@ for line in lines:
         ),
     ],
 )
-def test_landlock_leaves_what_was_named(restrict: str, reached: list[int], tmp_path: Path) -> None:
+def test_landlock_allows_only_the_listed_access(restrict: str, reached: list[int], tmp_path: Path) -> None:
     """G3, G5: the unrestricted first case is the positive control. The rules apply to root too."""
     files = []
     for name in ("other", "own"):
@@ -296,7 +296,7 @@ for line in (
 
 @needs_landlock
 @pytest.mark.parametrize("restrict", ["yes", "no"])
-def test_a_confined_process_is_found_to_be_so(restrict: str, tmp_path: Path) -> None:
+def test_confined_process_is_restricted_and_reports_it(restrict: str, tmp_path: Path) -> None:
     """G3: only allowed ports, directories and programs are accessible; "no" is the control."""
     (tmp_path / "file").touch()
     with socket.socket() as held:  # two sockets may be bound to a port on which none listens
@@ -326,6 +326,6 @@ def test_landlock_is_refused_while_another_thread_runs() -> None:
 
 
 @pytest.mark.parametrize("module", ["landlock.py", "system_calls.py"])
-def test_modules_that_stand_twice_are_the_same(module: str) -> None:
+def test_duplicated_modules_are_identical(module: str) -> None:
     ours = (ROOT / "hsm_pool" / "partition" / "sandbox" / module).read_bytes()
     assert (ROOT / "fabric_controller" / module).read_bytes() == ours

@@ -12,7 +12,7 @@ import hsm_pool.partition.sandbox.landlock
 
 
 @pytest.mark.parametrize("module", [fabric_controller.landlock, hsm_pool.partition.sandbox.landlock])
-def test_packed_structures_say_their_layout(module: ModuleType) -> None:
+def test_packed_structures_declare_their_layout(module: ModuleType) -> None:
     kinds = [kind for kind in vars(module).values() if isinstance(kind, type(ctypes.Structure))]
     packed = [kind for kind in kinds if hasattr(kind, "_pack_")]
     assert [ctypes.sizeof(kind) for kind in packed] == [12]

@@ -23,7 +23,7 @@ _BIND, _CONNECT = 1, 2
 
 
 @pytest.mark.parametrize("abi", range(1, NEWEST + 1))
-def test_a_kernel_is_told_what_it_knows(abi: int) -> None:
+def test_rules_use_only_rights_that_the_kernel_supports(abi: int) -> None:
     """A kernel rejects rules with unknown access rights. The ABI versions are from landlock(7)."""
     rules = landlock.rules(abi, **WHERE, connect_ports=[5], bind_ports=[6])
     known = {
@@ -117,7 +117,9 @@ def test_only_an_ordinary_user_is_given_the_whole_configuration(who: str) -> Non
     ("program", "expected"),
     [("usr/bin/program", "usr/bin"), ("link", "usr/bin"), ("home/program", "home/program")],
 )
-def test_a_directory_of_programs_stands_for_each(tmp_path: Path, program: str, expected: str) -> None:
+def test_program_in_a_bin_directory_allows_the_whole_directory(
+    tmp_path: Path, program: str, expected: str
+) -> None:
     """An upgrade replaces the file, so bin directories are allowed whole; elsewhere only the program is."""
     for directory in ("usr/bin", "home"):
         (tmp_path / directory).mkdir(parents=True)

@@ -52,14 +52,14 @@ class Machine:
         self.note(self.admission.leave(ticket, self.now))
 
 
-def test_the_modest_one_runs_at_once_whatever_the_greedy_one_holds() -> None:
+def test_light_user_runs_immediately_despite_a_heavy_user() -> None:
     machine = Machine()
     greedy = [machine.arrive("greedy", 100.0) for _ in range(50)]
     assert [ticket.standing for ticket in greedy].count(Standing.RUNNING) == 3
     assert machine.arrive("modest", 1.0).standing is Standing.RUNNING
 
 
-def test_a_full_queue_refuses_the_newest_of_the_greediest_only() -> None:
+def test_full_queue_rejects_only_the_heaviest_users_newest_calls() -> None:
     machine = Machine()
     greedy = [machine.arrive("greedy", 1.0) for _ in range(20)]
     machine.arrive("third", 1.0)  # takes the slot that greedy may not have
@@ -71,7 +71,7 @@ def test_a_full_queue_refuses_the_newest_of_the_greediest_only() -> None:
     assert machine.admission.refused == 11 + 3
 
 
-def test_who_used_least_is_next_and_a_batch_counts_as_the_work_it_is() -> None:
+def test_principal_with_the_lowest_usage_goes_first() -> None:
     """Of two principals, the one whose calls take ten times as long gets about a tenth as many calls."""
     machine = Machine(Bounds(1, 1, 6))
     counts = {"batches": 0, "single": 0}
@@ -89,7 +89,7 @@ def test_who_used_least_is_next_and_a_batch_counts_as_the_work_it_is() -> None:
     assert counts["single"] > 5 * counts["batches"]
 
 
-def test_whatever_happens_the_bounds_hold_and_nobody_is_forgotten(seed: int) -> None:
+def test_bounds_hold_and_no_call_is_lost_in_a_random_history(seed: int) -> None:
     """In a random history the bounds always hold, and every call either runs or is rejected."""
     chance = random.Random(seed)
     machine = Machine()
@@ -114,7 +114,7 @@ def test_whatever_happens_the_bounds_hold_and_nobody_is_forgotten(seed: int) -> 
     assert machine.admission.waiting == machine.admission.running == 0
 
 
-def test_what_is_remembered_of_principals_is_bounded() -> None:
+def test_usage_history_of_principals_is_bounded() -> None:
     machine = Machine()
     for number in range(10_000):
         machine.arrive(f"principal-{number}", 0.001)
@@ -135,7 +135,7 @@ def test_the_delay_follows_the_measured_service_time() -> None:
     assert machine.admission.retry_seconds() == pytest.approx((running + waiting) * 2.0 / 4, rel=0.1)
 
 
-def test_a_call_that_only_waits_lets_another_one_run() -> None:
+def test_paused_call_lets_another_one_run() -> None:
     """Paused calls are bounded, resume immediately and are charged only for their running time."""
     admission = FairQueue(Bounds(1, 1, 6, paused=1))
     first, _ = admission.arrive("a", 0.0)
@@ -156,7 +156,7 @@ def test_a_call_that_only_waits_lets_another_one_run() -> None:
     assert admission.running == 0, "what has ended stays so"
 
 
-def test_the_store_gives_the_place_of_a_waiting_call_away() -> None:
+def test_call_waiting_for_the_store_releases_its_slot() -> None:
     admission = CallQueues()
     bounds = BOUNDS[Load.OPERATION]
     go_on, pausing = threading.Event(), threading.Semaphore(0)
@@ -182,7 +182,7 @@ def test_the_store_gives_the_place_of_a_waiting_call_away() -> None:
 # -- CallQueues, with real threads -------------------------------------------------------
 
 
-def test_calls_wait_for_their_turn_and_a_refusal_says_when_to_come_back() -> None:
+def test_calls_queue_and_rejections_carry_a_retry_delay() -> None:
     admission = CallQueues()
     bounds = BOUNDS[Load.OPERATION]
     go_on, running = threading.Event(), threading.Semaphore(0)
@@ -217,14 +217,14 @@ def test_calls_wait_for_their_turn_and_a_refusal_says_when_to_come_back() -> Non
     assert admission.counts(Load.OPERATION)[:2] == (0, 0)
 
 
-def test_a_call_whose_time_is_over_is_not_begun() -> None:
+def test_call_past_its_deadline_is_not_started() -> None:
     admission = CallQueues()
     with pytest.raises(Overloaded), admission.slot("a", Load.OPERATION, Deadline.after(-1)):
         pytest.fail("it was begun")
     assert admission.counts(Load.OPERATION)[:2] == (0, 0)
 
 
-def test_streams_are_bounded_and_not_all_of_one_principal() -> None:
+def test_streams_are_bounded_in_total_and_per_principal() -> None:
     admission = CallQueues()
     held = [admission.stream("greedy") for _ in range(limits.STREAMS_MAX * 3 // 4)]
     for stream in held:
@@ -245,7 +245,7 @@ def test_streams_are_bounded_and_not_all_of_one_principal() -> None:
     assert admission.open_streams() == 0
 
 
-def test_a_call_that_finds_no_place_is_refused_before_its_request_is_read() -> None:
+def test_full_queue_rejects_a_call_before_its_request_is_read() -> None:
     admission = CallQueues()
     bounds = BOUNDS[Load.OPERATION]
     with ExitStack() as held:
@@ -298,7 +298,7 @@ MUTATIONS = {
 }
 
 
-def test_every_method_has_its_kind() -> None:
+def test_every_method_has_the_right_load_class() -> None:
     """Calls that wait for the store, calls that compute and operator calls use separate slots."""
     for method in DATA_ACTIONS:
         wanted = Load.MUTATION if method.rpartition("/")[2] in MUTATIONS else Load.OPERATION
@@ -309,7 +309,7 @@ def test_every_method_has_its_kind() -> None:
         assert OPERATIONS[method].load is Load.CONTROL
 
 
-def test_a_listener_has_a_thread_for_all_that_runs_or_waits() -> None:
+def test_listener_has_a_thread_for_every_running_or_waiting_call() -> None:
     most = sum(b.running + b.waiting + b.paused for kind, b in BOUNDS.items() if kind is not Load.RSA_KEY)
     assert most + limits.STREAMS_MAX + limits.REQUESTS_READ_MAX < THREADS
     rsa = BOUNDS[Load.RSA_KEY]

@@ -158,7 +158,7 @@ def asked(
     ("key", "algorithm"),
     [("aes", "A256KW"), ("aes", "A256KWP"), ("rsa", "RSA-OAEP"), ("rsa", "RSA-OAEP-256")],
 )
-def test_a_key_is_used_where_it_lies(
+def test_external_key_is_used_at_the_external_key_manager(
     pool: Pool, manager: ExternalKeyManager, external: dict[str, Key], key: str, algorithm: str
 ) -> None:
     """G3: none of the key's material is in the pool."""
@@ -181,7 +181,7 @@ def test_a_key_is_used_where_it_lies(
         pool.unwrap("a", algorithm, wrapped)
 
 
-def test_nothing_leaves_that_a_change_meanwhile_forbids(
+def test_result_is_withheld_if_a_concurrent_change_forbids_it(
     pool: Pool, manager: ExternalKeyManager, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """G2: the key, roles and connection are checked again after the external key manager responds."""
@@ -211,7 +211,7 @@ def test_nothing_leaves_that_a_change_meanwhile_forbids(
         assert pool.wrap("a", "A256KW")
 
 
-def test_all_else_is_refused_in_words(pool: Pool, manager: ExternalKeyManager) -> None:
+def test_unsupported_operations_fail_with_a_clear_error(pool: Pool, manager: ExternalKeyManager) -> None:
     """G8: covers operations that need a pool key, and conversions between external and pool keys."""
     pool.create("a", "aes")
     pool.served.do(create("own", 1))
@@ -336,7 +336,7 @@ def test_the_connection_may_use_a_private_endpoint(pool: Pool, manager: External
         ({"server_ca_certificates": [bytes(100_000)]}, "server_ca_certificates"),
     ],
 )
-def test_a_connection_that_cannot_be_is_refused_by_its_field(
+def test_invalid_connection_is_rejected_with_its_field(
     pool: Pool, manager: ExternalKeyManager, more: dict[str, Any], field: str
 ) -> None:
     """G8: the stored connection is unchanged."""
@@ -386,7 +386,7 @@ def test_a_connection_that_cannot_be_is_refused_by_its_field(
         ),
     ],
 )
-def test_a_host_is_a_name_and_nothing_else(text: str, endpoint: tuple[str, int] | None) -> None:
+def test_host_must_be_a_dns_name_with_an_optional_port(text: str, endpoint: tuple[str, int] | None) -> None:
     """G8: IP addresses in any notation, user names and paths are rejected."""
     if endpoint:
         assert host_names.endpoint(text) == endpoint
@@ -395,7 +395,7 @@ def test_a_host_is_a_name_and_nothing_else(text: str, endpoint: tuple[str, int] 
             host_names.endpoint(text)
 
 
-def test_all_partitions_show_the_same_authority(pool: Pool) -> None:
+def test_all_partitions_derive_the_same_client_ca(pool: Pool) -> None:
     """The CA is derived from the pool's keys, so a new epoch has a new CA for new connections."""
     keys = pool.served.serving.keyring()
     first, again = (external_key_identity.authority(keys, 1) for _ in range(2))
@@ -496,7 +496,7 @@ def http(status: str, body: bytes) -> bytes:
         (says(http("403 No", b'{"code":"<b>\\n"}')), ExternalKeyManagerRefused, "403, no code"),
     ],
 )
-def test_who_answers_badly_gives_a_typed_error(
+def test_misbehaving_key_manager_causes_a_typed_error(
     pool: Pool,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -514,7 +514,7 @@ def test_who_answers_badly_gives_a_typed_error(
     assert refused.value.definite
 
 
-def test_who_is_not_certified_or_not_there_gives_a_typed_error(
+def test_untrusted_or_unreachable_key_manager_causes_a_typed_error(
     pool: Pool, manager: ExternalKeyManager, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """G8: covers a wrong CA, a wrong name, a closed port and a DNS timeout."""
@@ -544,7 +544,7 @@ def test_who_is_not_certified_or_not_there_gives_a_typed_error(
     release.set()
 
 
-def test_calls_that_wait_for_it_take_nobody_elses_place(
+def test_calls_waiting_for_the_key_manager_release_their_slots(
     pool: Pool, manager: ExternalKeyManager, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """G8: a limited number of calls may wait, each releasing its slot; the next is rejected immediately."""

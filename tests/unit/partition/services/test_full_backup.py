@@ -104,7 +104,7 @@ def opened(keys: PoolKeys, record: Record | None) -> object:
     return record
 
 
-def test_a_full_backup_brings_back_all_that_a_pool_held_and_nothing_else() -> None:
+def test_full_backup_restores_exactly_what_the_pool_held() -> None:
     held = MutableState((name_of(record), record) for record in everything())
     assigned = [contents.StoredAccess(record) for record in held.access_records()]
     parts = contents.into_parts([*all_keys(held), *assigned])

@@ -33,7 +33,7 @@ MADE, NEVER_MADE = "a" * 32, "b" * 32
     ],
     ids=["version", "assignment", "definition"],
 )
-def test_a_repeat_names_what_was_made_the_first_time(
+def test_retry_is_audited_with_the_ids_of_the_first_attempt(
     answer: Message, role: RoleChange | None, noted: str
 ) -> None:
     request = convert.mutation(

@@ -55,7 +55,7 @@ from tests.support.states import ReplicaState, publish
 WHO = "client/somebody"
 
 
-def test_a_batch_that_is_too_large_is_refused_before_its_items_are_looked_at(
+def test_oversized_batch_is_rejected_before_its_items_are_read(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """G8: a message can hold 150,000 empty items; processing them would delay lease renewal by seconds."""
@@ -74,7 +74,7 @@ def test_a_batch_that_is_too_large_is_refused_before_its_items_are_looked_at(
     assert looked_at == []
 
 
-def test_a_change_that_took_effect_is_not_refused_because_a_token_expired_meanwhile(
+def test_committed_change_succeeds_even_if_the_token_expires_meanwhile(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """G8: an error would tell the caller that nothing was changed."""
@@ -97,7 +97,7 @@ def test_a_change_that_took_effect_is_not_refused_because_a_token_expired_meanwh
         backups.cancel(call, "0" * 32)
 
 
-def test_no_backup_is_made_of_a_certificate_that_no_restore_takes() -> None:
+def test_certificate_too_large_to_restore_is_not_backed_up() -> None:
     """G1: otherwise the problem would surface only after the certificate is gone."""
     served, key_id = Served(), "kv1/certificates/web"
     policy = AccessPolicy(WHO, ("certificates/all",))
@@ -137,7 +137,7 @@ def test_a_key_that_is_deleted_meanwhile_is_not_backed_up(monkeypatch: pytest.Mo
         backups.backup_key(call_of(WHO, "/mhsm.keys.v1.KeyService/BackupKey"), KeyReference(oid("a")))
 
 
-def test_a_backup_names_the_state_that_it_holds(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backup_reports_the_sequence_of_its_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
     """G1: otherwise a write that arrived while the backup waited would appear to be included in it."""
     served = Served()
     served.give(WHO, "Administrator", "/")
@@ -161,7 +161,7 @@ def test_a_backup_names_the_state_that_it_holds(monkeypatch: pytest.MonkeyPatch)
     assert json.loads(backups.finish(backup_id))["sequence"] == 7
 
 
-def test_whoever_lost_his_last_right_is_refused_before_his_request_is_read() -> None:
+def test_caller_who_lost_all_permissions_is_denied_before_the_body_is_read() -> None:
     """A cached authorization decision is valid only while the vault that granted it is unchanged."""
     served = Served()
     policy = AccessPolicy(WHO, ("secrets/get",))

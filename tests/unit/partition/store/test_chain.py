@@ -49,7 +49,7 @@ def table_of(*steps: dict[bytes, bytes]) -> TableDigest:
 
 @given(before=_changes, changes=_changes)
 @settings(deadline=None)
-def test_the_digest_after_is_the_digest_when_it_is_done(
+def test_predicted_digest_matches_the_digest_after_the_update(
     before: dict[bytes, bytes], changes: dict[bytes, bytes]
 ) -> None:
     """G6: the digest predicted for a log entry equals the table's digest after the entry is applied."""
@@ -137,7 +137,7 @@ def test_a_transaction_follows_its_head(keys: PoolKeys) -> None:
         assert position.digest == chain.value_digest(entry_of(transaction))
 
 
-def test_an_entry_links_to_nothing_but_the_entry_before_it(keys: PoolKeys) -> None:
+def test_entry_links_only_to_its_predecessor(keys: PoolKeys) -> None:
     """G6: covers entries that are skipped, duplicated, reordered, or from another branch or pool."""
     made, _ = history(keys)
     branch, _ = history(keys)  # the same records: only random ids and nonces differ
@@ -158,7 +158,7 @@ def test_an_entry_links_to_nothing_but_the_entry_before_it(keys: PoolKeys) -> No
 
 @given(data=st.data())
 @settings(max_examples=100, deadline=None)
-def test_a_changed_head_or_entry_is_noticed(keys: PoolKeys, data: st.DataObject) -> None:
+def test_modified_head_or_entry_is_detected(keys: PoolKeys, data: st.DataObject) -> None:
     """G6: the MACs cover every byte of a head and of an entry."""
     made, _ = history(keys, 2)
     head, entry = made[1].puts[chain.HEAD_KEY], entry_of(made[1])
@@ -172,7 +172,7 @@ def test_a_changed_head_or_entry_is_noticed(keys: PoolKeys, data: st.DataObject)
 
 @given(value=st.binary(max_size=200))
 @settings(max_examples=100, deadline=None)
-def test_what_is_no_head_or_entry_is_noticed(keys: PoolKeys, value: bytes) -> None:
+def test_arbitrary_bytes_are_rejected_as_head_or_entry(keys: PoolKeys, value: bytes) -> None:
     """G6, G8: arbitrary bytes raise Tampered, never another error."""
     for read in (chain.read_head, chain.read_log_entry):
         with pytest.raises(Tampered):
@@ -184,7 +184,7 @@ def head_of(keys: PoolKeys, label: bytes, body: bytes, digest: bytes) -> bytes:
     return record_pb2.Head(sequence=5, digest=digest, epoch=1, mac=mac).SerializeToString()
 
 
-def test_heads_and_entries_of_another_pool_are_noticed(keys: PoolKeys) -> None:
+def test_heads_and_entries_of_another_pool_are_rejected(keys: PoolKeys) -> None:
     """G6: covers another pool's keys and a MAC with the wrong label."""
     (made, *_), _ = history(PoolKeys.generate(POOL, 1, SecretBytes(bytes(32))), 1)
     with pytest.raises(Tampered, match="the head of the chain does not have a valid MAC"):
@@ -199,7 +199,7 @@ def test_heads_and_entries_of_another_pool_are_noticed(keys: PoolKeys) -> None:
             chain.read_head(keys, head_of(keys, label, body, digest))
 
 
-def test_a_replica_takes_each_transaction_once_and_in_order(keys: PoolKeys) -> None:
+def test_replica_applies_each_transaction_once_and_in_order(keys: PoolKeys) -> None:
     """G6: covers lost, duplicated and reordered events, and records that do not belong to the transaction."""
     made, done = history(keys)
     for wrong in ((1,), (0, 2), (0, 1, 1), (0, 1, 0)):
@@ -222,7 +222,7 @@ def test_a_replica_takes_each_transaction_once_and_in_order(keys: PoolKeys) -> N
     assert done.head.sequence == 4
 
 
-def test_an_answer_leaves_only_if_what_it_rests_on_still_holds(keys: PoolKeys) -> None:
+def test_response_is_sent_only_if_its_reads_are_still_current(keys: PoolKeys) -> None:
     """G2: the response is recomputed if the record changed meanwhile, and is never sent without a lease."""
     _, replica = history(keys)
     name = name_of(ObjectRecord(oid("key-3"), ()))
@@ -259,7 +259,7 @@ def test_an_answer_leaves_only_if_what_it_rests_on_still_holds(keys: PoolKeys) -
         answered(0, lease_seconds=-1.0)
 
 
-def test_a_limit_is_refused_when_all_that_was_counted_is_stable(keys: PoolKeys) -> None:
+def test_limit_error_waits_until_all_counted_records_are_stable(keys: PoolKeys) -> None:
     """G2: otherwise the error reveals a key that another partition with a lease still reports as missing."""
     _, replica = history(keys)
 
@@ -319,7 +319,7 @@ def test_a_replica_keeps_nothing_of_a_removed_record(keys: PoolKeys) -> None:
     [b"", b"\xff" * 64, b"x", record_pb2.Renewal(mac=b"m" * 32).SerializeToString()],
     ids=["empty", "garbage", "short", "forged"],
 )
-def test_a_renewal_that_is_none_is_noticed(keys: PoolKeys, value: bytes) -> None:
+def test_invalid_renewal_is_detected(keys: PoolKeys, value: bytes) -> None:
     """G6: a forged renewal raises Tampered with a reason instead of crashing."""
     _, replica = history(keys, 1)
     with pytest.raises(Tampered, match="renewal"):
@@ -336,7 +336,7 @@ def state(tmp_path: Path) -> Iterator[StateDirectory]:
     directory.close()
 
 
-def test_the_last_head_comes_back(tmp_path: Path, keys: PoolKeys) -> None:
+def test_last_head_survives_restarts(tmp_path: Path, keys: PoolKeys) -> None:
     """G6: the newest stored head survives any number of restarts."""
     for sequence in range(1, 8):
         directory = StateDirectory(tmp_path / "state")
@@ -352,7 +352,7 @@ def test_the_last_head_comes_back(tmp_path: Path, keys: PoolKeys) -> None:
 
 
 @pytest.mark.parametrize("length", [1, 2, 30, 100, 511])
-def test_a_torn_write_leaves_the_head_before(tmp_path: Path, keys: PoolKeys, length: int) -> None:
+def test_torn_write_leaves_the_previous_head(tmp_path: Path, keys: PoolKeys, length: int) -> None:
     """G1, G6: a crash in the middle of writing a head loses that head only."""
     directory = StateDirectory(tmp_path / "state")
     for sequence in (1, 2):
@@ -373,7 +373,7 @@ def test_a_torn_write_leaves_the_head_before(tmp_path: Path, keys: PoolKeys, len
     directory.close()
 
 
-def test_a_forged_state_file_is_noticed(tmp_path: Path, keys: PoolKeys) -> None:
+def test_forged_state_file_is_detected(tmp_path: Path, keys: PoolKeys) -> None:
     """G6: slots without the pool's MAC are not treated as empty."""
     directory = StateDirectory(tmp_path / "state")
     directory.write_head(PoolKeys.generate(POOL, 1, SecretBytes(bytes(32))), 9, b"d" * 32)

@@ -28,7 +28,7 @@ def _renewal(keys: PoolKeys, index: int, counter: int, age_ms: int) -> bytes:
     return renewal.SerializeToString(deterministic=True)
 
 
-def test_a_pool_that_lay_locked_for_long_becomes_fresh_again() -> None:
+def test_long_locked_pool_becomes_fresh_again() -> None:
     """The first partition after an unlock finds only old renewals, which must not count as clock skew."""
     keys = PoolKeys.generate(POOL_ID, 1, SecretBytes(bytes(32)))
     genesis = chain.Head(0, chain.genesis_digest(POOL_ID), b"")
@@ -47,7 +47,7 @@ def test_a_pool_that_lay_locked_for_long_becomes_fresh_again() -> None:
     assert replica.lease_remaining() > 0
 
 
-def test_a_clock_that_runs_apart_from_two_others_is_not_fresh() -> None:
+def test_partition_with_a_skewed_clock_gets_no_lease() -> None:
     """Positive control: two live partitions agree, and the local clock is a minute ahead of them."""
     keys = PoolKeys.generate(POOL_ID, 1, SecretBytes(bytes(32)))
     genesis = chain.Head(0, chain.genesis_digest(POOL_ID), b"")

@@ -87,7 +87,7 @@ def test_as_many_records_as_a_certificate_has_are_one_revision(client: EtcdClien
     assert client.load("many/", "many0")[1] == {}
 
 
-def test_a_transaction_has_no_more_operations_than_etcd_takes() -> None:
+def test_grouped_transaction_stays_within_etcds_operation_limit() -> None:
     """Etcd counts the operations at each nesting level and leaves the remainder to the level below."""
 
     def check(operations: Sequence[rpc_pb2.RequestOp], left: int) -> int:
@@ -101,19 +101,19 @@ def test_a_transaction_has_no_more_operations_than_etcd_takes() -> None:
         assert check(etcd_client.grouped([one] * count), 128) == count
 
 
-def test_what_a_member_never_takes_is_told_from_an_open_outcome(client: EtcdClient) -> None:
+def test_permanent_rejection_is_distinguished_from_an_unknown_outcome(client: EtcdClient) -> None:
     with pytest.raises(Refused):
         client.transact(None, None, {"large": bytes(limits.TRANSACTION_BYTES_MAX * 7 // 4)})
 
 
-def test_connections_are_asked_for_life_no_more_often_than_etcd_allows() -> None:
+def test_keepalive_pings_respect_etcds_limits() -> None:
     """By default etcd allows a ping every 5 s, only during calls; otherwise it disconnects the watch."""
     options = dict(etcd_client.CHANNEL_OPTIONS)
     assert options["grpc.keepalive_time_ms"] > 5_000
     assert not options.get("grpc.keepalive_permit_without_calls")
 
 
-def test_corruption_is_told_from_a_full_store_and_never_disarmed(
+def test_corruption_alarm_differs_from_a_full_store_and_is_never_disarmed(
     client: EtcdClient, store: StoreSettings
 ) -> None:
     """G1: accepting writes again would hide what one member lost."""

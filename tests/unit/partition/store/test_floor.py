@@ -120,7 +120,7 @@ def test_a_partition_whose_clock_is_off_does_not_count_for_the_floor(clock: list
     assert 2 in membership.apply(admit, State())[POOL].admissions, "what does not serve can be replaced"
 
 
-def test_it_counts_no_longer_than_the_lease_it_told_of(clock: list[float]) -> None:
+def test_partition_counts_only_until_its_reported_lease_ends(clock: list[float]) -> None:
     """When its clock drifts, it stops counting as its last lease ends, not three seconds later."""
     store = Store()
     store.renew_all()
@@ -159,7 +159,7 @@ def test_a_renewal_of_an_unknown_time_does_not_count_for_the_floor(clock: list[f
     assert not drains(store.partitions[0], store.partitions[0].serving())
 
 
-def test_a_partition_that_surrenders_counts_no_more(clock: list[float]) -> None:
+def test_partition_that_surrenders_no_longer_counts(clock: list[float]) -> None:
     store = Store()
     store.renew_all()
     store.partitions[2]._drained = True
@@ -170,7 +170,7 @@ def test_a_partition_that_surrenders_counts_no_more(clock: list[float]) -> None:
     assert store.partitions[0].lease_holders() == {0, 1}
 
 
-def test_a_partition_that_is_quarantined_surrenders_and_counts_no_more(clock: list[float]) -> None:
+def test_quarantined_partition_surrenders_and_no_longer_counts(clock: list[float]) -> None:
     """It keeps following the store, but must be neither counted nor waited for."""
     store = Store()
     store.renew_all()
@@ -197,7 +197,7 @@ def test_a_renewal_of_an_older_firmware_counts_as_before(clock: list[float]) -> 
     assert store.partitions[0].serving() == EVERYBODY
 
 
-def test_a_partition_that_has_just_started_waits_for_the_word_of_the_others(clock: list[float]) -> None:
+def test_newly_started_partition_waits_for_its_peers_renewals(clock: list[float]) -> None:
     """Otherwise its first command would be rejected even though three partitions serve."""
     store = Store()
     store.renew_all()

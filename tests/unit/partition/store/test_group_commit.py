@@ -175,7 +175,7 @@ def partitions(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Parti
 
 
 @pytest.mark.parametrize("partitions", [0.2], indirect=True)
-def test_writers_at_all_partitions_lose_nothing_when_answers_are_lost(partitions: Partitions) -> None:
+def test_concurrent_writers_lose_nothing_when_responses_are_lost(partitions: Partitions) -> None:
     """G1: conflicts are retried and unknown outcomes are resolved, so each key exists exactly once."""
     made = partitions.write([0, 1, 2] * (WRITERS // 3), 8)
     assert len(made) == 8 * WRITERS
@@ -186,7 +186,7 @@ def test_writers_at_all_partitions_lose_nothing_when_answers_are_lost(partitions
 
 
 @pytest.mark.parametrize("partitions", [0.0], indirect=True)
-def test_those_who_write_at_one_partition_go_together(partitions: Partitions) -> None:
+def test_concurrent_writes_at_one_partition_are_batched(partitions: Partitions) -> None:
     """Each transaction costs a renewal from every partition, so writes must share transactions."""
     made = partitions.write([0] * WRITERS, 20)
     assert len(made) == 20 * WRITERS
@@ -194,7 +194,7 @@ def test_those_who_write_at_one_partition_go_together(partitions: Partitions) ->
 
 
 @pytest.mark.parametrize("partitions", [0.0], indirect=True)
-def test_what_the_store_never_takes_is_refused_and_blocks_nobody(partitions: Partitions) -> None:
+def test_permanently_rejected_write_fails_and_blocks_no_others(partitions: Partitions) -> None:
     """G8 regression: the transaction was retried forever and blocked later writes."""
     partitions.write([0], 1)
     partitions.store.operations_max = 3
@@ -206,7 +206,7 @@ def test_what_the_store_never_takes_is_refused_and_blocks_nobody(partitions: Par
 
 
 @pytest.mark.parametrize("partitions", [0.0], indirect=True)
-def test_an_outcome_that_is_not_known_any_more_is_said_to_be_unknown(
+def test_forgotten_outcome_is_reported_as_unknown(
     partitions: Partitions, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """G1: after missing more transactions than are remembered, a write is neither failed nor repeated."""
@@ -217,7 +217,7 @@ def test_an_outcome_that_is_not_known_any_more_is_said_to_be_unknown(
 
 
 @pytest.mark.parametrize("partitions", [0.0], indirect=True)
-def test_an_answer_that_cannot_be_made_is_the_matter_of_its_caller_alone(partitions: Partitions) -> None:
+def test_response_encoding_failure_affects_only_its_caller(partitions: Partitions) -> None:
     """G8 regression: the exception killed the commit thread, and with it the partition."""
 
     def too_deep(_: object) -> bytes:
@@ -235,7 +235,7 @@ def test_an_answer_that_cannot_be_made_is_the_matter_of_its_caller_alone(partiti
 
 
 @pytest.mark.parametrize("partitions", [0.0], indirect=True)
-def test_a_disk_that_cannot_be_written_costs_the_lease_only(
+def test_unwritable_disk_only_suspends_the_lease(
     partitions: Partitions, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """G1 regression: the process exited, locking an attended pool if it was the last. It now recovers."""
@@ -255,7 +255,7 @@ def test_a_disk_that_cannot_be_written_costs_the_lease_only(
 
 
 @pytest.mark.parametrize("partitions", [0.0], indirect=True)
-def test_a_store_that_is_rolled_back_under_a_partition_is_noticed_at_once(partitions: Partitions) -> None:
+def test_store_rollback_under_a_running_partition_is_detected_at_once(partitions: Partitions) -> None:
     """G6 regression: no partition served or gave a reason until the store regained its old revision."""
     partitions.write([0], 1)
     store = partitions.store

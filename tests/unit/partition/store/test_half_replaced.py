@@ -89,7 +89,7 @@ def test_a_replacement_has_ended_when_the_new_partition_was_seen(
     assert half_replaced(pool, seen) == expected
 
 
-def test_the_old_partition_refuses_its_resume_definitely_although_it_cannot_decide(tmp_path: Path) -> None:
+def test_replaced_partition_rejects_resume_definitely_without_a_lease(tmp_path: Path) -> None:
     """It will never hold a lease again, so a "not fresh" error would be retried forever."""
     service = service_of(replica_of(2, 3), tmp_path)
     with pytest.raises(PartitionReplaced) as refused:

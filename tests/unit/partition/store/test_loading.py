@@ -104,7 +104,7 @@ def test_an_honest_table_is_read_whole(told: Story) -> None:
         read_table(told.new, {}, None)
 
 
-def test_records_are_taken_in_the_order_in_which_they_were_written(told: Story) -> None:
+def test_records_are_loaded_in_write_order(told: Story) -> None:
     """Stored responses are evicted oldest first, even after a restart; their order in the store is random."""
     written = [RequestRecord(bytes([number]) * 32, b"d" * 32, b"r", number) for number in range(12)]
     for record in written:
@@ -151,7 +151,7 @@ def test_an_entry_that_lost_its_race_does_not_take_the_winners_place() -> None:
     refused(story, tampered(story, log_4=lost[2]), known_of(story, 4), "does not contain the head")
 
 
-def test_the_head_that_was_applied_is_in_the_store(told: Story) -> None:
+def test_store_must_contain_the_applied_head(told: Story) -> None:
     """G6: covers a fork, a slot with another entry and an empty slot."""
     for sequence in range(1, 6):
         other = (sequence, b"x" * 32)
@@ -186,7 +186,7 @@ def test_without_a_known_head_the_newest_entries_are_checked(
     refused(told, tampered(told, log_5=entry_of(told, 4)), None, "does not follow")
 
 
-def test_a_partition_that_slept_longer_than_the_log_is_long(
+def test_partition_offline_for_longer_than_the_log_ring_can_load(
     told: Story, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """G1, G6: the remaining log is checked, and a known head must match if its slot still exists."""
@@ -206,7 +206,7 @@ def test_a_partition_that_slept_longer_than_the_log_is_long(
     assert [one for one, _ in audit_records(told.new, story.store, story.head, 0)] == [6, 7, 8, 9]
 
 
-def test_of_the_log_only_what_is_needed_is_read(told: Story, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_the_needed_log_slots_are_read(told: Story, monkeypatch: pytest.MonkeyPatch) -> None:
     """G6, G7: reading starts at the applied head and the last audited entry, and wraps around the ring."""
     monkeypatch.setattr(limits, "LOG_RING_ENTRIES", 7)
     monkeypatch.setattr(loading, "RECENT_TRANSACTIONS", 2)
@@ -236,7 +236,7 @@ def test_of_the_log_only_what_is_needed_is_read(told: Story, monkeypatch: pytest
 # -- records and header -------------------------------------------------------------------
 
 
-def test_records_are_those_of_the_newest_sequence(told: Story) -> None:
+def test_records_must_match_the_newest_sequence(told: Story) -> None:
     """G6: covers records that are rolled back, removed, re-added, swapped or moved to another key."""
     first, second, third = (place(told, number) for number in (1, 2, 3))
     old = told.made[1].puts[first]
@@ -340,7 +340,7 @@ def audited(table: LoadedTable, keys: PoolKeys, values: Mapping[str, bytes], rec
     return [sequence for sequence, _ in found]
 
 
-def test_what_is_not_on_record_yet_is_read_from_the_log(told: Story) -> None:
+def test_unaudited_records_are_read_from_the_log(told: Story) -> None:
     """G7, positive control: each once, in order."""
     table = read_table(told.new, told.store, None)
     for recorded in range(6):

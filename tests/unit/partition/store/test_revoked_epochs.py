@@ -87,7 +87,7 @@ def test_an_honest_chain_crosses_epochs(story: Story) -> None:
     )
 
 
-def test_the_transaction_that_puts_an_epoch_in_force_is_its_first(story: Story) -> None:
+def test_activating_transaction_is_the_first_of_its_epoch(story: Story) -> None:
     """G4: head, entry, records and audit of the third transaction are under epoch 2."""
     third = story.made[2]
     assert chain.read_head(story.new, third.puts[chain.HEAD_KEY]).epoch == 2
@@ -106,7 +106,7 @@ def test_a_transaction_under_an_old_epoch_is_refused(story: Story) -> None:
     refuse(story, forge(copy_of(story.new, 2), story, back, header=header_of(1)), "epoch 2 has replaced")
 
 
-def test_an_old_quorum_cannot_put_an_epoch_in_force(story: Story) -> None:
+def test_old_quorum_cannot_activate_an_epoch(story: Story) -> None:
     """G4: no partition has the key of the forged epoch 3, and running partitions do not crash."""
     own = story.old.with_epoch(3)
     puts = forge(own, story, {**MALLORY, POOL: pool_of(3)}, header=header_of(3))
@@ -226,7 +226,7 @@ def test_history_of_an_old_epoch_cannot_be_rewritten(story: Story) -> None:
         replica.load(8, {**story.store, slot: forged}, known)
 
 
-def test_a_renewal_under_an_old_epoch_counts_for_nothing(story: Story) -> None:
+def test_renewal_under_an_old_epoch_is_ignored(story: Story) -> None:
     """G2, G4: it neither grants nor ends a lease and moves no clock. Its sender applies the same rule."""
     replica = story.replica()
     told = Replica(copy_of(story.old, 1), 1, 9)
@@ -251,7 +251,7 @@ def test_a_renewal_under_an_old_epoch_counts_for_nothing(story: Story) -> None:
     assert started.peer_incarnation(1) == 1
 
 
-def test_a_partition_takes_no_lease_from_a_renewal_that_an_activation_overtook(story: Story) -> None:
+def test_renewal_overtaken_by_an_activation_grants_no_lease(story: Story) -> None:
     """G2: the other partitions ignore that renewal, so its sender must too."""
     replica = Replica(copy_of(story.new, 1), 0, 1)
     for revision, made in enumerate(story.made[:2], start=2):
@@ -266,7 +266,7 @@ def test_a_partition_takes_no_lease_from_a_renewal_that_an_activation_overtook(s
     assert replica.lease_remaining() > 0
 
 
-def test_who_a_dead_partition_was_is_known_after_a_new_epoch(story: Story) -> None:
+def test_dead_partitions_incarnation_is_known_after_a_new_epoch(story: Story) -> None:
     """G5: a replacement that served and died before the current epoch can itself be replaced.
 
     Its last renewal shows its incarnation. That renewal is never compared with later ones, which would end

@@ -128,7 +128,7 @@ def test_no_record_of_a_table_opens_under_anothers_id(keys: PoolKeys) -> None:
 
 @given(data=st.data())
 @settings(max_examples=200, deadline=None)
-def test_a_changed_byte_is_noticed(keys: PoolKeys, data: st.DataObject) -> None:
+def test_changed_byte_is_detected(keys: PoolKeys, data: st.DataObject) -> None:
     """G6: changing any byte of a record raises Tampered, never another error or a different body."""
     value = seal(keys, HERE)
     position = data.draw(st.integers(0, len(value) - 1))
@@ -140,7 +140,7 @@ def test_a_changed_byte_is_noticed(keys: PoolKeys, data: st.DataObject) -> None:
 
 @given(value=st.binary(max_size=600))
 @settings(max_examples=200, deadline=None)
-def test_what_is_no_record_is_noticed(keys: PoolKeys, value: bytes) -> None:
+def test_arbitrary_bytes_are_rejected_as_a_record(keys: PoolKeys, value: bytes) -> None:
     """G6, G8: arbitrary bytes raise Tampered, never another error."""
     with pytest.raises(Tampered):
         open_record(keys, HERE.opaque_id, value)
@@ -261,7 +261,7 @@ def test_a_keyring_keeps_its_epoch_when_another_is_activated(keys: PoolKeys) -> 
 
 
 @pytest.mark.parametrize("derived_from", [1, 2])
-def test_material_opens_that_an_older_version_sealed_as_of_two_epochs(
+def test_material_sealed_with_mixed_epochs_by_an_older_version_opens(
     keys: PoolKeys, derived_from: int
 ) -> None:
     """Stored data stays usable: versions up to 2026-12 read the epoch three times while sealing."""
@@ -293,7 +293,7 @@ def test_opaque_ids_are_unambiguous_and_keyed(keys: PoolKeys) -> None:
     )
 
 
-def test_pool_keys_come_back_from_their_export_and_do_not_show(keys: PoolKeys) -> None:
+def test_pool_keys_round_trip_through_export_and_are_redacted(keys: PoolKeys) -> None:
     """G3: export is the only way to extract the keys; repr and pickle do not reveal them."""
     again = PoolKeys(POOL, keys.export())
     assert open_record(again, HERE.opaque_id, seal(keys, HERE))[2] == BODY
@@ -327,7 +327,7 @@ def test_malformed_pool_keys_are_refused(field: str, secret: SecretBytes) -> Non
         PoolKeys(POOL, SecretBytes(message.SerializeToString()))
 
 
-def test_keys_are_added_to_those_that_are_there(keys: PoolKeys) -> None:
+def test_merging_keyrings_never_replaces_existing_epoch_keys(keys: PoolKeys) -> None:
     """G1: data sealed under an epoch still opens, even if the other keyring has a different key for it."""
     here, there = keys, keys.with_epoch(3)
     own = record_pb2.PoolKeysSecret.FromString(there.export().reveal())
@@ -339,7 +339,7 @@ def test_keys_are_added_to_those_that_are_there(keys: PoolKeys) -> None:
     assert not keys.holds(3)
 
 
-def test_the_backup_key_of_a_generation_that_was_begun_again_is_the_newer_one(keys: PoolKeys) -> None:
+def test_restarted_generation_uses_the_newer_backup_key(keys: PoolKeys) -> None:
     """G1: the key from the abandoned attempt would open no backup of the domain that became active."""
     here = PoolKeys(POOL, keys.export())
     first, second = (SecretBytes(os.urandom(32)) for _ in range(2))

@@ -84,7 +84,7 @@ def loaded(story: Story) -> Replica:
     return replica
 
 
-def test_a_repeat_gets_the_first_answer_and_only_that_one_is_opened(
+def test_retry_gets_the_stored_response_and_decrypts_only_that_record(
     story: Story, opened: list[RecordName]
 ) -> None:
     """G1: a request is retried after the partition has restarted."""
@@ -99,7 +99,7 @@ def test_a_repeat_gets_the_first_answer_and_only_that_one_is_opened(
     assert len(opened) == 9
 
 
-def test_answers_are_forgotten_in_order_and_new_ones_are_the_youngest(story: Story) -> None:
+def test_stored_responses_keep_their_eviction_order(story: Story) -> None:
     """Holds for a partition that loaded the responses and for one that applied them all."""
     replicas = [story.replica(story.new), loaded(story)]
     new = answer(99)
@@ -141,7 +141,7 @@ def test_a_changed_version_is_the_new_one_and_a_purged_one_is_gone(story: Story)
         assert names[1] not in replica.state.names()
 
 
-def test_a_table_that_is_loaded_again_names_what_is_gone(story: Story) -> None:
+def test_reloading_a_table_reports_removed_records(story: Story) -> None:
     """Cached private keys are evicted together with their versions."""
     replica = loaded(story)
     name = version_name(oid("key-1"), "a" * 32)

@@ -113,7 +113,7 @@ def upkeep(
         yield StoreUpkeep(client, store, cast("Any", None), cast("Any", None))
 
 
-def test_a_member_is_defragmented_when_the_one_before_is_done(
+def test_member_is_defragmented_only_after_the_previous_one_finishes(
     upkeep: StoreUpkeep, members: list[Member]
 ) -> None:
     """Regression: a deadline ends the wait but not the work, so two of three members were blocked."""
@@ -130,7 +130,9 @@ def test_a_member_is_defragmented_when_the_one_before_is_done(
     assert third.ended.is_set()
 
 
-def test_nor_while_another_partition_has_one_defragmented(upkeep: StoreUpkeep, members: list[Member]) -> None:
+def test_member_is_not_defragmented_while_another_one_is_defragmenting(
+    upkeep: StoreUpkeep, members: list[Member]
+) -> None:
     first, second, third = members
     second.quick = third.quick = True
     first.size_bytes = 0
@@ -162,7 +164,7 @@ def test_a_member_is_not_defragmented_while_another_one_is_down(
 
 
 @pytest.mark.parametrize("version", ["3.4.7", "3.5.3", "3.5.5"])
-def test_versions_that_lose_data_by_it_are_never_defragmented(
+def test_etcd_versions_with_data_loss_bugs_are_never_defragmented(
     upkeep: StoreUpkeep, members: list[Member], version: str
 ) -> None:
     for member in members:
@@ -180,7 +182,7 @@ def test_a_corrupt_store_is_left_as_it_is(upkeep: StoreUpkeep, members: list[Mem
     assert not any(member.begun.is_set() for member in members)
 
 
-def test_a_partition_that_starts_has_a_minute_to_read_the_pool(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_compaction_leaves_a_starting_partition_a_minute_to_load(monkeypatch: pytest.MonkeyPatch) -> None:
     """Even if the starting partition was the housekeeper and another one has just taken over."""
     clock, compacted = [1_000.0], list[int]()
     replica = SimpleNamespace(compaction_revision=lambda: int(clock[0]))

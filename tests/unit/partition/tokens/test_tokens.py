@@ -117,13 +117,13 @@ def signed_by_hand(header: dict[str, Any]) -> str:
 
 
 @pytest.mark.parametrize(("key", "algorithm"), [(RSA, "RS256"), (EC, "ES256")], ids=["RS256", "ES256"])
-def test_a_good_token_names_its_bearer_and_his_groups(place: Place, key: Any, algorithm: str) -> None:
+def test_valid_token_yields_its_principal_and_groups(place: Place, key: Any, algorithm: str) -> None:
     bearer = place.verifier.verify(signed(key, algorithm))
     assert bearer.principals == (OID, GROUP)
     assert bearer.expires_at == NOW + 3600 + limits.TOKEN_SKEW_SECONDS
 
 
-def test_what_is_accepted_beside_the_usual(place: Place) -> None:
+def test_less_common_valid_tokens_are_accepted(place: Place) -> None:
     verify = place.verifier.verify
     assert verify(signed(oid=None, appid=APPID)).principals == (APPID, GROUP)
     assert verify(signed(appid=APPID)).principals == (OID, GROUP), "the object id is whom roles are given to"
@@ -168,7 +168,7 @@ def test_a_token_with_bad_claims_is_refused(place: Place, claims: dict[str, Any]
     assert why in place.refusal(signed(**claims))
 
 
-def test_no_algorithm_but_the_two(place: Place) -> None:
+def test_only_rs256_and_es256_are_accepted(place: Place) -> None:
     """The classic attacks: alg none, and HS256 with the public key as its secret (RFC 8725, section 2.1)."""
     for name in ("none", "None", "NONE", ""):
         place.refusal(raw({"alg": name, "kid": "rsa"}, CLAIMS))
@@ -185,7 +185,7 @@ def test_no_algorithm_but_the_two(place: Place) -> None:
     place.refusal(signed(EC, "ES256", {"kid": "rsa"}))
 
 
-def test_no_key_but_the_issuers(place: Place) -> None:
+def test_only_the_issuers_keys_are_trusted(place: Place) -> None:
     """A key embedded in the token, or another key with the issuer's key ID, is not trusted."""
     other = RSAKey.generate_key(2048, {"kid": "rsa"})
     place.refusal(signed(other))
@@ -233,7 +233,7 @@ def test_a_signed_token_that_demands_an_unknown_extension_is_refused(place: Plac
     assert place.verifier.verify(signed_by_hand({"alg": "RS256", "kid": "rsa", "exp": 1})).principals
 
 
-def test_a_token_that_is_too_large_is_refused_however_well_it_is_signed(place: Place) -> None:
+def test_oversized_token_is_rejected_despite_a_valid_signature(place: Place) -> None:
     """G8: the size is checked before any parsing."""
     small = len(signed(filler=""))
     fits = (limits.TOKEN_BYTES_MAX - small) * 3 // 4 - 8
@@ -340,7 +340,7 @@ def test_a_rotated_key_is_found_and_the_old_one_forgotten(place: Place) -> None:
     place.refusal(old)
 
 
-def test_the_old_key_is_forgotten_in_time_also_when_nobody_uses_the_new_one(place: Place) -> None:
+def test_old_key_expires_even_if_the_new_one_is_never_used(place: Place) -> None:
     token = signed()
     place.verifier.verify(token)
     place.publish(EC)
@@ -348,7 +348,7 @@ def test_the_old_key_is_forgotten_in_time_also_when_nobody_uses_the_new_one(plac
     place.refusal(token)
 
 
-def test_unknown_keys_make_nobody_fetch_without_a_pause(
+def test_key_fetches_for_unknown_key_ids_are_rate_limited(
     place: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """G8: whatever callers send, the keys are fetched at most every few seconds."""
@@ -484,7 +484,7 @@ def test_a_token_is_verified_again_when_the_keys_may_have_changed(place: Place) 
     place.refusal(token)
 
 
-def test_a_known_token_ends_with_its_time(place: Place) -> None:
+def test_cached_token_expires(place: Place) -> None:
     """A cached token is not verified again, so the cache itself must check the expiry."""
     moment = [NOW]
     settings = TokenSettings("127.0.0.1:1", ISSUER, AUDIENCE, str(place.file), "")
@@ -512,7 +512,7 @@ def test_the_development_client_gets_a_token_for_its_secret() -> None:
         Issuer(settings).token_of_client(client, "")
 
 
-def test_a_client_assertion_is_exchanged_for_a_token_that_ends_with_it() -> None:
+def test_client_assertion_is_exchanged_for_a_token_with_the_same_expiry() -> None:
     """The flow of az login: only the issuer's own token, for the same client, with no later expiry."""
     issuer = Issuer(TokenIssuerSettings("0" * 32, "127.0.0.1:1", ISSUER, AUDIENCE, IDENTITY))
     shown = issuer.token("alice", ["team"])

@@ -45,13 +45,13 @@ BAD: list[Message] = [
 
 
 @pytest.mark.parametrize("message", GOOD, ids=lambda message: repr(message)[:40])
-def test_what_the_contract_names_passes(message: Message) -> None:
+def test_messages_within_the_contract_pass(message: Message) -> None:
     check(message)
     assert len(message.SerializeToString()) <= limits.ENCLAVE_MESSAGE_BYTES_MAX
 
 
 @pytest.mark.parametrize("message", BAD, ids=lambda message: repr(message)[:40])
-def test_what_is_outside_its_bounds_does_not_pass(message: Message) -> None:
+def test_out_of_range_messages_are_rejected(message: Message) -> None:
     with pytest.raises(OutsideContract):
         check(message)
 
@@ -86,7 +86,7 @@ def _field(number: int, value: bytes | int) -> bytes:
 
 
 @given(st.binary(max_size=100))
-def test_any_octets_are_a_message_of_the_contract_or_refused(octets: bytes) -> None:
+def test_arbitrary_bytes_parse_to_a_valid_message_or_are_rejected(octets: bytes) -> None:
     for kind in (enclave_pb2.DrainRequest, enclave_pb2.GetStatusRequest, health_pb2.HealthCheckRequest):
         try:
             message = enclave_guard._parse_strictly(octets, kind.FromString)
@@ -95,7 +95,7 @@ def test_any_octets_are_a_message_of_the_contract_or_refused(octets: bytes) -> N
         check(message)
 
 
-def test_a_message_that_is_too_long_is_refused_unread() -> None:
+def test_oversized_message_is_rejected_before_parsing() -> None:
     # A field that occurs many times is legal protobuf, but longer than any legitimate message.
     octets = _field(1, 5) * 60
     with pytest.raises(InvalidField):

@@ -108,7 +108,7 @@ def plane(tmp_path: Path) -> Iterator[Plane]:
     made.log.close()
 
 
-def test_refused_calls_are_on_record_once_a_second_with_their_number(plane: Plane) -> None:
+def test_rate_limited_calls_are_audited_once_a_second_with_a_count(plane: Plane) -> None:
     """Otherwise a flood of rejected calls would push all earlier records out of the audit log."""
     burst = limits.ENCLAVE_CALLS_BURST
     assert plane.drains(burst + FLOOD) == {"OK": burst, "RESOURCE_EXHAUSTED": FLOOD}
@@ -124,7 +124,7 @@ def test_refused_calls_are_on_record_once_a_second_with_their_number(plane: Plan
     assert first["correlationId"] != rest["correlationId"]
 
 
-def test_what_was_refused_last_is_on_record_when_the_partition_ends(plane: Plane) -> None:
+def test_pending_rate_limited_calls_are_audited_at_shutdown(plane: Plane) -> None:
     """G7: the controller itself can stop the partition with a command right after the flood."""
     burst = limits.ENCLAVE_CALLS_BURST
     assert plane.drains(burst + FLOOD) == {"OK": burst, "RESOURCE_EXHAUSTED": FLOOD}
@@ -133,7 +133,7 @@ def test_what_was_refused_last_is_on_record_when_the_partition_ends(plane: Plane
     assert sum(entry["properties"]["items"] for entry in refused) == FLOOD
 
 
-def test_calls_that_nobody_may_make_are_counted_like_commands(plane: Plane) -> None:
+def test_unauthorized_calls_are_rate_limited_like_commands(plane: Plane) -> None:
     """Every access denial is audited, so the rate limit must apply before authorization."""
     burst = limits.ENCLAVE_CALLS_BURST
     codes = Counter(plane.watch() for _ in range(burst + FLOOD))
@@ -141,7 +141,7 @@ def test_calls_that_nobody_may_make_are_counted_like_commands(plane: Plane) -> N
     assert len(plane.records()) == burst + 1
 
 
-def test_commands_do_not_use_up_the_calls_for_status(plane: Plane) -> None:
+def test_commands_and_status_calls_have_separate_rate_limits(plane: Plane) -> None:
     """G5: a flood of commands does not make the partition look dead, and status polls block no commands."""
     plane.drains(limits.ENCLAVE_CALLS_BURST + 1)
     codes = Counter(plane.status() for _ in range(limits.ENCLAVE_CALLS_BURST + FLOOD))
@@ -161,7 +161,7 @@ def test_commands_do_not_use_up_the_calls_for_status(plane: Plane) -> None:
     ],
     ids=lambda reply: repr(reply)[:40],
 )
-def test_a_reply_outside_of_the_contract_does_not_leave(
+def test_response_outside_the_contract_is_not_sent(
     plane: Plane, reply: enclave_pb2.GetStatusResponse
 ) -> None:
     """G3, G5: a bug in a service cannot give the controller more than the contract allows."""
@@ -182,7 +182,7 @@ def test_a_reply_outside_of_the_contract_does_not_leave(
         errors.PermissionDenied,
     ],
 )
-def test_a_refusal_is_its_code_alone(plane: Plane, refusal: type[errors.MHSMError]) -> None:
+def test_errors_carry_only_a_status_code(plane: Plane, refusal: type[errors.MHSMError]) -> None:
     """G5: no message, reason or details, even for codes for which gRPC has a default message."""
 
     def refuse() -> enclave_pb2.GetStatusResponse:

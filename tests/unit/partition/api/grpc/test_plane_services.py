@@ -116,7 +116,9 @@ def commands(tmp_path: Path) -> Commands:
     return Commands(tmp_path)
 
 
-def test_nothing_is_obeyed_after_a_restart(commands: Commands, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commands_are_rejected_after_a_restart_command(
+    commands: Commands, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """G5: a partition that is resumed while its process exits would count as serving and then disappear."""
     ended: list[int] = []
     monkeypatch.setattr(controller.os, "kill", lambda process, _: ended.append(process))
@@ -137,7 +139,7 @@ def test_commands_are_obeyed_when_the_clocks_were_set_back(commands: Commands) -
 
 
 @pytest.mark.parametrize("verb", ["Drain", "Relinquish", "Restart", "Heal"])
-def test_the_floor_counts_who_serves_by_his_own_word(
+def test_floor_counts_partitions_that_report_themselves_as_serving(
     verb: str, commands: Commands, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """G5: not possible lease holders, nor the set known right after a start. Status reports no more."""
@@ -185,7 +187,7 @@ def caller(monkeypatch: pytest.MonkeyPatch) -> Callable[[int], None]:
     return set_to
 
 
-def test_who_holds_no_lease_gives_no_keys(caller: Callable[[int], None]) -> None:
+def test_partition_without_a_lease_gives_no_keys(caller: Callable[[int], None]) -> None:
     """G3: after a long isolation it may not know that the requester was replaced or its key revoked."""
     caller(1)
     partition = Partition()
@@ -199,7 +201,7 @@ def test_who_holds_no_lease_gives_no_keys(caller: Callable[[int], None]) -> None
         service.Heal(peer_pb2.HealRequest(), CALL)
 
 
-def test_keys_do_not_leave_when_the_lease_ended_meanwhile(caller: Callable[[int], None]) -> None:
+def test_keys_are_not_sent_if_the_lease_expires_during_healing(caller: Callable[[int], None]) -> None:
     """G3: verifying evidence takes time, so the lease is checked again before the response is sent."""
     caller(1)
     partition = Partition()
@@ -219,7 +221,7 @@ def test_a_partition_does_not_heal_from_itself(caller: Callable[[int], None]) ->
         PeerService(Partition()).Heal(peer_pb2.HealRequest(), CALL)  # type: ignore[arg-type]
 
 
-def test_an_agent_hears_of_an_admission_when_the_store_has_changed_its_members(
+def test_agent_sees_an_admission_only_after_the_etcd_membership_change(
     caller: Callable[[int], None],
 ) -> None:
     """G1, G6: an etcd member that starts empty before its old ID is removed breaks etcd's guarantees."""

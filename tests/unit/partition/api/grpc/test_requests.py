@@ -74,7 +74,7 @@ def test_a_unary_client_sees_no_difference(server: Server) -> None:
 
 
 @pytest.mark.parametrize("server", [0.2], indirect=True)
-def test_calls_that_never_send_their_request_end_and_leave_their_threads(server: Server) -> None:
+def test_calls_without_a_request_time_out_and_free_their_threads(server: Server) -> None:
     """With more idle calls than threads, all end long before their deadlines and others are served."""
     silent = threading.Event()
 
@@ -112,7 +112,7 @@ def test_a_call_without_a_request_and_one_too_large_are_refused(server: Server) 
     assert isinstance(server.got[2], RequestLost | InvalidField)
 
 
-def test_a_caller_that_leaves_leaves_no_thread_behind(server: Server) -> None:
+def test_cancelled_call_frees_its_thread(server: Server) -> None:
     for _ in range(4):
         begun, over = threading.Event(), threading.Event()
 
@@ -128,7 +128,7 @@ def test_a_caller_that_leaves_leaves_no_thread_behind(server: Server) -> None:
     until(lambda: answered(server), _SECONDS, "the threads are free")
 
 
-def test_whoever_sends_no_requests_keeps_only_himself_from_calling(server: Server) -> None:
+def test_idle_calls_block_only_their_own_principal(server: Server) -> None:
     """One principal opens more idle calls than there are threads; another principal is still served."""
     go_on = threading.Event()
     server.reader.close()  # disables the timeout for late requests

@@ -85,7 +85,7 @@ def server(request: pytest.FixtureRequest) -> Iterator[Server]:
     made.close()
 
 
-def test_who_leaves_his_answers_unread_is_refused_and_nobody_else(server: Server) -> None:
+def test_unread_responses_block_only_their_own_principal(server: Server) -> None:
     for _ in range(20):
         assert server.read("reader") == _ANSWER_BYTES
     left = [server.leave_unread("slow") for _ in range(4)]
@@ -101,7 +101,7 @@ def test_who_leaves_his_answers_unread_is_refused_and_nobody_else(server: Server
 
 
 @pytest.mark.parametrize("server", [0.4], indirect=True)
-def test_an_answer_that_is_never_read_is_given_up(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unread_response_times_out(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     now = boot_time()
     monkeypatch.setattr(call_watch, "boot_time", lambda: now)  # no timeout before all calls arrive
     left = [server.leave_unread("slow") for _ in range(4)]
@@ -111,14 +111,14 @@ def test_an_answer_that_is_never_read_is_given_up(server: Server, monkeypatch: p
     assert left
 
 
-def test_small_answers_are_not_counted() -> None:
+def test_small_responses_are_not_counted() -> None:
     answers = UnreadResponses(1, 1, _SECONDS)
     answers.hold("one", Answer(limits.UNREAD_BYTES_COUNTED - 1), None)  # type: ignore[arg-type]
     answers.check("one")
     answers.close()
 
 
-def test_shares_are_bounded_and_come_back() -> None:
+def test_quotas_are_bounded_and_released() -> None:
     shares = Quotas(4, 3)
     assert [shares.take("a", 1) for _ in range(4)] == [True, True, True, False]
     assert shares.take("b", 1)

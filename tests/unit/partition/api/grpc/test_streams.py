@@ -76,14 +76,14 @@ def encrypt(name: str) -> bytes:
     return crypto_pb2.StreamOperationsRequest(encrypt=request).SerializeToString()
 
 
-def test_a_message_says_itself_which_key_it_is_for(stream: Stream) -> None:
+def test_each_message_names_its_own_key(stream: Stream) -> None:
     """After a message for a vault key, the same name refers to the Managed HSM key again."""
     names = ["keys/a", "vaults/kv1/keys/a", "keys/a"]
     answers = stream.send(map(encrypt, names))
     assert [answer.encrypt.name.partition("/versions/")[0] for answer in answers] == names
 
 
-def test_a_client_that_leaves_between_two_messages_is_no_failure(stream: Stream) -> None:
+def test_disconnect_between_messages_is_not_counted_as_a_failure(stream: Stream) -> None:
     """Otherwise metrics would show a failed call that lasted as long as the stream was idle."""
 
     def messages() -> Iterator[bytes]:

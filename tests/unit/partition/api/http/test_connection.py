@@ -40,7 +40,7 @@ class Wire:
         self.taken.append(request)
 
 
-def test_what_was_sent_ahead_is_answered_before_more_is_read() -> None:
+def test_pipelined_requests_are_handled_before_more_is_read() -> None:
     """G8 regression: each response resumed reading, so pipelined requests piled up in memory."""
     wire: Any = Wire()
     connection = Connection(wire)

@@ -110,7 +110,7 @@ def is_closed(connection: ssl.SSLSocket) -> bool:
         return True
 
 
-def test_a_connection_has_many_requests_and_their_answers_in_order(connect: Connect, echo: Echo) -> None:
+def test_responses_on_a_connection_are_in_request_order(connect: Connect, echo: Echo) -> None:
     """This includes pipelined requests, whichever thread handles them."""
     connection = connect()
     heads = b"".join(b"GET /%s HTTP/1.1\r\nHost: localhost\r\n\r\n" % path for path in (b"a", b"long", b"b"))
@@ -122,7 +122,7 @@ def test_a_connection_has_many_requests_and_their_answers_in_order(connect: Conn
     assert echo.threads[1] != "rest"
 
 
-def test_what_takes_long_holds_up_nobody_else(connect: Connect, echo: Echo) -> None:
+def test_slow_request_does_not_block_other_connections(connect: Connect, echo: Echo) -> None:
     """While one connection waits in a worker thread, another one is served."""
     waiting, other = connect(), connect()
     waiting.sendall(b"GET /long HTTP/1.1\r\nHost: localhost\r\n\r\n")
@@ -131,7 +131,7 @@ def test_what_takes_long_holds_up_nobody_else(connect: Connect, echo: Echo) -> N
     assert echo.threads == ["rest"]
 
 
-def test_what_cannot_be_put_on_record_does_not_leave(connect: Connect, echo: Echo) -> None:
+def test_response_is_withheld_if_it_cannot_be_audited(connect: Connect, echo: Echo) -> None:
     """G7: if the audit write fails, an error replaces the response on every affected connection."""
     echo.instead = HttpResponse(503, {}, b"no record")
     connections = [connect() for _ in range(3)]
@@ -144,7 +144,7 @@ def test_what_cannot_be_put_on_record_does_not_leave(connect: Connect, echo: Ech
     assert read_answers(connection, 1) == [(200, b"GET /a 0")]
 
 
-def test_more_requests_at_once_than_are_answered_together(connect: Connect) -> None:
+def test_more_concurrent_requests_than_one_batch_are_served(connect: Connect) -> None:
     """Every request gets its response."""
     connections = [connect() for _ in range(150)]
     for number, connection in enumerate(connections):
@@ -153,7 +153,7 @@ def test_more_requests_at_once_than_are_answered_together(connect: Connect) -> N
         assert read_answers(connection, 1) == [(200, b"GET /%d 0" % number)]
 
 
-def test_a_client_that_sends_ahead_is_not_read_on_and_on(connect: Connect, echo: Echo) -> None:
+def test_pipelining_client_gets_backpressure(connect: Connect, echo: Echo) -> None:
     """While a request is in progress, later ones wait in the client's buffers, not in server memory."""
     connection = connect()
     connection.sendall(b"GET /long HTTP/1.1\r\nHost: localhost\r\n\r\n")
@@ -164,7 +164,9 @@ def test_a_client_that_sends_ahead_is_not_read_on_and_on(connect: Connect, echo:
             connection.sendall(request)
 
 
-def test_a_client_that_reads_no_answer_is_cut_off(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_that_reads_no_responses_is_disconnected(
+    connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Unread responses do not accumulate, and the connection is closed."""
     monkeypatch.setattr(limits, "REST_REQUEST_SECONDS", 1)
     connection = connect()
@@ -175,7 +177,9 @@ def test_a_client_that_reads_no_answer_is_cut_off(connect: Connect, monkeypatch:
             connection.sendall(request)
 
 
-def test_unfinished_bodies_keep_nobody_out(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unfinished_bodies_do_not_block_new_requests(
+    connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """When there is no room for another body, the oldest one is evicted."""
     monkeypatch.setattr(limits, "REST_BODIES_BYTES_MAX", 100_000)
     head = b"POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 60000\r\n\r\n"
@@ -197,7 +201,7 @@ def test_an_unexpected_failure_ends_its_connection_only(connect: Connect) -> Non
     assert broken.recv(10) == b""
 
 
-def test_a_request_for_which_there_is_no_thread_ends_its_connection_only(
+def test_failure_to_start_a_thread_closes_only_that_connection(
     connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Regression: the other requests of the batch, and their connections, waited forever."""
@@ -214,7 +218,7 @@ def test_a_request_for_which_there_is_no_thread_ends_its_connection_only(
     assert read_answers(other, 1) == [(200, b"GET /b 0")]
 
 
-def test_another_protocol_is_not_taken_up(connect: Connect) -> None:
+def test_upgrade_header_is_ignored(connect: Connect) -> None:
     """The ``Upgrade`` header is ignored (RFC 9110, 7.8)."""
     connection = connect()
     connection.sendall(b"GET /a HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: h2c\r\n\r\n")
@@ -223,7 +227,7 @@ def test_another_protocol_is_not_taken_up(connect: Connect) -> None:
     assert read_answers(connection, 1) == [(200, b"GET /b 0")]
 
 
-def test_trailers_say_nothing_and_have_bounds(connect: Connect) -> None:
+def test_trailers_are_ignored_and_bounded(connect: Connect) -> None:
     """Trailers after a chunked body are not treated as headers, and their size is limited."""
     connection = connect()
     chunked = b"POST / HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n"
@@ -238,7 +242,7 @@ def test_trailers_say_nothing_and_have_bounds(connect: Connect) -> None:
 @pytest.mark.parametrize(
     "before", [b"", b"GET /a HTTP/1.1\r\nHost: localhost\r\n\r\n"], ids=["first", "second"]
 )
-def test_a_line_without_an_end_is_refused_at_once(connect: Connect, before: bytes) -> None:
+def test_oversized_unterminated_line_is_rejected_immediately(connect: Connect, before: bytes) -> None:
     """Even if it arrives in a single read with no further data, as from a fast client to a busy server."""
     connection = connect()
     if before:
@@ -252,7 +256,9 @@ def test_a_line_without_an_end_is_refused_at_once(connect: Connect, before: byte
 @pytest.mark.parametrize(
     "place", [b"/%b HTTP/1.1\r\n", b"/a HTTP/1.1\r\nX: %b\r\n"], ids=["target", "header"]
 )
-def test_a_head_that_comes_in_pieces_counts_once(connect: Connect, place: bytes, octets: int) -> None:
+def test_fragmented_head_counts_once_toward_the_size_limit(
+    connect: Connect, place: bytes, octets: int
+) -> None:
     """A head close to the size limit is accepted when it arrives in pieces."""
     connection = connect()
     head = b"GET " + place % (b"x" * octets) + b"Host: localhost\r\n\r\n"
@@ -261,7 +267,7 @@ def test_a_head_that_comes_in_pieces_counts_once(connect: Connect, place: bytes,
     assert read_answers(connection, 1)[0][0] == 200
 
 
-def test_an_octet_now_and_then_does_not_keep_a_connection(
+def test_trickling_bytes_does_not_keep_a_connection_open(
     connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A client that keeps sending but never completes its request is disconnected."""
@@ -271,7 +277,7 @@ def test_an_octet_now_and_then_does_not_keep_a_connection(
     until(lambda: is_closed(connection), 60, "the end of a slow request")
 
 
-def test_silent_connections_make_way(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_connections_are_evicted(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
     """A client that holds all connections open does not lock out other clients."""
     monkeypatch.setattr(limits, "REST_CONNECTIONS_MAX", 3)
     silent = [connect() for _ in range(3)]
@@ -285,7 +291,7 @@ def test_silent_connections_make_way(connect: Connect, monkeypatch: pytest.Monke
 
 
 @pytest.mark.parametrize("chunked", [False, True], ids=["length", "chunks"])
-def test_what_stands_in_a_body_is_no_request(connect: Connect, chunked: bool) -> None:
+def test_request_inside_a_body_is_not_executed(connect: Connect, chunked: bool) -> None:
     """The request gets one response, whichever way its body is framed."""
     connection = connect()
     inner = b"GET /inner HTTP/1.1\r\nHost: localhost\r\n\r\n"
@@ -326,7 +332,7 @@ def test_what_stands_in_a_body_is_no_request(connect: Connect, chunked: bool) ->
         "chunks",
     ],
 )
-def test_what_is_no_request_is_refused_and_ends_the_connection(
+def test_malformed_request_is_rejected_and_closes_the_connection(
     connect: Connect, echo: Echo, request_octets: bytes, status: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """G8: the rejection is fast, uses the standard error format and never reaches the application."""
@@ -341,7 +347,7 @@ def test_what_is_no_request_is_refused_and_ends_the_connection(
     until(lambda: is_closed(connection), 60, "the end of the connection")
 
 
-def test_a_client_that_waits_for_leave_to_send_gets_it(connect: Connect) -> None:
+def test_expect_100_continue_is_supported(connect: Connect) -> None:
     """``Expect: 100-continue``, as curl and .NET send it before a large body."""
     connection = connect()
     connection.sendall(

@@ -157,7 +157,7 @@ def test_a_route_sees_version_query_body_and_host_as_its_client_does(client: Cli
         assert (refused.status, refused.json["error"]["code"]) == (400, "BadParameter")
 
 
-def test_the_next_page_is_of_the_same_list(client: Client) -> None:
+def test_next_link_keeps_the_query_parameters(client: Client) -> None:
     """Otherwise later pages would add unwanted items or omit wanted ones, such as pending certificates."""
     first = client.call("GET", "/page?api-version=7.5&$filter=a%20eq%20%27b%26c%27&maxresults=2").json
     place = first["nextLink"].removeprefix("https://localhost:8443")
@@ -166,9 +166,7 @@ def test_the_next_page_is_of_the_same_list(client: Client) -> None:
     assert "&maxresults=2" in second["nextLink"]
 
 
-def test_a_refusal_and_an_answer_are_on_record_with_the_id_that_the_client_sees(
-    client: Client, tmp_path: Path
-) -> None:
+def test_success_and_error_are_audited_with_the_request_id(client: Client, tmp_path: Path) -> None:
     """G7: x-ms-request-id is the record's correlation id."""
     for path, status in (("/echo", 200), ("/typed", 400)):
         answer = client.call("GET", f"{path}?api-version=7.5")
@@ -178,7 +176,7 @@ def test_a_refusal_and_an_answer_are_on_record_with_the_id_that_the_client_sees(
         assert last["identity"].startswith("token/")
 
 
-def test_a_brief_answer_is_on_record_when_it_leaves(client: Client, tmp_path: Path, log: AuditLog) -> None:
+def test_inline_response_is_audited_before_it_is_sent(client: Client, tmp_path: Path, log: AuditLog) -> None:
     """G7: a batch is audited before any response is sent; if that fails, an error replaces them."""
     headers = {"authorization": f"Bearer {client.token}", "host": "localhost"}
     request = HttpRequest("GET", "/brief?api-version=7.5", headers, b"", "127.0.0.1")
@@ -209,7 +207,7 @@ def test_an_unhandled_exception_shows_a_correlation_id_only(client: Client, tmp_
     assert SECRET not in json.dumps(recorded(tmp_path))
 
 
-def test_without_a_token_nothing_is_looked_at(client: Client, tmp_path: Path) -> None:
+def test_request_without_a_token_is_challenged_before_routing(client: Client, tmp_path: Path) -> None:
     """The challenge comes first, even for unknown paths, and is not audited."""
     for method, path in (("GET", "/untyped"), ("POST", "/nothing"), ("GET", "/echo?api-version=")):
         answer = client.ask(method, path, host="127.0.0.1:8443")
@@ -235,7 +233,7 @@ def test_without_a_token_nothing_is_looked_at(client: Client, tmp_path: Path) ->
     ],
     ids=["expired", "audience", "issuer", "alg-none", "foreign-key", "unknown-key", "too-large"],
 )
-def test_a_bad_token_is_azures_refusal_and_reaches_no_route(
+def test_bad_token_gets_azures_401_and_reaches_no_route(
     client: Client, monkeypatch: pytest.MonkeyPatch, make: Callable[[pytest.MonkeyPatch], str], why: str
 ) -> None:
     """G8: the response has a challenge, so the client gets a new token. The route would return 500."""
@@ -247,7 +245,7 @@ def test_a_bad_token_is_azures_refusal_and_reaches_no_route(
 
 
 @pytest.mark.parametrize("kind", BY_REASON.values(), ids=lambda kind: str(kind.reason))
-def test_every_typed_error_has_an_answer(kind: type[MHSMError]) -> None:
+def test_every_typed_error_maps_to_a_response(kind: type[MHSMError]) -> None:
     """G8: the status matches the audit record's, and the code uses Azure's spelling."""
     error = kind.__new__(kind)
     MHSMError.__init__(error, "said")
@@ -258,7 +256,7 @@ def test_every_typed_error_has_an_answer(kind: type[MHSMError]) -> None:
     assert errors.status_of(error) == expected
 
 
-def test_a_get_that_may_change_something_has_no_head(client: Client) -> None:
+def test_head_is_rejected_for_a_state_changing_get(client: Client) -> None:
     """G4: a HEAD request must not confirm a download."""
     assert client.call("GET", "/confirm?api-version=7.5").status == 200
     rejected = client.call("HEAD", "/confirm?api-version=7.5")
@@ -276,9 +274,7 @@ def test_a_get_that_may_change_something_has_no_head(client: Client) -> None:
         ("127.0.0.1:8443", False, "audience"),
     ],
 )
-def test_the_challenge_names_a_resource_that_clients_find_this_server_below(
-    host: str, own: bool, resource: str
-) -> None:
+def test_challenge_names_a_parent_domain_of_the_host_as_resource(host: str, own: bool, resource: str) -> None:
     """Azure's clients compare host and resource by default; Entra ID issues tokens for one resource."""
     challenge = Challenge("https://issuer/tenant", "https://audience", any_resource=own)
     assert challenge(host) == CHALLENGE.format(resource)

@@ -78,7 +78,7 @@ def resources() -> Resources:
 
 
 @pytest.mark.parametrize("networks", [("10.0.0.0/8", "192.0.2.1/32"), (), None])
-def test_networks_of_a_command_outlast_an_update(
+def test_networks_set_by_a_command_survive_a_resource_manager_update(
     resources: Resources, networks: tuple[str, ...] | None
 ) -> None:
     """Regression: Azure's CLI rewrites the whole vault on any update, which reopened it to all networks."""
@@ -93,7 +93,7 @@ def test_networks_of_a_command_outlast_an_update(
 
 
 @pytest.mark.parametrize("error", [StoreUnavailable("nothing was sent"), Stopped()], ids=["store", "stop"])
-def test_a_purge_that_was_decided_is_no_failure(
+def test_committed_purge_succeeds_even_if_its_cleanup_fails(
     resources: Resources, error: Exception, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """G8: a partition finishes the purge later. A caller that retried used to get "vault not found"."""
@@ -110,7 +110,9 @@ def test_a_purge_that_was_decided_is_no_failure(
     assert resources.vault.purging
 
 
-def test_a_purge_ends_with_its_vault(resources: Resources, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_purge_does_not_continue_on_a_new_vault_of_the_same_name(
+    resources: Resources, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Regression: if the name was reused at once, the purge kept running on the new vault to no effect."""
     resources.vaults.delete(resources.call("DeleteVault"), "kv1", UNSAID)
     commit, advanced = resources.served.submit, []
@@ -131,7 +133,7 @@ def test_a_purge_ends_with_its_vault(resources: Resources, monkeypatch: pytest.M
 
 @pytest.mark.parametrize("role_based", [True, False])
 @pytest.mark.parametrize("version", ["2023-07-01", "2026-02-01"])
-def test_a_vault_that_is_written_again_has_the_access_model_it_had(
+def test_put_without_an_access_model_keeps_the_current_one(
     resources: Resources, version: str, *, role_based: bool
 ) -> None:
     """Regression: redeploying a template that omits the access model locked out every user."""
@@ -145,7 +147,7 @@ def test_a_vault_that_is_written_again_has_the_access_model_it_had(
     assert resources.vault.role_based != role_based
 
 
-def test_an_added_permission_takes_none_away_whatever_the_case_of_the_guid(resources: Resources) -> None:
+def test_adding_a_permission_keeps_the_others_whatever_the_guid_case(resources: Resources) -> None:
     somebody = "aaaaaaaa-0000-4000-8000-00000000000a"
 
     def change(operation: str, *names: str) -> None:
@@ -172,7 +174,7 @@ def test_an_added_permission_takes_none_away_whatever_the_case_of_the_guid(resou
     ],
     ids=["add", "remove", "patch"],
 )
-def test_a_right_that_was_taken_meanwhile_does_not_come_back(
+def test_concurrently_revoked_permission_is_not_restored(
     resources: Resources,
     method: str,
     path: str,
@@ -197,7 +199,7 @@ def test_a_right_that_was_taken_meanwhile_does_not_come_back(
 
 
 @pytest.mark.parametrize("wanted", ["principalId eq '{}'", "atScope() and assignedTo('{}')"])
-def test_only_the_roles_of_whom_a_client_asks_for_are_listed(resources: Resources, wanted: str) -> None:
+def test_role_assignments_are_filtered_by_principal(resources: Resources, wanted: str) -> None:
     """Regression: az role assignment list --assignee ... --include-groups listed everyone's roles."""
     people = [str(uuid.UUID(int=number)) for number in range(3)]
     for person in people:

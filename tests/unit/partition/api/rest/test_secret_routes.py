@@ -25,7 +25,7 @@ from tests.support.core_commands import oid
 from tests.support.served import call_of
 
 
-def test_a_certificate_is_written_anew_where_nobody_waits() -> None:
+def test_certificate_format_conversion_is_offloaded() -> None:
     """Parsing a PFX takes 10 ms, so a few concurrent conversions used to block all REST clients."""
     sealed = SealedMaterial(1, b"", b"")
     version = ObjectVersion(oid("kv1/secrets/web"), "0" * 32, SecretPayload(PKCS12), sealed)

@@ -13,7 +13,7 @@ from tests.support.core_commands import create
 from tests.support.served import Served, call_of
 
 
-def test_a_recovered_vault_says_how_much_it_holds() -> None:
+def test_recovered_vault_reports_its_object_count() -> None:
     """Regression: the response reported an empty vault."""
     served = Served()
     served.give("client/a", "Administrator", "/")

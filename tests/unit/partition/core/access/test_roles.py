@@ -131,7 +131,7 @@ def test_no_access_without_its_data_action_at_its_scope(role: str) -> None:
             assert anywhere == (action.value in role_tables.ALLOWED[role])
 
 
-def test_nobody_may_do_anything_without_a_role() -> None:
+def test_nothing_is_allowed_without_a_role() -> None:
     state = MutableState()
     for action, scope in itertools.product(DataAction, SCOPES):
         assert not allowed(state, Access((WHO,), action, scope))
@@ -143,7 +143,7 @@ def test_an_administrator_uses_no_key() -> None:
     assert not any(action.value.startswith(("keys/", "rng/")) for action in roles.ADMINISTRATOR.data_actions)
 
 
-def test_a_group_gives_its_members_what_it_has() -> None:
+def test_group_members_get_the_groups_roles() -> None:
     state = MutableState()
     group = guid(77)
     give(state, assigned(USER, principal=group))
@@ -151,7 +151,7 @@ def test_a_group_gives_its_members_what_it_has() -> None:
     assert not allowed(state, Access((WHO,), DataAction.KEYS_SIGN, "/keys/a"))
 
 
-def test_what_a_check_read_is_what_it_depends_on() -> None:
+def test_check_reads_the_records_it_depends_on() -> None:
     """G2: a check reads the principal's record, allowed or not, so it waits for pending changes to it."""
     state = MutableState()
     overlay = Overlay(state)
@@ -169,7 +169,7 @@ def test_what_a_check_read_is_what_it_depends_on() -> None:
 # -- role definitions ---------------------------------------------------------------------
 
 
-def test_a_custom_role_allows_its_data_actions_less_the_others() -> None:
+def test_custom_role_allows_its_data_actions_minus_not_data_actions() -> None:
     state = MutableState()
     definition = RoleDefinitionRecord(
         guid(1001), "x", "", ("keys/read/action", "keys/sign/action"), ("keys/read/action",)
@@ -213,7 +213,7 @@ def test_a_built_in_role_can_be_neither_changed_nor_deleted(role: roles.BuiltInR
     assert role_management.definition(state, role.role_definition_id).role_name == role.role_name
 
 
-def test_a_pool_has_fifty_custom_roles_each_with_a_name_of_its_own() -> None:
+def test_custom_roles_are_limited_to_fifty_with_unique_names() -> None:
     state = MutableState()
     for number in range(50):
         do(state, CreateRoleDefinition(custom(number, f"role {number}")))
@@ -243,7 +243,7 @@ def test_data_actions_are_known_and_have_no_wildcards() -> None:
 
 
 @pytest.mark.parametrize("scope", ["/", "/keys", "/keys/a", "/keys/" + "a" * 127])
-def test_scopes(scope: str) -> None:
+def test_valid_scopes_are_accepted(scope: str) -> None:
     assert roles.parse_scope(scope) == scope
 
 
@@ -251,12 +251,12 @@ def test_scopes(scope: str) -> None:
     "scope",
     ["", "keys", "/keys/", "/keys/a/", "/keys/a/versions/b", "/Keys/a", "//", "/keys/a\n", "/keys/ä", "/x/y"],
 )
-def test_what_is_no_scope(scope: str) -> None:
+def test_invalid_scopes_are_rejected(scope: str) -> None:
     with pytest.raises(errors.InvalidField):
         roles.parse_scope(scope)
 
 
-def test_an_assignment_lives_once() -> None:
+def test_assignments_are_unique_and_deleted_once() -> None:
     """G8: a duplicate name, or duplicate role, principal and scope, is rejected. Deletion works once."""
     state = MutableState()
     give(state, assigned(USER))
@@ -311,7 +311,7 @@ def test_a_purged_key_leaves_its_assignments() -> None:
     assert allowed(state, SIGN)
 
 
-def test_lists_and_refusals_rest_on_one_record() -> None:
+def test_every_role_change_touches_the_roles_record() -> None:
     """G2: every role change touches it, so lists and "exists" errors never depend on a pending change."""
     state = MutableState()
     steps: list[Command] = [
@@ -347,7 +347,7 @@ _commands: st.SearchStrategy[Command] = st.one_of(
 
 
 @given(st.lists(_commands, max_size=30))
-def test_every_story_of_roles_against_a_set(commands: list[Command]) -> None:
+def test_any_sequence_of_role_commands_matches_a_model(commands: list[Command]) -> None:
     """Compares the core, on an overlay, with a model of assignments and definitions."""
     overlay = Overlay(MutableState())
     held: dict[tuple[str, str], RoleAssignment] = {}
@@ -390,7 +390,7 @@ def test_every_story_of_roles_against_a_set(commands: list[Command]) -> None:
 # -- with the rest of the pool -------------------------------------------------------------
 
 
-def test_roles_are_stored_as_they_are() -> None:
+def test_role_records_round_trip() -> None:
     records = [
         PrincipalRecord(WHO, (assigned(USER), assigned(guid(1001), "/keys/a"))),
         RoleDefinitionRecord(guid(1001), "näme", "text", ("keys/sign/action",), ("keys/create",)),
@@ -402,7 +402,7 @@ def test_roles_are_stored_as_they_are() -> None:
 
 
 @pytest.mark.parametrize("sizes", [(0, 0), (1, 2), (70, 130)])
-def test_a_restore_brings_the_roles_of_the_backup_and_keeps_the_restorers(sizes: tuple[int, int]) -> None:
+def test_restore_brings_the_backups_roles_and_keeps_the_callers(sizes: tuple[int, int]) -> None:
     """The restoring caller keeps their assignments, all others come from the backup, with no duplicates."""
     administrator = role_tables.GUIDS["Administrator"]
     before, after = sizes
@@ -473,7 +473,7 @@ def test_a_restore_keeps_the_custom_role_that_its_restorer_has(in_backup: bool) 
     assert {entry.principal_id for entry in role_management.assignments(state)} == {WHO, "client/new"}
 
 
-def test_a_mutation_is_decided_again_in_its_batch() -> None:
+def test_mutation_is_authorized_again_in_its_batch() -> None:
     """G2: a caller who passed the earlier checks loses their role in the same batch as their mutation."""
     keys = PoolKeys.generate("0" * 32, 1, SecretBytes(bytes(32)))
     replica = Replica(keys, 0, 1)
@@ -520,7 +520,7 @@ def _refusal(operation: Callable[[], object]) -> str:
     return "ok"
 
 
-def test_the_initial_administrators_and_nobody_else_begin_with_roles() -> None:
+def test_only_initial_administrators_start_with_roles() -> None:
     state = MutableState()
     state.apply(
         role_management.initial([assigned(role_tables.GUIDS["Administrator"]), assigned(USER, number=2)])

@@ -34,14 +34,14 @@ def test_names_are_read_and_written(text: str, expected: list[str], written: str
     assert distinguished_names.text_of(parts) == (written or text.replace(",DC", ", DC"))
 
 
-def test_a_plus_joins_what_stands_beside_each_other() -> None:
+def test_plus_sign_joins_attributes_into_one_rdn() -> None:
     (both, last) = distinguished_names.parse("CN=x+OU=y,O=z", "subject")
     assert [one.value for one in both] == ["x", "y"]
     assert [one.value for one in last] == ["z"]
 
 
 @pytest.mark.parametrize("text", ["example.com", "O=Acme, Inc.", "CN=x,", "=x", "XX=y", 'CN="x', "CN=x,,O=y"])
-def test_what_is_no_name_is_refused(text: str) -> None:
+def test_invalid_name_is_rejected(text: str) -> None:
     with pytest.raises(InvalidField) as refused:
         distinguished_names.parse(text, "policy.x509_props.subject")
     assert refused.value.metadata == {"field": "policy.x509_props.subject"}
@@ -51,7 +51,7 @@ VALUES = st.text(max_size=12) | st.text(alphabet=' \\",;+=#<>\na', max_size=12)
 
 
 @given(st.lists(st.lists(VALUES, min_size=1, max_size=3), max_size=4))
-def test_what_is_written_is_read_again(names: list[list[str]]) -> None:
+def test_formatted_names_round_trip(names: list[list[str]]) -> None:
     parts = tuple(tuple(Attribute("2.5.4.3", value) for value in part) for part in names)
     assert distinguished_names.parse(distinguished_names.text_of(parts), "subject") == parts
 

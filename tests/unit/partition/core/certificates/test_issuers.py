@@ -18,7 +18,7 @@ WHOLE = {
 }
 
 
-def test_what_a_change_does_not_say_of_an_issuer_stays() -> None:
+def test_issuer_update_keeps_omitted_fields() -> None:
     made = given_issuer(JsonFields(WHOLE), "Own", 5)
     assert json.loads(made) == {
         "name": "Own",
@@ -39,13 +39,13 @@ def test_what_a_change_does_not_say_of_an_issuer_stays() -> None:
         ({"org_details": {"admin_details": [{}, {"email": 1}]}}, "org_details.admin_details[1].email"),
     ],
 )
-def test_a_refusal_names_the_member(document: dict[str, Any], field: str) -> None:
+def test_error_names_the_invalid_field(document: dict[str, Any], field: str) -> None:
     with pytest.raises(InvalidField) as refused:
         given_issuer(JsonFields(document), "own", 5)
     assert refused.value.metadata["field"] == field
 
 
-def test_contacts_are_kept_without_what_they_do_not_say() -> None:
+def test_contacts_are_stored_without_null_or_unknown_fields() -> None:
     contacts = [{"email": "a@example.com", "name": None, "colour": 1}, {"phone": "1"}]
     assert json.loads(given_contacts(JsonFields({"contacts": contacts}))) == [
         {"email": "a@example.com"},

@@ -38,7 +38,7 @@ def test_the_service_fills_in_its_defaults() -> None:
     }
 
 
-def test_a_certificate_of_the_platform_takes_its_names_from_the_metadata() -> None:
+def test_platform_managed_certificate_takes_its_names_from_the_metadata() -> None:
     managed = {"certificateUsage": "PublicTLSServerAuth", "metadata": {"sans": {"dns_names": ["a.example"]}}}
     document = policies.as_document(policies.of_document({"platformManaged": managed}))
     assert document["platformManaged"] == managed
@@ -54,7 +54,7 @@ def test_a_certificate_of_the_platform_takes_its_names_from_the_metadata() -> No
     assert document["lifetime_actions"][0]["trigger"] == {"lifetime_percentage": 50}
 
 
-def test_null_is_absent_and_unknown_members_say_nothing() -> None:
+def test_null_and_unknown_fields_are_ignored() -> None:
     document = {
         **SUBJECT,
         "key_props": {"kty": None, "crv": None, "colour": 1},
@@ -76,7 +76,9 @@ def test_null_is_absent_and_unknown_members_say_nothing() -> None:
         ({"kty": "RSA-HSM", "key_size": 4096}, ("RSA-HSM", 4096, None, False)),
     ],
 )
-def test_kinds_of_keys(key_props: dict[str, Any], expected: tuple[object, ...]) -> None:
+def test_key_properties_get_defaults_for_their_key_type(
+    key_props: dict[str, Any], expected: tuple[object, ...]
+) -> None:
     said = policies.as_document(policies.of_document({**SUBJECT, "key_props": key_props}))["key_props"]
     assert (said["kty"], said["key_size"], said.get("crv"), said["exportable"]) == expected
 
@@ -117,13 +119,13 @@ def test_kinds_of_keys(key_props: dict[str, Any], expected: tuple[object, ...]) 
         ),
     ],
 )
-def test_a_refusal_names_the_member(document: Any, place: str) -> None:
+def test_error_names_the_invalid_field(document: Any, place: str) -> None:
     with pytest.raises(InvalidField) as refused:
         policies.of_document(document)
     assert refused.value.metadata["field"] == (f"policy.{place}" if place else "policy")
 
 
-def test_a_change_replaces_what_it_names() -> None:
+def test_update_replaces_only_the_given_fields() -> None:
     before = policies.of_document({**SUBJECT, "key_props": {"key_size": 4096, "reuse_key": True}})
     after = policies.changed(before, {"key_props": {"kty": "EC", "exportable": None}, "lifetime_actions": []})
     assert after.key_props == policies.KeyProperties(KeyType.EC, False, 256, Curve.P256, True, True)
@@ -143,7 +145,7 @@ def test_a_change_replaces_what_it_names() -> None:
         ("EC", ["keyAgreement"], ()),
     ],
 )
-def test_the_key_usage_says_what_the_key_may_do(
+def test_key_usage_determines_the_key_operations(
     kty: str, usages: list[str] | None, expected: tuple[KeyOperation, ...]
 ) -> None:
     document = {"key_props": {"kty": kty}, "x509_props": {"subject": "CN=x", "key_usage": usages}}
@@ -159,7 +161,7 @@ def test_the_key_usage_says_what_the_key_may_do(
         ("Unknown", "AutoRenew", {"lifetime_percentage": 50}, None),
     ],
 )
-def test_when_a_certificate_comes_due(
+def test_renewal_date_follows_the_lifetime_action(
     issuer: str, action: str, trigger: dict[str, int], renewal: int | None
 ) -> None:
     actions = [{"trigger": trigger, "action": {"action_type": action}}]
@@ -212,7 +214,7 @@ DOCUMENTS = st.fixed_dictionaries(
 
 
 @given(DOCUMENTS)
-def test_a_document_says_the_whole_policy(document: dict[str, Any]) -> None:
+def test_policy_round_trips_through_its_document(document: dict[str, Any]) -> None:
     policy = policies.of_document(document)
     assert policies.of_document(policies.as_document(policy)) == policy
     assert policies.changed(policy, {}) == policy
@@ -244,7 +246,7 @@ JSON = st.recursive(
 
 
 @given(JSON)
-def test_whatever_else_comes_is_a_policy_or_refused(document: Any) -> None:
+def test_arbitrary_json_is_a_policy_or_rejected(document: Any) -> None:
     try:
         policies.of_document(document)
     except InvalidField as refused:

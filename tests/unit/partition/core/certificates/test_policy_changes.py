@@ -49,7 +49,7 @@ def served() -> Served:
     return served
 
 
-def test_a_certificate_is_changed_before_its_maker_was_answered(served: Served) -> None:
+def test_certificate_can_be_updated_before_its_creation_is_applied(served: Served) -> None:
     """Regression: with both in one batch, the partition looked for the unapplied certificate and crashed."""
     decided_before = Overlay(served.replica.state)
     publish(served.replica, state=State())
@@ -59,7 +59,7 @@ def test_a_certificate_is_changed_before_its_maker_was_answered(served: Served) 
     assert (found.version.tags, bool(found.shared.policy)) == ({"a": "b"}, True)
 
 
-def test_changes_of_a_policy_at_once_are_all_kept(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_policy_updates_are_all_kept(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
     """G1."""
     partition: Any = SimpleNamespace(serving=lambda: served.serving)
 

@@ -115,7 +115,7 @@ def test_a_renewal_that_two_partitions_found_due_happens_once(
     assert rotation.due_work(state, late)[0] == []
 
 
-def test_no_key_is_made_for_an_issuer_that_is_gone(state: MutableState, keys: PoolKeys) -> None:
+def test_no_key_is_generated_for_a_missing_issuer(state: MutableState, keys: PoolKeys) -> None:
     """Renewals are retried every second, so a failing one must be cheap."""
     policy = replace(POLICY, key_props=KeyProperties(), issuer=Issuer("gone"))
     done(state, ChangeCertificate(NOW_MS, KEY_ID, json.dumps(certificate_policy.as_document(policy))))
@@ -126,7 +126,7 @@ def test_no_key_is_made_for_an_issuer_that_is_gone(state: MutableState, keys: Po
 
 
 @pytest.mark.parametrize("said", [{"ekus": ("1.50.1",)}, {"subject": "CN=web, SERIALNUMBER=12_34"}])
-def test_a_policy_that_no_certificate_can_follow_ends_no_partition(
+def test_unencodable_policy_does_not_crash_the_partition(
     state: MutableState, keys: PoolKeys, said: dict[str, object]
 ) -> None:
     """G8 regression: such a policy crashed one partition after another as soon as its renewal was due."""
@@ -138,7 +138,7 @@ def test_a_policy_that_no_certificate_can_follow_ends_no_partition(
         renewal(state, keys, closed, NOW_MS + YEAR_MS)
 
 
-def test_the_key_of_a_certificate_is_not_rotated_by_itself(state: MutableState) -> None:
+def test_certificate_key_cannot_have_its_own_rotation_policy(state: MutableState) -> None:
     command = UpdateRotationPolicy(
         NOW_MS, KEY_ID.with_kind(ObjectKind.KEY), RotationPolicy(time_after_create="P28D")
     )
@@ -146,7 +146,7 @@ def test_the_key_of_a_certificate_is_not_rotated_by_itself(state: MutableState) 
         done(state, command)
 
 
-def test_an_authority_ends_with_its_vault(keys: PoolKeys, generator: KeyGenerator) -> None:
+def test_ca_key_is_unique_to_its_vault(keys: PoolKeys, generator: KeyGenerator) -> None:
     """G3: trusting a vault's CA does not extend to other vaults, or to a later vault of the same name."""
     policy = replace(POLICY, issuer=Issuer("ours"))
     material = making.new_material(generator, policy, 5)
@@ -172,7 +172,7 @@ def backup(state: MutableState, key_id: ObjectId = KEY_ID) -> RestoreKey:
     return RestoreKey(*found[0], linked=tuple(found[1:]))
 
 
-def test_no_secret_gets_under_a_certificate_that_has_still_to_come(state: MutableState) -> None:
+def test_secret_cannot_share_the_name_of_a_pending_certificate(state: MutableState) -> None:
     """G1: the secret would get its versions and be deleted with it. Whichever is restored second fails."""
     saved = backup(state)
     done(state, DeleteKey(1, KEY_ID))
@@ -195,7 +195,7 @@ def test_no_secret_gets_under_a_certificate_that_has_still_to_come(state: Mutabl
         done(state, saved_later)
 
 
-def test_a_policy_that_is_set_while_a_certificate_is_made_stays(
+def test_policy_set_during_a_renewal_is_kept(
     state: MutableState, keys: PoolKeys, generator: KeyGenerator
 ) -> None:
     """G1 regression: RSA key generation takes seconds, and the renewal then restored the old policy."""
@@ -215,7 +215,7 @@ def test_a_policy_that_is_set_while_a_certificate_is_made_stays(
     assert key.certificate.pending == made.certificate.pending
 
 
-def test_the_key_of_a_certificate_ends_with_it_and_not_before(state: MutableState) -> None:
+def test_certificate_key_is_purged_only_with_its_certificate(state: MutableState) -> None:
     """G1: scheduled work may reach the key first, but recovering the certificate must recover all of it."""
     saved = backup(state)
     done(state, DeleteKey(NOW_MS, KEY_ID))
@@ -232,7 +232,7 @@ def test_the_key_of_a_certificate_ends_with_it_and_not_before(state: MutableStat
 
 
 @pytest.mark.parametrize("content_type", [certificate_policy.PKCS12, certificate_policy.PEM])
-def test_a_key_that_is_kept_is_one_of_the_policy_and_never_leaves_later(
+def test_reused_key_must_match_the_policy_and_never_becomes_exportable(
     state: MutableState, keys: PoolKeys, generator: KeyGenerator, content_type: str
 ) -> None:
     """G3 regression: a policy change could expose a non-exportable key through the next version."""

@@ -271,7 +271,7 @@ def test_the_largest_vault_is_staged_beside_the_longest_manifest() -> None:
     do(state, CommitRestore("r"))
 
 
-def test_a_pool_that_was_made_for_fewer_keys_refuses_a_backup_whole() -> None:
+def test_backup_with_more_keys_than_the_pool_allows_is_rejected() -> None:
     """G1: vault objects do not count toward the HSM's key limit, and a rejection changes nothing."""
     for own in (2, 3):
         state = MutableState()
@@ -292,7 +292,7 @@ def test_a_pool_that_was_made_for_fewer_keys_refuses_a_backup_whole() -> None:
             assert state.object_ids(100) == [oid("before")]
 
 
-def test_a_restored_key_counts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_restored_key_counts_toward_the_key_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "KEYS_MAX", 1)
     state = MutableState()
     do(state, create("only"))
@@ -312,7 +312,7 @@ def test_a_restored_certificate_overwrites_no_key_and_no_secret(kind: str) -> No
     assert state.get(object_name(oid(f"kv1/{kind}/web"))) == ObjectRecord(oid(f"kv1/{kind}/web"), ("f" * 32,))
 
 
-def test_a_key_that_was_deleted_when_the_backup_was_taken_comes_back_to_stay() -> None:
+def test_soft_deleted_key_is_restored_as_active() -> None:
     """G1: a caller who restores a single key wants to use it, and its purge date may have passed."""
     state = MutableState()
     record, versions = key("k")
@@ -320,7 +320,7 @@ def test_a_key_that_was_deleted_when_the_backup_was_taken_comes_back_to_stay() -
     assert state.get(object_name(oid("k"))) == record
 
 
-def test_who_restores_a_certificate_is_told_of_it_and_not_of_the_renewal_that_waits() -> None:
+def test_certificate_restore_returns_the_issued_version_not_the_pending_one() -> None:
     state = MutableState()
     do(state, CreateVault(VaultRecord("kv1", 1)))
     record, (had, comes) = key("kv1/certificates/web", 2)
@@ -385,7 +385,7 @@ def test_a_new_proposal_begins_with_its_proposer_alone() -> None:
         do(state, activate(3, {0, 1}))
 
 
-def test_only_the_newest_proposal_is_put_in_force() -> None:
+def test_only_the_newest_proposal_can_be_activated() -> None:
     """G1, G4: holders count only for the newest proposal; an abandoned one is never used."""
     state = MutableState()
     do(state, ProposeEpoch(2, 0))
@@ -429,7 +429,7 @@ def test_epochs_only_rise_and_are_held(steps: list[tuple[str, int, int]]) -> Non
             assert state.pool() == before
 
 
-def test_a_partition_that_was_drained_says_anew_that_it_holds_the_key() -> None:
+def test_drained_partition_must_confirm_again_that_it_holds_the_key() -> None:
     """G1, G5: it may have restarted without the key, and would exit as soon as the key is used."""
     state = MutableState()
     do(state, ProposeEpoch(2, 0))
@@ -459,7 +459,7 @@ def test_an_epoch_is_not_activated_over_a_drain_or_a_resumption() -> None:
     assert state.pool().epoch != 2
 
 
-def test_a_proposal_is_asked_for_while_somebody_waits_for_it() -> None:
+def test_proposed_key_is_requested_only_while_it_is_needed() -> None:
     """Requests for an abandoned proposal stop; a key that was lost in a restart is requested again."""
     pool = PoolRecord(next_epoch=2, holders=frozenset({0}))
     asked = epochs.asked(epochs.Asked(), pool, 100.0)

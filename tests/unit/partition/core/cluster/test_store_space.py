@@ -78,7 +78,7 @@ def kept(state: MutableState) -> list[RequestRecord]:
 # -- stored responses ----------------------------------------------------------------------
 
 
-def test_kept_answers_never_weigh_more_than_their_bound(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stored_responses_never_exceed_their_size_limit(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """G1: for any response sizes and batches, all of the newest responses that fit can be replayed."""
     monkeypatch.setattr(limits, "REQUESTS_BYTES_MAX", 500_000)
     chosen = random.Random(seed)
@@ -113,7 +113,7 @@ def test_kept_answers_never_weigh_more_than_their_bound(seed: int, monkeypatch: 
                 )
 
 
-def test_kept_answers_are_counted_within_a_batch_too(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stored_responses_are_counted_within_a_batch(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "REQUESTS_MAX", 10)
     state = MutableState()
     for start in range(0, 40, 4):
@@ -125,7 +125,7 @@ def test_kept_answers_are_counted_within_a_batch_too(monkeypatch: pytest.MonkeyP
     assert [record.answered_ms for record in kept(state)] == list(range(30, 40))
 
 
-def test_a_mutation_without_room_to_forget_leaves_it_to_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_eviction_is_deferred_when_the_transaction_has_no_room(monkeypatch: pytest.MonkeyPatch) -> None:
     """Restoring a key with a hundred versions leaves few operations free in the transaction."""
     monkeypatch.setattr(limits, "REQUESTS_BYTES_MAX", 200_000)
     state = MutableState()
@@ -140,7 +140,7 @@ def test_a_mutation_without_room_to_forget_leaves_it_to_the_next(monkeypatch: py
     assert state.bytes_held("request") <= limits.REQUESTS_BYTES_MAX
 
 
-def test_the_weight_of_a_record_is_not_less_than_what_is_stored() -> None:
+def test_size_estimate_is_never_below_the_stored_size() -> None:
     """Otherwise the limits would not hold. Covers the largest and smallest keys and responses."""
     keys = PoolKeys.generate("0" * 32, 1, SecretBytes(bytes(32)))
     policy = KeyReleasePolicy(bytes(limits.RELEASE_POLICY_BYTES_MAX))
@@ -191,7 +191,7 @@ def filled(monkeypatch: pytest.MonkeyPatch, keys: int = 4) -> MutableState:
     return state
 
 
-def test_all_keys_together_have_a_bound_and_what_makes_them_smaller_is_taken(
+def test_total_key_size_is_limited_and_shrinking_is_allowed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     state = filled(monkeypatch)
@@ -253,7 +253,7 @@ def test_no_order_of_commands_stores_more_than_the_bound(seed: int, monkeypatch:
     assert refused, "the bound was met"
 
 
-def test_what_a_restore_stages_has_a_bound_and_a_full_pool_fits(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_staged_records_are_limited_and_a_full_pool_fits(monkeypatch: pytest.MonkeyPatch) -> None:
     state = filled(monkeypatch)
     full = state.bytes_held("key", "version")
     monkeypatch.setattr(limits, "STAGED_BYTES_MAX", full + full // 8)
@@ -306,12 +306,12 @@ def test_when_a_member_is_full_and_when_defragmenting_it_helps(
         assert not StoreRoom(in_use, in_use, 1_000).file_full
 
 
-def test_a_compaction_is_due_by_what_was_written() -> None:
+def test_compaction_is_due_after_enough_writes() -> None:
     assert not StoreRoom(0, 131, 1_000).compaction_due(100)
     assert StoreRoom(0, 132, 1_000).compaction_due(100)
 
 
-def test_every_command_is_known_to_make_a_pool_larger_or_not() -> None:
+def test_every_command_is_classified_as_growing_or_not() -> None:
     """A new command must be classified, so that it cannot fill the store unnoticed."""
     goes_on = {
         "DeleteKey", "PurgeDeletedKey", "PurgeDueKey", "DeleteRoleDefinition", "DeleteRoleAssignment",
@@ -336,7 +336,7 @@ def _kept(command: Command, answer: bytes, request_key: bytes, time_ms: int) -> 
     )
 
 
-def test_a_full_store_refuses_what_grows_answers_repeats_and_takes_deletions() -> None:
+def test_full_store_rejects_growth_but_allows_retries_and_deletions() -> None:
     """G1, G8: the error is typed and definite and changes nothing; completed requests are replayed."""
     keys = PoolKeys.generate("0" * 32, 1, SecretBytes(bytes(32)))
     replica = Replica(keys, 0, 1)
@@ -376,7 +376,7 @@ def test_a_full_store_refuses_what_grows_answers_repeats_and_takes_deletions() -
         committer.close()
 
 
-def test_a_large_answer_forgets_no_more_than_a_transaction_holds(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_evictions_for_a_large_response_fit_in_one_transaction(monkeypatch: pytest.MonkeyPatch) -> None:
     """G1, G8: etcd always rejects a longer transaction, so such a request could never succeed."""
     monkeypatch.setattr(limits, "REQUESTS_BYTES_MAX", 400_000)
     replica = Replica(PoolKeys.generate("0" * 32, 1, SecretBytes(bytes(32))), 0, 1)
@@ -399,7 +399,7 @@ def test_a_large_answer_forgets_no_more_than_a_transaction_holds(monkeypatch: py
         committer.close()
 
 
-def test_the_committer_weighs_the_answers_that_it_keeps(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_committer_limits_the_size_of_stored_responses(monkeypatch: pytest.MonkeyPatch) -> None:
     """A flood of large responses through the committer's own batches stays below the limit."""
     monkeypatch.setattr(limits, "REQUESTS_BYTES_MAX", 400_000)
     replica = Replica(PoolKeys.generate("0" * 32, 1, SecretBytes(bytes(32))), 0, 1)

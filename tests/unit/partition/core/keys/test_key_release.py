@@ -152,13 +152,13 @@ def with_keys(*keys: Any) -> dict[str, Any]:
     ],
     ids=["use", "key_use", "key_ops"],
 )
-def test_a_good_token_names_authority_claims_and_key(verifier: AttestationVerifier, key: Any) -> None:
+def test_valid_token_yields_its_authority_claims_and_key(verifier: AttestationVerifier, key: Any) -> None:
     target = verifier.verify(token(**with_keys({"kty": "EC"}, {**JWK, "use": "sig"}, key)))
     assert (target.authority, target.key_id, target.claims["tee"]) == (AUTHORITY, "mine", "good")
     assert target.public_key == ENVIRONMENT.public_key()
 
 
-def test_a_slash_at_the_end_of_an_authority_makes_no_other(verifier: AttestationVerifier) -> None:
+def test_trailing_slash_of_an_authority_is_ignored(verifier: AttestationVerifier) -> None:
     """Microsoft's own policies include the slash, so policies written that way must match."""
     target = verifier.verify(token(iss=AUTHORITY + "/"))
     assert target.authority == AUTHORITY
@@ -199,7 +199,7 @@ BAD_TOKENS: dict[str, Callable[[], str]] = {
 
 
 @pytest.mark.parametrize("what", BAD_TOKENS)
-def test_every_bad_token_is_the_same_refusal(verifier: AttestationVerifier, what: str) -> None:
+def test_every_bad_token_gets_the_same_error(verifier: AttestationVerifier, what: str) -> None:
     """G8: the caller learns nothing about the cause."""
     with pytest.raises(errors.KeyReleaseRefused) as refused:
         verifier.verify(BAD_TOKENS[what]())
@@ -208,12 +208,12 @@ def test_every_bad_token_is_the_same_refusal(verifier: AttestationVerifier, what
     assert refused.value.__suppress_context__
 
 
-def test_without_a_configured_authority_nobody_is_believed() -> None:
+def test_all_tokens_are_rejected_without_a_configured_authority() -> None:
     with pytest.raises(errors.KeyReleaseRefused):
         AttestationVerifier([], lambda: NOW).verify(token())
 
 
-def test_the_development_authority_and_the_token_issuer_do_not_stand_for_each_other(tmp_path: Path) -> None:
+def test_attestation_tokens_and_access_tokens_are_not_interchangeable(tmp_path: Path) -> None:
     issuer = Issuer(TokenIssuerSettings("0" * 32, "127.0.0.1:1", "https://127.0.0.1:1", "aud", IDENTITY))
     authority, keys = "https://127.0.0.1:1" + ISSUER_PATH, tmp_path / "keys.json"
     keys.write_text(json.dumps(issuer.attestation.key_set()))
@@ -255,7 +255,7 @@ def test_only_known_algorithms_wrap() -> None:
             key_transport.check_encryption_algorithm(name)
 
 
-def test_the_answer_is_a_jws_under_the_owners_root(tmp_path: Path) -> None:
+def test_release_response_is_a_jws_under_the_owners_root(tmp_path: Path) -> None:
     """The header matches Azure's, the chain ends at the owner's root, and evidence is signed differently."""
     pool = TestPool(tmp_path)
     header, payload, signature = pool.nodes[0].attester.certify_release(b'{"a":1}').split(".")

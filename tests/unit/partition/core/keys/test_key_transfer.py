@@ -72,14 +72,14 @@ HEADER = {"kid": f"keys/kek/versions/{VERSION}", "alg": "dir", "enc": "CKM_RSA_A
         blob(ciphertext=["AAAA"]),
     ],
 )
-def test_what_is_no_blob_is_refused(document: bytes) -> None:
+def test_malformed_blob_is_rejected(document: bytes) -> None:
     """G8: the error is always typed."""
     with pytest.raises(errors.InvalidField):
         key_transfer.parse(document)
 
 
 @given(document=st.binary(max_size=300))
-def test_no_octets_do_harm(document: bytes) -> None:
+def test_arbitrary_bytes_are_rejected(document: bytes) -> None:
     with pytest.raises(errors.InvalidField):
         key_transfer.parse(document)
 
@@ -92,7 +92,7 @@ def test_the_exchange_key_opens_what_a_tool_wrapped(one_time_bytes: int, size: i
     assert key_transport.unwrap(EXCHANGE, wrapped).reveal() == secret
 
 
-def test_every_blob_that_does_not_open_is_the_same_refusal() -> None:
+def test_every_unwrap_failure_gets_the_same_error() -> None:
     """G8: one error whatever the cause."""
     good, secret = ciphertext(EXCHANGE.public_key(), b"s" * 32), b"s" * 32
     other = rsa.generate_private_key(65_537, 2048).public_key()
@@ -120,7 +120,7 @@ def test_every_blob_that_does_not_open_is_the_same_refusal() -> None:
 RSA: dict[str, Any] = {"key_type": KeyType.RSA, "curve": Curve.NONE, "size_bits": 2048}
 
 
-def test_a_key_that_imports_does_nothing_else_for_ever() -> None:
+def test_exchange_key_never_allows_other_operations() -> None:
     """G3: an exchange key that could be changed to decrypt, or be released, would expose every blob."""
     importing = (KeyOperation.IMPORT,)
     algorithms.check_key_operations(KeyType.RSA, 2048, importing)
@@ -187,7 +187,7 @@ def test_the_right_to_import_is_needed_at_the_exchange_key_too() -> None:
 
 
 @pytest.mark.parametrize("change", ["disabled", "role given", "lease lost", "another key"])
-def test_what_a_blob_held_comes_in_only_if_its_exchange_key_is_as_it_was(
+def test_import_fails_if_its_preconditions_change_during_the_unwrap(
     monkeypatch: pytest.MonkeyPatch, change: str
 ) -> None:
     """G2: the key is disabled, or the caller's roles change, while the blob is opened."""

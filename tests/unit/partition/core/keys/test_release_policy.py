@@ -79,7 +79,7 @@ def at_least(claim: str, value: object) -> dict[str, object]:
     ],
     ids=str,
 )
-def test_a_condition(condition: dict[str, object], expected: bool) -> None:
+def test_single_condition_is_evaluated(condition: dict[str, object], expected: bool) -> None:
     """Types must match, dots select nested claims, and arrays and absent claims never match."""
     assert met(policy({"allOf": [condition]})) is expected
     assert met(policy({"anyOf": [condition]})) is expected
@@ -112,7 +112,7 @@ def _nested(depth: int) -> dict[str, Any]:
     return policy(condition)
 
 
-def test_bounds() -> None:
+def test_policy_size_limits_are_enforced() -> None:
     """G8: depth, condition count, name length and size are limited; policies at the limits are valid."""
     most = limits.RELEASE_POLICY_CONDITIONS_MAX - 1
     assert met(_nested(limits.RELEASE_POLICY_DEPTH_MAX))
@@ -170,14 +170,14 @@ def test_bounds() -> None:
     ],
     ids=lambda document: str(document)[-60:],
 )
-def test_what_is_no_policy_is_refused(document: str | bytes) -> None:
+def test_malformed_policy_is_rejected(document: str | bytes) -> None:
     """G8: the error is typed, and ambiguous documents are rejected."""
     with pytest.raises(InvalidField) as refused:
         release_policy.parse(document)
     assert refused.value.metadata == {"field": "release_policy"}
 
 
-def test_a_bound_is_a_number() -> None:
+def test_greater_or_equals_requires_a_number() -> None:
     with pytest.raises(InvalidField):
         release_policy.parse(json.dumps(policy({"allOf": [at_least("svn", "3")]})), ADMISSION_OPERATORS)
 
@@ -208,7 +208,7 @@ def _reference(condition: dict[str, Any]) -> bool:
 
 
 @given(condition=_CONDITIONS)
-def test_any_tree_means_what_it_says(condition: dict[str, Any]) -> None:
+def test_any_condition_tree_matches_a_reference_evaluator(condition: dict[str, Any]) -> None:
     """Compared with an independent evaluator."""
     assert met(policy({"allOf": [condition]})) is _reference(condition)
 

@@ -65,7 +65,7 @@ def test_a_key_that_wraps_securely_does_nothing_else(one: KeyOperation, other: K
     assert newest(state).key.key_operations == BOTH
 
 
-def test_no_other_key_becomes_one() -> None:
+def test_existing_key_cannot_become_a_secure_wrap_key() -> None:
     """G3: whatever the key unwrapped earlier is already known."""
     state = MutableState()
     run(state, create("a", 1, exportable=True, release_policy=policy()))
@@ -76,7 +76,7 @@ def test_no_other_key_becomes_one() -> None:
                 run(state, UpdateKeyVersion(2, oid(key_id), key_operations=operation_set))
 
 
-def test_it_has_a_policy_and_is_not_exportable() -> None:
+def test_secure_wrap_key_needs_a_policy_and_is_not_exportable() -> None:
     state = MutableState()
     for refused in (
         {"release_policy": None},
@@ -94,7 +94,7 @@ def test_it_has_a_policy_and_is_not_exportable() -> None:
         key_release.check_exportable(newest(state))
 
 
-def test_its_policy_is_replaced_until_it_is_immutable() -> None:
+def test_secure_wrap_policy_can_be_replaced_until_it_is_immutable() -> None:
     state = MutableState()
     run(state, secure())
     run(state, UpdateKeyVersion(2, oid("a"), release_policy=policy(value="better", immutable=True)))
@@ -104,7 +104,7 @@ def test_its_policy_is_replaced_until_it_is_immutable() -> None:
     assert newest(state).key.release_policy == policy(value="better", immutable=True)
 
 
-def test_a_rotated_one_wraps_securely_under_the_same_policy_and_the_store_keeps_it() -> None:
+def test_rotation_keeps_secure_wrap_operations_and_policy() -> None:
     state = MutableState()
     run(state, secure())
     run(state, UpdateRotationPolicy(2, oid("a"), RotationPolicy(time_after_create="P90D")))
@@ -115,7 +115,7 @@ def test_a_rotated_one_wraps_securely_under_the_same_policy_and_the_store_keeps_
     assert codec.decode(*codec.encode(rotated)) == rotated
 
 
-def test_an_expired_one_still_unwraps_and_a_disabled_one_does_nothing() -> None:
+def test_expired_key_still_unwraps_and_disabled_key_does_nothing() -> None:
     state = MutableState()
     run(state, secure(expires_ms=2))
     key_use.check_use(newest(state), UNWRAP, 3)
@@ -147,7 +147,7 @@ def test_no_key_wraps_securely_by_default() -> None:
 
 
 @pytest.mark.parametrize("name", algorithms.names(WRAP))
-def test_each_algorithm_gives_back_the_new_key(name: str) -> None:
+def test_each_algorithm_round_trips_a_key(name: str) -> None:
     """The wrapped length matches the scheme: RFC 3394 and 5649 add 8 bytes to a 32-byte key."""
     algorithm = algorithms.named(name)
     size = 2048 if algorithm.key_type is KeyType.RSA else algorithm.size_bits or 256
@@ -162,7 +162,7 @@ def test_each_algorithm_gives_back_the_new_key(name: str) -> None:
 
 
 @pytest.mark.parametrize("size", [16, 24, 32, 40, 64])
-def test_nothing_but_a_new_keys_length_comes_back(size: int, tmp_path: Path) -> None:
+def test_secure_unwrap_returns_only_32_byte_keys(size: int, tmp_path: Path) -> None:
     """G3: the scheme wraps 32-byte keys and does not reveal other secrets wrapped under the same key."""
     (tmp_path / "keys.json").write_text(json.dumps({"keys": [SIGNER.as_dict(private=False)]}))
     authority = AttestationAuthority(AUTHORITY, str(tmp_path / "keys.json"), "")

@@ -162,7 +162,7 @@ def test_a_rotated_key_has_the_same_parameters() -> None:
     assert newest_of(state).expires_ms == 7_000, "unless it is given a date"
 
 
-def test_a_disabled_key_is_not_switched_on_by_a_rotation() -> None:
+def test_rotation_does_not_enable_a_disabled_key() -> None:
     state = with_policy(RotationPolicy(time_after_create="P28D"))
     run(state, UpdateKeyVersion(START_MS, oid("a"), enabled=False))
     assert due(state, START_MS + 365 * DAY_MS) == []
@@ -170,7 +170,7 @@ def test_a_disabled_key_is_not_switched_on_by_a_rotation() -> None:
     assert not newest_of(state).enabled
 
 
-def test_a_version_that_is_not_valid_yet_is_not_followed_by_one_that_is() -> None:
+def test_version_that_is_not_yet_valid_is_not_rotated() -> None:
     """The new version would be valid immediately, before the date that the key's owner set."""
     begins_ms = START_MS + 40 * DAY_MS
     state = with_policy(RotationPolicy(time_after_create="P28D"), not_before_ms=begins_ms)
@@ -188,7 +188,7 @@ def test_material_of_another_kind_is_refused() -> None:
     assert key_of(state) == before
 
 
-def test_a_key_has_at_most_a_hundred_versions_however_they_were_made(
+def test_version_limit_also_applies_to_rotations(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(limits, "VERSIONS_PER_KEY_MAX", 2)
@@ -205,7 +205,7 @@ def test_a_key_has_at_most_a_hundred_versions_however_they_were_made(
         run(state, rotate("a", 3, START_MS))
 
 
-def test_a_key_of_a_vault_is_rotated_until_it_has_the_versions_of_a_vault() -> None:
+def test_vault_key_rotates_up_to_the_vault_version_limit() -> None:
     """Regression: rotation silently stopped at the lower version limit of the HSM's own keys."""
     state, key_id = MutableState(), "kv1/keys/a"
     run(state, CreateVault(VaultRecord("kv1", 1)))
@@ -220,7 +220,7 @@ def test_a_key_of_a_vault_is_rotated_until_it_has_the_versions_of_a_vault() -> N
     assert len(key_of(state, key_id).version_ids) == 3
 
 
-def test_no_key_is_made_for_a_deleted_vault() -> None:
+def test_keys_of_a_deleted_vault_are_not_rotated() -> None:
     """Regression: a key was generated and rejected every second until the vault was purged."""
     state, key_id = MutableState(), "kv1/keys/a"
     run(state, CreateVault(VaultRecord("kv1", 1)))
@@ -350,7 +350,7 @@ def test_nothing_is_due_while_the_pool_is_restored() -> None:
     assert len(due(state, late_ms)) == 1
 
 
-def test_a_pass_is_bounded_and_the_next_one_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pass_is_bounded_and_the_next_one_continues(monkeypatch: pytest.MonkeyPatch) -> None:
     """Whatever the limits, successive passes find every due key exactly once."""
     monkeypatch.setattr(limits, "DUE_KEYS_PER_PASS", 5)
     monkeypatch.setattr(limits, "DUE_ACTIONS_PER_PASS", 2)
@@ -379,7 +379,7 @@ jumps = st.lists(st.integers(-40 * DAY_MS, 60 * DAY_MS), max_size=12)
     holders=st.integers(1, 3),
     deleted=st.booleans(),
 )
-def test_whatever_the_clock_does_a_rotation_follows_its_version_by_the_policys_time(
+def test_rotation_interval_holds_under_clock_jumps(
     jumps: list[int], after: str, holders: int, deleted: bool
 ) -> None:
     """Several housekeepers act on one scan while the clock jumps; each action runs once, never early."""

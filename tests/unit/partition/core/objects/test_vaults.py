@@ -78,7 +78,7 @@ def with_vaults(*names: str) -> MutableState:
     return state
 
 
-def test_what_a_vault_holds_stands_together_and_beside_the_hsm() -> None:
+def test_objects_are_listed_per_vault_and_apart_from_the_hsm() -> None:
     """Covers vault names with a common prefix, and names with hyphens, which sort before a slash."""
     state = with_vaults("kv", "kv1", "kv-1")
     for vault in ("kv", "kv1", "kv-1"):
@@ -102,7 +102,7 @@ def test_what_a_vault_holds_stands_together_and_beside_the_hsm() -> None:
     assert len(set(every)) == 12
 
 
-def test_a_purged_vault_takes_all_with_it_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_vault_purge_removes_all_contents_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     """The vault is gone from the first step on; a new vault of that name inherits no objects or roles."""
     state = with_vaults("old", "other")
     for number in range(130):
@@ -132,7 +132,7 @@ def test_a_purged_vault_takes_all_with_it_in_steps(monkeypatch: pytest.MonkeyPat
     assert dispatch.apply(AdvanceVaultPurge("old"), state).changes == {}
 
 
-def test_policies_of_others_stay_whoever_is_second() -> None:
+def test_access_policy_update_keeps_other_principals_policies() -> None:
     """Tools set several access policies concurrently, each for its own principals."""
     state = MutableState()
     done(state, CreateVault(VaultRecord("kv1", 1, role_based=False)))
@@ -153,7 +153,7 @@ def test_policies_of_others_stay_whoever_is_second() -> None:
         policies(*many)
 
 
-def test_purge_protection_holds_a_vault_and_what_is_in_it() -> None:
+def test_purge_protection_covers_a_vault_and_its_contents() -> None:
     """The protection lasts until the purge date and no longer."""
     state = MutableState()
     done(state, CreateVault(VaultRecord("safe", 1, recoverable_days=7, purge_protection=True)))
@@ -219,7 +219,7 @@ def with_tenants() -> MutableState:
     return state
 
 
-def test_no_vault_is_told_from_none_by_who_has_no_access() -> None:
+def test_unauthorized_caller_cannot_tell_whether_a_vault_exists() -> None:
     """G8: rights in the caller's own vaults or the HSM, and common name prefixes, make no difference."""
     state = with_tenants()
     heard: dict[tuple[VaultAction, str], set[str]] = {}
@@ -238,7 +238,7 @@ def test_no_vault_is_told_from_none_by_who_has_no_access() -> None:
     assert {asked: told for asked, told in heard.items() if len(told) > 1} == {}
 
 
-def test_who_has_access_is_told_that_his_address_has_none() -> None:
+def test_authorized_caller_is_told_that_the_address_is_blocked() -> None:
     """That caller is the one who can fix the problem."""
     access = Access(("client/other",), VaultAction.SECRETS_GET, "/vaults/closed/secrets/x", "127.0.0.1")
     with pytest.raises(errors.PermissionDenied, match=r"address 127\.0\.0\.1 is not allowed to access"):
@@ -246,7 +246,7 @@ def test_who_has_access_is_told_that_his_address_has_none() -> None:
     roles.check(with_tenants(), replace(access, address="10.1.2.3"))
 
 
-def test_a_vault_is_stored_whole() -> None:
+def test_vault_record_round_trips() -> None:
     record = VaultRecord("kv", 5, 30, True, False, (), ("10.0.0.0/8",), "{}", {"ca": "{}"}, "{}", 6, 7, True)
     assert codec.decode(*codec.encode(record)) == record
     assert codec.decode(*codec.encode(VaultRecord("kv", 5))) == VaultRecord("kv", 5)
