@@ -27,7 +27,7 @@ _IDENTITY = "spiffe://0123456789abcdef0123456789abcdef/client/application"
 
 
 def _record(log: AuditLog, latencies: list[float]) -> None:
-    """Make and append one record as the interceptor does."""
+    """Create and append one record as the interceptor does."""
     operation = Operation("KeySign", _IDENTITY, "127.0.0.1")
     operation.object_id, operation.key_version = ObjectId.parse("benchmark-p256"), "0" * 32
     operation.algorithm, operation.items = "ES256", 1
@@ -90,7 +90,7 @@ def _hashing(directory: Path) -> float:
 
 
 def measure(directory: Path, seconds: float, repeats: int) -> list[dict[str, Any]]:
-    """Return what was measured, one entry a way of writing."""
+    """Return one result per write pattern."""
     results: list[dict[str, Any]] = []
     hashed: list[float] = []
     ways: list[tuple[str, Callable[[Path], dict[str, float]]]] = [

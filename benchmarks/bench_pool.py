@@ -37,13 +37,13 @@ _STATUS_SECONDS = 0.5
 
 
 class BenchmarkPool:
-    """An attended pool of its own, quorum 2 of 3. :meth:`close` stops it.
+    """A dedicated attended pool with a quorum of 2 of 3. :meth:`close` stops it.
 
     Args:
         directory: Its data directory.
         firmware_repository: Where it gets firmware.
         tree: The source tree whose code it runs; None for this one.
-        options: More of ``mhsm up``.
+        options: Additional options for ``mhsm up``.
     """
 
     def __init__(
@@ -66,7 +66,7 @@ class BenchmarkPool:
         self._mhsm("up")
 
     def command(self, *arguments: str) -> None:
-        """Run a command of an operator at this pool."""
+        """Run an mhsm command against this pool."""
         self._mhsm(*arguments)
 
     def close(self) -> None:
@@ -94,7 +94,7 @@ class BenchmarkPool:
         )
         pool.submit_share(begun.partition_index, begun.attempt_id, submitted)
 
-    # -- looking -------------------------------------------------------------------------
+    # -- inspection ----------------------------------------------------------------------
 
     @property
     def connection(self) -> Connection:
@@ -106,7 +106,7 @@ class BenchmarkPool:
         return Pool(self.connection, name, **options)
 
     def status(self, index: int) -> Any:
-        """Return a partition's status over a new connection, None while it does not answer."""
+        """Return a partition's status over a new connection, or None if it does not respond."""
         try:
             with self.client("administrator", partition=index, timeout_seconds=_STATUS_SECONDS) as pool:
                 return pool.partition_status(index)
@@ -128,7 +128,7 @@ class BenchmarkPool:
         return sum(cpu_seconds(entry.process_ids["partition"]) for entry in self.connection.partitions)
 
     def cpu_seconds(self) -> float:
-        """Return what all partitions, store members and node agents have used so far."""
+        """Return the CPU time that all partitions, store members and node agents have used so far."""
         entries = self.connection.partitions
         return sum(cpu_seconds(process) for entry in entries for process in entry.process_ids.values())
 
@@ -136,13 +136,13 @@ class BenchmarkPool:
         """Return the index of the store member that leads; None while the three do not agree."""
         return PoolUnderTest(self.directory).store_leader()
 
-    # -- waiting and breaking ------------------------------------------------------------
+    # -- waiting and fault injection -----------------------------------------------------
 
     def wait_for(self, condition: Callable[[], bool], what: str) -> None:
         """Poll until a condition holds.
 
         Raises:
-            RuntimeError: It did not within a minute.
+            RuntimeError: It did not hold within a minute.
         """
         deadline = time.monotonic() + _WAIT_SECONDS
         while not condition():

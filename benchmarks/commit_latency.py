@@ -19,7 +19,7 @@ from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
 from mhsm.keys.v1 import keys_pb2
 
 PUT_BYTES = 2048
-"""What a new key takes in the store: its three records, and its share of the log entry."""
+"""The size of a new key in the store: its three records, and its share of the log entry."""
 _CALL_SECONDS = 10.0
 
 _Write = Callable[[int, int], None]
@@ -28,12 +28,12 @@ _Write = Callable[[int, int], None]
 
 @dataclass(frozen=True, slots=True)
 class _Round:
-    """What writers did at once."""
+    """The measurements of one round of concurrent writers."""
 
     latencies_ms: list[float]
     seconds: float
     cpu_seconds: float
-    """Of the pool's processes: partitions, store members and node agents."""
+    """CPU time of the pool's processes: partitions, store members and node agents."""
 
     @property
     def rate(self) -> float:
@@ -45,13 +45,13 @@ class _Round:
 
 
 def measure(pool: BenchmarkPool, writers: int, writes: int, repeats: int) -> dict[str, Any]:
-    """Let writers make keys, then as many clients put values; several turns.
+    """Alternate rounds of key creation with rounds of etcd puts by the same number of clients.
 
     Args:
-        pool: An active one.
-        writers: How many write at once; each waits for one write before the next.
-        writes: Of each writer in one turn.
-        repeats: Turns.
+        pool: An active pool.
+        writers: The number of concurrent writers; each waits for one write before the next.
+        writes: The writes per writer and round.
+        repeats: The number of rounds of each kind.
     """
     with ExitStack() as stack:
         create, put = _creates(pool, writers, stack), _puts(pool, writers, stack)
@@ -79,7 +79,7 @@ def _summary(rounds: list[_Round]) -> dict[str, Any]:
 
 
 def _round(pool: BenchmarkPool, write: _Write, writers: int, numbers: range) -> _Round:
-    """Let writers write at once."""
+    """Run one round of concurrent writers."""
     latencies: list[float] = []
     errors: list[Exception] = []
 
@@ -104,7 +104,7 @@ def _round(pool: BenchmarkPool, write: _Write, writers: int, numbers: range) -> 
 
 
 def _creates(pool: BenchmarkPool, writers: int, stack: ExitStack) -> _Write:
-    """Return what makes a P-256 key, from the call to the acknowledgement."""
+    """Return a function that creates a P-256 key and waits for the acknowledgement."""
     label = os.urandom(4).hex()
     clients = [stack.enter_context(pool.client()) for _ in range(writers)]
 
@@ -120,7 +120,7 @@ def _creates(pool: BenchmarkPool, writers: int, stack: ExitStack) -> _Write:
 
 
 def _puts(pool: BenchmarkPool, writers: int, stack: ExitStack) -> _Write:
-    """Return what puts a value into the pool's own etcd, beside the pool's keys, over the same TLS."""
+    """Return a function that puts a value into the pool's etcd, outside its prefix, over the same TLS."""
     credentials = store_credentials(pool.connection)
     stubs: list[rpc_pb2_grpc.KVStub] = []
     for writer in range(writers):

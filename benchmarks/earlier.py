@@ -28,7 +28,7 @@ def measure(
     repeats: int,
     say: Callable[[str], None],
 ) -> list[dict[str, Any]]:
-    """Measure both pools with the clients of this tree; ratios are of the same turn.
+    """Measure both pools with this tree's clients; each ratio compares values from the same round.
 
     Raises:
         RuntimeError: The commit is not in this repository, or its pool does not start.
@@ -58,7 +58,7 @@ def measure(
 
 
 def _turn(now: ClientProcesses, earlier: ClientProcesses, task: Task, number: int) -> _Turn:
-    """Measure both; who begins changes from turn to turn."""
+    """Measure both pools, alternating which one goes first."""
     if number % 2:
         later = earlier.measure(task)
         return now.measure(task), later

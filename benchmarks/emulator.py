@@ -23,13 +23,13 @@ _POLL_SECONDS: Final = 0.1
 
 
 def installed() -> Path | None:
-    """Return the program, None without one."""
+    """Return the program's path, or None if it is not installed."""
     program = Path(sys.executable).with_name("moto_server")
     return program if program.exists() else None
 
 
 class Emulator:
-    """A server of its own. Use as a context manager."""
+    """A dedicated emulator process. Use as a context manager."""
 
     name = "moto"
 

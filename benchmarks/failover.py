@@ -17,13 +17,13 @@ _WAIT_SECONDS = 60.0
 
 
 class _Detection(threading.Thread):
-    """Watches the controller's status.json for what is no longer as it was. Start it before the kill."""
+    """Watches the controller's status.json for a change. Start it before the kill."""
 
     def __init__(self, pool: BenchmarkPool, index: int) -> None:
         super().__init__()
         self._file = pool.directory / "fabric" / "status.json"
         self._index = index
-        # It sees the end of the fault before with its next round only.
+        # The controller sees the recovery from the previous fault only in its next polling round.
         pool.wait_for(lambda: self._look()[0], "whole pool in the eyes of the controller")
         self._before = self._look()
         self._ended = threading.Event()
@@ -35,14 +35,14 @@ class _Detection(threading.Thread):
         return view["answering"] and document["serving_count"] == PARTITIONS, view["incarnation"]
 
     def run(self) -> None:
-        """Poll until something differs: it does not answer, fewer serve, or it has started again."""
+        """Poll until the partition stops responding or has restarted, or fewer partitions serve."""
         while not self._ended.wait(_POLL_SECONDS):
             if self._look() != self._before:
                 self.at = time.monotonic()
                 return
 
     def end(self) -> float:
-        """Wait, bounded, and return when it was seen.
+        """Wait for the detection, with a timeout, and return its time.
 
         Raises:
             RuntimeError: The controller noticed nothing.
@@ -56,7 +56,7 @@ class _Detection(threading.Thread):
 
 
 def lose_machines(pool: BenchmarkPool, runs: int, say: Callable[[str], None]) -> dict[str, Any]:
-    """Kill a node agent with everything below it, one machine after the other, under load.
+    """Kill a node agent and its child processes, one machine after the other, under load.
 
     Returns:
         Median, p99 and maximum in milliseconds: from the kill until the controller shows it; the longest
@@ -82,7 +82,7 @@ def lose_machines(pool: BenchmarkPool, runs: int, say: Callable[[str], None]) ->
             load.signatures.mark()
             detection.start()
             began = time.monotonic()
-            # The agent first: it would start the others again.
+            # Kill the agent first, or it would restart the others.
             pool.kill(victim, "node_agent", "store_member", "partition")
 
             def whole(victim: int = victim, incarnation: int = incarnation) -> bool:

@@ -21,7 +21,7 @@ LOAD_SECONDS = 0.5
 
 _SIGNERS = 2
 _PAUSE_SECONDS = 6.0
-"""How long a process is stopped: longer than a lease, an election and every time that the pool waits for."""
+"""How long a process is paused: longer than a lease, an election and every timeout of the pool."""
 
 
 class Waits:
@@ -43,7 +43,7 @@ class Waits:
             self._waits_ms = []
 
     def success(self, began: float) -> None:
-        """Count one that began at this time."""
+        """Record a successful call that started at ``began``."""
         with self._lock:
             now = time.monotonic()
             self._longest = max(self._longest, now - self._last)
@@ -56,13 +56,13 @@ class Waits:
             return list(self._waits_ms)
 
     def longest_ms(self) -> float:
-        """Return the longest time without a success, the present one included."""
+        """Return the longest gap between successes, including the current one."""
         with self._lock:
             return max(self._longest, time.monotonic() - self._last) * 1000
 
 
 class Load:
-    """Two signers and one writer that use the pool without pause; what fails is tried again."""
+    """Two signers and one writer that call the pool continuously and retry failed calls."""
 
     def __init__(self, pool: BenchmarkPool) -> None:
         self.signatures, self.writes = Waits(), Waits()
@@ -87,7 +87,7 @@ class Load:
             thread.join()
 
     def wait(self, seconds: float) -> None:
-        """Let the load go on for some seconds."""
+        """Keep the load running for some seconds."""
         self._stop.wait(seconds)
 
     def _run(self, attempt: Callable[[Pool, int], None], waits: Waits) -> None:
@@ -127,7 +127,7 @@ def heal_seconds(pool: BenchmarkPool, index: int, kill: Callable[[], None]) -> f
 
 
 def kill_follower_node(pool: BenchmarkPool, repeats: int) -> dict[str, Any]:
-    """Kill a partition together with its store member, one that does not lead."""
+    """Kill a partition together with its store member, which is a follower."""
     writes: list[float] = []
     signatures: list[float] = []
     heals: list[float] = []
@@ -154,7 +154,7 @@ def kill_follower_node(pool: BenchmarkPool, repeats: int) -> dict[str, Any]:
 
 
 def kill_store_leader(pool: BenchmarkPool, repeats: int) -> dict[str, Any]:
-    """Kill the store member that leads; its partition goes on."""
+    """Kill the store's leader; its partition keeps running."""
     writes: list[float] = []
     signatures: list[float] = []
     for _ in range(repeats):
@@ -176,7 +176,7 @@ def kill_store_leader(pool: BenchmarkPool, repeats: int) -> dict[str, Any]:
 
 
 def kill_partition(pool: BenchmarkPool, repeats: int) -> dict[str, Any]:
-    """Kill one partition process without load; its store member goes on."""
+    """Kill one partition process without load; its store member keeps running."""
     heals: list[float] = []
     for repeat in range(repeats):
         index = repeat % PARTITIONS
@@ -189,7 +189,7 @@ def kill_partition(pool: BenchmarkPool, repeats: int) -> dict[str, Any]:
 
 
 def pauses(pool: BenchmarkPool, repeats: int, say: Callable[[str], None]) -> list[dict[str, Any]]:
-    """Stop processes for a while (SIGSTOP) under load; return how long single calls took meanwhile."""
+    """Pause processes (SIGSTOP) under load; return the latencies of the calls during the pause."""
     return [
         _pause(pool, repeats, "partition", "a partition", say),
         _pause(pool, repeats, "store_member", "the store member that leads", say),

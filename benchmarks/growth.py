@@ -18,7 +18,7 @@ from benchmarks.writers import write_all
 
 SIZES = ((100, 1), (1_000, 1), (5_000, 1))
 SIZES_FULL = (*SIZES, (5_000, 10), (100, 100))
-"""Keys, and versions of each; a pool holds 5,000 keys, as Azure's does. The last are some of those before."""
+"""(Keys, versions per key). A pool holds 5,000 keys, as Azure's does; the last size reuses earlier keys."""
 
 _CALLS = 200
 _DIGEST = hashlib.sha256(b"growth").digest()
@@ -28,7 +28,7 @@ _MIB = 1024 * 1024
 def measure(
     pool: BenchmarkPool, sizes: tuple[tuple[int, int], ...], say: Callable[[str], None]
 ) -> list[dict[str, Any]]:
-    """Let a pool grow, and measure it at each size."""
+    """Grow a pool, and measure it at each size."""
     found, made = [], Counter[int]()
     for keys, versions in sizes:
         say(f"{keys} keys with {versions} versions each")
@@ -77,7 +77,7 @@ def _measured(pool: BenchmarkPool, keys: int) -> dict[str, Any]:
 
 
 def _up_seconds(pool: BenchmarkPool) -> float:
-    """Stop the pool and start it again; it is whole again afterwards."""
+    """Stop the pool and time its restart; afterwards it is unlocked and healthy again."""
     pool.close()
     began = time.monotonic()
     pool.start()

@@ -32,18 +32,18 @@ KEY = "benchmark-rsa-4096"
 
 _CALL_SECONDS = 5
 _WAITING_MAX = 4_000
-"""Calls of one process that wait for their answers; more are not offered, and counted."""
+"""The limit on in-flight calls per process; further calls are counted but not sent."""
 _REFUSALS_PER_LOOK = 50
-"""Of the delays that refusals ask for, one in so many is read."""
+"""The retry delay is parsed for one in this many rejected calls."""
 _OK, _RESOURCE_EXHAUSTED = b"0", b"8"
 _WAIT_SECONDS = 0.02
 _PAUSE_SECONDS = 0.005
-"""Between two looks: answers that come meanwhile are read together."""
+"""The polling interval; responses that arrive meanwhile are read together."""
 
 
 @dataclass(slots=True)
 class Outcome:
-    """What one process offered and got."""
+    """The calls that one process sent, and their outcomes."""
 
     offered: int = 0
     not_offered: int = 0
@@ -60,17 +60,17 @@ class Outcome:
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """What one process does: callers that wait for their answers, or a fixed rate of calls."""
+    """One process's load: closed-loop callers, or a fixed rate of calls."""
 
     client: str
     seconds: float
     callers: int = 0
-    """Of each partition."""
+    """Callers per partition."""
     calls_per_second: float = 0.0
 
 
 class _Call:
-    """One request that can be sent again and again, and what came of it last."""
+    """A reusable request, and its latest result."""
 
     def __init__(self, url: str, files: dict[int, str], body: bytes) -> None:
         self.handle = handle = pycurl.Curl()
@@ -99,7 +99,7 @@ class _Call:
             self.details = line[25:].strip()
 
     def retry_ms(self) -> float:
-        """Return after how long the refusal asks to come back."""
+        """Return the retry delay of the error response."""
         octets = self.details + b"=" * (-len(self.details) % 4)
         status = status_pb2.Status.FromString(base64.b64decode(octets))
         retry = error_details_pb2.RetryInfo()
@@ -108,7 +108,7 @@ class _Call:
 
 
 class _Sender:
-    """Sends calls over one connection to each partition, and notes their outcomes."""
+    """Sends calls over one connection per partition, and records their outcomes."""
 
     def __init__(self, directory: Path, client: str) -> None:
         connection = load_connection(directory)
@@ -132,7 +132,7 @@ class _Sender:
 
     @property
     def waiting(self) -> int:
-        """How many calls wait for their answers."""
+        """The number of calls in flight."""
         return len(self._under_way)
 
     def send(self, partition: int) -> None:
@@ -145,7 +145,7 @@ class _Sender:
         self._multi.add_handle(call.handle)
 
     def work(self, answered: Callable[[int], None] = lambda _partition: None) -> None:
-        """Send and receive what there is, wait a moment if there is nothing; hears of each answer."""
+        """Do pending I/O and call ``answered`` for each response; wait briefly if there is nothing to do."""
         self._multi.perform()
         left = 1
         while left:
@@ -222,11 +222,11 @@ def _process(pipe: Pipe, directory: Path, load: Load) -> None:
 
 
 def offered(directory: Path, loads: list[Load]) -> list[Outcome]:
-    """Let processes of their own offer loads at the same time; return what came of each.
+    """Run the loads concurrently in separate processes; return the outcome of each.
 
     Args:
-        directory: Of the pool, which has the key :data:`KEY`.
-        loads: One a process.
+        directory: The data directory of a pool that has the key :data:`KEY`.
+        loads: One per process.
     """
     context = multiprocessing.get_context("spawn")
     pipes: list[Pipe] = []

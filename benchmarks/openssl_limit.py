@@ -21,17 +21,17 @@ def openssl_version() -> str:
 
 
 def openssl_rate(name: str, processes: int, seconds: int) -> float:
-    """Return operations a second in this many processes together.
+    """Return the total operations per second of this many processes.
 
-    One process is timed by its processor time, several by the clock, as openssl does it.
+    One process is timed by its CPU time and several by wall time, as openssl does it.
 
     Args:
         name: "ecdsap256", "rsa2048" (signatures) or "aes-256-gcm" (encryptions of 1 KiB).
-        processes: How many.
-        seconds: Of each measurement.
+        processes: The number of processes.
+        seconds: The duration of each measurement.
 
     Raises:
-        RuntimeError: The output was not understood.
+        RuntimeError: The output could not be parsed.
     """
     options = ["-seconds", str(seconds), *(["-multi", str(processes)] if processes > 1 else [])]
     if name == "aes-256-gcm":

@@ -29,10 +29,10 @@ class Operation:
     """One kind of operation.
 
     Args:
-        name: As in the report.
+        name: Its name in the report.
         key_id: The pool's key for it.
-        algorithm: As the pool calls it.
-        batch_items: Items of a batch or stream message, the pool's bound.
+        algorithm: The pool's name for the algorithm.
+        batch_items: Items per batch or stream message; this is the pool's limit.
         openssl: Name of its row in the output of ``openssl speed``.
     """
 

@@ -30,18 +30,18 @@ from mhsm.keys.v1 import keys_pb2
 FACTOR = 10
 """Offered load over the maximum."""
 MODEST_SHARE = 0.1
-"""Of the maximum, offered by the modest principal."""
+"""The fraction of the maximum that the modest principal offers."""
 _CONCURRENCY = (4, 8)
-"""Callers a partition with which the maximum is looked for."""
+"""The numbers of callers per partition that are tried to find the maximum."""
 _SAMPLE_SECONDS = 0.5
 _WRITE_PAUSE_SECONDS = 0.5
-"""Between writes: they are there to be counted, not to be a load."""
+"""The pause between writes, which only check durability and must not add load."""
 _COST_CALLS = 20_000
 _MEBIBYTE = 1024 * 1024
 
 
 class _Beside(threading.Thread):
-    """Writes keys, one after the other, and looks at the partitions' memory, until it is ended."""
+    """Creates keys one at a time and samples the partitions' memory, until it is stopped."""
 
     def __init__(self, pool: BenchmarkPool, names: str) -> None:
         super().__init__()
@@ -89,7 +89,7 @@ def resident_bytes(pool: BenchmarkPool) -> list[int]:
 def _maximum(pool: BenchmarkPool, seconds: float, say: Callable[[str], None]) -> tuple[float, float]:
     """Return the highest rate of completed calls when each caller waits for its responses.
 
-    Also the partitions' processor milliseconds a call then.
+    Also return the partitions' CPU milliseconds per call at that rate.
     """
     found: list[tuple[float, float]] = []
     for callers in _CONCURRENCY:
@@ -148,7 +148,8 @@ def overload(pool: BenchmarkPool, seconds: float, say: Callable[[str], None]) ->
         "offered_calls_per_second": round(sum(outcome.offered / outcome.seconds for outcome in outcomes), 1),
         "goodput_calls_per_second": round(goodput, 1),
         "goodput_ratio": round(goodput / maximum, 3),
-        # As far as the pool itself goes: its clients share the machine, and take more of it then.
+        # Isolates the pool's own efficiency: its clients share the machine, and use more of it under
+        # overload.
         "goodput_ratio_for_the_same_processor_time": round(cpu_ms_at_maximum / cpu_ms_overloaded, 3),
         "cpu_ms_per_done_call": {
             "at_maximum": round(cpu_ms_at_maximum, 1),
@@ -183,7 +184,7 @@ def overload(pool: BenchmarkPool, seconds: float, say: Callable[[str], None]) ->
 
 
 def _cost_us() -> dict[str, float]:
-    """Return the processor microseconds that admission and metrics add to a call, on a free place."""
+    """Return the CPU microseconds that admission and metrics add to a call when a slot is free."""
     admission, metrics = CallQueues(), CallMetrics(CollectorRegistry())
 
     def admit() -> None:

@@ -34,7 +34,7 @@ def _command(*arguments: str) -> None:
 
 
 def publish(directory: Path, versions: int) -> Path:
-    """Make a firmware repository with images of this tree, versions 1 and up; return its path."""
+    """Create a firmware repository with images of this tree, versions 1 and up; return its path."""
     directory.mkdir()
     repository, keys = directory / "repository", directory / "keys"
     firmware = ("hsm_pool.cli", "firmware")
@@ -52,7 +52,7 @@ def publish(directory: Path, versions: int) -> Path:
 
 
 class _Caller(threading.Thread):
-    """Calls without pause, one call after the other, and notes how long each took."""
+    """Calls continuously, one call at a time, and records each latency."""
 
     def __init__(self, pool: BenchmarkPool, call: Callable[[Pool, int], object]) -> None:
         super().__init__()
@@ -78,7 +78,7 @@ class _Caller(threading.Thread):
                     self._latencies_ms.append((time.monotonic() - began) * 1000)
 
     def take(self) -> list[float]:
-        """Return the latencies since the last look."""
+        """Return and clear the recorded latencies."""
         with self._lock:
             taken, self._latencies_ms = self._latencies_ms, []
         return taken
@@ -90,13 +90,13 @@ class _Caller(threading.Thread):
 
 
 def roll_out(directory: Path, patches: int, seconds: float, say: Callable[[str], None]) -> dict[str, Any]:
-    """Patch a pool of its own while one client signs and another writes.
+    """Patch a dedicated pool while one client signs and another writes.
 
     Args:
-        directory: Where the pool and its firmware repository are made.
+        directory: Where the pool and its firmware repository are created.
         patches: How many versions are rolled out; all count as "during".
-        seconds: How long is measured before the first.
-        say: Progress.
+        seconds: How long the baseline is measured before the first patch.
+        say: Reports progress.
     """
     digest = hashlib.sha256(b"to be signed").digest()
     pool = BenchmarkPool(directory / "pool", publish(directory / "firmware", patches))

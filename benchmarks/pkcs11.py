@@ -21,7 +21,7 @@ from hsm_pool.pkcs11 import pins
 from hsm_pool.pkcs11.tokens import LABEL
 
 _KEYS = {"ES256": ("EC", "ec_paramgen_curve:P-256"), "RS256": ("RSA", "rsa_keygen_bits:2048")}
-"""Algorithm: the type of key, and which one openssl makes."""
+"""For each algorithm, the key type and the openssl option that generates the key."""
 _THREADS = (1, 8)
 _SOFTHSM = ("/usr/lib/softhsm/libsofthsm2.so", "/usr/lib/*/softhsm/libsofthsm2.so")
 
@@ -34,13 +34,13 @@ class _Token:
     pin: str
     environment: dict[str, str]
     cpu_seconds: Callable[[], float]
-    """Of the processes behind the module."""
+    """Returns the CPU time of the processes behind the module."""
 
 
 def measure(
     pool: BenchmarkPool, directory: Path, seconds: float, repeats: int, say: Callable[[str], None]
 ) -> list[dict[str, Any]]:
-    """Sign with each token in turns; the directory is a new one, for SoftHSM's files."""
+    """Sign with each token in turn; ``directory`` is a new directory for SoftHSM's files."""
     with pool.client() as client:
         for algorithm, (key_type, _) in _KEYS.items():
             more = {"curve": "P-256"} if key_type == "EC" else {"size_bits": 2048}
@@ -118,7 +118,7 @@ def _served(pool: BenchmarkPool) -> Iterator[_Token]:
 
 
 def _softhsm(directory: Path) -> _Token | None:
-    """Return a token of SoftHSM with such keys, None if it is not installed."""
+    """Return a SoftHSM token with the same kinds of keys, or None if SoftHSM is not installed."""
     module = next((str(found) for place in _SOFTHSM for found in Path("/").glob(place[1:])), None)
     if module is None or not shutil.which("softhsm2-util"):
         return None

@@ -27,7 +27,7 @@ _FUNCTIONS = {
     "SignInit": 42,
     "Sign": 43,
 }
-"""Places in CK_FUNCTION_LIST."""
+"""Indexes in CK_FUNCTION_LIST."""
 _MECHANISMS = {"ES256": 0x1041, "RS256": 0x40}
 """ECDSA of a digest, RSA PKCS #1 with SHA-256."""
 _PRIVATE_KEY = 3
@@ -44,7 +44,7 @@ class _Mechanism(ctypes.Structure):
 
 
 class _Locking(ctypes.Structure):
-    """CK_C_INITIALIZE_ARGS: several threads call."""
+    """CK_C_INITIALIZE_ARGS, for calls from several threads."""
 
     _fields_ = [("functions", c_void_p * 4), ("flags", c_ulong), ("reserved", c_void_p)]
 
@@ -57,7 +57,7 @@ class Module:
         table = c_void_p()
         self._library.C_GetFunctionList(byref(table))
         pointers = ctypes.cast(table, ctypes.POINTER(c_void_p))
-        # The version in front takes the place of one pointer.
+        # The leading version field occupies one pointer slot.
         self._calls = {
             name: ctypes.CFUNCTYPE(c_ulong, *[c_void_p] * _ARGUMENTS[name])(pointers[1 + place])
             for name, place in _FUNCTIONS.items()
@@ -105,7 +105,7 @@ class Module:
         return found.value
 
     def sign(self, session: int, key: int, algorithm: str, until: float) -> int:
-        """Sign until a time of the monotonic clock; return how often."""
+        """Sign until a monotonic deadline; return the number of signatures."""
         mechanism = _Mechanism(_MECHANISMS[algorithm], None, 0)
         text, signature = ctypes.create_string_buffer(32), ctypes.create_string_buffer(512)
         begin, sign = self._calls["SignInit"], self._calls["Sign"]
@@ -136,7 +136,7 @@ _ARGUMENTS = {
 
 
 def main() -> None:
-    """Run it."""
+    """Run the load and print its timings."""
     parser = argparse.ArgumentParser()
     for name in ("module", "token", "pin", "key", "algorithm"):
         parser.add_argument(name)

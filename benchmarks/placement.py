@@ -25,7 +25,7 @@ Place = tuple[int, ...]
 
 @dataclass(frozen=True, slots=True)
 class Fleet:
-    """What is simulated; times are hours."""
+    """The simulation's parameters; times are in hours."""
 
     machines: int
     pools: int
@@ -35,7 +35,7 @@ class Fleet:
 
 
 def scattered(fleet: Fleet, draw: random.Random) -> list[Place]:
-    """Give each pool the three machines that have the fewest, equal ones by lot."""
+    """Place each pool on the three least loaded machines, breaking ties at random."""
     load: Counter[int] = Counter(dict.fromkeys(range(fleet.machines), 0))
     places = []
     for _ in range(fleet.pools):
@@ -52,7 +52,7 @@ def grouped(fleet: Fleet, _: random.Random) -> list[Place]:
 
 
 def simulate(fleet: Fleet, places: list[Place], draw: random.Random) -> dict[str, Any]:
-    """Let machines fail and come back for some years; return what customers notice."""
+    """Simulate years of machine failures and repairs; return the impact on customers."""
     by_pair: dict[tuple[int, int], list[int]] = {}
     for pool, place in enumerate(places):
         for pair in itertools.combinations(place, 2):

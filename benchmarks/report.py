@@ -93,7 +93,7 @@ def audit_table(entries: list[dict[str, Any]]) -> Table:
 
 
 def earlier_table(entries: list[dict[str, Any]]) -> Table:
-    """Return the table of unary calls beside those to an earlier commit's pool."""
+    """Return the table that compares unary calls with an earlier commit's pool."""
     table = Table(title="Unary calls, now and before, in turns", title_justify="left")
     for heading in ("operation", "per second", "before", "ratio", "partition CPU, ratio"):
         table.add_column(heading, justify="left" if heading == "operation" else "right")
@@ -280,7 +280,7 @@ def _start_table(result: dict[str, Any]) -> Table:
 
 
 def print_tables(result: dict[str, Any]) -> None:
-    """Print the result for people."""
+    """Print the result as human-readable tables."""
     console = Console()
     if not console.is_terminal:
         console = Console(width=130)

@@ -16,7 +16,7 @@ _OK = 200
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A POST, or without a body a GET; over HTTPS there is a file of certificates."""
+    """A POST, or a GET if there is no body. HTTPS requests need ``ca_file``."""
 
     url: str
     headers: tuple[str, ...] = field(repr=False)
@@ -26,7 +26,7 @@ class Request:
 
 
 class Sender:
-    """Sends requests, each connection's next one after its answer has come. Use as a context manager."""
+    """Sends requests in a closed loop on each connection. Use as a context manager."""
 
     def __init__(self) -> None:
         context = multiprocessing.get_context("spawn")
@@ -42,10 +42,10 @@ class Sender:
         self._process.join()
 
     def send(self, request: Request, connections: int, seconds: float) -> int:
-        """Send for some seconds; return how many answers came.
+        """Send for some seconds; return the number of responses.
 
         Raises:
-            RuntimeError: One was a refusal, or none came.
+            RuntimeError: A request was rejected, or the sender process did not respond.
         """
         self._pipe.send((request, connections, seconds))
         if not self._pipe.poll(_ANSWER_SECONDS + seconds):
@@ -85,10 +85,10 @@ def _handle(request: Request) -> pycurl.Curl:
 
 
 def _drive(handles: list[pycurl.Curl], seconds: float) -> int:
-    """Keep all of them busy; return how many requests succeeded.
+    """Keep all handles busy; return how many requests succeeded.
 
     Raises:
-        RuntimeError: One was refused.
+        RuntimeError: A request was rejected.
     """
     multi, done = pycurl.CurlMulti(), 0
     for handle in handles:

@@ -51,7 +51,7 @@ def measure(
     repeats: int,
     say: Callable[[str], None],
 ) -> list[dict[str, Any]]:
-    """Measure signatures and encryptions at one partition; the directory is a new one, for others' files."""
+    """Measure signing and encryption at one partition; ``directory`` is a new one for Vault's files."""
     results = []
     token = tokens.development_token(pool.connection, _CALLER)["access_token"]
     with ExitStack() as stack:
@@ -87,7 +87,7 @@ def measure(
 
 
 def _read_by_grpc(pool: BenchmarkPool, seconds: float) -> tuple[float, float]:
-    """Return the same of reads by one client of gRPC, one after the other."""
+    """Return (reads per second, CPU microseconds per read) for one sequential gRPC client."""
     with pool.client() as client:
         for _ in range(PARTITIONS):  # the warm-up: a connection to each partition
             client.get_key("keys/benchmark-p256")
@@ -108,7 +108,7 @@ def _turn(
     warm_up_seconds: float,
     seconds: float,
 ) -> dict[str, tuple[float, float]]:
-    """Return (operations a second, processor microseconds an operation) by the way they went."""
+    """Return (operations per second, CPU microseconds per operation) for each access path."""
     found = {
         "library": others.measure(Task(operation.name, "library", warm_up_seconds, seconds / 2)),
         "gRPC": others.measure(Task(operation.name, "unary", warm_up_seconds, seconds)),
@@ -127,7 +127,7 @@ def _sent(sender: Sender, way: _Way, warm_up_seconds: float, seconds: float) -> 
 
 
 def _idle_share(cpu_seconds: Callable[[], float], seconds: float) -> float:
-    """Return what a server uses while nobody asks it anything, in processors."""
+    """Return a server's idle CPU usage, in cores."""
     before = cpu_seconds()
     time.sleep(seconds)
     return (cpu_seconds() - before) / seconds

@@ -13,13 +13,13 @@ from benchmarks.writers import write_all
 
 
 def measure(pool: BenchmarkPool, repeats: int, answers: int, say: Callable[[str], None]) -> dict[str, Any]:
-    """Measure all; the pool is stopped and started, so that it is locked afterwards.
+    """Measure all recovery times. The pool is restarted, so it is locked afterwards.
 
     Args:
-        pool: One with the keys of the benchmark.
-        repeats: Of each measurement.
-        answers: How many mutations are made before most of it: the pool keeps their answers.
-        say: Called with what is measured.
+        pool: A pool with the benchmark's keys.
+        repeats: Repetitions of each measurement.
+        answers: How many mutations precede all but the first measurement; the pool stores their responses.
+        say: Reports progress.
     """
     say(f"kill -9 of a partition, {repeats} times; again after {answers} mutations")
     new = _partitions_killed(pool, repeats)

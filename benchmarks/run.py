@@ -127,7 +127,7 @@ def _say(text: str) -> None:
 
 
 def _throughput(pool: BenchmarkPool, plan: Plan) -> list[dict[str, Any]]:
-    """Measure every operation in every mode, right beside the library alone and openssl."""
+    """Measure every operation in every mode, with the bare library and openssl as baselines."""
     count = min(_CLIENT_PROCESSES_MAX, max(2, os.cpu_count() or 1))
     with ClientProcesses(pool, count) as clients:
         return [_operation(clients, operation, plan) for operation in OPERATIONS.values()]
@@ -167,13 +167,13 @@ def _commits(pool: BenchmarkPool, plan: Plan) -> list[dict[str, Any]]:
 
 
 def machines_lost(pool: BenchmarkPool, plan: Plan) -> dict[str, Any]:
-    """Lose machines under load."""
+    """Kill whole machines under load."""
     _say(f"kill -9 of a whole machine under load, {plan.failovers} times")
     return failover.lose_machines(pool, plan.failovers, _say)
 
 
 def rolled_out(directory: Path, plan: Plan) -> dict[str, Any]:
-    """Patch a pool of its own under load."""
+    """Patch a dedicated pool under load."""
     _say("a rolling patch under load")
     beside = directory.with_name(f"{directory.name}-patch")
     beside.mkdir()
@@ -190,7 +190,7 @@ def _over_rest(pool: BenchmarkPool, plan: Plan, directory: Path) -> list[dict[st
 
 
 def measure_only(what: str, plan: Plan, directory: Path) -> dict[str, Any]:
-    """Measure lost machines and pauses, patches or overload alone; the result lacks everything else."""
+    """Run a single benchmark; the result omits all others."""
     began = time.monotonic()
     pool = BenchmarkPool(directory)
     try:

@@ -28,7 +28,7 @@ _MIB = 1024 * 1024
 def measure(
     pool: BenchmarkPool, directory: Path, seconds: float, repeats: int, say: Callable[[str], None]
 ) -> dict[str, Any]:
-    """Read secrets at one partition; the directory is a new one, for another server's files."""
+    """Read secrets at one partition; ``directory`` is a new one for the baseline server's files."""
     program, emulating = vault.installed(), emulator.installed()
     sizes = []
     with ExitStack() as stack:

@@ -15,7 +15,7 @@ _LIBRARIES = {"help": "click, rich", "key_command": "grpc", "partition": "grpc, 
 
 
 def _cpu_ms(command: list[str]) -> float:
-    """Return the processor time of a whole process, with what it started."""
+    """Return the CPU time of a process, including its children."""
     before = resource.getrusage(resource.RUSAGE_CHILDREN)
     subprocess.run(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, check=True)
     after = resource.getrusage(resource.RUSAGE_CHILDREN)
@@ -23,7 +23,7 @@ def _cpu_ms(command: list[str]) -> float:
 
 
 def measure(pool: BenchmarkPool, repeats: int) -> dict[str, Any]:
-    """Measure commands at a running pool and importing libraries in turn; ratios are of the same turn."""
+    """Alternately time commands on a running pool and library imports; each ratio is from one round."""
     mhsm = [sys.executable, "-m", "hsm_pool.cli"]
     commands = {
         "help": [*mhsm, "--help"],

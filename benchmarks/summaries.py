@@ -18,7 +18,7 @@ def summary(values: Sequence[float], digits: int = 1) -> dict[str, Any]:
 
 
 def tail(values: Sequence[float], digits: int = 1) -> dict[str, Any]:
-    """Return a summary with its 99th percentile; of fewer than 100 values that is the maximum."""
+    """Return a summary with the 99th percentile, which is the maximum for fewer than 100 values."""
     return {**summary(values, digits), "p99": round(percentile(values, 0.99), digits)}
 
 

@@ -41,7 +41,7 @@ class Rate:
 
 
 class _Work:
-    """A task, prepared: what takes time once (the library's own keys) is done here."""
+    """A prepared task; one-time setup, such as generating the library's keys, happens here."""
 
     def __init__(self, task: Task, pool: Pool, number: int) -> None:
         self._operation = OPERATIONS[task.operation]
@@ -55,7 +55,7 @@ class _Work:
         )
 
     def run(self, seconds: float) -> int:
-        """Work for some seconds and return how many operations that were."""
+        """Run for some seconds and return the number of operations."""
         deadline = time.monotonic() + seconds
         return sum(self._counts(deadline))
 
@@ -70,7 +70,7 @@ class _Work:
 
 
 def _client_process(pipe: Pipe, directory: Path, number: int) -> None:
-    """Serve tasks until None comes: warm up, say so, wait for the word, measure, answer."""
+    """Run tasks until None arrives: warm up, report ready, wait for the start, measure, reply."""
     with Pool.connect(directory) as pool:
         while (task := pipe.recv()) is not None:
             work = _Work(task, pool, number)
@@ -116,15 +116,15 @@ class ClientProcesses:
             process.join()
 
     def measure(self, task: Task, processes: int | None = None) -> tuple[float, float]:
-        """Run a task in client processes at once.
+        """Run a task in several client processes concurrently.
 
         Args:
             task: What to do.
-            processes: How many of them; None for all.
+            processes: The number of processes; None for all.
 
         Returns:
-            (operations a second, processor microseconds an operation: those of the partitions,
-            of the client itself for the library).
+            (operations per second, CPU microseconds per operation). The CPU time is that of the partitions,
+                or of the client itself in library mode.
         """
         pipes = self._pipes[:processes]
         for pipe in pipes:

@@ -29,16 +29,16 @@ _POLL_SECONDS: Final = 0.1
 
 
 def installed() -> str | None:
-    """Return the program, None without one."""
+    """Return the program's path, or None if it is not installed."""
     return next((found for name in _PROGRAMS if (found := shutil.which(name))), None)
 
 
 class Vault:
-    """A server of its own, with a key for each operation.
+    """A dedicated server, with a key for each operation.
 
     Args:
         program: See :func:`installed`.
-        directory: A new one, for certificates and log.
+        directory: A new directory for its certificates and log.
     """
 
     name = "Vault"
@@ -83,7 +83,7 @@ class Vault:
         self.close()
 
     def close(self) -> None:
-        """End it."""
+        """Stop the server."""
         self._process.kill()
         self._process.wait()
 
@@ -92,7 +92,7 @@ class Vault:
         return cpu_seconds(self._process.pid)
 
     def request(self, operation: Operation, octets: str) -> Request:
-        """Return the request of an operation on octets in base64."""
+        """Return the request for an operation on base64-encoded data."""
         algorithm = operation.algorithm
         if algorithm.endswith("GCM"):
             path, body = f"transit/encrypt/{algorithm}", {"plaintext": octets}

@@ -22,7 +22,7 @@ from hsm_pool.node.provisioning.ports import free_ports
 _NODES = 3
 _CALL_SECONDS = 30.0
 _WRITE_SECONDS = 2.0
-"""How long a client waits for a node before it asks the next one: as those of the pool."""
+"""How long a client waits for a node before it tries the next; the same as for the pool's clients."""
 _PAUSE_SECONDS = 0.01
 _WAIT_SECONDS = 120.0
 
@@ -32,7 +32,7 @@ class VaultCluster:
 
     Args:
         program: See :func:`benchmarks.vault.installed`.
-        directory: A new one, for their data.
+        directory: A new directory for their data.
     """
 
     def __init__(self, program: str, directory: Path) -> None:
@@ -73,7 +73,7 @@ class VaultCluster:
             process.wait()
 
     def lose_leaders(self, runs: int, say: Callable[[str], None]) -> dict[str, Any]:
-        """Kill the node that leads under load, again and again; return what writers notice."""
+        """Repeatedly kill the leader under load; return the impact on writers."""
         gaps, waits, sealed = [], [], 0
         for run in range(runs):
             say(f"Vault loses its leader, {run + 1} of {runs}")
@@ -81,7 +81,7 @@ class VaultCluster:
             written, ended = Waits(), threading.Event()
             writer = threading.Thread(target=self._write, args=(written, ended))
             writer.start()
-            time.sleep(LOAD_SECONDS)  # load before the fault, as the pool has it
+            time.sleep(LOAD_SECONDS)  # the same load before the fault as for the pool
             written.mark()
             self._processes[leader].kill()
             self._processes[leader].wait()
@@ -107,7 +107,7 @@ class VaultCluster:
             return subprocess.Popen(command, stdout=log, stderr=log)
 
     def _form(self) -> None:
-        """Make one cluster of the three nodes."""
+        """Join the three nodes into one cluster."""
         for index in range(_NODES):
             self._seal_status(index)
         made = self._call(0, "PUT", "sys/init", {"secret_shares": 1, "secret_threshold": 1})
@@ -122,7 +122,7 @@ class VaultCluster:
         self._await(self._all_vote, "three nodes that vote")
 
     def _all_vote(self) -> bool:
-        """Return whether a node may be lost: a new one votes when it has kept up for a while."""
+        """Return whether all nodes are voters; a new node becomes one after it has kept up for a while."""
         told = self._call(0, "GET", "sys/storage/raft/configuration") or {"data": {"config": {"servers": []}}}
         return sum(one["voter"] for one in told["data"]["config"]["servers"]) == _NODES
 
@@ -149,7 +149,7 @@ class VaultCluster:
         return self._call(index, "GET", "sys/seal-status") or {}
 
     def _leaders(self) -> list[int]:
-        """Return who leads: one node, or none while they vote."""
+        """Return the leader as a list of one node, or an empty list during an election."""
         said = [self._call(index, "GET", "sys/leader") or {} for index in range(_NODES)]
         return [index for index, one in enumerate(said) if one.get("is_self")][:1]
 
@@ -157,7 +157,7 @@ class VaultCluster:
         return self._await(lambda: self._status(index), "node")
 
     def _await(self, look: Callable[[], Any], what: str) -> Any:
-        """Ask until there is something."""
+        """Poll until ``look`` returns a true value, and return that value."""
         until = time.monotonic() + _WAIT_SECONDS
         while not (found := look()):
             if time.monotonic() > until:
@@ -173,7 +173,7 @@ class VaultCluster:
         content: dict[str, Any] | None = None,
         seconds: float = _CALL_SECONDS,
     ) -> dict[str, Any] | None:
-        """Return an answer, None if there is none or it is a refusal."""
+        """Return the response's JSON, or None if there is no response or it is an error."""
         request = urllib.request.Request(  # noqa: S310
             f"{self._urls[index]}/v1/{path}",
             None if content is None else json.dumps(content).encode(),

@@ -14,10 +14,10 @@ _WRITERS = 12
 
 
 def write_all(pool: BenchmarkPool, numbers: range, write: Callable[[Pool, int], object]) -> None:
-    """Make a write for each number. One that a busy machine does not answer in time is left out.
+    """Run one write per number. A write that times out on a busy machine is skipped.
 
     Raises:
-        MHSMError: The pool refuses a write.
+        MHSMError: The pool rejects a write.
     """
 
     def work(some: range) -> None:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from tests.in_process.pool import InProcessPool
 
 SHARED = ROOT.parent / "shared"
-"""Material that lies beside the project where it is developed; never needed by a user."""
+"""Test data next to the project in its development environment; users never need it."""
 
 DEFAULT_SEED = 2026
 
@@ -47,7 +47,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
-        # A run in the background ignores it, and commands that tests interrupt would inherit that.
+        # Background jobs ignore SIGINT, and the commands that tests interrupt would inherit that.
         signal.signal(signal.SIGINT, signal.default_int_handler)
     hypothesis.core.global_force_seed = config.getoption("--seed")
     # The package installs etcd for itself into the repository when none is on PATH.
@@ -71,7 +71,7 @@ def full(request: pytest.FixtureRequest) -> bool:
 
 @pytest.fixture
 def seed(request: pytest.FixtureRequest) -> int:
-    """A seed of this test: the run's seed and the test's name."""
+    """This test's seed, derived from the run's seed and the test's ID."""
     return random.Random(f"{request.config.getoption('--seed')}/{request.node.nodeid}").randrange(2**32)
 
 
@@ -91,7 +91,7 @@ def other_officers() -> list[TestOfficer]:
 def make_pool(
     tmp_path_factory: pytest.TempPathFactory,
 ) -> Iterator[Callable[..., RunningPool]]:
-    """Make pools that end with the module at the latest: idle ones cost all the others their time."""
+    """Create pools that stop with the module at the latest, because idle pools slow down other tests."""
     made: list[RunningPool] = []
 
     def make(**options: object) -> RunningPool:
@@ -133,14 +133,14 @@ def api_pool(make_api_pool: Callable[..., InProcessPool], officers: list[TestOff
 
 
 class _SharedPool:
-    """The pool of a group of SHARED_POOLS; it ends with the last of them, so that it costs others nothing."""
+    """The pool of a group in SHARED_POOLS. It stops after the group's last module, to free the CPU."""
 
     def __init__(self, modules: set[str]) -> None:
         self._modules = modules
         self.pool: RunningPool | None = None
 
     def leave(self, module: str) -> None:
-        """Take note that a module has ended."""
+        """Record that a module has finished."""
         self._modules.discard(module)
         if self.pool and self._modules:
             self.pool.clear()
@@ -196,7 +196,7 @@ def pool(
 
 @pytest.fixture
 def shared_vectors() -> Path:
-    """Vectors that are not part of the project; absent, the test is skipped and counted."""
+    """Test vectors from outside the project; if they are absent, the test is reported as skipped."""
     path = SHARED / "vectors"
     if not path.is_dir():
         pytest.skip("the shared vectors are not on this machine")

@@ -24,7 +24,7 @@ NOT_COVERED = "docs/threat-model.md#what-the-proof-of-blindness-covers"
 
 
 class _Progress:
-    """Lines on standard error, with the seconds since the start."""
+    """Prints progress to standard error, with the elapsed seconds."""
 
     def __init__(self, *, quiet: bool) -> None:
         self._quiet, self._began = quiet, time.monotonic()
@@ -36,7 +36,7 @@ class _Progress:
 
     @property
     def seconds(self) -> float:
-        """Since the start."""
+        """The seconds since the start."""
         return time.monotonic() - self._began
 
 
@@ -77,7 +77,7 @@ def _by_kind(result: Result) -> dict[str, dict[str, int]]:
 
 
 def _report(result: Result) -> None:
-    """Say what was tested and scanned, for people."""
+    """Print a human-readable report of what was tested and scanned."""
     if result.tested:
         print("\n".join(in_words(result.tested)))
     print(

@@ -1,4 +1,4 @@
-"""What happens to the pool while the controller works: commands, patches, failovers, kills, ceremonies."""
+"""Events injected while the controller works: commands, patches, failovers, kills and ceremonies."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ DEAD = 2
 
 
 class Chaos:
-    """One run. ``look`` is called at the moments at which the controller is to be looked at.
+    """One run, which calls ``look`` whenever the controller should be scanned.
 
     Args:
-        pool: Active and serving, with the imported keys.
-        ceremonies: Its officers.
-        look: Given the moment's name; the controller runs and is about to be killed, or has finished work.
-        say: Progress.
-        output: What every operator's command printed is appended to this file.
+        pool: An active, serving pool that holds the imported keys.
+        ceremonies: Runs ceremonies with the pool's officers.
+        look: Called with a label, just before the controller is killed or after it has finished work.
+        say: Reports progress.
+        output: The file to which the output of every operator command is appended.
     """
 
     def __init__(
@@ -43,7 +43,7 @@ class Chaos:
         self._look, self._say, self._output = look, say, output
 
     def short(self) -> None:
-        """Refused and obeyed commands, a failover, a rolling restart, a killed controller."""
+        """Run rejected and accepted commands, a failover and a restart, then kill the controller."""
         self._drain_and_resume()
         self._fail_over()
         self._fabric("restart", "2")
@@ -52,10 +52,10 @@ class Chaos:
         self._kill_controller()
 
     def full(self, firmware: Path) -> None:
-        """All of it.
+        """Run all events.
 
         Args:
-            firmware: The repository, with an image of version 1 in it.
+            firmware: The firmware repository, which contains an image of version 1.
         """
         self.short()
         self._kill_partition(1)
@@ -69,14 +69,14 @@ class Chaos:
         use(self._pool)
         self._look("at the end")
 
-    # -- the parts -----------------------------------------------------------------------
+    # -- steps ---------------------------------------------------------------------------
 
     def _drain_and_resume(self) -> None:
         self._obeyed("drain", "0")
         for other in ("1", "2"):
             self._fabric("drain", other, refused=True)
         self._obeyed("resume", "0")
-        # Those two were refused by the command itself. This one is sent: the partition refuses it.
+        # The CLI itself rejected those two drains. This command is sent, and the partition rejects it.
         self._fabric("patch", str(UNPUBLISHED), refused=True)
         self._serving("drained and resumed a partition; what the floor of two forbids was refused")
 
@@ -108,7 +108,7 @@ class Chaos:
         use(self._pool)
 
     def _patch(self, firmware: Path) -> None:
-        """Roll out an image; in the middle of it the controller is looked at and killed."""
+        """Roll out an image; scan and kill the controller halfway through."""
         self._fabric("patch", str(VERSION), "--no-wait")
         until(lambda: VERSION in self._versions(), 180, "the first patched partition")
         self._look("in the middle of a patch")
@@ -132,14 +132,14 @@ class Chaos:
         self._ceremonies.unlock()
         self._serving("kill -9 of all partitions and agents; two officers unlocked the pool")
 
-    # -- looking -------------------------------------------------------------------------
+    # -- helpers -------------------------------------------------------------------------
 
     def _serving(self, what: str) -> None:
         self._pool.await_states(["SERVING"] * 3, 120)
         self._say(what)
 
     def _obeyed(self, *arguments: str) -> None:
-        """Run a command as soon as it is obeyed: the lease of one partition may have run out for a moment."""
+        """Retry a command until it succeeds: a partition's lease may have expired briefly."""
         until(lambda: not self._run(*arguments).returncode, 60, f"mhsm-fabric {' '.join(arguments)}")
 
     def _run(self, *arguments: str) -> subprocess.CompletedProcess[str]:
@@ -168,7 +168,7 @@ class Chaos:
 
 
 def publish_firmware(directory: Path) -> Path:
-    """Make a firmware repository with an image of this tree in it; returns its path."""
+    """Create a firmware repository with an image of this source tree; return its path."""
     directory.mkdir()
     repository, keys, image = directory / "repository", directory / "keys", directory / "image.zip"
     mhsm("firmware", "new-repository", "--output", str(repository), "--keys-output", str(keys))

@@ -1,4 +1,4 @@
-"""The positive control: the same scanner must see every secret, in every form, where it is."""
+"""The positive control: the same scanner must find every secret, in every form, where it is present."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ _PADDING_BYTES = 512
 
 
 class ControlFailed(Exception):
-    """The scanner does not see what is there: its finding nothing would prove nothing."""
+    """The scanner misses secrets that are present, so a scan without hits would prove nothing."""
 
 
 def control_process(planted: Planted, scanner: Scanner) -> int:
-    """Scan a process before and after it is handed everything; return how many forms were found.
+    """Scan a process before and after it receives all secrets; return how many forms were found.
 
     Raises:
-        ControlFailed: A form was missed, or something was found before.
-        Unreadable: The kernel does not let this user read the memory of an own child.
+        ControlFailed: A form was missed, or the first scan had a hit.
+        Unreadable: The kernel does not let this user read the memory of its own child process.
     """
     pieces = planted.pieces()
     with holding_process() as (process_id, give):
@@ -35,7 +35,7 @@ def control_process(planted: Planted, scanner: Scanner) -> int:
 
 
 def control_file(planted: Planted, scanner: Scanner, path: Path) -> int:
-    """The same with a file, every piece between random octets.
+    """Scan a file that holds every piece between random bytes; return how many forms were found.
 
     Raises:
         ControlFailed: A form was missed.
@@ -57,11 +57,11 @@ def _count(planted: Planted, found: Counter[str], where: str) -> int:
 
 
 def partition_memory(pool: RunningPool, scanner: Scanner) -> dict[str, int]:
-    """Return what stands in a partition's memory: keys in use must, on a machine where it can be read.
+    """Return the imported keys found in the partitions' memory, which must contain the keys in use.
 
     Raises:
-        Unreadable: Partitions are not dumpable: only root, or whoever may trace, can look.
-        ControlFailed: It was read, and no imported key was found in any partition.
+        Unreadable: Partitions are not dumpable: only root, or a user who may trace them, can read them.
+        ControlFailed: The memory was read, but no imported key was found in any partition.
     """
     found: Counter[str] = Counter()
     for index in range(3):

@@ -1,7 +1,8 @@
-"""Five builds in which the controller is not blind: each must be caught, by the check that it names.
+"""Five mutants in which the controller is not blind; each must be caught by the check that it names.
 
-A sixth shows what the proof does not see: a partition that spells a key out in a number which the contract
-allows. Evidence and signed firmware stand against that (docs/threat-model.md), not the proof.
+A sixth shows what the proof cannot detect: a partition that leaks a key through a number that the contract
+allows. Attestation evidence and signed firmware protect against that (docs/threat-model.md); the proof does
+not.
 """
 
 from __future__ import annotations
@@ -36,10 +37,10 @@ _IMPORTS = ("lint-imports", "")
 
 @dataclass(frozen=True, slots=True)
 class Mutant:
-    """One break, and what of the check's output shows that it was caught for its own sake.
+    """One mutation, and the output pattern which shows that its check failed for the intended reason.
 
-    ``old`` occurs exactly once in ``file`` and becomes ``new``; after a change below proto/ the
-    code is generated anew.
+    ``old`` occurs exactly once in ``file`` and is replaced by ``new``. After a change under proto/, the code
+    is regenerated.
     """
 
     name: str
@@ -107,7 +108,7 @@ NOT_SEEN = Mutant(
     _SHORT_RUN,
     "",
 )
-"""Within the contract, and each piece shorter than what the scanner takes for a hit."""
+"""Stays within the contract, and each piece is shorter than the scanner's minimum match."""
 
 
 def _environment(tree: Path) -> dict[str, str]:
@@ -150,7 +151,7 @@ def _break(tree: Path, mutant: Mutant) -> None:
 
 
 def unbroken_copy_passes() -> bool:
-    """Return whether all checks pass on a copy without a break: what catches a break is the break."""
+    """Return whether all checks pass on an unchanged copy, so that a failure is due to the mutation."""
     with tempfile.TemporaryDirectory(prefix="mhsm-blind-") as temporary:
         tree = _copy(Path(temporary))
         nodes = tuple(dict.fromkeys(m.check[1] for m in MUTANTS if m.check[0] == "pytest"))
@@ -159,17 +160,17 @@ def unbroken_copy_passes() -> bool:
 
 
 def caught(mutant: Mutant) -> bool:
-    """Return whether a mutant's own check fails, and for the reason that it should."""
+    """Return whether a mutant's own check fails for the expected reason."""
     with tempfile.TemporaryDirectory(prefix="mhsm-blind-") as temporary:
         tree = _copy(Path(temporary))
         _break(tree, mutant)
         completed = _run_check(tree, mutant.check)
-    # 1: the check says no. What does not even run ends with another code.
+    # Exit code 1 means that the check failed. A check that cannot run exits with another code.
     return completed.returncode == 1 and bool(re.search(mutant.shown, completed.stdout))
 
 
 def not_seen() -> bool:
-    """Return whether the proof finds nothing in the build that leaks through an allowed number."""
+    """Return whether the proof misses the mutant that leaks through an allowed number."""
     with tempfile.TemporaryDirectory(prefix="mhsm-blind-") as temporary:
         tree = _copy(Path(temporary))
         _break(tree, NOT_SEEN)
@@ -177,11 +178,11 @@ def not_seen() -> bool:
 
 
 def hunt(say: Callable[[str], None]) -> tuple[int, bool]:
-    """Break, check and count; two at once.
+    """Check all mutants, two at a time.
 
     Returns:
-        How many were caught, 0 if the checks fail on an unbroken copy; and whether the one that is not
-        seen was not.
+        How many were caught (0 if the checks fail on an unchanged copy), and whether ``NOT_SEEN`` went
+            undetected as expected.
     """
 
     def judged(mutant: Mutant) -> bool:

@@ -22,7 +22,7 @@ class Scanned:
 
     @property
     def hits(self) -> int:
-        """How many occurrences there were."""
+        """The number of occurrences."""
         return self.found.total()
 
 
@@ -30,7 +30,7 @@ def scan_memory(pool: RunningPool, scanner: Scanner, moment: str) -> Scanned:
     """Scan the controller's memory, arguments and environment as they are now.
 
     Raises:
-        Unreadable: The kernel does not let this user read it: nothing is proved then.
+        Unreadable: The kernel does not let this user read it, so nothing is proved.
         AssertionError: Hardly anything was readable.
     """
     process_id = pool.connection.fabric_controller["process_id"]
@@ -46,7 +46,7 @@ def scan_files(pool: RunningPool, scanner: Scanner, recordings: Path, output: Pa
     Raises:
         AssertionError: One of them is missing or empty, so that its scan would prove nothing.
     """
-    # What the controller is just writing may be gone before it is read, and is there under its own name.
+    # The controller's temporary files may vanish before they are read; they reappear under their final name.
     fabric = [path for path in files_under(pool.directory / "fabric") if path.suffix != ".new"]
     logs = [path for path in files_under(pool.directory) if path.suffix == ".log" and path not in fabric]
     names = {path.name for path in [*fabric, *logs]}

@@ -1,4 +1,4 @@
-"""The secrets of the proof: planted where that is possible, learnt with a quorum's keys where it is not."""
+"""The secrets of the proof: planted where possible, otherwise recovered with a quorum's keys."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class Keyholder:
 
 
 def make_keyholders(directory: Path) -> list[Keyholder]:
-    """Make three officers and their files."""
+    """Create three officers and their key files."""
     directory.mkdir(mode=0o700)
     made = []
     for number in range(1, 4):
@@ -62,17 +62,17 @@ def make_keyholders(directory: Path) -> list[Keyholder]:
 
 @dataclass(slots=True)
 class Planted:
-    """Everything that is looked for."""
+    """All secrets that the scanner searches for."""
 
     secrets: dict[str, bytes] = field(default_factory=dict)
     mnemonics: dict[str, str] = field(default_factory=dict)
     factors: dict[str, tuple[int, int]] = field(default_factory=dict)
     """Moduli by name, with a known factor."""
     generated: dict[str, int] = field(default_factory=dict)
-    """Moduli of keys that the pool made: nobody knows their factors."""
+    """Moduli of keys that the pool generated, whose factors are unknown."""
 
     def scanner(self) -> Scanner:
-        """Return a scanner for all of it."""
+        """Return a scanner for all the secrets."""
         moduli = {name: modulus for name, (modulus, _) in self.factors.items()}
         return Scanner(self.secrets, self.mnemonics, {**moduli, **self.generated})
 
@@ -86,7 +86,7 @@ class Planted:
 
 
 class Ceremonies:
-    """Ceremonies as operators and officers hold them: by the mhsm command, with passphrases."""
+    """Runs ceremonies as operators and officers do: with the mhsm command and passphrases."""
 
     def __init__(self, pool: RunningPool, keyholders: list[Keyholder], directory: Path) -> None:
         self._pool, self._keyholders, self._directory = pool, keyholders, directory
@@ -95,7 +95,7 @@ class Ceremonies:
         self._attempts = 0
 
     def activate(self) -> None:
-        """Make the security domain; every officer proves his share."""
+        """Create the security domain; every officer proves possession of their share."""
         attempt = self._new_attempt()
         certificates: list[str] = []
         for number, keyholder in enumerate(self._keyholders):
@@ -145,7 +145,7 @@ class Ceremonies:
 
 
 def _at_a_terminal(command: list[str], passphrase: str) -> None:
-    """Run a command that asks for a passphrase, which it does at a terminal only."""
+    """Run a command on a pseudo-terminal, because it only prompts for a passphrase on a terminal."""
     terminal, theirs = os.openpty()
     try:
         process = subprocess.Popen(
@@ -157,10 +157,10 @@ def _at_a_terminal(command: list[str], passphrase: str) -> None:
         while select.select([terminal], [], [], max(0.0, deadline - time.monotonic()))[0]:
             try:
                 octets = os.read(terminal, 4096)
-            except OSError:  # it has ended, and with it the terminal's other side
+            except OSError:  # the command exited and closed its side of the terminal
                 break
             shown += octets
-            # What is typed before the question is thrown away.
+            # Input typed before the prompt is discarded.
             if not answered and b"passphrase: " in shown:
                 os.write(terminal, passphrase.encode() + b"\n")
                 answered = True
@@ -171,7 +171,7 @@ def _at_a_terminal(command: list[str], passphrase: str) -> None:
 
 
 def plant(pool: RunningPool, keyholders: list[Keyholder], ceremonies: Ceremonies) -> Planted:
-    """Activate the pool, import keys into it, change its KEK, and learn everything it has to hide."""
+    """Activate the pool, import keys, rotate its KEK, and collect all secrets that it must hide."""
     ceremonies.activate()
     imported = import_and_use(pool)
     planted = Planted(dict(imported))

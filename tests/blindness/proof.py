@@ -1,4 +1,4 @@
-"""One run of the proof: a real attended pool, planted secrets, chaos, and a look everywhere (G3, G5)."""
+"""One run of the proof: a real attended pool, planted secrets, chaos, and a scan of every place (G3, G5)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ FULL_VERBS = SHORT_VERBS | {"StageFirmware", "ActivateFirmware", "Heal"}
 
 
 class NothingProved(Exception):
-    """The run did not do what its result would claim."""
+    """The run did not exercise what its result would claim."""
 
 
 @dataclass(slots=True)
@@ -30,7 +30,7 @@ class Result:
 
     scanned: list[Scanned] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
-    """What the controller received beside the contract."""
+    """What the controller received that the contract does not allow."""
     verbs: Counter[str] = field(default_factory=Counter)
     secrets: int = 0
     forms: int = 0
@@ -59,11 +59,11 @@ class Result:
 
 
 class Proof:
-    """A proof in a directory of its own, which must not exist. Each is run once.
+    """A single-use proof in its own directory, which must not exist yet.
 
     Args:
-        directory: Where pool, recordings and officers are.
-        say: Progress.
+        directory: Holds the pool, the recordings and the officers' files.
+        say: Reports progress.
     """
 
     def __init__(self, directory: Path, say: Callable[[str], None]) -> None:
@@ -79,13 +79,13 @@ class Proof:
 
         Raises:
             Unreadable: The kernel does not let this user read the controller's memory.
-            ControlFailed: The scanner misses what is there.
-            NothingProved: The controller did not receive what it should have been tried with.
+            ControlFailed: The scanner misses a secret that is present.
+            NothingProved: The controller did not receive all the responses that the run must exercise.
         """
         return self._run(None, controlled=controlled)
 
     def full(self) -> Result:
-        """Run with a patch, a lost disk, ceremonies and an unlock besides; raises as :meth:`short`."""
+        """Also run a patch, a lost disk, ceremonies and an unlock; raises the same as :meth:`short`."""
         return self._run(publish_firmware(self._directory / "firmware"), controlled=True)
 
     def _run(self, firmware: Path | None, *, controlled: bool) -> Result:
@@ -128,7 +128,7 @@ class Proof:
         wanted = FULL_VERBS if firmware else SHORT_VERBS
         if not wanted <= set(result.verbs):
             raise NothingProved(f"the controller received no reply of {wanted - set(result.verbs)}")
-        # A text in a refusal shows only where something is refused.
+        # Text in an error response can only be detected if some call was rejected.
         if not recording.refusals(recordings):
             raise NothingProved("the controller received no refusal")
         result.divisions = scanner.factors.divisions

@@ -1,13 +1,13 @@
 """Records what the fabric controller receives on its enclave channels. Never part of the product.
 
-The proof puts a copy of this file on the controller's path as ``sitecustomize``, which
-Python loads before anything else. It stands between grpcio and the shipped code, in the
-controller's own process: a relay in between would see TLS only. Of every call it writes down
-the octets of the request and the reply before they are parsed, all headers and trailers, the code
-and the text of an error, and hands everything on unchanged. In all other processes it does nothing.
+The proof puts a copy of this file on the controller's path as ``sitecustomize``, which Python loads before
+anything else. It sits between grpcio and the shipped code, inside the controller's process, because a relay
+would see only TLS. For every call it records the raw bytes of the request and the response, all headers and
+trailers, and an error's code and text, and passes everything on unchanged. In all other processes it does
+nothing.
 
-Where a file named ``readable`` lies beside it, the controller becomes dumpable again with its first
-call: whoever runs the proof without being root reads its memory otherwise not.
+If a file named ``readable`` is next to it, the controller becomes dumpable again on its first call. Otherwise
+a non-root user who runs the proof could not read its memory.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _PR_SET_DUMPABLE = 4
 
 
 def _directory() -> Path:
-    """Return where to write: a controller reaches its own directory only, a command this one."""
+    """Return the output directory: a controller can access only its own; a command uses this file's."""
     arguments = sys.orig_argv
     if "serve" in arguments and "--settings" in arguments:
         return Path(arguments[arguments.index("--settings") + 1]).parent
@@ -31,7 +31,7 @@ def _directory() -> Path:
 
 
 class Recorder:
-    """One file a process: frames of ``kind method name length`` and as many octets."""
+    """Writes one file per process. A frame is ``kind method name length``, followed by that many bytes."""
 
     def __init__(self) -> None:
         # Under bubblewrap each controller is process 1.
@@ -40,12 +40,12 @@ class Recorder:
         self._readable = Path(__file__).with_name("readable").exists()
 
     def note(self, kind: str, method: str, name: str, octets: bytes) -> None:
-        """Append one frame; appends of several threads do not mix."""
+        """Append one frame; frames from different threads do not interleave."""
         head = f"{kind} {method} {name or '-'} {len(octets)}\n".encode()
         os.write(self._descriptor, head + octets + b"\n")
 
     def ended(self, method: str, call: Any) -> None:
-        """Note what a finished call leaves besides its reply."""
+        """Record a finished call's status, headers and trailers."""
         if self._readable:
             ctypes.CDLL(None).prctl(_PR_SET_DUMPABLE, 1, 0, 0, 0)
         self.note("details", method, call.code().name, (call.details() or "").encode())
@@ -55,7 +55,7 @@ class Recorder:
 
 
 class RecordedCallable:
-    """A unary method of a stub; only what the controller uses of it."""
+    """A unary method of a stub, with only the parts that the controller uses."""
 
     def __init__(self, inner: Any, method: str, recorder: Recorder) -> None:
         self._inner, self._method, self._recorder = inner, method, recorder
@@ -75,7 +75,7 @@ class RecordedCallable:
 
 
 def install() -> None:
-    """Have every secure channel of this process recorded."""
+    """Record every secure channel of this process."""
     import grpc
 
     recorder = Recorder()

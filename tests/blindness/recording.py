@@ -1,4 +1,4 @@
-"""The recording of what the controller received: made by :mod:`tests.blindness.recorder`, read here."""
+"""Reads the recordings of what the controller received, written by :mod:`tests.blindness.recorder`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.blindness import recorder
 
 SERVICE = enclave_pb2.DESCRIPTOR.services_by_name["EnclaveService"]
 LOCAL_CODES = frozenset({"UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED"})
-"""Codes that grpcio also makes by itself, with a text of its own; that text is scanned like everything."""
+"""Codes that grpcio also generates locally, with its own text; that text is scanned like all other data."""
 
 HEADERS = frozenset({"content-type", "grpc-accept-encoding", "grpc-encoding", "accept-encoding"})
 """What gRPC itself sends with a reply."""
@@ -29,7 +29,7 @@ HEADERS = frozenset({"content-type", "grpc-accept-encoding", "grpc-encoding", "a
 
 @dataclass(frozen=True, slots=True)
 class Frame:
-    """One thing that was received or sent; ``name`` is a metadata key, or the code of what ended."""
+    """One item that was received or sent; ``name`` is a metadata key or a finished call's status code."""
 
     kind: str
     method: str
@@ -39,7 +39,7 @@ class Frame:
 
 @contextlib.contextmanager
 def recorded(directory: Path) -> Iterator[Path]:
-    """Record every controller and operator's command that is started within; yields the recordings' place."""
+    """Record every controller and operator command started in the block; yield the recordings' directory."""
     directory.mkdir(mode=0o755)  # the controller may be another user
     shutil.copy(recorder.__file__, directory / "sitecustomize.py")
     if os.geteuid() != 0:
@@ -56,7 +56,7 @@ def recorded(directory: Path) -> Iterator[Path]:
 
 
 def collect(pool_directory: Path, directory: Path) -> None:
-    """Move what the controllers of a pool recorded to the other recordings; one that runs goes on there."""
+    """Move the recordings of a pool's controllers to ``directory``; a running one keeps appending there."""
     for path in (pool_directory / "fabric").glob("recording-*"):
         path.rename(directory / path.name)
 
@@ -67,7 +67,7 @@ def files(directory: Path) -> list[Path]:
 
 
 def frames(directory: Path) -> Iterator[Frame]:
-    """Yield everything of all recordings; the last frame of a killed process may be cut, and is left out."""
+    """Yield all recorded frames, except a killed process's last frame if it is truncated."""
     for path in files(directory):
         octets, position = path.read_bytes(), 0
         while (end := octets.find(b"\n", position)) >= 0:
@@ -83,7 +83,7 @@ def verbs(directory: Path) -> Counter[str]:
 
 
 def refusals(directory: Path) -> Counter[str]:
-    """Return how many refusals of each method were received, as "Drain FAILED_PRECONDITION"."""
+    """Count the error responses by method and code, with keys such as "Drain FAILED_PRECONDITION"."""
     return Counter(
         f"{frame.method.rpartition('/')[2]} {frame.name}"
         for frame in frames(directory)
@@ -92,7 +92,7 @@ def refusals(directory: Path) -> Counter[str]:
 
 
 def problems(directory: Path) -> list[str]:
-    """Name everything received that the contract has no place for: G5 without knowing any secret."""
+    """List everything received that the contract does not allow; this checks G5 without knowing a secret."""
     return sorted({problem for frame in frames(directory) for problem in _problems(frame)})
 
 

@@ -1,4 +1,4 @@
-"""What a run was about: the code, the machine, what hardened the controller, and which secrets there were."""
+"""What a run tested: the code, the machine, the controller's hardening, and the kinds of secrets."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _KINDS = (
     ("pool ", "pool keys"),
     ("", "imported keys"),
 )
-"""Beginning of a secret's name, and its kind; the first that fits counts."""
+"""The prefix of a secret's name, and its kind; the first match wins."""
 
 
 def kind_of(name: str) -> str:
@@ -40,7 +40,7 @@ def by_kind(names: Iterable[str]) -> Counter[str]:
 
 
 def facts(pool: RunningPool) -> dict[str, Any]:
-    """Return what identifies a run: enough to say later what the result was a result of."""
+    """Return the facts that identify a run, so that its result can be traced later."""
     status = json.loads(mhsm("status", "--json", "--data-dir", str(pool.directory)).stdout)
     return {
         "commit": _commit(),
@@ -58,7 +58,7 @@ def facts(pool: RunningPool) -> dict[str, Any]:
 
 
 def in_words(found: dict[str, Any]) -> list[str]:
-    """Return :func:`facts` for people."""
+    """Format :func:`facts` as human-readable lines."""
     controller = found["fabric_controller"]
     sandbox = "under bubblewrap" if controller["bubblewrap"] else "without bubblewrap"
     measures = ", ".join(controller["hardening"] or ()) or "not hardened"
@@ -75,7 +75,7 @@ def in_words(found: dict[str, Any]) -> list[str]:
 
 
 def _commit() -> str:
-    """Return the commit, "+" if files differ from it; "" outside of a checkout."""
+    """Return the commit, followed by "+" if files are modified; "" outside a checkout."""
     try:
         made = [
             subprocess.run(["git", *command], cwd=ROOT, capture_output=True, text=True, check=True).stdout

@@ -1,4 +1,4 @@
-"""What chaos tests share beside the product's own harness."""
+"""Helpers that the chaos tests share, in addition to the product's own harness."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.support.running_pool import RunningPool
 
 
 def replay_command(request: pytest.FixtureRequest) -> str:
-    """Return the command that repeats this test with the seed of this run."""
+    """Return the command that reruns this test with this run's seed."""
     seed = re.search(r"--seed \d+", pytest_report_header())
     full = "--full " if request.config.getoption("--full") else ""
     return f"python -m pytest '{request.node.nodeid}' {full}{seed.group() if seed else ''}"

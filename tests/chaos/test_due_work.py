@@ -1,10 +1,9 @@
-"""G1: what comes due is done exactly once, however often the housekeeping role fails over in the middle.
+"""G1: scheduled work runs exactly once, however often the housekeeping role fails over during it.
 
-Each round makes keys that are to be rotated and deleted keys that are to be purged, moves the clocks of
-the whole pool on by 29 days, and takes the role from its holder: by kill -9 of the partition or of
-its whole node, by the controller's command, or by stopping it until another one holds the role and letting
-it go on. Meanwhile somebody recovers one of the deleted keys. Dates come due because the clocks are
-moved; shipped code has no switch for it.
+Each round creates keys to be rotated and deleted keys to be purged, and advances all clocks of the pool by 29
+days. It then takes the role from its holder: by kill -9 of the partition or its whole node, by the
+controller's command, or by pausing the holder until another partition has the role. Meanwhile a client
+recovers one of the deleted keys. The clocks are moved because shipped code has no switch that makes work due.
 """
 
 from __future__ import annotations
@@ -46,14 +45,14 @@ OCT: Final[dict[str, Any]] = {"key_type": keys_pb2.KEY_TYPE_OCT, "size_bits": 25
 
 @dataclass(slots=True)
 class Told:
-    """What the rounds add up to."""
+    """The accumulated results of all rounds."""
 
     rotated: list[str] = field(default_factory=list)
     purged: list[str] = field(default_factory=list)
     recovered: list[str] = field(default_factory=list)
     kinds: Counter[str] = field(default_factory=Counter)
     in_the_middle: int = 0
-    """Failovers that came when a part of the work was done and another was not."""
+    """Failovers that happened while the work was partly done."""
 
 
 @pytest.fixture
@@ -63,7 +62,7 @@ def clock(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MovedClock]:
 
 
 def holder(fabric: Fabric) -> int | None:
-    """Return the partition that says it holds the housekeeping role, None while not exactly one does."""
+    """Return the partition that reports the housekeeping role, or None unless exactly one does."""
     found = []
     for index in range(3):
         try:
@@ -83,7 +82,7 @@ class Round:
         self._rescued = f"rescued-{number}"
 
     def make(self) -> None:
-        """Make the keys of this round; nothing of them is due."""
+        """Create the keys of this round; none of them is due yet."""
         for key, key_id in enumerate(self._turning):
             self._client.create_key(key_id, **(OCT if key % 2 else EC))
             self._client.update_key_rotation_policy(f"keys/{key_id}", time_after_create="P28D")
@@ -92,7 +91,7 @@ class Round:
             self._client.delete_key(f"keys/{key_id}")
 
     def left(self) -> int:
-        """Return how much of the work is not done."""
+        """Return how many rotations and purges are outstanding."""
         deleted = {entry.key.name.split("/")[1] for entry in self._client.list_deleted_keys(25)}
         newest = {key_id: self._count(key_id) for key_id in self._turning}
         return len(deleted & set(self._ending)) + sum(count < 2 for count in newest.values())
@@ -104,7 +103,7 @@ class Round:
         if draw.random() < 0.7:
             until(lambda: self.left() < 2 * KEYS, 60, "the work has begun")
         else:
-            threading.Event().wait(draw.random())  # any moment will do: nothing is waited for
+            threading.Event().wait(draw.random())  # picks a random moment; not synchronization
         self._told.in_the_middle += 0 < self.left() < 2 * KEYS
         self._told.kinds[kind] += 1
         match kind:
@@ -120,17 +119,17 @@ class Round:
             self._recover()
 
     def _relinquished(self, victim: int) -> bool:
-        """Tell the holder to give the role up.
+        """Tell the holder to relinquish the role; return whether it did.
 
-        Until a majority's clocks are moved, that is of the future; and there may be nobody with a lease
-        who could take it, for a moment.
+        Until the clocks of a majority have moved, the command's timestamp is in the future. There may also
+        briefly be no partition with a lease to take over.
         """
         answer = self._fabric.send("Relinquish", victim)
         assert answer in {"OK", "ABORTED", "FAILED_PRECONDITION"}
         return answer == "OK"
 
     def _recover(self) -> None:
-        """Recover a deleted key; it is purged, or it stays for ever."""
+        """Try to recover a deleted key: either it was already purged, or it must never be."""
         request_id = str(uuid.uuid4())
 
         def answered() -> list[str] | None:
@@ -141,7 +140,7 @@ class Round:
             except MHSMError as error:
                 if error.definite:
                     raise
-                return None  # sent to the partition that was killed: repeated until it is known
+                return None  # sent to the killed partition; retry until the outcome is known
             return self._told.recovered
 
         def appended() -> bool:
@@ -153,7 +152,7 @@ class Round:
         until(appended, 60, "the outcome of a recovery")
 
     def finish(self) -> None:
-        """Wait until all is done, and take the policies away: what was rotated is not due again."""
+        """Wait until all work is done, then remove the policies so that rotated keys are not due again."""
         until(lambda: self.left() == 0, 120, lambda: f"{self.left()} left to be done")
         for key_id in self._turning:
             self._client.update_key_rotation_policy(f"keys/{key_id}")
@@ -165,7 +164,7 @@ class Round:
 
 
 def wrong(pool: RunningPool, told: Told) -> list[str]:
-    """Ask every partition by itself, and its audit log, what happened to each key."""
+    """Check each key on every partition and in its audit log; return the discrepancies."""
     found = []
     for index in range(3):
         done: Counter[tuple[str, str]] = Counter()

@@ -1,7 +1,7 @@
-"""The pool keeps its promises under load and faults, as `mhsm chaos` judges it (G1, G2, G3, G6, G7).
+"""The pool keeps its guarantees under load and faults, as checked by `mhsm chaos` (G1, G2, G3, G6, G7).
 
-The seeds are fixed: a failure that one run has seen is looked for by the next one. With --full each plan goes
-on for ten times as long, with a seed of the run.
+The seeds are fixed, so the next run looks for the same failure that one run has seen. With --full, each plan
+runs ten times as long and derives its seed from the run's seed.
 """
 
 from __future__ import annotations
@@ -122,13 +122,13 @@ def test_the_pool_keeps_its_promises(name: str, full: bool, seed: int, tmp_path:
     print(f"\nreplay: {plan.command()}")
     result = run(plan, output=tmp_path, say=print)
     assert result.verdict is Verdict.VALID, "\n".join([*result.reasons, f"report: {tmp_path}"])
-    assert result.faults  # on a busy machine one may take most of the time to heal
+    assert result.faults  # on a busy machine, recovering from one fault may take most of the time
     assert result.operations > 100
 
 
 @pytest.mark.full
 def test_the_pool_keeps_its_promises_on_three_hosts(full: bool, seed: int, tmp_path: Path) -> None:
-    """A command of its own: this process has threads in the machine's network."""
+    """Runs as a subprocess, because this process has threads in the host's network namespace."""
     try:
         hosts.as_root()
     except hosts.NoHosts as lacking:

@@ -1,4 +1,4 @@
-"""--from takes a backup's manifest, and names what is wrong with any other place that is not a backup."""
+"""--from accepts a backup's manifest, and explains what is wrong with a location that is not a backup."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Certificates and policies in files as people have them (G8): the spelling changes nothing of them."""
+"""Certificates and policies are read the same from all common file formats and encodings (G8)."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ BROUGHT: dict[str, list[bytes]] = {
 
 @pytest.mark.parametrize("contents", BROUGHT.values(), ids=BROUGHT)
 def test_what_is_brought_is_the_certificate_with_its_key(contents: list[bytes], tmp_path: Path) -> None:
-    """And its password is that of the file, to the last blank."""
+    """The password is read exactly from its file, including trailing spaces."""
     files = []
     for number, content in enumerate(contents):
         files.append(tmp_path / str(number))
@@ -127,7 +127,7 @@ NOTHING |= {"key_type": None}
 
 
 def test_options_say_what_a_policy_says(tmp_path: Path) -> None:
-    """They count more than the file; and what is new gets a subject and an issuer."""
+    """Options override the file, and a new certificate gets a default subject and issuer."""
     assert policy_of(NOTHING, new=True) is None
     names = {**NOTHING, "dns_names": ("www.example.com", "192.0.2.1")}
     sans = {"dns_names": ["www.example.com"], "ipAddresses": ["192.0.2.1"]}
@@ -147,7 +147,7 @@ def test_options_say_what_a_policy_says(tmp_path: Path) -> None:
 
 
 def test_nobody_is_asked_where_nobody_can_answer(tmp_path: Path) -> None:
-    """Before the pool is called: there is none here."""
+    """The command fails before it calls the pool; no pool runs in this test."""
     file = tmp_path / "own.pfx"
     file.write_bytes(PFX)
     to = ("certificate", "import", "own", "--vault", "kv1", "--data-dir", str(tmp_path))

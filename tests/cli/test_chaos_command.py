@@ -1,4 +1,4 @@
-"""mhsm chaos as somebody uses it who has a program of his own (G8)."""
+"""mhsm chaos from the point of view of a user who tests their own program (G8)."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def test_a_program_that_fails_is_reported_as_text(tmp_path: Path) -> None:
 @pytest.mark.pool
 @pytest.mark.slow
 def test_a_program_that_repeats_what_failed_survives(tmp_path: Path) -> None:
-    """As docs/chaos.md says; the client of the pool repeats by itself."""
+    """As docs/chaos.md describes; the pool's client retries automatically."""
     (tmp_path / "program.py").write_text(SIGNS)
     program = f"{sys.executable} program.py"
     faults = "kill-partition,pause-partition"

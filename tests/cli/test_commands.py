@@ -27,7 +27,7 @@ def at(pool: RunningPool) -> tuple[str, str]:
 def test_officers_prove_their_shares_where_no_pool_is(
     make_pool: Callable[..., RunningPool], tmp_path: Path
 ) -> None:
-    """G4: with the pool's two roots; who lost the answer of the download gets the same file again."""
+    """G4: they need only the pool's two roots. Retrying a download returns the same file."""
     pool = make_pool(attended=True)
     at = ("--data-dir", str(pool.directory))
     made = json.loads(mhsm("officers", "make", "--output-dir", str(tmp_path / "o"), "--json").stdout)
@@ -114,7 +114,7 @@ def test_keys_and_files(at: tuple[str, str], tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_with_json_an_error_gives_the_pool_s_reason(at: tuple[str, str]) -> None:
-    """G8: as gRPC clients get it, and whether anything can have happened."""
+    """G8: the same reason that gRPC clients get, and whether the outcome is definite."""
     failed = mhsm("key", "show", "none", *at, "--json", check=False)
     assert (failed.returncode, failed.stdout) == (1, "")
     error = json.loads(failed.stderr)["error"]
@@ -172,7 +172,7 @@ def test_up_refuses_a_directory_that_is_something_else(tmp_path: Path) -> None:
 def test_two_pools_run_side_by_side_and_leave_nothing(
     make_pool: Callable[..., RunningPool], pool: RunningPool
 ) -> None:
-    """Free ports are taken; up is idempotent; down leaves no process and no port."""
+    """Each pool picks free ports; up is idempotent; down leaves no process or port behind."""
     other = make_pool(attended=False)
     process_ids = until(
         lambda: ids if len(ids := other.all_process_ids()) == 11 else None, 60, "the last of eleven processes"

@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(600)]
 
 
 def starting(directory: Path) -> int:
-    """Wait until a pool's supervisor has begun to start processes, and return its id."""
+    """Wait until a pool's supervisor begins to start processes, and return its process ID."""
 
     def supervisor() -> int | None:
         return supervisor_process_id(directory) if (directory / "connection.json").exists() else None
@@ -53,7 +53,7 @@ def running(place: Path) -> Path:
 
 @pytest.fixture
 def endless_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let pools find an etcd that never answers: such a pool is starting for as long as it is looked at."""
+    """Provide an etcd that never responds, so that a pool stays in the starting state."""
     programs = tmp_path / "programs"
     programs.mkdir()
     write_living_member(programs / "etcd")
@@ -63,7 +63,7 @@ def endless_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 @contextlib.contextmanager
 def silent_partitions(directory: Path) -> Iterator[None]:
-    """Stop the partitions of a pool for a while (SIGSTOP), as soon as they run."""
+    """Pause a pool's partitions (SIGSTOP) as soon as they run, until the block ends."""
 
     def found() -> list[int] | None:
         ids = [entry.process_ids["partition"] for entry in load_connection(directory).partitions]
@@ -80,10 +80,10 @@ def silent_partitions(directory: Path) -> Iterator[None]:
 
 
 def processes_of(directory: Path) -> list[str]:
-    """Return the command lines that name something below a directory."""
+    """Return the command lines of the processes that mention a directory."""
     found = []
     for file in Path("/proc").glob("[0-9]*/cmdline"):
-        with contextlib.suppress(OSError):  # a process that has just ended
+        with contextlib.suppress(OSError):  # the process has just exited
             found.append(file.read_bytes().replace(b"\0", b" ").decode(errors="replace"))
     return [line for line in found if str(directory) in line]
 
@@ -108,7 +108,7 @@ def test_an_interrupted_start_ends_what_it_started_and_leaves_the_directory_whol
 
 @pytest.mark.full
 def test_a_moved_pool_starts_without_what_was_there_when_it_was_made(running: Path) -> None:
-    """Neither the checkout with its etcd nor the old place is there; and options are not ignored."""
+    """The original directory and the checkout with its etcd are gone; new options are not ignored."""
     made, moved = running, running.with_name("moved")
     mhsm("down", "--data-dir", str(made))
     made.rename(moved)
@@ -135,7 +135,7 @@ def test_a_moved_pool_starts_without_what_was_there_when_it_was_made(running: Pa
 @pytest.mark.full
 def test_a_copy_of_a_running_pool_is_told_whose_ports_it_has(running: Path) -> None:
     copy = running.with_name("copy")
-    # What the controller is just writing may be gone before it is copied.
+    # The controller's temporary files may vanish before they are copied.
     shutil.copytree(running, copy, symlinks=True, ignore=shutil.ignore_patterns("*.new"))
     refused = mhsm("up", "--data-dir", str(copy), check=False)
     assert refused.returncode == 5
@@ -147,7 +147,7 @@ def test_a_copy_of_a_running_pool_is_told_whose_ports_it_has(running: Path) -> N
 
 @pytest.mark.full
 def test_after_a_crash_a_command_says_at_once_that_the_pool_does_not_run(running: Path) -> None:
-    """And a port that somebody took meanwhile is named, with who has it, before anything is started."""
+    """If another process has since taken a port, up names both before it starts anything."""
     connection = json.loads((running / "connection.json").read_text())
     supervisor = supervisor_process_id(running)
     assert supervisor
@@ -160,7 +160,7 @@ def test_after_a_crash_a_command_says_at_once_that_the_pool_does_not_run(running
     def taken() -> socket.socket | None:
         try:
             return socket.create_server(("127.0.0.1", port))
-        except OSError:  # the killed partition is just ending
+        except OSError:  # the killed partition is still exiting
             return None
 
     with until(taken, 60, "the port of the killed partition"):

@@ -1,7 +1,7 @@
-"""Files as other tools, Windows and editors leave them, given to commands; without a pool.
+"""Commands accept files as written by other tools, Windows and editors. No pool is needed.
 
-What needs no files of other tools stands in tests/unit/security_domain/test_saved_files.py and
-tests/unit/client/test_key_material.py, with keys that are made there.
+Tests that need no files from other tools are in tests/unit/security_domain/test_saved_files.py and
+tests/unit/client/test_key_material.py, which generate their own keys.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from tests.conftest import SHARED
 
 @pytest.fixture
 def inputs() -> Path:
-    """Files that are not part of the project; absent, the test is skipped and counted."""
+    """Input files from outside the project; if they are absent, the test is reported as skipped."""
     path = SHARED / "inputs"
     if not path.is_dir():
         pytest.skip("the shared inputs are not on this machine")
@@ -32,7 +32,7 @@ def inputs() -> Path:
 
 
 def thumbprint(directory: Path, first: str) -> str:
-    """Return whom `plan` takes for the first officer."""
+    """Return the thumbprint that `plan` reports for the first officer."""
     files = [first, "officer-2.pem", "officer-3.pem"]
     options = [part for file in files for part in ("--officer", str(directory / file))]
     result = CliRunner().invoke(mhsm, ["security-domain", "plan", "--required", "2", "--json", *options])
@@ -41,7 +41,7 @@ def thumbprint(directory: Path, first: str) -> str:
 
 
 def test_an_officer_is_the_same_in_every_file(inputs: Path) -> None:
-    """G4."""
+    """G4: the thumbprint does not depend on the certificate's file format."""
     for file in ("officer-1-root-first.pem", "officer-1-der.cer"):
         assert thumbprint(inputs, file) == thumbprint(inputs, "officer-1.pem")
 
@@ -64,7 +64,7 @@ def test_key_files_hold_the_key_that_is_written_there(inputs: Path) -> None:
 
 
 def test_text_that_could_be_two_keys_is_not_imported(tmp_path: Path) -> None:
-    """As `openssl rand -hex 16` writes it."""
+    """The output of `openssl rand -hex 16` is valid both as raw bytes and as hex."""
     text = tmp_path / "text"
     text.write_text(bytes(range(16)).hex())
     options = ["key", "import", "k", "--file", str(text), "--data-dir", "nowhere"]

@@ -1,4 +1,4 @@
-"""A command imports what it uses: whoever asks for help, or has a typing error, waits for no library."""
+"""Commands import lazily, so help and usage errors do not wait for heavy libraries."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What commands print, and where: whole names, files through pipes, hints that can be typed."""
+"""Command output: untruncated names, files written to pipes, and hints that can be run as printed."""
 
 from __future__ import annotations
 
@@ -160,7 +160,7 @@ def test_a_watched_status_is_read_through_a_pipe_while_it_goes_on(monkeypatch: p
 
     monkeypatch.setattr(status_command, "rows_of", lambda *_: [])
     monkeypatch.setattr(status_command.time, "sleep", pause)
-    # What is not flushed is not in the pipe.
+    # Output that is not flushed does not reach the pipe.
     monkeypatch.setattr(status_command.sys, "stdout", io.TextIOWrapper(pipe))
     nothing: Any = None
     with pytest.raises(KeyboardInterrupt):

@@ -1,7 +1,7 @@
-"""Files as other tools, Windows and editors leave them, and what people type, on a running pool.
+"""A running pool accepts typical user input, and files as written by other tools, Windows and editors.
 
-The files are not part of the project: without them the tests are skipped and counted. What is expected of
-each is also shown with files that tests make: unit/security_domain/test_saved_files.py and its neighbours.
+The files are not part of the project; without them the tests are reported as skipped. The same behavior is
+also tested with generated files in unit/security_domain/test_saved_files.py and its neighbours.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.pool, pytest.mark.in_process, pytest.mark.slow]
 
 @pytest.fixture
 def inputs() -> Path:
-    """The files."""
+    """The directory of input files."""
     path = SHARED / "inputs"
     if not path.is_dir():
         pytest.skip("the shared inputs are not on this machine")
@@ -34,14 +34,14 @@ def inputs() -> Path:
 
 
 def imported(pool: RunningPool, name: str, file: Path, *options: str) -> keys_pb2.Key:
-    """Import a key by the command, and return what it has become."""
+    """Import a key with the CLI, and return the stored key."""
     mhsm("key", "import", name, "--file", str(file), *options, "--data-dir", str(pool.directory))
     with pool.client() as client:
         return client.get_key(f"keys/{name}")
 
 
 def test_key_files_hold_the_key_that_is_written_there(pool: RunningPool, inputs: Path) -> None:
-    """Text is no key of its letters, a JWK says what its key is for, and what surrounds a key is left out."""
+    """Hex text is not read as raw bytes, a JWK's key_ops apply, and text around a key is ignored."""
     at = ("--data-dir", str(pool.directory))
     text = inputs / "aes128-hex.txt"
     refused = mhsm("key", "import", "text", "--file", str(text), *at, check=False)
@@ -71,7 +71,7 @@ def test_a_name_is_one_whatever_its_case(pool: RunningPool) -> None:
 
 
 def test_release_policies_as_they_are_saved(pool: RunningPool, inputs: Path) -> None:
-    """The authority ends in a slash, as in Microsoft's own policy; the other file begins with a mark."""
+    """One authority ends in a slash, as in Microsoft's own policy; the other file starts with a BOM."""
     command = [sys.executable, "-m", "hsm_pool.cli"]
     wrapper = pool.directory.parent / "mhsm"
     wrapper.write_text(f'#!/bin/sh\nexec {" ".join(command)} "$@"\n')
@@ -85,7 +85,7 @@ def test_release_policies_as_they_are_saved(pool: RunningPool, inputs: Path) -> 
 
 
 def test_a_cluster_that_cannot_be_reached_is_refused_at_once(inputs: Path, tmp_path: Path) -> None:
-    """Its endpoints stand in one text, as in ETCDCTL_ENDPOINTS; its key is not that of the certificate."""
+    """The endpoints are one string, as in ETCDCTL_ENDPOINTS, and the key does not match the certificate."""
     new = tmp_path / "new"
     refused = mhsm(
         "up", "--external-store", str(inputs / "store-endpoints.json"), "--data-dir", str(new), check=False
@@ -97,7 +97,7 @@ def test_a_cluster_that_cannot_be_reached_is_refused_at_once(inputs: Path, tmp_p
 
 @pytest.fixture
 def attempt(pool: RunningPool, tmp_path: Path) -> Iterator[Path]:
-    """A ceremony that takes shares and changes nothing."""
+    """A verification ceremony, which accepts shares and changes nothing."""
     at = ("--data-dir", str(pool.directory))
     file = tmp_path / "attempt.json"
     mhsm("security-domain", "verify", "--output", str(file), *at)
@@ -109,7 +109,7 @@ def attempt(pool: RunningPool, tmp_path: Path) -> Iterator[Path]:
 def test_a_share_opens_however_its_file_was_saved(
     pool: RunningPool, officers: list[TestOfficer], attempt: Path, tmp_path: Path, saved: str
 ) -> None:
-    """G4: the content is the same, and the officers stand there."""
+    """G4: the file's encoding and whitespace must not block officers during a ceremony."""
     text = pool.file.decode()
     octets = {
         "newline": text.encode() + b"\r\n",

@@ -1,6 +1,6 @@
-"""Commands without a reader, on a full disk, interrupted, or with files that are something else (G8).
+"""Commands with closed pipes, a full disk, an interrupt or invalid files (G8).
 
-No pool is needed: each ends with a documented code and words, never with a traceback.
+No pool is needed. Each command exits with a documented code and a message, never with a traceback.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ def test_with_json_an_error_is_one_object(
 
 
 def test_a_file_does_not_take_the_place_of_a_closed_stream(tmp_path: Path) -> None:
-    """What is printed after standard output was closed stands in no file that the command writes."""
+    """Output for a closed standard output must not end up in a file that the command writes."""
     made = ended("mhsm officers make --output-dir o --count 1 >&- 2>&-", tmp_path)
     assert made.returncode == 0
     for path in (tmp_path / "o").glob("officer-*"):
@@ -90,12 +90,12 @@ def test_a_file_does_not_take_the_place_of_a_closed_stream(tmp_path: Path) -> No
     ("command", "said"),
     [
         ([*MHSM, "security-domain", "plan", "--required", "2", "--officer"], "mhsm: interrupted"),
-        # Settings that are a pipe are none; the files of an identity are its own.
+        # A pipe is not accepted as the settings file, so the identity's files are the pipe here.
         ([*FABRIC, "drain", "1", "--settings", "fabric.json"], "mhsm-fabric: interrupted"),
     ],
 )
 def test_ctrl_c_in_the_middle_ends_with_130(command: list[str], said: str, tmp_path: Path) -> None:
-    """The command waits for a file that is a pipe when it is interrupted."""
+    """The command is interrupted while it blocks on reading a named pipe."""
     os.mkfifo(tmp_path / "pipe")
     files = dict.fromkeys(("certificate_file", "key_file", "ca_file"), str(tmp_path / "pipe"))
     settings = {
@@ -121,7 +121,8 @@ def test_ctrl_c_in_the_middle_ends_with_130(command: list[str], said: str, tmp_p
     until(lambda: stat.read_text().rpartition(")")[2].split()[0] == "S", 60, "the command blocks in read")
 
     def ended() -> bool:
-        # Python notices a signal that comes just before a read when that returns: this one never does.
+        # Python handles a signal that arrives just before a read only when the read returns, which this one
+        # never does. So the signal is sent again.
         process.send_signal(signal.SIGINT)
         with contextlib.suppress(subprocess.TimeoutExpired):
             process.wait(timeout=20)
@@ -137,7 +138,7 @@ def test_ctrl_c_in_the_middle_ends_with_130(command: list[str], said: str, tmp_p
 def test_what_asks_before_it_destroys_ends_with_2_where_nobody_can_answer(
     answers: str, tmp_path: Path
 ) -> None:
-    """Nothing is sent before the answer, so no pool is needed; the hint is the command that does not ask."""
+    """Nothing is sent before confirmation, so no pool is needed; the hint is the command with --yes."""
     refused = ended(f"mhsm key purge gone {answers}", tmp_path)
     assert (refused.returncode, refused.stdout) == (2, "")
     assert "without a terminal use --yes; nothing was done" in refused.stderr

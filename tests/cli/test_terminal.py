@@ -116,7 +116,7 @@ def test_audit_records_and_status_cells_are_escaped(capsys: pytest.CaptureFixtur
     assert_escaped(capsys.readouterr().out)
 
 
-# -- no command prints past the escaping -----------------------------------------------------
+# -- no command bypasses the escaping --------------------------------------------------------
 
 RAW_OUTPUT = {
     "print",

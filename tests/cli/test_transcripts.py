@@ -1,6 +1,6 @@
-"""The command line as its users meet it: every transcript below golden/ is run and must come out the same.
+"""End-to-end CLI tests: every transcript in golden/ is replayed and must produce the same output.
 
-docs/ceremonies.md is played from end to end on real pools, with every documented exit code (G4, G8).
+They cover docs/ceremonies.md on real pools, with every documented exit code (G4, G8).
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ TRANSCRIPTS = sorted(GOLDEN.glob("*.txt"))
 
 @pytest.fixture(scope="session")
 def thin_scripts() -> None:
-    """Let scripts/setup do beforehand what it does at the first call of a thin script."""
+    """Run scripts/setup now; otherwise the first call of a wrapper script would run it."""
     subprocess.run([ROOT / "scripts" / "setup"], check=True, capture_output=True, timeout=280)
 
 
@@ -45,7 +45,7 @@ def story(tmp_path: Path) -> Iterator[Story]:
 def test_transcript(
     request: pytest.FixtureRequest, thin_scripts: None, story: Story, transcript: Path
 ) -> None:
-    """Exit code, standard output and standard error of every command are those of the golden file."""
+    """The exit code, standard output and standard error of every command match the golden file."""
     update = bool(request.config.getoption("--update-golden"))
     played = story.play(transcript, update=update)
     if update:
@@ -54,7 +54,7 @@ def test_transcript(
         pytest.skip(f"{transcript.name} is {'written anew' if changed else 'as it was'}; nothing was tested")
 
 
-# -- the tests of the transcripts themselves ---------------------------------------------
+# -- tests of the transcript runner ------------------------------------------------------
 
 
 def test_a_difference_is_shown_with_the_command_that_accepts_it(story: Story, tmp_path: Path) -> None:
@@ -103,7 +103,7 @@ def test_only_what_varies_is_replaced(text: str, placeholder: str | None) -> Non
 
 
 def test_every_rule_is_used() -> None:
-    """A placeholder that stands in no transcript hides something, or nothing."""
+    """A placeholder that appears in no transcript is either unnecessary or hides something."""
     written = "".join(path.read_text() for path in TRANSCRIPTS)
     for placeholder, _ in RULES:
         for shown in re.findall(r"<[^\\>]+>", placeholder):
@@ -112,7 +112,7 @@ def test_every_rule_is_used() -> None:
         assert placeholder in written
 
 
-# -- documents and code say the same ------------------------------------------------------
+# -- the docs match the code --------------------------------------------------------------
 
 
 def section(page: str, title: str) -> str:
@@ -136,7 +136,7 @@ def test_the_table_of_exit_codes_is_that_of_the_code() -> None:
 
 
 def test_every_exit_code_is_in_a_transcript() -> None:
-    """Each documented code is seen, and none that is not documented."""
+    """Every documented code occurs, and no undocumented one does."""
     seen = {
         int(line[2:])
         for path in TRANSCRIPTS
@@ -172,7 +172,7 @@ def test_every_ceremony_command_is_in_a_transcript() -> None:
 
 
 def test_every_suggested_command_exists() -> None:
-    """What stands after "next:" is one whole command, with options and arguments that it takes."""
+    """The text after "next:" is one complete command with valid options and arguments."""
     suggested = {
         line.removeprefix("! next: ")
         for path in TRANSCRIPTS

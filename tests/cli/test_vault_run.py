@@ -1,4 +1,4 @@
-"""mhsm vault run tells a namespace that is denied from a program that fails."""
+"""mhsm vault run distinguishes a denied namespace from a program that fails."""
 
 from __future__ import annotations
 

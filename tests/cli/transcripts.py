@@ -1,22 +1,22 @@
 """Transcripts of the command line: parsed, run for real, normalised and compared.
 
-A transcript is a text file below ``golden/``. It is input and expectation at once; what stands at the
-beginning of a line says what the line is:
+A transcript is a text file below ``golden/``. It is input and expectation at once; the prefix of a
+line gives its type:
 
 =========  ====================================================================================
-``$ ``     a command, run by bash in the story's own directory, as an operator types it
+``$ ``     a command, run by bash in the scenario's own directory, as an operator types it
 ``< ``     a line that the operator types while the command above runs (its standard input)
 ``| ``     a line of its standard output
 ``: ``     one line of JSON on its standard output, shown with indentation
 ``! ``     a line of its standard error
 ``= ``     its exit code
-``% ``     what happens between the commands, one of ``ACTIONS``
+``% ``     an action between commands, one of ``ACTIONS``
 other      a comment
 =========  ====================================================================================
 
-In that order: the two streams are not interleaved. What differs from run to run is replaced by the
-placeholders of ``RULES``, and by nothing else; the runs of spaces inside a line are columns of a
-table and become two.
+Lines appear in that order: the two streams are not interleaved. Values that vary between runs are replaced
+only by the placeholders in ``RULES``. Runs of spaces inside a line separate table columns and are
+collapsed to two.
 """
 
 from __future__ import annotations
@@ -56,12 +56,12 @@ if "PAUSED" in os.environ:
         os.kill(int(process_id), signal.SIGSTOP)
 main()
 """
-"""The store is paused when the command has been loaded: that may take longer than a lease lasts."""
+"""The store is paused only after the command's imports, which may take longer than a lease lasts."""
 _EIGHT_WORDS = re.compile(r"\b[a-z]{3,8}(?: [a-z]{3,8}){7}\b")
 _WORDS = frozenset(WORDLIST)
 
 RULES: tuple[tuple[str, str], ...] = (
-    # placeholder, what it stands for
+    # (placeholder, pattern that it replaces)
     ("<uuid>", r"\b[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}\b"),
     ("<SHA-256>", r"\b[0-9a-f]{64}\b"),
     ("SHA-1 <SHA-1>", r"\bSHA-1 [0-9A-F]{40}\b"),
@@ -73,7 +73,7 @@ RULES: tuple[tuple[str, str], ...] = (
     ("localhost:<port>", r"\blocalhost:\d{4,5}\b"),
     (r"(<size> bytes)", r"\([\d,]+ bytes\)"),
     (r"(<process id>)", r"\(\d{2,}\)"),
-    # At a deadline the client may notice first, or the partition.
+    # Either the client or the partition may notice a deadline first.
     ("<the outcome is not known>", r"no response \(deadline_exceeded\); the outcome is not known"),
     ("<the outcome is not known>", r"the mutation was sent and its outcome is not known yet"),
     (r"\1<reason>", r'("message": "<the outcome is not known>", "reason": )"[A-Z_]*"'),
@@ -85,7 +85,7 @@ RULES: tuple[tuple[str, str], ...] = (
     (r"<secret memory>", r"\b(?:memfd_secret|mlock)\b"),
     (r"  <version>  <process ids>", r"  \d+\.\d+\.\d+  \d+ \d+ \d+$"),
     ("127.0.0.1:<port>", r"127\.0\.0\.1:\d+"),
-    # What this machine's kernel offers.
+    # Depends on this machine's kernel.
     (r"hardened with <measures>", r"hardened with .*"),
     (r'"\1": <measures>', r'"((?:ceremony_child_|node_agent_)?hardening)": \[[^\]]*\]'),
     ("fabric controller: <sandbox>", r"fabric controller: (?:under|no) bubblewrap.*"),
@@ -94,9 +94,9 @@ RULES: tuple[tuple[str, str], ...] = (
     # On a busy machine a process may not come up at its first start.
     (r'"silent_seconds": <seconds>', r'"silent_seconds": (?:\d+|null)'),
     (r'"failures": <failures>', r'"failures": \{[^}]*\}'),
-    # On a busy machine a start says what it waits for.
+    # On a busy machine, mhsm up prints what it is waiting for.
     ("", r"^(?:! )?waiting: .*\n"),
-    # Who started the pool, and which users are free.
+    # Depends on who started the pool and which users are available.
     ("users: <users>", r"users: .*"),
     (r'"users": <users>', r'"users": \{[^{}]*\{[^{}]*\}[^{}]*\}'),
     # Fields of JSON.
@@ -104,14 +104,14 @@ RULES: tuple[tuple[str, str], ...] = (
     (r'"\1": <\1>', r'"(bytes|store_version|audit_records|audit_cosignatures)": [^,}\n]+'),
     (r'"\1": <process id>', r'"(node_agent|partition|store_member|process_id)": \d{2,}'),
 )
-"""What differs from run to run; the paths of the story (``<here>``) and of the project (``<project>``)
-and eight words in a row of the SLIP-39 list (``<words>``) are replaced before."""
+"""Values that vary between runs; the paths of the scenario (``<here>``) and of the project (``<project>``)
+and eight words in a row of the SLIP-39 list (``<words>``) are replaced first."""
 
 _COMPILED = [(re.compile(pattern, re.MULTILINE), placeholder) for placeholder, pattern in RULES]
 
 
 def normalised(text: str, here: Path) -> str:
-    """Return a text with placeholders for all that differs from run to run."""
+    """Replace everything that varies between runs with placeholders."""
     text = text.replace(str(here), "<here>").replace(str(ROOT), "<project>")
     lines = [
         line if line.startswith(": ") else re.sub(r"(?<=\S) {2,}", "  ", line.rstrip())
@@ -129,7 +129,7 @@ def _words(found: re.Match[str]) -> str:
 
 @dataclass(slots=True)
 class Block:
-    """A command with what is expected of it; or one other line, without a command."""
+    """A command with its expected output, or a single line that is not a command."""
 
     line: str
     number: int
@@ -154,11 +154,11 @@ def parse(text: str) -> list[Block]:
 
 
 class Mismatch(AssertionError):
-    """A command printed something else than the transcript says."""
+    """A command's output differs from the transcript."""
 
 
 class Story:
-    """One transcript in a directory of its own, with a home for the pool that its commands name."""
+    """Runs one transcript in its own directory, which also holds the pool that its commands use."""
 
     def __init__(self, directory: Path) -> None:
         self.here = directory / "here"
@@ -179,10 +179,10 @@ class Story:
         }
 
     def play(self, transcript: Path, *, update: bool) -> str:
-        """Run a transcript and return it with what the commands really did.
+        """Run a transcript and return it with the commands' actual output.
 
         Raises:
-            Mismatch: Something else came out, unless it is to be updated.
+            Mismatch: The output differs, and ``update`` is false.
         """
         played: list[str] = []
         for block in parse(transcript.read_text()):
@@ -201,7 +201,7 @@ class Story:
         return "\n".join(played) + "\n"
 
     def run(self, command: str, typed: list[str]) -> list[str]:
-        """Run a command; return the lines of the transcript for what it did."""
+        """Run a command; return its output and exit code as transcript lines."""
         ended = subprocess.run(
             ["bash", "-c", command],
             input="".join(f"{line}\n" for line in typed),
@@ -220,26 +220,26 @@ class Story:
         return [*lines, f"= {ended.returncode}"]
 
     def end(self) -> None:
-        """Stop the pools of the story."""
+        """Stop the transcript's pools."""
         for directory in (self.here / "state" / "mhsm", self.here / "NEW"):
             if (directory / "pool.json").exists():
                 with contextlib.suppress(subprocess.TimeoutExpired):
                     self.run(f"mhsm down --data-dir {directory}", [])
 
-    # -- what happens between the commands ------------------------------------------------
+    # -- actions between commands ---------------------------------------------------------
 
     def _act(self, action: str) -> None:
         ACTIONS[action](self)
 
     def pool(self, directory: Path | None = None) -> RunningPool:
-        """Return the pool of the story; started if it did not run when it was asked for first."""
+        """Return the transcript's pool, starting it on first use if it is not running."""
         directory = directory or self.here / "state" / "mhsm"
         if directory not in self._pools:
             self._pools[directory] = RunningPool(directory)
         return self._pools[directory]
 
     def activate(self) -> None:
-        """Start a pool and activate it; the files lie where the ceremony leaves them."""
+        """Start and activate a pool, and write the files where the ceremony would leave them."""
         pool, officers = self.pool(), make_officers(3)
         folder = self.here / "officers"
         folder.mkdir()
@@ -255,7 +255,7 @@ class Story:
         self._environment["PAUSED"] = " ".join(map(str, members))
 
     def continue_store(self) -> None:
-        """Let the store members go on."""
+        """Resume the paused store members."""
         for process_id in self._environment.pop("PAUSED").split():
             os.kill(int(process_id), signal.SIGCONT)
 
@@ -273,11 +273,11 @@ ACTIONS: dict[str, Callable[[Story], Any]] = {
     "all three partitions of NEW serve": _all_are("SERVING", "NEW"),
     "all three partitions are locked": _all_are("LOCKED"),
 }
-"""What a transcript may have happen between its commands."""
+"""The actions that a transcript can run between its commands."""
 
 
 def difference(transcript: Path, block: Block, actual: list[str]) -> str:
-    """Return what is to be read when a command does something else, with the command that accepts it."""
+    """Return the diff for a mismatch, with the command that accepts the new output."""
     lines = difflib.unified_diff(block.expected, actual, "golden", "actual", lineterm="", n=100)
     name = transcript.relative_to(ROOT) if transcript.is_relative_to(ROOT) else transcript
     again = f"pytest tests/cli/test_transcripts.py -k {transcript.stem} --update-golden"

@@ -1,4 +1,4 @@
-"""docs/algorithms.md, the command line and the contract say what the one table of algorithms says."""
+"""docs/algorithms.md, the CLI and the gRPC contract agree with the algorithm table in the code."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def alike(algorithm: Algorithm) -> tuple[str, str]:
 
 
 def rows() -> list[str]:
-    """Return the table of the page, without its head."""
+    """Return the expected rows of the page's table, without the header."""
     made = []
     for (operations, scheme), members in itertools.groupby(ALGORITHMS, alike):
         group = list(members)
@@ -77,7 +77,7 @@ def test_the_command_line_offers_what_the_table_has(command: str, operation: Key
 
 
 def test_no_algorithm_is_listed_in_the_contract() -> None:
-    """A second list would be forgotten."""
+    """A second list would go out of date."""
     contract = (ROOT / "proto/mhsm/crypto/v1/crypto.proto").read_text()
     assert [name for name in (a.name for a in ALGORITHMS) if re.search(rf"\b{name}\b", contract)] == [
         "RSNULL"

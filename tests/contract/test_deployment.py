@@ -1,4 +1,4 @@
-"""The files below deploy/ are what systemd, Compose and Kubernetes take."""
+"""The files in deploy/ are valid for systemd, Compose and Kubernetes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ DEPLOY = ROOT / "deploy"
 
 
 def checked(*command: str, cwd: Path) -> str:
-    """Run a checker and return what it says, which is nothing of a file without fault."""
+    """Run a validator and return its output, which is empty for a valid file."""
     if shutil.which(command[0]) is None:
         pytest.skip(f"{command[0]} is not installed (scripts/setup test brings it where it may)")
     done = subprocess.run(command, cwd=cwd, capture_output=True, text=True, timeout=250, check=False)
@@ -26,7 +26,7 @@ def checked(*command: str, cwd: Path) -> str:
 
 
 def test_systemd_takes_the_unit(tmp_path: Path) -> None:
-    """It looks for the program, too; here that is elsewhere."""
+    """The verifier also checks that the program exists, so its path is pointed at this checkout."""
     unit = (DEPLOY / "mhsm.service").read_text()
     assert "ExecStart=/opt/mhsm/.venv/bin/python" in unit
     (tmp_path / "mhsm.service").write_text(unit.replace("/opt/mhsm/", f"{ROOT}/"))
@@ -39,7 +39,7 @@ def test_compose_takes_its_file() -> None:
 
 
 def test_kubernetes_takes_each_object() -> None:
-    """Strict: a misspelt field is refused, which the server would only warn of."""
+    """Strict validation rejects a misspelled field, which the API server would only warn about."""
     objects = list(yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text()))
     assert [found["kind"] for found in objects].count("StatefulSet") == 1
     for found in objects:

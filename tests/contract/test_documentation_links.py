@@ -1,4 +1,4 @@
-"""Each link between the pages leads to a file, and to a heading of it."""
+"""Every link between pages points to an existing file and heading."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _HEADING = re.compile(r"^#+ (.*)$", re.MULTILINE)
 
 
 def headings(page: Path) -> set[str]:
-    """Return the anchors of a page as GitHub makes them."""
+    """Return a page's anchors as GitHub generates them."""
     texts = _HEADING.findall(_FENCED.sub("", page.read_text()))
     return {re.sub(r"[^\w\- ]", "", text.lower()).replace(" ", "-") for text in texts}
 

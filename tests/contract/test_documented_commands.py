@@ -1,4 +1,4 @@
-"""Commands and options that the pages name exist: a reader types what he reads."""
+"""Every command and option in the docs exists, because readers copy them as written."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def commands(page: Path) -> list[str]:
 
 
 def unknown(line: str) -> list[str]:
-    """Return the options of a documented command that it does not have; none for what is no command."""
+    """Return the unknown options of a documented command; none if the line is not a command."""
     found = _COMMAND.match(line)
     if not found or found[2] == "...":
         return []

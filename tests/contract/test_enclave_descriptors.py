@@ -15,8 +15,8 @@ METHODS_MAX = 8
 REPLY_BITS_MAX = 128
 """Less than an AES-128 key."""
 
-# What a partition could choose freely in one reply. A new field is a decision: raise its line here
-# with the contract, never the ceiling above.
+# The bits that a partition can choose freely in one response. A new field is a deliberate decision: raise its
+# entry here together with the contract, but never the ceiling above.
 STATE_BITS = 3
 REPLY_BITS = {
     "GetStatus": STATE_BITS + 1 + 53 + 2 + 32 + 1 + 20 + 1,
@@ -115,7 +115,7 @@ def test_g5_no_reply_has_room_for_a_key() -> None:
 
 
 def test_g5_every_integer_has_bounds() -> None:
-    """Requests and replies: what is not bounded would be refused by the guard, with a KeyError."""
+    """In requests and responses: the guard would reject an unbounded integer with a KeyError."""
     integers = {
         field.name
         for message in enclave_pb2.DESCRIPTOR.message_types_by_name.values()
@@ -131,7 +131,7 @@ def test_g5_every_verb_but_getstatus_is_stamped() -> None:
         assert fields >= ({"counter", "expires_ms"} if method.name != "GetStatus" else set()), method.name
 
 
-# The walker must be able to fail: contracts planted in a private pool.
+# The walker must be able to fail, so violations are planted in a private descriptor pool.
 
 FieldProto = descriptor_pb2.FieldDescriptorProto
 Plant = Callable[[descriptor_pb2.FileDescriptorProto], None]

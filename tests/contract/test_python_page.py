@@ -1,4 +1,4 @@
-"""docs/python.md says of errors, times and bounds what the code says."""
+"""The errors, timeouts and limits in docs/python.md match the code."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ KINDS = {
 
 
 def table(name: str) -> list[str]:
-    """Return the rows between two marks of the page, without the head."""
+    """Return the table rows between two markers on the page, without the header."""
     found = re.search(f"<!-- {name} -->\n(.*?)<!-- /{name} -->", PAGE, re.DOTALL)
     assert found
     return found[1].splitlines()[2:]
 
 
 def metadata() -> dict[str, set[str]]:
-    """Return the names of metadata that the product gives to each class of errors."""
+    """Return the metadata keys that the product passes to each error class."""
     classes = {kind.__name__ for kind in errors.BY_REASON.values()}
     given: dict[str, set[str]] = defaultdict(set)
     for path in (ROOT / "hsm_pool").rglob("*.py"):

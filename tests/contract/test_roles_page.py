@@ -1,4 +1,4 @@
-"""docs/roles.md says what the code does: its two tables are compared with the code's."""
+"""The two tables in docs/roles.md match the code."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ SHORT = ("A", "CO", "CU", "PA", "CA", "SE", "SR", "BU", "RU")
 
 
 def methods(action: DataAction) -> str:
-    """Return the methods that need an action, with a star where it is needed at the whole pool."""
+    """Return the methods that need an action, with a star if it is needed at pool scope."""
     return ", ".join(
         method.rpartition("/")[2] + ("" if rule.scoped else "*")
         for method, rule in DATA_ACTIONS.items()

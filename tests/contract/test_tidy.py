@@ -1,4 +1,4 @@
-"""House rules that no linter knows: what may stand in this repository."""
+"""Repository rules that no linter checks."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.running_pool import ROOT
 
 
 def tracked_files() -> list[Path]:
-    """Return the files of the repository; of a copy without git, all that are not caches."""
+    """Return the repository's tracked and unignored files; skip the test outside a git checkout."""
     try:
         listed = subprocess.run(
             ["git", "ls-files", "--cached", "--others", "--exclude-standard"],
@@ -45,7 +45,7 @@ def test_no_registry_host_and_no_machine_path_is_written_down() -> None:
 
 
 def test_helpers_stand_in_modules_without_tests() -> None:
-    """A file of tests can then be split, renamed or left out without a thought of others."""
+    """A test module can then be split, renamed or removed without affecting others."""
     found = []
     for path in (ROOT / "tests").rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_text())):
@@ -95,7 +95,7 @@ def test_ranges_are_read_in_three_places_only() -> None:
 
 
 def test_errors_and_reasons_are_the_same_list() -> None:
-    """One exception, one reason."""
+    """Each error class has exactly one reason in the contract."""
     declared = {
         name.removeprefix("REASON_") for name, _ in reasons_pb2.Reason.items() if name != "REASON_UNSPECIFIED"
     }
@@ -112,6 +112,6 @@ def test_every_error_names_a_grpc_code_and_whether_it_is_definite() -> None:
 
 
 def test_both_clients_have_the_same_calls() -> None:
-    """One is made of the other; ``scripts/generate-client`` does it."""
+    """``scripts/generate-client`` generates the synchronous client from the asynchronous one."""
     script = runpy.run_path(str(ROOT / "scripts" / "generate-client"))
     assert script["TARGET"].read_text() == script["synchronous"](script["SOURCE"].read_text())

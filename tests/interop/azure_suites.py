@@ -1,7 +1,7 @@
-"""Microsoft's own tests of its clients, against pools: ``scripts/azure-suites``.
+"""Run Microsoft's own SDK test suites against pools: ``scripts/azure-suites``.
 
-They are taken from the source distributions of the SDKs, unpacked below a temporary directory and never
-kept. Written here are only the helpers that Microsoft does not publish (stand_ins/).
+The suites come from the SDKs' source distributions, which are unpacked in a temporary directory and never
+stored. This project supplies only the helpers that Microsoft does not publish (stand_ins/).
 """
 
 from __future__ import annotations
@@ -58,23 +58,23 @@ _OWN_FAULTS = {
 }
 """Tests that cannot pass anywhere, and why."""
 _CUT_OFF = re.compile(r"Service(Request|Response)Error")
-"""azure-core repeats what found no answer or no server, but for POST."""
+"""azure-core retries requests that got no response or no connection, except for POST."""
 
 
 @dataclass(frozen=True, slots=True)
 class Suite:
-    """The tests of one SDK."""
+    """The test suite of one SDK."""
 
     version: str
     runs: tuple[tuple[str, ...], ...]
     """Arguments of pytest; each run has pools of its own."""
     left_out: tuple[tuple[str, str], ...] = ()
-    """Certificates, and their keys, that the distribution leaves out: files below tests."""
+    """The certificate and key files under tests/ that the distribution omits."""
     active: bool = True
-    """Whether the pool is active before: else there are two, and the tests bring them a security domain."""
+    """Whether the pool is activated first. If not, the tests get two pools and activate them."""
 
 
-# Only tests that ask a server: those of a vault do it with the newest version of its API alone.
+# Select only tests that call a server, and run the vault tests with the newest API version only.
 _OF_A_VAULT = ("tests", "-k", "2026-04-01 and not supported or id_with_version")
 SUITES = {
     "azure-keyvault-keys": Suite("4.12.0b3", (("tests", "-k", "mhsm"), ("tests", "-k", "_vault"))),
@@ -113,7 +113,7 @@ def sources(name: str, suite: Suite, directory: Path) -> Path:
 
 @contextmanager
 def attestations(pool: BenchmarkPool) -> Iterator[str]:
-    """Offer attestations of an environment as the suites ask for them: GET .../generate-test-token."""
+    """Serve attestation tokens as the suites request them: GET .../generate-test-token."""
     connection = pool.connection
     key = rsa.generate_private_key(65537, 2048)
     public = {**RSAKey.import_key(key).as_dict(private=False), "kid": "environment", "use": "enc"}
@@ -128,7 +128,7 @@ def attestations(pool: BenchmarkPool) -> Iterator[str]:
             self.wfile.write(content)
 
         def log_message(self, *_: object) -> None:
-            """Say nothing."""
+            """Suppress request logging."""
 
     identity = load(PartitionSettings, pool.directory / "nodes" / "0" / "partition.json").client_plane
     server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler)
@@ -137,7 +137,7 @@ def attestations(pool: BenchmarkPool) -> Iterator[str]:
     server.socket = context.wrap_socket(server.socket, server_side=True)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     try:
-        # Every pool's development authority answers to this name, whatever the port.
+        # Every pool's development attestation authority accepts this name, with any port.
         yield f"https://127.0.0.1:{server.server_port}{_ATTESTATION}"
     finally:
         server.shutdown()
@@ -146,7 +146,7 @@ def attestations(pool: BenchmarkPool) -> Iterator[str]:
 
 @contextmanager
 def storage(pool: BenchmarkPool, directory: Path) -> Iterator[dict[str, str]]:
-    """Run a storage for backups, and return what the suites want to know of it."""
+    """Run blob storage for backups; yield the environment variables that the suites need for it."""
     identity = load(PartitionSettings, pool.directory / "nodes" / "0" / "partition.json").client_plane
     with azurite(directory, identity) as running:
         client = BlobServiceClient.from_connection_string(
@@ -162,7 +162,7 @@ def storage(pool: BenchmarkPool, directory: Path) -> Iterator[dict[str, str]]:
 
 @contextmanager
 def external_keys(pool: BenchmarkPool, port: int) -> Iterator[dict[str, str]]:
-    """Run an external key manager for a pool, and return what the suites want to know of it."""
+    """Run an external key manager for a pool; yield the variables that the suites need for it."""
     side = PoolSide(pool.connection)
     with ExternalKeyManager({_EXTERNAL_KEY: os.urandom(32)}, *side.client_certificate(), port) as manager:
         side.connect(manager)
@@ -176,14 +176,14 @@ def external_keys(pool: BenchmarkPool, port: int) -> Iterator[dict[str, str]]:
 
 @contextmanager
 def killing(pool: BenchmarkPool, chance: random.Random) -> Iterator[Counter[int]]:
-    """Kill one partition after the other with SIGKILL, at random, each as soon as all three serve again."""
+    """Repeatedly kill a random partition with SIGKILL, each time after all three serve again."""
     over, kills = threading.Event(), Counter[int]()
 
     def kill() -> None:
         while not over.wait(chance.uniform(0.5, 3.0)):
             if pool.all_fresh():
                 index = chance.randrange(3)
-                with suppress(ProcessLookupError):  # it has just ended
+                with suppress(ProcessLookupError):  # it has just exited
                     pool.kill(index, "partition")
                     kills[index] += 1
 
@@ -199,14 +199,14 @@ def killing(pool: BenchmarkPool, chance: random.Random) -> Iterator[Counter[int]
 def environment(
     pool: BenchmarkPool, second: BenchmarkPool, attestation_url: str, beside: dict[str, str]
 ) -> dict[str, str]:
-    """Return what the suites want to know of a service, beside what ``mhsm env`` says."""
+    """Return the suites' environment: the variables of ``mhsm env``, plus those that they also need."""
     rest, other = pool.connection.rest, second.connection.rest
     assert rest
     assert other
     found = azure_environment.variables(pool.connection, rest, _VAULT)
     with Path(found["SSL_CERT_FILE"]).open("ab") as authorities:
         authorities.write(Path(other.ca_file).read_bytes())
-    # Microsoft's tests take an authority that is not Entra ID's for another cloud, where they skip some.
+    # Microsoft's tests treat any authority other than Entra ID's as another cloud, and then skip some tests.
     del found["AZURE_AUTHORITY_HOST"]
     return {
         **os.environ,
@@ -221,13 +221,13 @@ def environment(
         "KEYVAULT_CLIENT_ID": rest.client_id,
         "KEYVAULT_CLIENT_SECRET": rest.client_secret,
         "KEYVAULT_SKU": "premium",
-        "MANAGED_IDENTITY_CLIENT_ID": str(uuid.uuid4()),  # gets a role, and has none
+        "MANAGED_IDENTITY_CLIENT_ID": str(uuid.uuid4()),  # has no role until a test assigns one
         **beside,
     }
 
 
 def _client(pool: str, rest: RestConnection) -> dict[str, str]:
-    """Return what the stand-ins read of a pool's development client."""
+    """Return the variables from which the stand-ins read a pool's development client."""
     return {
         f"{pool}_TENANT_ID": rest.tenant_id,
         f"{pool}_AUTHORITY_HOST": rest.authority,
@@ -240,9 +240,9 @@ def run(name: str, arguments: list[str], kill_seed: int | None = None) -> list[t
     """Run a suite; return (test, outcome, first line of the reason) of each test.
 
     Args:
-        name: Of the suite.
-        arguments: For pytest.
-        kill_seed: Kill partitions meanwhile, at random times by this seed.
+        name: The suite's name.
+        arguments: Extra arguments for pytest.
+        kill_seed: If given, partitions are killed during the run, at times drawn from this seed.
     """
     suite = SUITES[name]
     outcomes: list[tuple[str, str, str]] = []

@@ -58,7 +58,7 @@ def exchange() -> ExchangeKey:
 
 @pytest.fixture(scope="module")
 def domain(four: list[TestOfficer]) -> bytes:
-    """A document of ours, 3 of 4."""
+    """A security domain created by this library, with a quorum of 3 of 4."""
     content = [Item(tag, Secret(plaintext)) for tag, plaintext in CONTENT.items()]
     return document.make(content, [officer.certificate_der for officer in four], 3)
 
@@ -82,7 +82,7 @@ def desk(
 
 
 def az_restore_blob(desk: Path, quorum: tuple[int, ...], domain: str = "domain.json") -> bytes:
-    """Let az make a restore blob into a file, as its command does."""
+    """Have az write a restore blob to a file, as its command does."""
     blob = desk / "blob.json"
     custom.security_domain_restore_blob(
         str(desk / domain),
@@ -125,7 +125,7 @@ def test_az_makes_no_blob_with_two_of_three(desk: Path) -> None:
 def test_our_blob_is_one_that_azs_own_code_reads(
     four: list[TestOfficer], exchange: ExchangeKey, domain: bytes
 ) -> None:
-    """The other way: az's JWE and key derivation open what we make."""
+    """The reverse direction: az's JWE and key derivation code decrypt our blob."""
     officers = [(officer.key, officer.certificate_der) for officer in four[1:]]
     blob = restore_blob.make_restore_blob(document.parse(domain), officers, exchange.certificate_der)
     assert opened(blob, exchange) == list(CONTENT.items())
@@ -154,7 +154,7 @@ def test_az_combines_our_shares_of_every_byte(four: list[TestOfficer]) -> None:
 
 
 def test_we_refuse_the_short_tag_that_az_accepts(desk: Path, exchange: ExchangeKey) -> None:
-    """Known weakness of az, not shared here: a tag of another length than 32 is not checked there."""
+    """This library does not share a known weakness of az, which skips tags that are not 32 bytes long."""
     fields = json.loads(az_restore_blob(desk, (0, 2, 3)))
     item = fields["EncData"]["data"][0]
     *parts, _ = item["compact_jwe"].split(".")

@@ -1,7 +1,7 @@
-"""The official SDK and az's own commands against the REST front of real pools (G4).
+"""The official SDK and az's own commands against the REST API of real pools (G4).
 
 ``azure-keyvault-securitydomain`` is the client that az uses; the functions are those behind
-``az keyvault security-domain``. Both are unmodified; only az's login is not part of it.
+``az keyvault security-domain``. Both are unmodified; only az's login is left out.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ EC: dict[str, Any] = {"key_type": keys_pb2.KEY_TYPE_EC, "curve": keys_pb2.CURVE_
 
 
 class Credential:
-    """Gets tokens of the development issuer; notes what the challenge asked for."""
+    """Gets tokens from the development issuer, and records the scopes that the challenge asked for."""
 
     def __init__(self, pool: RunningPool, name: str = "administrator") -> None:
         self._pool, self._name = pool, name
@@ -84,7 +84,7 @@ def keys(desk: Path, *quorum: int) -> list[str]:
 
 
 def test_az_downloads_and_the_pool_is_active(new_pool: RunningPool, desk: Path) -> None:
-    """The challenge leads to a token; a second download is refused; so is whoever has no role."""
+    """The challenge leads to a token. A second download and a caller without a role are rejected."""
     credential = Credential(new_pool)
     client = client_of(new_pool, 0, credential)
     with pytest.raises(HttpResponseError, match="NotActivated"):
@@ -121,7 +121,7 @@ def test_az_restores_a_locked_pool(new_pool: RunningPool, desk: Path) -> None:
 
 @pytest.mark.full
 def test_az_brings_a_lost_domain_into_a_new_pool(make_pool: Callable[..., RunningPool], desk: Path) -> None:
-    """``upload`` with keys and file in one step; refused before: a bad token, a blob for another key."""
+    """One-step ``upload`` with keys and file; a bad token and a blob for another key are rejected first."""
     pool = make_pool(attended=True)
 
     class Bad(Credential):
@@ -149,7 +149,7 @@ def test_az_brings_a_lost_domain_into_a_new_pool(make_pool: Callable[..., Runnin
 def test_the_sdks_poller_waits_for_the_activation(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
 ) -> None:
-    """Not done at once, and the security domain is that of the first answer, not of the polls."""
+    """The poller is not done at once, and the domain comes from the first response, not from a poll."""
     pool = make_pool(attended=True)
     body = download_body(officers, 2)
     poller = client_of(pool, 0).begin_download(certificate_info=body)

@@ -59,7 +59,7 @@ def keys(url: str) -> KeyClient:
 
 
 def test_a_program_needs_nothing_but_its_environment(keys: KeyClient) -> None:
-    """Make, sign, wrap, list, delete and purge, with the usual credential and without an option."""
+    """Create, sign, wrap, list, delete and purge, with DefaultAzureCredential and no options."""
     key = keys.create_ec_key("sdk-signs")
     signer = CryptographyClient(key, DefaultAzureCredential())
     digest = hashlib.sha256(b"text").digest()
@@ -86,7 +86,7 @@ def test_a_program_needs_nothing_but_its_environment(keys: KeyClient) -> None:
 
 
 def test_a_key_comes_back_from_its_backup(keys: KeyClient) -> None:
-    """With the same versions, and usable."""
+    """The restored key has the same public key, and restoring it again is rejected."""
     made = keys.create_ec_key("sdk-kept")
     backup = keys.backup_key("sdk-kept")
     keys.begin_delete_key("sdk-kept").wait()
@@ -97,7 +97,7 @@ def test_a_key_comes_back_from_its_backup(keys: KeyClient) -> None:
 
 
 def test_roles_and_settings(url: str) -> None:
-    """A role of one's own, made, given, taken and deleted."""
+    """Create, assign, unassign and delete a custom role, then list the settings."""
     access = KeyVaultAccessControlClient(url, DefaultAzureCredential())
     permissions = [KeyVaultPermission(data_actions=[KeyVaultDataAction.READ_HSM_KEY])]
     role = access.set_role_definition(KeyVaultRoleScope.GLOBAL, role_name="sdk", permissions=permissions)
@@ -112,7 +112,7 @@ def test_roles_and_settings(url: str) -> None:
 
 
 def test_a_program_has_roles_of_its_own(pool: RunningPool, url: str, tmp_path: Path) -> None:
-    """With a token for its name as assertion, as docs/clients.md says; without a role it reads nothing."""
+    """It uses a token for its name as client assertion (docs/clients.md), and is denied without a role."""
     file = tmp_path / "alice.token"
     made = json.loads(
         mhsm(

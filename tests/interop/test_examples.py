@@ -1,4 +1,4 @@
-"""The Python programs on the pages, as they stand there, against a real pool (G2)."""
+"""The Python programs in the docs run unchanged against a real pool (G2)."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.pool, pytest.mark.slow]
 
 
 def test_the_first_program(pool: RunningPool) -> None:
-    """Its signature is one that the pool takes."""
+    """The pool verifies the program's signature."""
     verify = """
 verifier = CryptographyClient(key, credential)
 print(verifier.verify(SignatureAlgorithm.es256, bytes(32), signed.signature).is_valid)
@@ -24,7 +24,7 @@ print(verifier.verify(SignatureAlgorithm.es256, bytes(32), signed.signature).is_
 
 
 def test_data_outlives_the_rotation_of_what_protects_its_keys(pool: RunningPool) -> None:
-    """The old version of the protector is disabled in the end, and is not missed."""
+    """The old version of the protecting key ends up disabled, and the data is still readable."""
     printed = run_python(documented_program("key-hierarchy.md", "# A key hierarchy"), environment(pool))
     assert printed == "the rows of customers\nthe rows of orders\n"
     with pool.client() as user:

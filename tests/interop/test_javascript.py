@@ -23,17 +23,17 @@ pytestmark = [
 
 
 def node(program: str, pool: RunningPool) -> str:
-    """Run a module that finds the SDK, and knows nothing but what ``mhsm env`` exports."""
+    """Run a module that can import the SDK, with only the variables that ``mhsm env`` exports."""
     return run("node", "--input-type=module", program=program, variables=environment(pool), directory=SDK)
 
 
 def test_a_program_uses_keys(pool: RunningPool) -> None:
-    """Make, sign, encrypt, decrypt, list, delete with the poller, and purge."""
+    """Create, sign, encrypt, decrypt, list, delete with the poller, and purge."""
     assert node(Path(__file__).with_name("keys.mjs").read_text(), pool) == "done\n"
 
 
 def test_the_example_of_the_page(pool: RunningPool) -> None:
-    """It runs as it stands there, and makes a signature that the pool takes."""
+    """It runs unchanged, and the pool verifies its signature."""
     verify = """
     const verifier = new CryptographyClient(key, credential, options);
     console.log((await verifier.verify("ES256", Buffer.alloc(32), signed.result)).result);

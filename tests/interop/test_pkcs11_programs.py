@@ -1,4 +1,4 @@
-"""Programs that know nothing of the pool use it as a token of PKCS #11, unchanged (G2, G8)."""
+"""Unmodified third-party programs use the pool as a PKCS #11 token (G2, G8)."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class Place:
         return self.variables["PKCS11_PIN"]
 
     def run(self, *command: str, code: int = 0) -> str:
-        """Run a program to its end; returns what it printed."""
+        """Run a program to completion; return its standard output."""
         if shutil.which(command[0]) is None:
             pytest.skip(f"{command[0]} {MISSING}")
         done = subprocess.run(
@@ -71,7 +71,7 @@ class Place:
 
 @pytest.fixture(scope="module")
 def variables(pool: RunningPool, tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]:
-    """What programs get to know, while ``mhsm pkcs11 serve`` runs."""
+    """The environment for client programs, while ``mhsm pkcs11 serve`` runs."""
     if not list(Path("/usr/lib").glob("*/pkcs11/p11-kit-client.so")):
         pytest.skip(f"p11-kit's client module {MISSING}")
     place = ("--data-dir", str(pool.directory))
@@ -92,7 +92,7 @@ def place(variables: dict[str, str], tmp_path: Path) -> Place:
 
 
 def test_opensc(place: Place) -> None:
-    """pkcs11-tool makes a key, signs and decrypts with it, adds a certificate and deletes both."""
+    """pkcs11-tool generates a key, signs and decrypts with it, adds a certificate and deletes both."""
     (place.directory / "text").write_text("text")
     place.tool("--keypairgen", "--key-type", "rsa:2048", "--label", "opensc", "--id", "07")
     place.tool("--read-object", "--type", "pubkey", "--id", "07", "--output-file", "public.der")
@@ -126,13 +126,13 @@ def test_opensc_writes_and_destroys_a_pair_half_by_half(place: Place) -> None:
 
 
 def test_opensc_finds_no_fault(place: Place) -> None:
-    """Its own tests of a token pass."""
+    """The token passes ``pkcs11-tool --test``."""
     place.tool("--keypairgen", "--key-type", "rsa:2048", "--label", "tested", "--id", "08")
     assert "No errors" in place.tool("--test")
 
 
 def test_gnutls(place: Place) -> None:
-    """p11tool makes a key, signs with it and deletes it."""
+    """p11tool generates a key, signs with it and deletes it."""
     token = "pkcs11:token=managed-hsm"
     user = ("p11tool", "--provider", place.module, "--login", "--set-pin", place.pin, "--batch")
     made = ("--generate-privkey", "ecdsa", "--curve", "secp256r1", "--label", "gnutls")
@@ -144,7 +144,7 @@ def test_gnutls(place: Place) -> None:
 
 
 def test_java_finds_what_java_made(place: Place) -> None:
-    """A key outlives the keytool that made it as one of its session; requests and archives are signed."""
+    """A key that keytool generates as a session object outlives that process, and can sign a CSR."""
     named = ("-alias", "java", "-dname", "CN=java")
     place.keytool("-genkeypair", *named, "-keyalg", "EC", "-groupname", "secp256r1")
     assert "java, PrivateKeyEntry" in place.keytool("-list")
@@ -173,7 +173,7 @@ def test_openssh(place: Place) -> None:
 
 
 def test_python(place: Place, pool: RunningPool) -> None:
-    """A key of a session signs, and is gone from the pool when its user logs out."""
+    """A session key signs, and is removed from the pool when its user logs out."""
     pytest.importorskip("pkcs11", reason=f"python-pkcs11 {MISSING}")
     program = """
 import os, pkcs11
@@ -195,7 +195,7 @@ with token.open(rw=True, user_pin=os.environ["PKCS11_PIN"]) as session:
 
 @pytest.mark.full
 def test_no_handshake_fails_while_partitions_are_killed(place: Place, pool: RunningPool) -> None:
-    """A TLS server signs with a key of the pool; clients notice nothing of partitions that are killed."""
+    """A TLS server signs with a key in the pool; its clients do not notice killed partitions."""
     place.tool("--keypairgen", "--key-type", "EC:prime256v1", "--label", "web")
     key = f"pkcs11:token=managed-hsm;object=web;type=private;pin-value={place.pin}"
     engine = ("-engine", "pkcs11", "-keyform", "engine", "-key", key)

@@ -1,4 +1,4 @@
-"""What happens to keys in a story: their life, their use and their release."""
+"""State machine rules for keys: lifecycle, use and release."""
 
 from __future__ import annotations
 
@@ -238,14 +238,14 @@ class KeyRules(Story):
 
     @rule(who=callers, partition=partitions, other=partitions, key=keys)
     def delete_and_recover(self, who: str, partition: int, other: int, key: str) -> None:
-        """Whatever there was of the key is there again, on another partition."""
+        """The whole key is restored, as seen from another partition."""
         self.delete(who, partition, key)
         self.recover("application", other, key)
         self.list_versions(who, partition, key)
 
     @rule(who=callers, partition=partitions, other=partitions, key=keys)
     def delete_and_purge(self, who: str, partition: int, other: int, key: str) -> None:
-        """Nothing is left, and a key of that name has no past; only its roles stay (Azure)."""
+        """A purge leaves no versions for a new key of that name; only role assignments remain (Azure)."""
         self.delete("application", partition, key)
         self.purge(who, other, key)
         self.list_versions("application", partition, key)
@@ -283,7 +283,7 @@ class KeyRules(Story):
         operation=st.sampled_from(sorted(EC_OPERATIONS | OCT_OPERATIONS)),
     )
     def use(self, who: str, partition: int, other: int, key: str, position: int, operation: str) -> None:
-        """Use a version on one partition; whatever it made is taken back on another, if that is allowed."""
+        """Use a version on one partition, then run the inverse operation on another if that is allowed."""
         version_id = self.version_id(key, position)
         name, now_ms = self.name(key, version_id), self.now_ms()
         answer, used = self.both(
@@ -311,7 +311,7 @@ class KeyRules(Story):
         who=callers, partition=partitions, key=keys, position=positions, level=st.sampled_from([0, 1, 1, 2])
     )
     def release(self, who: str, partition: int, key: str, position: int, level: int) -> None:
-        """The very version comes out, and only for an environment that its policy names."""
+        """Exactly the requested version is released, and only to an environment that its policy names."""
         version_id = self.version_id(key, position)
         answer, released = self.both(
             who,
@@ -326,7 +326,7 @@ class KeyRules(Story):
             assert name.lower() == self.name(key, released.version_id).lower()
             assert shown == self.public[released.version_id]
 
-    # -- looking -------------------------------------------------------------------------
+    # -- reads ---------------------------------------------------------------------------
 
     @rule(who=callers, partition=partitions, key=keys, position=positions)
     def get(self, who: str, partition: int, key: str, position: int) -> None:
@@ -357,7 +357,7 @@ class KeyRules(Story):
 
     @rule(who=callers, partition=partitions)
     def list_all(self, who: str, partition: int) -> None:
-        """Both lists, by name, with the newest version of each key."""
+        """List active and deleted keys; both are sorted by name and show each key's newest version."""
         listed, active = self.both(
             who,
             partition,

@@ -1,4 +1,4 @@
-"""What a pool is asked and answers, in the words of the reference model."""
+"""Converts a pool's requests and responses to and from the reference model's types."""
 
 from __future__ import annotations
 
@@ -58,11 +58,11 @@ def as_reference(key: keys_pb2.Key) -> Version:
 
 
 class NotTheirs(Exception):
-    """The pool took something for a key's work that is not."""
+    """The pool accepted data that the key did not produce, or rejected data that it did."""
 
 
 def operate(client: Pool, name: str, operation: str, made: Any) -> Any:
-    """Do an operation; without something made before, a failed inverse counts as done."""
+    """Run an operation. If ``made`` is empty, an inverse operation is expected to fail."""
     match operation:
         case "SIGN":
             return client.sign(name, "ES256", DIGEST)
@@ -85,7 +85,7 @@ def operate(client: Pool, name: str, operation: str, made: Any) -> Any:
 
 
 def _judged(correct: bool, made: Any) -> bool:
-    """What was made by the key must be right; nothing at all must be wrong."""
+    """Check that the key's own output was accepted, and that empty input was not."""
     if correct != bool(made):
         raise NotTheirs
     return True
@@ -101,7 +101,7 @@ def release_rule(policy: keys_pb2.KeyReleasePolicy) -> ReleaseRule:
 
 
 class Environments:
-    """Attested environments, one of each level, that an authority of the pool vouches for."""
+    """One attested environment per level, each attested by an authority that the pool trusts."""
 
     def __init__(self, connection: Connection, levels: tuple[int, ...]) -> None:
         self._key = rsa.generate_private_key(65_537, 2048)
@@ -119,10 +119,10 @@ class Environments:
         return calls.release_policy(json.dumps(document).encode(), immutable=rule.immutable)
 
     def released(self, client: Pool, name: str, level: int) -> tuple[str, bytes]:
-        """Have a key released to the environment of a level; 0: to one that nobody vouches for.
+        """Release a key to the environment of a level; level 0 is an unattested environment.
 
         Returns:
-            The version's name, and its public key (DER); of an oct key the number of its octets.
+            The version's name and its public key (DER), or for an oct key its length in bytes.
         """
         jws = client.release_key(name, self._tokens.get(level, "no token"))
         answer = json.loads(decode(jws.split(".")[1]))

@@ -1,4 +1,4 @@
-"""A story that is told to a real pool and to the reference model: who calls, and what both answer."""
+"""The base state machine, which sends each call to a real pool and the reference model, and compares."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.model.reference import Assignment, ReferencePool, Refused
 UNKNOWN_VERSION = "f" * 32
 UNKNOWN_GUID = "00000000-0000-4000-8000-000000000000"
 SOON = -1
-"""An hour after the story, or its jump in time, began."""
+"""One hour after the start of the scenario, or after its clock jump."""
 
 HOUR_MS = 3600 * 1000
 DAY_MS = 24 * HOUR_MS
@@ -34,7 +34,7 @@ def optional(strategy: st.SearchStrategy[Any]) -> st.SearchStrategy[Any]:
 
 
 class Story(RuleBasedStateMachine):
-    """What the rules share. Scopes are "/", "/keys" or a key of the story."""
+    """State shared by the rules. A scope is "/", "/keys" or one of the scenario's keys."""
 
     clients: ClassVar[dict[tuple[str, int], Pool]] = {}
     environments: ClassVar[Environments]
@@ -42,7 +42,7 @@ class Story(RuleBasedStateMachine):
     ahead_ms: ClassVar[int] = 0
     """How far the clocks of the pool are ahead; they never go back."""
     told: ClassVar[Counter[tuple[str, str]]] = Counter()
-    """How often somebody was told something, "" for what he asked for."""
+    """Counts responses by (caller, error reason); the reason is "" for success."""
 
     prefix: str
     asked: int = 0
@@ -62,7 +62,7 @@ class Story(RuleBasedStateMachine):
         return self.soon_ms if drawn == SOON else drawn
 
     def spelled(self, key: str) -> str:
-        """Return the pool's name of a key, each third time in capitals: it is one whatever its case."""
+        """Return a key's name in the pool; every third is in upper case, as names are case-insensitive."""
         self.asked += 1
         return self.prefix + (key.upper() if self.asked % 3 == 0 else key)
 
@@ -70,7 +70,7 @@ class Story(RuleBasedStateMachine):
         return f"keys/{self.spelled(key)}" + (f"/versions/{version_id}" if version_id else "")
 
     def scope(self, scope: str) -> str:
-        """Return the pool's name of a scope of the story."""
+        """Return the pool's name for one of the scenario's scopes."""
         return scope if scope in {"/", "/keys"} else f"/{self.name(scope.rpartition('/')[2])}"
 
     def version_id(self, key: str, position: int) -> str:
@@ -87,9 +87,9 @@ class Story(RuleBasedStateMachine):
         real: Callable[[Pool], Any],
         model: Callable[[Any], Any],
     ) -> tuple[Any, Any]:
-        """Let both answer: the same refusal, or (answer, the model's answer); the model sees the answer.
+        """Call the pool and the model; assert the same error or none, and return both results.
 
-        ``scope`` is "/" or a key of the story.
+        The model is given the pool's response. ``scope`` is "/" or one of the scenario's keys.
         """
         answer, reason, wanted, modelled = None, "", "", None
         try:
@@ -106,5 +106,5 @@ class Story(RuleBasedStateMachine):
         return answer, modelled
 
     def given(self) -> dict[str, Assignment]:
-        """Return the assignments that the story made."""
+        """Return the role assignments that the scenario created."""
         return {name: a for name, a in self.reference.assignments.items() if not name.startswith("initial")}

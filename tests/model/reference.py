@@ -1,25 +1,25 @@
-"""A second opinion on the life of keys, in dictionaries.
+"""An independent model of the key lifecycle, built on dictionaries.
 
-Written from the rules of Azure Key Vault and Managed HSM as their documents state them (key
-attributes, key operations, versions, soft delete), not from hsm_pool.partition.core:
+Written from the documented rules of Azure Key Vault and Managed HSM (key attributes, key operations,
+versions, soft delete), not from hsm_pool.partition.core:
 
-* names of keys are one whatever the case of their letters; a key keeps the name that it was made with;
-* a key is a list of versions; create adds one; the newest is meant when none is named;
-* an operation that is not among a version's key operations is refused;
-* a version that is disabled is refused; one not valid yet or expired does verify, decrypt and unwrap only;
-* a deleted key can be listed, recovered and purged only, and its name cannot be used again meanwhile;
-* recovering brings back every version as it was; purging leaves nothing, and the name is free again;
-* a deleted key is purged by itself when its retention is over; with purge protection never before that;
-* a key with a rotation policy is rotated on demand, and by itself when its newest version is old enough:
-  the new version is like the newest, begins at once, and expires as the policy says;
-* there are at most 100 versions a key and 5,000 keys a pool, deleted ones included;
-* an exportable version is released to whoever meets its release policy, also when it has expired;
-  its policy can be replaced until it is immutable; a version that is not exportable is never released;
-* whatever somebody does needs a role assignment of his, at the whole pool or at that very key, whose role has
-  the data action; a custom role has those that it names without those that it excludes; an assigned role
-  that was deleted allows nothing. Who lacks it is told so, and nothing else.
+* key names are case-insensitive; a key keeps the name that it was created with;
+* a key is a list of versions; create adds one; the newest is the default;
+* an operation that is not among a version's key operations is rejected;
+* a disabled version is rejected; one that is not yet valid or expired can only verify, decrypt and unwrap;
+* a deleted key can only be listed, recovered and purged, and its name cannot be reused meanwhile;
+* recovering restores every version as it was; purging leaves nothing, and frees the name;
+* a deleted key is purged automatically when its retention ends; with purge protection, never earlier;
+* a key with a rotation policy is rotated on demand, and automatically when its newest version is old enough:
+  the new version is like the newest, is valid at once, and expires as the policy specifies;
+* there are at most 100 versions per key and 5,000 keys per pool, including deleted ones;
+* an exportable version is released to any caller that meets its release policy, even if it has expired; its
+  policy can be replaced until it is immutable; a version that is not exportable is never released;
+* every operation needs a role assignment for the caller, at pool scope or at that key, whose role has the
+  data action; a custom role has the actions that it lists minus those that it excludes; an assigned role that
+  was deleted allows nothing. A caller without permission gets that error and learns nothing else.
 
-Refusals are named by their reason on the wire. A refusal changes nothing (G8).
+Errors are identified by their reason on the wire. A rejected request changes nothing (G8).
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ STILL_ALLOWED = {"DECRYPT", "UNWRAP_KEY", "VERIFY"}
 
 
 class Refused(Exception):
-    """The pool must refuse this, for this reason."""
+    """The pool must reject the request with this reason."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -42,7 +42,7 @@ class Refused(Exception):
 
 @dataclass(frozen=True)
 class Version:
-    """What is known of a version; times are Unix milliseconds, 0 for none."""
+    """The model of a key version; times are Unix milliseconds, 0 for none."""
 
     version_id: str
     operations: frozenset[str]
@@ -51,7 +51,7 @@ class Version:
     expires_ms: int = 0
     tags: dict[str, str] = field(default_factory=dict)
     release: ReleaseRule | None = None
-    """Whom it may be released to; None: it is not exportable."""
+    """The release policy; None if the version is not exportable."""
 
 
 @dataclass(frozen=True)
@@ -64,7 +64,7 @@ class ReleaseRule:
 
 @dataclass(frozen=True)
 class Assignment:
-    """A role of somebody; ``scope`` is "/", "/keys" or "/keys/{key}"."""
+    """A role assignment; ``scope`` is "/", "/keys" or "/keys/{key}"."""
 
     principal: str
     role: str
@@ -81,7 +81,7 @@ class Policy:
 
 
 class ReferencePool:
-    """What a pool must answer, one operation after the other."""
+    """The expected responses of a pool to a sequence of operations."""
 
     def __init__(
         self,
@@ -97,7 +97,7 @@ class ReferencePool:
         self.deleted_at: dict[str, int] = {}
         self.policies: dict[str, Policy] = {}
         self.made_at: dict[str, int] = {}
-        """When a version was made, by its id; noted by whoever can look at the clock."""
+        """Creation times by version ID; the caller supplies them, because the model has no clock."""
         self.retention_ms, self.protected = retention_ms, protected
         self.drained: set[int] = set()
         self.roles = {GUIDS[name]: actions for name, actions in ALLOWED.items()}
@@ -106,7 +106,7 @@ class ReferencePool:
         self._keys_max, self._versions_max, self._partitions = keys_max, versions_max, partitions
 
     def called(self, key: str) -> str:
-        """Return the name that a key was made with, in whatever case it is asked for."""
+        """Return the name that a key was created with, given its name in any case."""
         known = (name for name in (*self.active, *self.deleted) if name.lower() == key.lower())
         return next(known, key)
 
@@ -144,7 +144,7 @@ class ReferencePool:
         return self.active[key]
 
     def update(self, key: str, version_id: str = "", **changes: Any) -> Version:
-        """Change what is given of a version."""
+        """Update the given fields of a version."""
         old = self.find(key, version_id)
         version = replace(old, **changes)
         if version.release != old.release:
@@ -157,7 +157,7 @@ class ReferencePool:
         return version
 
     def use(self, key: str, operation: str, now_ms: int, version_id: str = "") -> Version:
-        """Return the version that does the operation now."""
+        """Return the version that performs the operation at ``now_ms``."""
         version = self.find(key, version_id)
         if operation not in version.operations:
             raise Refused("OPERATION_NOT_PERMITTED")
@@ -179,7 +179,7 @@ class ReferencePool:
         return version
 
     def set_policy(self, key: str, policy: Policy | None) -> None:
-        """Give a key a rotation policy, or take it away."""
+        """Set or remove a key's rotation policy."""
         self.versions(key)
         key = self.called(key)
         self.policies.pop(key, None)
@@ -226,7 +226,7 @@ class ReferencePool:
         return self.find(key)
 
     def purge(self, key: str, now_ms: int = 0) -> None:
-        """Forget a deleted key for good."""
+        """Permanently remove a deleted key."""
         key = self.called(key)
         self._check_deleted(key)
         if self.protected and now_ms - self.deleted_at[key] < self.retention_ms:
@@ -235,7 +235,7 @@ class ReferencePool:
         self.policies.pop(key, None)
 
     def drain(self, partition: int, serving: set[int]) -> None:
-        """Take a partition out of service; two others must go on (G5)."""
+        """Take a partition out of service; two others must keep serving (G5)."""
         if len(serving - self.drained - {partition}) < self._partitions - 1:
             raise Refused("FLOOR_OF_TWO")
         self.drained.add(partition)
@@ -243,7 +243,7 @@ class ReferencePool:
     # -- roles -------------------------------------------------------------------------------
 
     def permit(self, principal: str, action: str, scope: str) -> None:
-        """Let somebody do something at "/" or at "/keys/{key}"."""
+        """Raise Refused unless the principal may perform the action at "/" or "/keys/{key}"."""
         for assignment in self.assignments.values():
             at = {"/", "/keys", scope.lower()}
             holds = assignment.principal == principal and assignment.scope.lower() in at
@@ -252,7 +252,7 @@ class ReferencePool:
         raise Refused("PERMISSION_DENIED")
 
     def define(self, role: str, allowed: frozenset[str], excluded: frozenset[str]) -> None:
-        """Make a custom role, or another one of it; whoever has it has what it allows now."""
+        """Create or replace a custom role; existing assignments get its new actions."""
         if role in GUIDS.values():
             raise Refused("INVALID_FIELD")
         self.roles[role] = allowed - excluded
@@ -266,7 +266,7 @@ class ReferencePool:
         del self.roles[role]
 
     def assign(self, name: str, assignment: Assignment) -> None:
-        """Give a role to somebody."""
+        """Create a role assignment."""
         assignment = replace(assignment, scope=assignment.scope.lower())
         if assignment.role not in self.roles:
             raise Refused("ROLE_DEFINITION_NOT_FOUND")
@@ -278,7 +278,7 @@ class ReferencePool:
         self.assignments[name] = assignment
 
     def revoke(self, name: str, scope: str) -> None:
-        """Take a role from somebody."""
+        """Delete a role assignment."""
         if name not in self.assignments or self.assignments[name].scope != scope.lower():
             raise Refused("ROLE_ASSIGNMENT_NOT_FOUND")
         del self.assignments[name]

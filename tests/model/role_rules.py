@@ -1,4 +1,4 @@
-"""What happens to roles in a story: given, taken, made, changed and deleted, by whoever may."""
+"""State machine rules for roles: assign, revoke, create, update and delete, by various callers."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class RoleRules(Story):
 
     @rule(who=managers, partition=partitions, position=positions)
     def revoke(self, who: str, partition: int, position: int) -> None:
-        """One of the story's assignments, or one that there is not."""
+        """Revoke one of the scenario's assignments, or one that does not exist."""
         self.revoke_named(who, partition, [*self.given(), UNKNOWN_GUID][position % (len(self.given()) + 1)])
 
     def revoke_named(self, who: str, partition: int, name: str) -> None:
@@ -73,7 +73,7 @@ class RoleRules(Story):
     def define(
         self, who: str, partition: int, position: int, allowed: frozenset[str], excluded: frozenset[str]
     ) -> None:
-        """Make a custom role, or change what one that is assigned allows."""
+        """Create a custom role, or change the actions of one that is assigned."""
         role = self.custom[position % 2]
         self.both(
             who,
@@ -103,7 +103,7 @@ class RoleRules(Story):
 
     @rule(who=managers, partition=partitions, scope=scopes)
     def list_assignments(self, who: str, partition: int, scope: str) -> None:
-        """Those of the whole pool together, or those at a key."""
+        """List the assignments at "/" and "/keys" together, or those at one key."""
         whole = {"/", "/keys"}
         answer, _ = self.both(
             who,

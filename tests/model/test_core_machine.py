@@ -102,7 +102,7 @@ class CoreMachine(RuleBasedStateMachine):
 
     @initialize(protected=st.booleans())
     def begin(self, protected: bool) -> None:
-        """A story may go without a rule (swarm testing); without any key it would say little."""
+        """Create some keys: a scenario may omit any rule (swarm testing), and would test little without."""
         self.begin_pool(protected=protected)
         every = frozenset(operation.name for operation in USES)
         for key in ("a", "a", "b"):
@@ -111,7 +111,7 @@ class CoreMachine(RuleBasedStateMachine):
     # -- both sides ----------------------------------------------------------------------
 
     def both(self, command: Command, model: Callable[[], object]) -> dispatch.Outcome | None:
-        """Let both decide; the same refusal or none, and a refusal changes nothing."""
+        """Apply a command to the core and the model; errors must match, and must change nothing."""
         changes_before = dict(self.overlay.changes)
         scratch = Overlay(self.overlay)
         reason = wanted = ""
@@ -133,7 +133,7 @@ class CoreMachine(RuleBasedStateMachine):
         return outcome
 
     def _remember(self, command: Command) -> None:
-        """Keep the answer under a request id, as the committer does in the same transaction."""
+        """Store the response under a request ID, as the committer does in the same transaction."""
         request_key = len(self.answers).to_bytes(4, "big")
         digest = repr(command).encode()
         record = RequestRecord(request_key, digest, b"reply" + request_key, self.now_ms)
@@ -187,7 +187,7 @@ class CoreMachine(RuleBasedStateMachine):
         )
         called = self.reference.called(key)
         if called != key and called in self.reference.active and not must_not_exist:
-            # Material that is sealed for another spelling would never open: the front seals it again.
+            # Material sealed for a name in another case would never decrypt, so the service seals it again.
             with pytest.raises(KeyChanged):
                 dispatch.apply(command, Overlay(self.overlay))
             command = replace(command, object_id=oid(called))
@@ -272,7 +272,7 @@ class CoreMachine(RuleBasedStateMachine):
 
     @rule(holders=st.integers(1, 3), until=st.sampled_from([0, 1, 2, 100]))
     def keep_house(self, holders: int, until: int) -> None:
-        """All that is due and nothing else, once, though several find it; perhaps the first ones only."""
+        """Run the due work, or its first items; each runs once even if several housekeepers find it."""
         self.commit()
         actions, position = rotation.due_work(self.state, self.now_ms)
         assert position is None
@@ -296,7 +296,7 @@ class CoreMachine(RuleBasedStateMachine):
         self.commit()
 
     def wanted(self, command: Command, model: Callable[[], object], read_set: read_sets.ReadSet) -> bool:
-        """Let the core decide something due; the reference follows when it is done."""
+        """Apply a due command to the core and, if it succeeds, to the model; return whether it did."""
         try:
             read_sets.validate(self.overlay, read_set)
             dispatch.apply(command, Overlay(self.overlay))
@@ -326,7 +326,7 @@ class CoreMachine(RuleBasedStateMachine):
 
     @rule()
     def commit(self) -> None:
-        """Apply what was decided together."""
+        """Commit the pending changes as one batch."""
         self.state.apply(self.overlay.changes)
         self.overlay = Overlay(self.state)
 
@@ -338,11 +338,11 @@ class CoreMachine(RuleBasedStateMachine):
     def wait(self, passed_ms: int) -> None:
         self.now_ms += passed_ms
 
-    # -- looking -------------------------------------------------------------------------
+    # -- reads ---------------------------------------------------------------------------
 
     @rule(key=keys, position=positions)
     def use(self, key: str, position: int) -> None:
-        """Every operation at every moment around the bounds."""
+        """Try every operation at every time around the validity bounds."""
         version_id = self.version_id(key, position)
         for operation, now_ms in itertools.product(KeyOperation, MOMENTS):
             try:
@@ -361,7 +361,7 @@ class CoreMachine(RuleBasedStateMachine):
 
     @rule(data=st.data())
     def repeat(self, data: st.DataObject) -> None:
-        """A request id gives its first answer for 24 hours, and none to another request."""
+        """A request ID returns its first response for 24 hours, and is rejected for a different request."""
         if not self.answers:
             return
         request_key = data.draw(st.sampled_from(list(self.answers)))
@@ -423,7 +423,7 @@ def as_reference(record: ObjectVersion) -> Version:
 
 
 def test_the_core_decides_as_the_reference(full: bool, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """G2, G8: 200 stories of up to 50 commands (1,000 with --full), with limits small enough to be met."""
+    """G2, G8: 200 scenarios of up to 50 commands (1,000 with --full), with limits low enough to reach."""
     monkeypatch.setattr(limits, "KEYS_MAX", KEYS_MAX)
     monkeypatch.setattr(limits, "VERSIONS_PER_KEY_MAX", VERSIONS_MAX)
     chosen = settings(

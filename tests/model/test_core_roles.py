@@ -1,7 +1,7 @@
-"""Roles decided by the pure core, command by command, against the reference model (G2, G8).
+"""The pure core's RBAC decisions against the reference model, command by command (G2, G8).
 
-Whatever is given, taken, made, changed or deleted: afterwards every principal may do at every scope
-exactly what the reference says, over all data actions.
+After any change to role assignments or definitions, every principal has exactly the permissions that the
+model predicts, at every scope and for all data actions.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class RoleMachine(RuleBasedStateMachine):
         """(name, scope) of each assignment that was asked for."""
 
     def both(self, command: Command, model: Callable[[], None]) -> None:
-        """Let both decide: the same refusal, or none."""
+        """Apply a command to the core and the model; both must give the same error, or none."""
         reason = wanted = ""
         try:
             self.overlay.put(dispatch.apply(command, self.overlay).changes)
@@ -81,7 +81,7 @@ class RoleMachine(RuleBasedStateMachine):
 
     @rule(data=st.data(), scope=scopes)
     def revoke_elsewhere(self, data: st.DataObject, scope: str) -> None:
-        """An assignment is named by its scope, too."""
+        """An assignment is identified by its scope as well as its name."""
         name, _ = data.draw(st.sampled_from([*self.names, ("unknown", scope)]))
         self.both(DeleteRoleAssignment(scope, name), lambda: self.reference.revoke(name, scope))
 
@@ -126,7 +126,7 @@ class RoleMachine(RuleBasedStateMachine):
 
 
 def test_the_core_decides_roles_as_the_reference(full: bool, seed: int) -> None:
-    """G2, G8: 40 stories of up to 30 commands (400 with --full)."""
+    """G2, G8: 40 scenarios of up to 30 commands (400 with --full)."""
     chosen = settings(
         max_examples=400 if full else 40,
         stateful_step_count=30,

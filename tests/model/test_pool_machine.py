@@ -1,7 +1,7 @@
 """A real pool against the reference model, each call on any partition (G2: one pool, not three).
 
-Keys, roles, release and time at once: whoever calls has the roles that the story gave him, and now
-and then two hours pass on every clock of the pool.
+Keys, roles, release and time at once: each caller has the roles that the scenario assigned, and
+occasionally all clocks of the pool advance by two hours.
 """
 
 from __future__ import annotations
@@ -37,11 +37,11 @@ INITIAL = (
 )
 """The roles that a pool begins with (Azure: the initial administrators; the development profile: both)."""
 EXCLUDED = frozenset({"keys/sign/action", "keys/encrypt/action", "keys/delete"})
-"""What the custom role of each story has not of a Crypto User."""
+"""The Crypto User actions that each scenario's custom role excludes."""
 
 
 class PoolMachine(KeyRules, RoleRules):
-    """The same story told to a pool, each sentence to another partition, and to the reference."""
+    """Runs the same scenario on the reference model and on a pool, with each call on any partition."""
 
     @initialize(scope=st.sampled_from(["/", "/keys/a"]))
     def begin(self, scope: str) -> None:
@@ -53,13 +53,13 @@ class PoolMachine(KeyRules, RoleRules):
         self.soon_ms = self.now_ms() + HOUR_MS
         self.jumped = False
         self.types, self.public = {}, {}
-        # A story may go without a rule (swarm testing); without keys and roles it would say little.
+        # A scenario may omit any rule (swarm testing); without keys and roles it would test little.
         for key, is_ec, tags in (("a", True, {"n": "1"}), ("a", False, {"n": "2"}), ("b", True, {})):
             self.make("application", 0, key, tags, is_ec=is_ec, release=ReleaseRule(1))
         self.define("administrator", 0, 0, ALLOWED["Crypto User"], EXCLUDED)
         self.assign("administrator", 1, "ann", self.custom[0], scope)
 
-    # -- sentences of several calls ------------------------------------------------------
+    # -- rules with several calls --------------------------------------------------------
 
     @rule(
         partition=partitions,
@@ -73,7 +73,7 @@ class PoolMachine(KeyRules, RoleRules):
     def give_use_and_take(
         self, partition: int, other: int, principal: str, role: str, scope: str, key: str, operation: str
     ) -> None:
-        """A role works at once on another partition, and a role that was taken nowhere (G2)."""
+        """Assigning or revoking a role takes effect immediately on other partitions (G2)."""
         before = set(self.given())
         self.assign("administrator", partition, principal, role, scope)
         self.use(principal, other, partition, key, 0, operation)
@@ -95,7 +95,7 @@ class PoolMachine(KeyRules, RoleRules):
     def make_and_release(
         self, who: str, partition: int, other: int, key: str, is_ec: bool, wanted: ReleaseRule, level: int
     ) -> None:
-        """Another partition releases what was just made, by the policy that it was made with (G2)."""
+        """Another partition releases a newly created key, under the policy that it was created with (G2)."""
         self.make("application", partition, key, {}, is_ec=is_ec, release=wanted)
         self.release(who, other, key, 0, level)
 
@@ -104,7 +104,7 @@ class PoolMachine(KeyRules, RoleRules):
     @precondition(lambda self: not self.jumped)
     @rule()
     def jump(self) -> None:
-        """Two hours pass for the pool: what was to begin or to expire soon has done so everywhere."""
+        """Advance the pool's clocks by two hours, so that every partition is past the time ``SOON``."""
         application = {index: self.clients["application", index] for index in range(3)}
         probe = f"clock-{uuid.uuid4()}"
         application[0].create_key(
@@ -130,10 +130,10 @@ class PoolMachine(KeyRules, RoleRules):
         self.soon_ms = self.now_ms() + HOUR_MS
         self.jumped = True
 
-    # -- the end -------------------------------------------------------------------------
+    # -- teardown ------------------------------------------------------------------------
 
     def teardown(self) -> None:
-        """At the end of a story every partition tells the same; nobody keeps a role of it."""
+        """Check that all partitions agree, then remove the scenario's roles and assignments."""
         try:
             for partition in range(3):
                 self.list_all("application", partition)
@@ -169,7 +169,7 @@ def pool(
 
 @pytest.mark.full
 def test_a_pool_answers_as_the_reference(pool: RunningPool, clock: MovedClock, full: bool, seed: int) -> None:
-    """G2, G8: 20 stories of up to 25 calls (60 of 40 with --full), each call on any partition."""
+    """G2, G8: 20 scenarios of up to 25 calls (60 of 40 with --full), each call on any partition."""
     known = Clients(pool)
     clients = {
         (who, index): pool.client(who, partition=index)
@@ -187,7 +187,7 @@ def test_a_pool_answers_as_the_reference(pool: RunningPool, clock: MovedClock, f
     chosen = settings(
         max_examples=60 if full else 20,
         stateful_step_count=40 if full else 25,
-        # A story that fails is told as it is: to find a shorter one takes minutes on a real pool.
+        # A failing scenario is not shrunk by default, because that takes minutes on a real pool.
         phases=[Phase.generate, Phase.shrink] if full else [Phase.generate],
         report_multiple_bugs=False,
         deadline=None,

@@ -30,7 +30,7 @@ _VAULT_SEEDS = 10
 
 
 def main() -> int:
-    """Run schedules until one fails; exit 1 then."""
+    """Run schedules until one fails, and return 1 if one does."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seed", type=int, default=1, help="of the first schedule")
     parser.add_argument("--schedules", type=int, default=1, help="how many, with the seeds that follow")

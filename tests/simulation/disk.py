@@ -1,6 +1,6 @@
-"""The disks of partitions: what was written and not synced may be gone after a crash, whole or in part.
+"""Simulated disks: a crash may lose all or part of any write that was not synced.
 
-Stands for the module ``os`` in the product's state_file. Real files in memory lie below it.
+Replaces the module ``os`` in the product's state_file. It is backed by real files in memory.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class Disks:
         return getattr(os, name)
 
     def use(self, scheduler: Scheduler) -> None:
-        """Work for this schedule from now on."""
+        """Switch to this schedule's scheduler."""
         self._scheduler = scheduler
 
     def open(self, path: Any, flags: int, mode: int = 0o777) -> int:
@@ -38,7 +38,7 @@ class Disks:
         os.close(descriptor)
 
     def fsync(self, descriptor: int) -> None:
-        """Do nothing: files that are replaced as a whole are as good as synced."""
+        """Do nothing: files that are replaced atomically are treated as synced."""
 
     def pwrite(self, descriptor: int, content: bytes, offset: int) -> int:
         before = os.pread(descriptor, len(content), offset).ljust(len(content), b"\x00")
@@ -55,7 +55,7 @@ class Disks:
         descriptors = self._open.pop(machine, [])
         for descriptor, offset, before in reversed(self._unsynced):
             if descriptor in descriptors:
-                # A sector is written or not; a slot has one, but nothing says that it starts one.
+                # Sector writes are atomic. A slot is the size of a sector, but may not be aligned to one.
                 lost = self._scheduler.draw.choice([0, len(before) // 2, len(before)])
                 os.pwrite(descriptor, before[:lost], offset)
         self._unsynced = [write for write in self._unsynced if write[0] not in descriptors]

@@ -66,7 +66,7 @@ PRIVATE_KEY = loaded_keys.load(KeyType.EC, generate(KeyType.EC, Curve.P256, 256)
 
 
 class AuditRecords:
-    """What each applied transaction put on record at one partition."""
+    """The audit records of each transaction that one partition applied."""
 
     def __init__(self) -> None:
         self.refuses = False
@@ -85,19 +85,19 @@ class AuditRecords:
 
 
 class _Serving(Serving):
-    """What serves, with one private key for all versions: versions are told apart by name."""
+    """The serving runtime, with one private key for all versions, which differ only by name."""
 
     pool: Pool
 
     def load_key(self, version: ObjectVersion) -> LoadedKey:  # noqa: ARG002
-        # Whatever was decided has to hold after this moment.
+        # The decision to allow the operation must still be valid after this moment.
         getcurrent().used_at = self.pool.scheduler.tick(), self.pool.scheduler.now
         stand_ins.point()
         return PRIVATE_KEY
 
 
 class Partition:
-    """The host of a partition and whatever incarnation runs there."""
+    """The host of a partition and its current incarnation."""
 
     def __init__(self, pool: Pool, index: int, keys: PoolKeys, directory: Path) -> None:
         draw = pool.scheduler.draw
@@ -108,7 +108,7 @@ class Partition:
         self.replica: Replica | None = None
         self.link: Link | None = None
         self.incarnation = 0
-        # The bound is that of two clocks against each other; both its ends come up often.
+        # The drift bound applies between any two clocks; both extremes are drawn often.
         self._rate = draw.choice([1.0, 1.01, draw.uniform(1.0, 1.01)])
         self._booted_at = draw.uniform(0, 1e6)
         self.skew_seconds = draw.choice([0.0, draw.uniform(-0.45, 0.45)])
@@ -128,7 +128,7 @@ class Partition:
         )
 
     def start(self) -> None:
-        """Begin the next incarnation, unless one runs."""
+        """Start the next incarnation, unless one is running."""
         if self.machine:
             return
         name = f"partition {self.index}"
@@ -154,27 +154,27 @@ class Partition:
         self.pool.fail(f"partition {self.index} is quarantined although nobody touched the store: {reason}")
 
     def kill(self) -> None:
-        """Kill -9. Not for tasks to call."""
+        """Simulate kill -9. Must not be called from a task."""
         assert self.machine
         self.pool.scheduler.kill(self.machine)
         self.pool.disks.crash(self.machine)
         self.machine, self.replica, self._serving = None, None, None
 
     def drain(self) -> None:
-        """Leave the service, as the fabric controller asks for it."""
+        """Drain the partition, as the fabric controller would."""
         if self._serving and not self._serving.replica.drained:
             with self._serving.replica.deferred_drain():
                 self._commit(DrainPartition(self.index, self._serving.replica.await_serving()))
                 self.pool.scheduler.sleep(self.pool.scheduler.draw.choice([0.0, limits.DRAIN_GRACE_SECONDS]))
 
     def resume(self) -> None:
-        """Come back."""
+        """Return a drained partition to service."""
         if self._serving and self._serving.replica.drained:
             self._commit(ResumePartition(self.index, self.incarnation))
 
     def _commit(self, command: Any) -> None:
         assert self._serving
-        # What is refused, or not known, is asked for again by who needs it.
+        # After an error or an unknown outcome, the caller retries if it needs to.
         with suppress(MHSMError, Stopped):
             self._serving.committer.submit(Mutation(command), Deadline.after(5.0))
 
@@ -187,11 +187,11 @@ class Partition:
         seconds: float,
         record: Operation,
     ) -> tuple[Any, ...]:
-        """Do what a client asks for, by the pool's own services; runs on the partition.
+        """Serve a client's request with the product's own services; runs on the partition.
 
         Raises:
-            MHSMError: It is refused.
-            Stopped: The partition shuts down.
+            MHSMError: The request is rejected.
+            Stopped: The partition is shutting down.
         """
         serving = self._serving
         assert serving

@@ -79,12 +79,12 @@ FIRST_VALUES = _first_values()
 
 @dataclass(slots=True)
 class Attempted:
-    """A call of a client, with all its repeats."""
+    """A client's call, with all its retries."""
 
     verb: str
     key_id: str
     records: list[str] = field(default_factory=list)
-    """Correlation ids: under one of them it is on record if it changed anything."""
+    """Correlation IDs; if the call changed anything, it is audited under one of them."""
     acknowledged: bool = False
 
 
@@ -120,7 +120,7 @@ class Pool:
         ]
 
     def say(self, text: str) -> None:
-        """Tell who looks on what happens."""
+        """Write a trace line with the virtual time."""
         self._say(f"{self.scheduler.now:9.4f}  {text}")
 
     def fail(self, reason: str) -> None:
@@ -128,7 +128,7 @@ class Pool:
         self.scheduler.failure = self.scheduler.failure or Failure(reason)
 
     def run(self) -> None:
-        """Run the schedule and judge it.
+        """Run the schedule and check the guarantees.
 
         Raises:
             Failure: A guarantee did not hold.
@@ -175,7 +175,7 @@ class Pool:
             self.scheduler.sleep(0.05)
 
     def _heal(self) -> None:
-        """Take every fault away, and ask each partition for what became of the keys."""
+        """Remove all faults, then read the final state from each partition."""
         self.store.silent_until = 0.0
         for partition in self.partitions:
             partition.start()
@@ -216,9 +216,9 @@ class Pool:
         return draw.choice(self._key_ids), operation
 
     def _call(self, process: int, key_id: str, operation: tuple[Any, ...], index: int) -> bool:
-        """Call one partition after the other until one answers; return whether one did."""
+        """Try the partitions in turn until one responds; return whether one did."""
         draw, verb = self.scheduler.draw, operation[0]
-        # As over REST, some calls have no request id: those may not be repeated.
+        # As with REST, some calls have no request ID, and so must not be retried.
         request_id = os.urandom(16) if draw.random() < 0.6 else None
         attempted = Attempted(verb, key_id)
         invoked_at = self.scheduler.tick()
@@ -232,7 +232,7 @@ class Pool:
             elif outcome is not None and (outcome[0] == "ok" or not open_outcome or verb in self.reads):
                 self.counts[f"{verb} {outcome[0]}"] += 1
                 attempted.acknowledged = outcome[0] == "ok"
-                # Stricter than one machine has to be: a key may not even be used after it was disabled.
+                # Stricter than linearizability: a key must not even be used after it was disabled.
                 self._note(process, key_id, operation, used_at or invoked_at, outcome, attempted)
                 return True
             if open_outcome and request_id is None and verb not in self.reads:
@@ -268,7 +268,8 @@ class Pool:
         """Call one partition.
 
         Returns:
-            (outcome, when the private key was used); None: it is sure that nothing was done; 0: never.
+            The outcome (None if the call definitely had no effect), and the tick at which the private key was
+                used (0 if it was not).
         """
         scheduler, draw, me = self.scheduler, self.scheduler.draw, getcurrent()
         partition, verb = self.partitions[index], operation[0]
@@ -326,7 +327,7 @@ class Pool:
         return partition.perform(operation[0], name, len(operation) > 1 and operation[1], *request)
 
     def _check_lease(self, partition: Partition, since: float) -> None:
-        """Check by the store's own word that a lease was held at some time while an answer was made."""
+        """Check in the store's history that the partition held a lease at some point during the request."""
         for revision, committed_at in zip(
             reversed(self.store.revisions), reversed(self.store.committed_at), strict=True
         ):
@@ -381,7 +382,7 @@ class Pool:
         scheduler.after(seconds, partition.start)
 
     def _tell_exit(self, partition: Partition, index: int, incarnation: int) -> None:
-        """Let the node agent say that an incarnation exited."""
+        """Deliver the node agent's notice that an incarnation exited."""
         machine, replica = partition.machine, partition.replica
         assert machine and replica
 
@@ -456,7 +457,7 @@ class Pool:
             self.say(f"the clock of partition {partition.index} is {machine.skew_seconds:.1f} s ahead")
             self.scheduler.after(seconds, lambda: setattr(machine, "skew_seconds", partition.skew_seconds))
 
-    # -- what must hold --------------------------------------------------------------------
+    # -- checks ----------------------------------------------------------------------------
 
     def _model(self, _name: str) -> Model:
         """Return the reference model of an object."""
@@ -476,7 +477,7 @@ class Pool:
         self._judge_records()
 
     def _judge_chain(self) -> None:
-        # What was sent long ago may still be committed.
+        # A transaction that was sent long ago may still commit.
         self._until(self._all_follow, "not all partitions follow the chain")
         self.scheduler.until_pause = 1 << 60
         table = loading.read_table(self._keyring(), self.store.values, (0, chain.genesis_digest(POOL_ID)))
@@ -500,7 +501,7 @@ class Pool:
             return all(each.replica and each.replica.head.sequence == sequence for each in self.partitions)
 
     def _judge_records(self) -> None:
-        """Each acknowledged change stands in the chain once, and nothing stands there twice."""
+        """Check that each acknowledged change is in the chain once, and that no change is there twice."""
         first, *others = (partition.records.records for partition in self.partitions)
         if any(first != other for other in others):
             raise Failure("the partitions have put different changes on record")
@@ -516,7 +517,7 @@ def _memory() -> str | None:
 
 
 def new_disks() -> Disks:
-    """Return disks in the place of the product's."""
+    """Create simulated disks and install them in the product's state_file module."""
     disks = Disks()
     state_file.os = cast("Any", disks)
     return disks

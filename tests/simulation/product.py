@@ -1,7 +1,7 @@
-"""The partition's own code, imported so that a scheduler runs it.
+"""Imports the partition's own code so that the simulation's scheduler runs it.
 
-It sees the stand-ins for threads and clocks, and in the modules of ``PREEMPTED`` a thread may lose the
-processor between any two statements.
+The code sees the stand-ins for threads and clocks. In the modules of ``PREEMPTED``, a thread may be preempted
+between any two statements.
 """
 
 from __future__ import annotations
@@ -105,11 +105,12 @@ class _Finder(MetaPathFinder):
 
 
 def import_product(names: Iterable[str]) -> None:
-    """Import modules of hsm_pool.partition for a simulation: this process can use them for nothing else."""
+    """Import modules of hsm_pool.partition for simulation; this process cannot use them otherwise."""
     names = tuple(names)
     for name in names:
         importlib.import_module(name)
-    # All that they need of others is there now, with real threads and clocks; they themselves come anew.
+    # Their dependencies are now loaded with real threads and clocks. Only the partition's own modules are
+    # imported again.
     for name in [name for name in sys.modules if name.startswith("hsm_pool.partition")]:
         del sys.modules[name]
     replaced = {module.__name__: sys.modules[module.__name__] for module in stand_ins.MODULES}

@@ -20,7 +20,7 @@ Killed = GreenletExit
 
 
 class Machine:
-    """What lives, stops and dies together, and has clocks of its own."""
+    """A group of tasks that pause and die together, with its own clocks."""
 
     def __init__(
         self, name: str, rate: float = 1.0, booted_at: float = 0.0, skew_seconds: float = 0.0
@@ -49,7 +49,7 @@ class Task(greenlet):  # type: ignore[misc]
         self.machine = machine
         self.name = name
         self.waits = 0
-        """How often it has waited; a wake-up is for one of these times."""
+        """How many times it has waited; this identifies the wait that a wake-up belongs to."""
         self.waiting = False
         self.woken = False
 
@@ -74,10 +74,10 @@ class Scheduler:
         self.stall_probability = 0.0
         """For each statement of that module."""
 
-    # -- what tasks call -------------------------------------------------------------------
+    # -- called by tasks only --------------------------------------------------------------
 
     def preempt(self) -> None:
-        """Take the processor away from the task that runs, for a moment or for long."""
+        """Preempt the running task, briefly or for a long time."""
         draw = self.draw
         self.until_pause = draw.randrange(1, 2 * self._pause_every)
         task = getcurrent()
@@ -108,7 +108,7 @@ class Scheduler:
             self.until_pause, self.slow_module, task.machine = saved
 
     def suspend(self, seconds: float | None = None) -> bool:
-        """Wait until woken, or for so many seconds of virtual time; return whether it was woken."""
+        """Wait until woken or until ``seconds`` of virtual time pass; return whether the task was woken."""
         task = getcurrent()
         task.waits += 1
         task.waiting, task.woken = True, False
@@ -127,18 +127,18 @@ class Scheduler:
         if not task.machine.alive:
             raise Killed
 
-    # -- what anybody calls ----------------------------------------------------------------
+    # -- called from anywhere --------------------------------------------------------------
 
     def tick(self) -> int:
-        """Return a number that is larger than all before: the order of what happens."""
+        """Return a strictly increasing number, which orders events."""
         return next(self._order)
 
     def after(self, seconds: float, call: Callable[[], None]) -> None:
-        """Call something that does not wait, later."""
+        """Schedule a callback, which must not block."""
         heapq.heappush(self._timers, (self.now + seconds, next(self._order), call))
 
     def spawn(self, machine: Machine, run: Callable[[], Any], name: str) -> Task:
-        """Begin a task."""
+        """Start a task."""
 
         def guarded() -> None:
             try:
@@ -157,7 +157,7 @@ class Scheduler:
         return task
 
     def wake(self, task: Task) -> None:
-        """Let a task go on that waits."""
+        """Wake a task if it is waiting."""
         if task.waiting:
             task.waiting, task.woken = False, True
             self._ready.append(task)
@@ -168,17 +168,17 @@ class Scheduler:
             self._ready.append(task)
 
     def pause(self, machine: Machine) -> None:
-        """Stop a machine's tasks where they are; its clocks go on."""
+        """Suspend a machine's tasks; its clocks keep running."""
         machine.paused = True
 
     def resume(self, machine: Machine) -> None:
-        """Let them go on."""
+        """Resume a paused machine's tasks."""
         machine.paused = False
         held, machine.held = machine.held, []
         self._ready += held
 
     def kill(self, machine: Machine) -> None:
-        """End a machine's tasks where they are. Not for tasks to call: see :meth:`after`."""
+        """Terminate a machine's tasks. Must not be called from a task; use :meth:`after`."""
         machine.alive = False
         for task in list(machine.tasks):
             task.throw(Killed)
@@ -189,7 +189,7 @@ class Scheduler:
         """Run everything until a task has ended.
 
         Raises:
-            TimeoutError: It has not after so many seconds of virtual time.
+            TimeoutError: The task did not end within ``seconds`` of virtual time.
         """
         ready, draw = self._ready, self.draw
         until = self.now + seconds

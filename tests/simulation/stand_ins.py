@@ -22,7 +22,7 @@ _nowhere = Machine("outside of any schedule")
 
 
 def use(scheduler: Scheduler) -> None:
-    """Let the stand-ins work for this schedule from now on."""
+    """Switch the stand-ins to this schedule's scheduler."""
     global _scheduler
     _scheduler = scheduler
 
@@ -33,7 +33,7 @@ def machine() -> Machine:
 
 
 def point() -> None:
-    """Be between two statements."""
+    """Mark a preemption point between two statements."""
     scheduler = _scheduler
     scheduler.until_pause -= 1
     if scheduler.until_pause <= 0:
@@ -52,7 +52,7 @@ def stalling_point(module: str) -> Callable[[], None]:
 
 
 class Lock:
-    """A lock of threading; reentrant, which shows only in a deadlock that the product does not have."""
+    """Replaces threading.Lock. It is reentrant, which could only hide a deadlock that the product lacks."""
 
     def __init__(self) -> None:
         self._owner: Any = None
@@ -126,7 +126,7 @@ class Condition(Lock):
 
 
 class Event:
-    """An event of threading."""
+    """Replaces threading.Event."""
 
     def __init__(self) -> None:
         self._set = False
@@ -156,7 +156,7 @@ class Event:
 
 
 class Thread:
-    """A thread of threading: a task of the machine that starts it."""
+    """Replaces threading.Thread with a task on the machine that starts it."""
 
     def __init__(
         self,
@@ -203,7 +203,7 @@ class Queue:
     def get(self, timeout: float | None = None) -> Any:
         if not self._items:
             self._filled.clear()
-            # Who waits for items in a loop need not be told five times a second that there are none.
+            # Lengthen the timeout: a consumer loop need not wake five times a second for an empty queue.
             self._filled.wait(None if timeout is None else timeout + 10)
         return self.get_nowait()
 
@@ -215,7 +215,7 @@ class Queue:
 
 
 def monotonic(_: int = 0) -> float:
-    """Return the machine's own clock, which nobody sets."""
+    """Return the machine's monotonic clock."""
     here = getattr(getcurrent(), "machine", _nowhere)
     return here.booted_at + _scheduler.now * here.rate
 

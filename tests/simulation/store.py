@@ -1,7 +1,7 @@
-"""What a partition sees of etcd: one order of transactions, and messages that get lost or come late.
+"""Simulated etcd: totally ordered transactions, and messages that are lost or delayed.
 
-:class:`Store` is the majority of members; a transaction is committed or not, never in part. :class:`Link` is
-one partition's client of it, with the interface and the errors of the product's own client.
+:class:`Store` represents the majority of members; transactions are atomic. :class:`Link` is one partition's
+client, with the interface and errors of the product's own client.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from tests.simulation.scheduler import Machine, Scheduler, Task
 
 
 class Store:
-    """All members together. A leader that dies is a store that is silent until there is another one."""
+    """The etcd cluster as a whole. Leader loss is modeled as silence until a new leader is elected."""
 
     def __init__(self, scheduler: Scheduler, values: Mapping[str, bytes]) -> None:
         self.scheduler = scheduler
         self.first_values = dict(values)
         self.values = dict(values)
         self.revisions: list[Revision] = []
-        """Number n of them has revision n + 2: the first one made the pool."""
+        """Entry n has revision n + 2, because revision 1 created the pool."""
         self.committed_at: list[float] = []
         self.silent_until = 0.0
         self.compacted = 0
@@ -67,7 +67,7 @@ class Store:
         return Committed(self.revision, self.values.get(read_key) if read_key else None)
 
     def compact(self) -> None:
-        """Forget the way to the current revision."""
+        """Discard the history before the current revision."""
         self.compacted = self.revision
 
     def read(self, first: str, end: str, revision: int, seconds_ago: float) -> Any:
@@ -94,16 +94,16 @@ class Store:
 
 @dataclass(frozen=True, slots=True)
 class Troubles:
-    """How likely a message fares badly."""
+    """The probabilities of network faults."""
 
     lost: float = 0.0
     late: float = 0.0
     broken: float = 0.0
-    """That a watch ends, for each revision that it brings."""
+    """The probability that a watch breaks, per delivered revision."""
 
 
 class Link:
-    """The store as one partition reaches it; in the place of EtcdClient."""
+    """One partition's connection to the store; replaces EtcdClient."""
 
     def __init__(self, store: Store, machine: Machine, troubles: Troubles) -> None:
         self._store = store
@@ -115,7 +115,7 @@ class Link:
         self.commit_replies_to_lose = 0
         """How many of the next transactions on the chain get no response."""
         self.stuck = False
-        """Whether its watch delivers nothing although the store is well."""
+        """Whether its watch delivers nothing although the store is healthy."""
 
     def transact(
         self,
@@ -140,7 +140,7 @@ class Link:
         return self._call(lambda: self._store.values.get(key), CALL_SECONDS)
 
     def load(self, first: str = "", end: str = "", revision: int = 0) -> tuple[int, dict[str, bytes]]:
-        """Read many keys; now and then at a member that lags behind, as some versions of etcd let happen."""
+        """Read a range of keys, sometimes from a lagging member, as some etcd versions allow."""
         draw = self._scheduler.draw
         lag = draw.uniform(0, 0.8) if draw.random() < self.troubles.late else 0.0
         answer = self._call(lambda: self._store.read(first, end, revision, lag), 5 * CALL_SECONDS)
@@ -182,7 +182,7 @@ class Link:
             stop.waiting.remove(me)
 
     def watch_stalled(self) -> None:
-        """Go to another member."""
+        """Switch to another member."""
         self.stuck = False
 
     def _latency(self) -> float:
@@ -192,14 +192,14 @@ class Link:
         return 0.0003 + draw.expovariate(1500)
 
     def _call(self, execute: Any, seconds: float) -> Any:
-        """Send a request and wait for the answer: both may get lost; a late request is executed, too."""
+        """Send a request and wait for the response. Either may be lost; a late request still executes."""
         scheduler, draw, me = self._scheduler, self._scheduler.draw, getcurrent()
         answers: list[Any] = []
         waited = me.waits + 1
 
         def arrive() -> None:
             if self._store.silent_until > scheduler.now:
-                # Members that elect a leader drop some requests and pass others on to him.
+                # During an election, members drop some requests and forward others to the new leader.
                 if draw.random() < 0.5:
                     scheduler.after(self._store.silent_until - scheduler.now + self._latency(), arrive)
                 return

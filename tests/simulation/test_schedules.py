@@ -1,4 +1,4 @@
-"""G1, G2: whatever order events come in, the pool is one machine that loses nothing."""
+"""G1, G2: in any order of events, the pool behaves like one machine and loses nothing."""
 
 from __future__ import annotations
 
@@ -28,9 +28,9 @@ def simulate(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def test_no_schedule_breaks_a_guarantee(request: pytest.FixtureRequest, seed: int, full: bool) -> None:
-    """G1, G2, G7: linearizable, no acknowledged write lost, one chain, no answer without a lease.
+    """G1, G2, G7: linearizable, no acknowledged write lost, one chain, no response without a lease.
 
-    The seeds that once failed come first.
+    Seeds that have failed before run first.
     """
     size = "full" if full else "quick" if request.config.getoption("--quick") else "default"
     done = simulate("--replay", "--seed", str(seed), "--schedules", str(SCHEDULES[size]))

@@ -1,4 +1,4 @@
-"""Partitions that can make evidence, and forgers with any of their keys; the roots are the test's own."""
+"""Partitions that produce attestation evidence, with test-owned roots and keys for forging it."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def signer(root: Authority, uri: str) -> Signer:
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A partition of a pool with the keys of its node, in the hands of the test."""
+    """A partition and its node's keys, all available to the test."""
 
     attester: Attester
     platform: Signer
@@ -37,13 +37,13 @@ class Node:
     """SubjectPublicKeyInfo of its peer-plane certificate."""
 
     def signed(self, claims: bytes) -> evidence_pb2.Evidence:
-        """Return what the node's keys sign, whatever it is."""
+        """Sign arbitrary claims with the node's keys."""
         return evidence_pb2.Evidence(
             platform_token=self.platform.token(claims), owner_token=self.owner.token(claims)
         )
 
     def changed(self, evidence: evidence_pb2.Evidence, **changes: object) -> evidence_pb2.Evidence:
-        """Return evidence signed by this node with some claims changed: what honest hardware would say."""
+        """Return validly signed evidence with some claims changed, as honest hardware would report them."""
         return self.signed(dataclasses.replace(claims_of(evidence), **changes).encode())  # type: ignore[arg-type]
 
 

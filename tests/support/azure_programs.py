@@ -1,4 +1,4 @@
-"""The programs on the pages that use an Azure SDK, and the environment in which their readers run them."""
+"""Helpers that run the documented Azure SDK programs in the environment that a reader would have."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.running_pool import ROOT, RunningPool, mhsm
 
 
 def documented_program(page: str, heading: str) -> str:
-    """Return the first program below a heading of a page in docs/, as it stands there."""
+    """Return the first program under a heading of a page in docs/, unchanged."""
     text = (ROOT / "docs" / page).read_text()
     _, found, below = f"\n{text}".partition(f"\n{heading}\n")
     assert found, f"{page} has no heading {heading}"
@@ -23,7 +23,7 @@ def documented_program(page: str, heading: str) -> str:
 
 
 def environment(pool: RunningPool) -> dict[str, str]:
-    """Return what ``mhsm env`` exports, beside the PATH, and nothing else of this process."""
+    """Return only PATH and the variables that ``mhsm env`` exports."""
     exported = json.loads(mhsm("env", "--data-dir", str(pool.directory), "--json").stdout)
     return {"PATH": os.environ["PATH"], **exported}
 

@@ -1,4 +1,4 @@
-"""Secrets of a real pool that a test can learn, and a process that holds what is to be found (G3, G5)."""
+"""Extracts a real pool's secrets for scanning, and runs a process as a positive control (G3, G5)."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def pkcs8(key: rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey) -> bytes:
 def open_shares(
     file: bytes, officers: list[TestOfficer]
 ) -> tuple[dict[str, str], container.SecurityDomainFile]:
-    """Return every officer's words, and the parsed file."""
+    """Return every officer's mnemonic share, and the parsed file."""
     domain = container.parse(file)
     return {
         f"share {number}": open_own_share(domain, officer.key)[1]
@@ -48,7 +48,7 @@ def open_shares(
 
 
 def import_and_use(pool: RunningPool) -> dict[str, bytes]:
-    """Import known keys, provoke refusals with them, and return what is secret of them."""
+    """Import known keys, provoke errors with damaged copies, and return the keys' secret values."""
     octets = os.urandom(32)
     rsa_key = rsa.generate_private_key(65537, 2048)
     ec_key = ec.generate_private_key(ec.SECP256R1())
@@ -57,7 +57,7 @@ def import_and_use(pool: RunningPool) -> dict[str, bytes]:
         client.import_key("known-oct", octets=octets)
         client.import_key("known-rsa", pkcs8_der=pkcs8(rsa_key))
         client.import_key("known-ec", pkcs8_der=pkcs8(ec_key))
-        # Parsers like to quote what they cannot read.
+        # Parsers often quote invalid input in their error messages.
         for der in (pkcs8(rsa_key), pkcs8(ec_key)):
             refused.append(partial(client.import_key, "cut", pkcs8_der=der[:-1]))
             refused.append(partial(client.import_key, "cut", octets=der))
@@ -118,7 +118,7 @@ def learn_secrets(pool: RunningPool, officers: list[TestOfficer]) -> tuple[dict[
         recovery.unseal_pool_keys(entry.sealed_pool_keys, entry.epoch)
     )
     secrets["pool name key"] = keys.name_key
-    # It follows from the security domain's root, and partitions keep it to restore backups.
+    # The backup key is derived from the security domain's root; partitions store it to restore backups.
     assert keys.backup_private_keys[domain.generation] == derived.backup.private_bytes_raw()
     for generation, key in keys.backup_private_keys.items():
         secrets[f"pool backup key {generation}"] = key
@@ -151,7 +151,7 @@ def learn_tls_keys(directory: Path) -> dict[str, bytes]:
 
 
 def every_form(secrets: Mapping[str, bytes], mnemonics: Mapping[str, str]) -> list[Piece]:
-    """Return (secret, encoding, octets) of every secret in every encoding."""
+    """Return (secret, encoding, bytes) of every secret in every encoding."""
     octets = [(name, encodings(value)) for name, value in secrets.items()]
     words = [(name, mnemonic_encodings(value)) for name, value in mnemonics.items()]
     return [(name, kind, text) for name, pieces in [*octets, *words] for kind, text, _ in pieces]
@@ -159,10 +159,10 @@ def every_form(secrets: Mapping[str, bytes], mnemonics: Mapping[str, str]) -> li
 
 @contextlib.contextmanager
 def holding_process() -> Iterator[tuple[int, Callable[[Sequence[Piece]], None]]]:
-    """Run a process that holds in its memory what it is given.
+    """Run a process that holds the given data in its memory.
 
     Yields:
-        (its process id, a function that hands it pieces, once; they are there when it returns).
+        Its process ID, and a single-use function that returns once the process has read the pieces.
     """
     child = subprocess.Popen([sys.executable, "-c", _HOLDER], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 

@@ -1,4 +1,4 @@
-"""Every ceremony as a script of steps, for tests that break off in the middle of one."""
+"""Every ceremony as a script of steps, for tests that interrupt one partway through."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.running_pool import RunningPool, TestOfficer, make_officers, 
 Ceremony = security_domain_pb2.Ceremony
 Step = Callable[[Pool, Ceremony], Ceremony]
 PARTITION = 0
-"""Where the ceremonies are held."""
+"""The partition that runs the ceremonies."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,12 +26,12 @@ class Script:
     begin: Callable[[Pool], Ceremony]
     steps: list[Step]
     new_officers: list[TestOfficer] = field(default_factory=list)
-    """Whose shares open the domain when the ceremony is complete, if it changes the officers."""
+    """The officers after the ceremony, if it changes them."""
 
 
 @dataclass(slots=True)
 class Room:
-    """A pool and who stands around it."""
+    """A pool and the officers who take part in its ceremonies."""
 
     pool: RunningPool
     officers: list[TestOfficer]
@@ -74,7 +74,7 @@ class Room:
         return client.upload_restore_blob(PARTITION, begun.attempt_id, made)
 
     def officers_are(self, new: list[TestOfficer]) -> None:
-        """Take note of other officers and of their files, after a change of officers."""
+        """Record the new officers and fetch the new security-domain files, after a change of officers."""
         self.officers = self.pool.officers = new
         with self.pool.client("administrator") as client:
             proof = client.verify_security_domain(PARTITION)
@@ -121,7 +121,7 @@ class Room:
 
 
 def hold(room: Room, name: str) -> Ceremony:
-    """Hold a ceremony to its end."""
+    """Run a ceremony to completion."""
     script = room.script(name)
     with room.pool.client("administrator") as client:
         begun = now = script.begin(client)
@@ -134,7 +134,7 @@ def hold(room: Room, name: str) -> Ceremony:
 
 
 def settled(pool: RunningPool) -> list[str]:
-    """Return the states when no partition is on its way to another one."""
+    """Wait until all partitions are in the same stable state, and return the states."""
 
     def same() -> list[str] | None:
         states = pool.states()
@@ -162,7 +162,7 @@ def file_in_force(room: Room) -> bytes:
 
 
 def lock(pool: RunningPool) -> None:
-    """Bring the pool to LOCKED, whatever it is now."""
+    """Bring the pool to LOCKED from its current state."""
     if settled(pool) != ["LOCKED"] * 3:
         pool.kill_everything()
         pool.await_states(["LOCKED"] * 3)

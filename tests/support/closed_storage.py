@@ -1,4 +1,4 @@
-"""A hook of schemathesis: whatever it makes up, the storage of a backup is a closed port of this machine."""
+"""A schemathesis hook that points every generated backup storage URL at a closed loopback port."""
 
 from __future__ import annotations
 

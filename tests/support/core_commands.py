@@ -1,4 +1,4 @@
-"""Commands that make keys in the core, and what carries them out."""
+"""Builds core commands that create keys, and applies them to a state."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Compares answers of the REST face with the OpenAPI document, wherever tests get one."""
+"""Validates the REST responses that tests receive against the OpenAPI document."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from hsm_pool.tools.openapi.document import StubServices, openapi_document
 
 
 def check_answer(method: str, target: str, status: int, value: Any) -> None:
-    """Fail if the document does not describe an answer; value is its JSON, None if it has no body.
+    """Fail if the document does not describe a response; ``value`` is its JSON, or None without a body.
 
     Without jsonschema-rs, which comes with ``scripts/setup object-store``, only the status is compared.
     """

@@ -1,4 +1,4 @@
-"""Every method of the contract: where it is served, for whom, and what a call of it ends with."""
+"""Every method of the contract: where it is served, who may call it, and how to probe it."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ SERVICES: dict[str, tuple[set[str], set[Kind]]] = {
     "mhsm.enclave.v1.EnclaveService": ({"enclave"}, {Kind.FABRIC}),
     "mhsm.node.v1.NodeService": ({"node"}, {Kind.NODE_AGENT}),
 }
-"""Where each service is served and which kinds of identity may call it, written down a second time."""
+"""An independent copy of where each service is served and which kinds of identity may call it."""
 
 FILES = (
     audit_pb2,
@@ -76,20 +76,20 @@ def described_methods() -> dict[str, bool]:
 WATCH = "/grpc.health.v1.Health/Watch"
 HEALTH = {"/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/List", WATCH}
 BUSY = {"NOT_FRESH", "OVERLOADED", "PARTITION_STARTING"}
-"""Reasons that say nothing of a call, but that the machine has too much to do: the call is made again.
+"""Reasons that only mean that the machine is busy; the call is retried.
 
-A partition is starting, too, while it has not got the keys of the issuer of tokens.
+A partition also reports that it is starting until it has fetched the token issuer's keys.
 """
 
 
 def outcome(channel: grpc.Channel, method: str, *, streaming: bool) -> str:
-    """Call with an empty request; return what stopped it, or "permitted" when a service answered."""
+    """Call with an empty request; return what blocked it, or "permitted" if it reached the service."""
     return until(lambda: _outcome(channel, method, streaming=streaming), 60, f"an answer to {method}")
 
 
 def _outcome(channel: grpc.Channel, method: str, *, streaming: bool) -> str | None:
     try:
-        if method == WATCH:  # it never ends by itself
+        if method == WATCH:  # this stream never ends
             next(channel.unary_stream(method)(b"", timeout=60))
         elif streaming:
             list(channel.stream_stream(method)(iter([b""]), timeout=60))

@@ -1,4 +1,4 @@
-"""The enclave interface of each partition with the controller's own certificate, and its command."""
+"""Calls each partition's enclave interface with the controller's certificate, and runs mhsm-fabric."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ from tests.support.running_pool import RunningPool, until
 DRAINED = enclave_pb2.PARTITION_STATE_DRAINED
 SERVING = enclave_pb2.PARTITION_STATE_SERVING
 
-# A restarted partition is seen at once, not after gRPC's own pause of a second. A handshake may take long:
-# its bound is what gRPC calls the least pause.
+# Reconnect to a restarted partition at once, not after gRPC's default backoff of one second. Allow slow
+# handshakes: gRPC uses the minimum backoff as their timeout.
 _OPTIONS = tuple(
     (f"grpc.{name}_reconnect_backoff_ms", milliseconds)
     for name, milliseconds in (("initial", 20), ("min", 60_000), ("max", 20))
@@ -49,13 +49,13 @@ class Fabric:
         """How far the pool's clocks were moved."""
 
     def stamp(self) -> dict[str, int]:
-        """Return counter and expiry of one more command."""
+        """Return the counter and expiry for the next command."""
         now_ms = time.time_ns() // 1_000_000 + self.ahead_ms
         self._counter = max(self._counter + 1, now_ms)
         return {"counter": self._counter, "expires_ms": now_ms + 30_000}
 
     def status(self, index: int) -> enclave_pb2.GetStatusResponse:
-        """Return what a partition says of itself."""
+        """Return a partition's status."""
         status: enclave_pb2.GetStatusResponse = self.stubs[index].GetStatus(
             enclave_pb2.GetStatusRequest(), timeout=10
         )
@@ -66,9 +66,10 @@ class Fabric:
         return self.status(index).state
 
     def send(self, verb: str, index: int, /, **fields: int) -> str:
-        """Send a command; return "OK" or the status code, which must come alone.
+        """Send a command; return "OK" or the status code, which must have no details.
 
-        One without a stamp is sent anew while the partition has no lease; a restart is not: it would be two.
+        A command without a stamp is retried while the partition has no lease, except for a restart, which
+        could then happen twice.
         """
         if "counter" in fields or verb == "Restart":
             return self._send(verb, index, fields or self.stamp())
@@ -93,7 +94,7 @@ class Fabric:
         return self.send("Drain", index).replace("OK", "drained")
 
     def drain_now(self, index: int) -> None:
-        """Drain a partition as soon as both others have leases: that of one may have run out for a moment."""
+        """Drain a partition as soon as both others have leases; one may have expired briefly."""
         until(lambda: self.drain(index) == "drained", 60, f"partition {index} is drained")
 
     def resume(self, index: int) -> None:
@@ -101,7 +102,7 @@ class Fabric:
         assert self.send("Resume", index) == "OK"
 
     def serves(self, index: int) -> bool:
-        """Return whether a partition says that it serves."""
+        """Return whether a partition reports that it is serving."""
         try:
             return self.state(index) == SERVING
         except grpc.RpcError:
@@ -114,14 +115,14 @@ class Fabric:
 
 
 def assert_bare(error: grpc.RpcError) -> None:
-    """An error on the fabric plane is its code alone."""
-    if error.code() is not grpc.StatusCode.UNAVAILABLE:  # that may be gRPC's own, of this side
+    """Assert that an error on the fabric plane carries nothing but its status code."""
+    if error.code() is not grpc.StatusCode.UNAVAILABLE:  # the gRPC client may generate this one
         assert not error.details()
     assert not [key for key, _ in error.trailing_metadata() or () if not key.startswith("grpc")]
 
 
 def mhsm_fabric(pool: RunningPool, *arguments: str, seconds: float = 200) -> subprocess.CompletedProcess[str]:
-    """Run the operator's command; once more if a partition was too slow to be looked at: nothing was sent."""
+    """Run mhsm-fabric; retry once if a partition's status timed out, as no command was sent then."""
     for _ in range(2):
         completed = subprocess.run(
             [sys.executable, "-m", "fabric_controller", *arguments, "--data-dir", str(pool.directory)],
@@ -137,7 +138,7 @@ def mhsm_fabric(pool: RunningPool, *arguments: str, seconds: float = 200) -> sub
 
 
 def obeyed(pool: RunningPool, *arguments: str) -> subprocess.CompletedProcess[str]:
-    """Run the operator's command until it succeeds: most do not while a lease has run out for a moment."""
+    """Retry mhsm-fabric until it succeeds; most commands fail while a lease has briefly expired."""
 
     def done() -> subprocess.CompletedProcess[str] | None:
         completed = mhsm_fabric(pool, *arguments)
@@ -147,19 +148,20 @@ def obeyed(pool: RunningPool, *arguments: str) -> subprocess.CompletedProcess[st
 
 
 def drain_now(pool: RunningPool, index: int, *options: str) -> subprocess.CompletedProcess[str]:
-    """Drain a partition by the operator's command, as soon as both others have leases."""
+    """Drain a partition with mhsm-fabric, as soon as both others have leases."""
     return obeyed(pool, "drain", str(index), *options)
 
 
 def replace_now(pool: RunningPool, index: int, *options: str) -> None:
-    """Have a dead partition replaced by the operator's command, as soon as both others have leases."""
+    """Replace a dead partition with mhsm-fabric, as soon as both others have leases."""
     done_when_others_serve(lambda: mhsm_fabric(pool, "replace", str(index), *options))
 
 
 def done_when_others_serve(run: Callable[[], subprocess.CompletedProcess[str]]) -> None:
-    """Run a command that replaces a partition until both others have leases.
+    """Retry a command that replaces a partition until both others have leases.
 
-    The store may have lost its leader with the disk, and they their leases until it has another one.
+    The store may have lost its leader along with the disk; the others then have no lease until it elects a
+    new one.
     """
 
     def done() -> subprocess.CompletedProcess[str] | None:
@@ -178,14 +180,14 @@ def history(pool: RunningPool) -> list[dict[str, Any]]:
 
 
 class FloorWatcher:
-    """Notes the fewest partitions that the controller's commands left in service, until it is closed.
+    """Until closed, records the fewest partitions that the controller's commands left in service.
 
-    Out of service is who is drained, who ends after that, and who was resumed and holds no lease yet. A lease
-    that ran out without a command, on a slow machine, say, is nothing that a controller did.
+    A partition is out of service if it is drained, has exited after a drain, or was resumed and has no lease
+    yet. A lease that expires without a command, for example on a slow machine, is not the controller's doing.
 
-    Asked one after the other, their answers are not of one moment: that two were out is believed when both
-    say so a second time, and applied nothing between their two answers. Then neither was drained or resumed
-    meanwhile, and the first answer of one lies between both answers of the other.
+    Partitions are polled in turn, so their statuses are not simultaneous. Two count as out of service only if
+    both report it a second time and applied nothing between their two responses. Then neither was drained or
+    resumed meanwhile, and the first response of one falls between the two responses of the other.
     """
 
     def __init__(self, fabric: Fabric, interval_seconds: float = 0.1) -> None:
@@ -200,7 +202,7 @@ class FloorWatcher:
         self._thread.start()
 
     def close(self) -> None:
-        """End."""
+        """Stop watching."""
         self._stop.set()
         self._thread.join()
 
@@ -212,7 +214,7 @@ class FloorWatcher:
             self.fewest = min(self.fewest, 3 - len(out))
 
     def _out(self, indices: Iterable[int]) -> set[tuple[int, int, int]]:
-        """Return who is out of service, each with its incarnation and what it has applied."""
+        """Return the out-of-service partitions as (index, incarnation, applied sequence)."""
         out = set()
         for index in indices:
             try:

@@ -1,4 +1,4 @@
-"""Client certificates of the customer's own authority, made for a test."""
+"""Test client certificates, issued by the customer's CA."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.running_pool import RetryingPool, RunningPool
 
 
 def issue(directory: Path, uris: list[str], *, expired: bool = False) -> tuple[bytes, bytes]:
-    """Return a certificate of the customer's own authority with any names, also those it should not make."""
+    """Issue a certificate and key from the customer's CA, with any names, including invalid ones."""
     issuer = x509.load_pem_x509_certificate((directory / "pki/client-ca.crt").read_bytes())
     issuer_key = serialization.load_pem_private_key((directory / "pki/client-ca.key").read_bytes(), None)
     assert isinstance(issuer_key, ec.EllipticCurvePrivateKey)
@@ -26,7 +26,7 @@ def issue(directory: Path, uris: list[str], *, expired: bool = False) -> tuple[b
     now = datetime.now(UTC)
     builder = (
         x509.CertificateBuilder()
-        # The common name of an administrator gives nobody his roles.
+        # An administrator's common name must not grant the administrator's roles.
         .subject_name(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "client/administrator")]))
         .issuer_name(issuer.subject)
         .public_key(key.public_key())
@@ -44,14 +44,14 @@ def issue(directory: Path, uris: list[str], *, expired: bool = False) -> tuple[b
 
 
 class Clients:
-    """Any number of clients of a pool, by name; their certificates lie beside the pool's own."""
+    """Named clients of a pool, created on demand; their certificates are stored in its data directory."""
 
     def __init__(self, pool: RunningPool) -> None:
         self._pool = pool
         self._made: dict[str, ClientIdentity] = {}
 
     def files(self, name: str) -> ClientIdentity:
-        """Return the files of client/NAME, made when it is first asked for."""
+        """Return the files of client/NAME, creating them on first use."""
         if name not in self._made:
             uri = f"spiffe://{self._pool.connection.pool_id}/client/{name}"
             certificate, key = issue(self._pool.directory, [uri])

@@ -1,4 +1,4 @@
-"""An environment that the package was installed in from its wheel, as users have it: no checkout is near."""
+"""An environment with the package installed from its wheel, as users have it, without a checkout."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _SECONDS = 300.0
 
 
 class InstalledPackage:
-    """A virtual environment in a directory of its own, with a home for its user."""
+    """A virtual environment in its own directory, with a home directory for its user."""
 
     def __init__(self, directory: Path) -> None:
         self.home = directory / "home"
@@ -41,7 +41,7 @@ class InstalledPackage:
         }
 
     def run(self, *command: str, seconds: float = _SECONDS) -> subprocess.CompletedProcess[str]:
-        """Run a command of this environment at the user's home."""
+        """Run a command of this environment in the user's home directory."""
         return subprocess.run(
             command,
             stdin=subprocess.DEVNULL,
@@ -55,7 +55,7 @@ class InstalledPackage:
 
 
 def _share_packages(source: Path, target: Path) -> None:
-    """Give an environment the packages of another one but the project, in a second and without a network."""
+    """Link all packages but the project from another environment; takes a second and needs no network."""
 
     def link(path: str, new: str) -> None:
         try:

@@ -1,4 +1,4 @@
-"""Commands that a test interrupts, also where the test run itself ignores signals (nohup)."""
+"""Starts commands that a test can interrupt, even if the test run ignores signals (nohup)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What this machine's kernel and libraries have for hardening, asked without the product."""
+"""Detects the hardening features of this machine's kernel and libraries, independently of the product."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ needs_landlock = pytest.mark.skipif(
 
 
 def has_memfd_secret() -> bool:
-    """Return whether the kernel has memfd_secret(2), and it is on."""
+    """Return whether memfd_secret(2) is available and enabled."""
     descriptor = ctypes.CDLL(None).syscall(447, 0)
     if descriptor >= 0:
         os.close(descriptor)

@@ -1,9 +1,9 @@
 """Kills the mhsm command at one of its steps: ``python -m tests.support.killed_command N ARGUMENTS``.
 
-A step is what somebody else could see: just before and just after each call to the pool, and just
-before a file is opened for writing, gets a name or loses it. The command itself is not changed; its
-steps are counted from outside, by an audit hook of the interpreter and around grpcio's calls. With a
-number that is never reached the command runs to its end.
+A step is an externally visible point: just before and after each call to the pool, and just before a file is
+opened for writing, linked, renamed or removed. The command itself is unchanged; steps are counted by an
+interpreter audit hook and a wrapper around grpcio's calls. If step N is never reached, the command runs to
+completion.
 """
 
 from __future__ import annotations

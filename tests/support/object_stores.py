@@ -1,7 +1,7 @@
 """Object stores for tests: real servers of the two protocols on 127.0.0.1, with throwaway credentials.
 
-S3 is moto's server, in a thread of the test; Azure Blob Storage is Azurite, a process (it comes by npm
-and is optional). The drivers find address and credentials where their users put them: ``~/.aws`` and
+S3 is moto's server, in a thread of the test; Azure Blob Storage is Azurite, a process (an optional npm
+package). The drivers read the address and credentials from their usual locations: ``~/.aws`` and
 ``~/.config/fsspec`` of a home directory that exists for the test only.
 """
 
@@ -37,9 +37,9 @@ class ObjectStore:
     """A running store.
 
     Args:
-        url: Of the bucket or container.
+        url: The URL of the bucket or container.
         home: Home directory with the driver's own configuration.
-        filesystem: The store as fsspec sees it, for looking and for doing harm.
+        filesystem: The fsspec file system, for inspecting and corrupting objects.
     """
 
     def __init__(self, url: str, home: Path, filesystem: Any) -> None:
@@ -51,15 +51,15 @@ class ObjectStore:
         self.written: list[str] = []
 
     def place(self) -> str:
-        """Return the URL of an empty place."""
+        """Return the URL of a new, empty location."""
         return f"{self.url}/{uuid.uuid4().hex}"
 
     def path(self, place: str, name: str) -> str:
-        """Return an object as the file system names it."""
+        """Return an object's fsspec path."""
         return f"{place.partition('://')[2]}/{name}"
 
     def names(self, place: str) -> list[str]:
-        """Return the names of the objects in a place."""
+        """Return the names of the objects in a location."""
         self.filesystem.invalidate_cache()
         try:
             found = self.filesystem.ls(place.partition("://")[2], detail=False)
@@ -70,7 +70,7 @@ class ObjectStore:
     def environment(self) -> dict[str, str]:
         """Return the environment of a command that uses the store."""
         kept = {key: value for key, value in os.environ.items() if not key.startswith(("AWS_", "AZURE_"))}
-        # Without it the driver asks an address outside this machine for credentials.
+        # Otherwise the driver would query the EC2 metadata service for credentials.
         return {**kept, "HOME": str(self.home), "AWS_EC2_METADATA_DISABLED": "true"}
 
 
@@ -100,7 +100,7 @@ def s3(home: Path) -> Iterator[ObjectStore]:
             os.kill(wanted[1].result(60), signal.SIGKILL)
             raise ConnectionAbortedError
         made[0].written.append(name)
-        with writing:  # moto looks whether there is such an object, and writes it a moment later
+        with writing:  # moto's existence check and write are not atomic
             return application(environ, respond)
 
     server = make_server("127.0.0.1", 0, watched, threaded=True)
@@ -131,7 +131,7 @@ class Azurite:
     """A running emulator of Azure Blob Storage, with one account."""
 
     url: str
-    """Of the account."""
+    """The account's URL."""
     key: str = field(repr=False)
 
     ACCOUNT = "tests"
@@ -144,7 +144,7 @@ class Azurite:
         return f"DefaultEndpointsProtocol={scheme};{account}"
 
     def shared_access_signature(self, container: str, permission: str = "rcdw") -> str:
-        """Return what opens a container for an hour; no list, as Azure's pages on backups show it."""
+        """Return a one-hour SAS for a container; without list permission, as in Azure's backup docs."""
         from azure.storage.blob import generate_container_sas
 
         expiry = datetime.now(UTC) + timedelta(hours=1)
@@ -155,11 +155,11 @@ class Azurite:
 
 @contextmanager
 def azurite(directory: Path, identity: Identity | None = None) -> Iterator[Azurite]:
-    """Run Azurite, if it is there: on PATH, or below .azurite/ (scripts/setup azurite).
+    """Run Azurite, if it is installed on PATH or in .azurite/ (scripts/setup azurite).
 
     Args:
-        directory: Where it may write.
-        identity: Of a server: then it speaks HTTPS, and takes the tokens of managed identities.
+        directory: Its working directory.
+        identity: A server identity; if given, Azurite serves HTTPS and accepts managed identity tokens.
     """
     beside = ROOT / ".azurite" / "node_modules" / ".bin" / "azurite-blob"
     program = shutil.which("azurite-blob") or (str(beside) if beside.exists() else None)

@@ -1,4 +1,4 @@
-"""The table of operations, as tests look at it."""
+"""Views of the operations table for tests."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ _OVER_REST_ONLY = (
     "/mhsm.resources.v1.",
 )
 _OVER_GRPC = {m: rule for m, rule in OPERATIONS.items() if not m.startswith(_OVER_REST_ONLY)}
-"""All but what Azure's clients alone have."""
+"""All operations except the REST-only ones."""
 PERMISSIONS = {method: rule.callers for method, rule in _OVER_GRPC.items()}
 DATA_ACTIONS = {method: rule for method, rule in _OVER_GRPC.items() if rule.actions}
 FREE_OF_DATA = {m for m, rule in _OVER_GRPC.items() if Kind.CLIENT in rule.callers and not rule.actions}
-"""What every client of the pool may ask, without any role."""
+"""The methods that every client of the pool may call without a role."""
 REFLECTION = {f"/grpc.reflection.{v}.ServerReflection/ServerReflectionInfo" for v in ("v1", "v1alpha")}

@@ -1,4 +1,4 @@
-"""The program's side of p11-kit's remote protocol: calls of PKCS #11 by their names, without any module."""
+"""The client side of p11-kit's remote protocol: makes PKCS #11 calls by name, without a module."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from hsm_pool.pkcs11.encoding import AskedMechanism, Reader, Space, Template, en
 HANDSHAKE = b"PRIVATE-GNOME-KEYRING-PKCS11-PROTOCOL-V-1"
 NOTHING = 0xFFFFFFFF
 READS, WRITES, USER = 4, 6, 1
-"""Flags of sessions, and who logs in."""
+"""Session flags, and the user type for login."""
 SPACE = 1 << 20
 P256 = bytes.fromhex("06082a8648ce3d030107")
 TEXT = b"text"
@@ -40,7 +40,7 @@ class Caller:
     """Calls by name: ``call("OpenSession", slot, 4)``.
 
     Args:
-        send: Takes the octets of a call and returns those of its answer.
+        send: Takes an encoded request and returns the encoded response.
     """
 
     def __init__(self, send: Callable[[bytes], bytes]) -> None:
@@ -89,7 +89,7 @@ def returned(call: Callable[..., Any], *values: Any) -> ReturnValue:
 
 
 def make_pair(call: Caller, session: int, label: str, *, lasts: bool = True) -> tuple[int, int]:
-    """Make a key pair on P-256."""
+    """Generate a P-256 key pair."""
     shared = {Attribute.TOKEN: lasts, Attribute.LABEL: label.encode()}
     public, private = call(
         "GenerateKeyPair", session, Mechanism.EC_KEY_PAIR_GEN, {**shared, Attribute.EC_PARAMS: P256}, shared
@@ -125,7 +125,7 @@ def sign(call: Caller, session: int, key: int, text: bytes = TEXT) -> bytes:
 
 
 def verify(call: Caller, session: int, public: int, signature: bytes, text: bytes = TEXT) -> None:
-    """Verify a signature by another library than the token."""
+    """Verify a signature with the cryptography library, independently of the token."""
     der = call("GetAttributeValue", session, public, [Attribute.PUBLIC_KEY_INFO])[0][
         Attribute.PUBLIC_KEY_INFO
     ]
@@ -136,7 +136,7 @@ def verify(call: Caller, session: int, public: int, signature: bytes, text: byte
 
 
 def asked(call: Call, values: Sequence[Any], *, marked: bool = False) -> bytes:
-    """Return the octets of a call; marked as clients write them since p11-kit 0.25.6."""
+    """Encode a request; with ``marked``, in the format that clients use since p11-kit 0.25.6."""
     told = [
         _mechanism(value, marked=marked) if code == "M" else _WRITE[code](value)
         for code, value in zip(call.request_codes, values, strict=True)
@@ -145,10 +145,10 @@ def asked(call: Call, values: Sequence[Any], *, marked: bool = False) -> bytes:
 
 
 def read(call: Call, octets: bytes) -> list[Any]:
-    """Return the values of an answer.
+    """Decode the values of a response.
 
     Raises:
-        Returned: It holds a return value only.
+        Returned: The response holds only an error's return value.
     """
     number, length = struct.unpack_from(">II", octets)
     signature, reader = octets[8 : 8 + length].decode(), Reader(octets, 8 + length)
@@ -164,7 +164,7 @@ def read(call: Call, octets: bytes) -> list[Any]:
 def _template(template: Template) -> bytes:
     told = struct.pack(">I", len(template))
     for kind, value in template.items():
-        if isinstance(value, list):  # of mechanisms
+        if isinstance(value, list):  # a list of mechanisms
             told += struct.pack(f">IBII{len(value)}Q", kind, 1, 8 * len(value), len(value), *value)
         elif isinstance(value, dict):
             told += struct.pack(">IBI", kind, 1, 24 * len(value)) + _template(value)
@@ -174,7 +174,7 @@ def _template(template: Template) -> bytes:
 
 
 def _wanted(kinds: Sequence[int | tuple[int, int]]) -> bytes:
-    """Attributes by their type, or with the space there is for them."""
+    """Encode requested attributes, each given as a type or as (type, buffer size)."""
     pairs = [kind if isinstance(kind, tuple) else (kind, 4096) for kind in kinds]
     return struct.pack(">I", len(pairs)) + b"".join(struct.pack(">II", *pair) for pair in pairs)
 
@@ -188,7 +188,7 @@ def _mechanism(mechanism: AskedMechanism | int, *, marked: bool) -> bytes:
         return head if marked else head + struct.pack(">I", NOTHING)
     if marked:
         head += b"\1"
-    if asked.number == 0x1087:  # GCM: vector, its bits, data, bits of the tag
+    if asked.number == 0x1087:  # GCM: IV, IV bits, additional data, tag bits
         (vector, data), (bits, tag_bits) = asked.byte_strings, asked.numbers
         return (
             head

@@ -1,4 +1,4 @@
-"""A program with a PKCS #11 module: it does what each line of its input says, and answers how that ended."""
+"""A program that loads a PKCS #11 module, runs one command per input line and prints each result."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ THREADS = 4
 
 
 class Program:
-    """One that signs with a key."""
+    """Signs with one key."""
 
     def __init__(self, file: str, token: str, key: str) -> None:
         self._given = (file, token, os.environ["PIN"])
@@ -26,12 +26,12 @@ class Program:
         self._session = self._module.session()
 
     def sign(self) -> None:
-        """Find the key and sign, once or more often."""
+        """Find the key and sign at least once."""
         key = self._module.private_key(self._session, self._name)
         self._module.sign(self._session, key, "ES256", time.monotonic() + 0.01)
 
     def again(self) -> None:
-        """End with the module, and begin anew."""
+        """Finalize the module and initialize it again."""
         self._module.call("Finalize", None)
         self._begin()
 
@@ -56,13 +56,13 @@ class Program:
             raise failed[0]
 
     def fork(self) -> None:
-        """Sign in a child, which begins with the module itself, as PKCS #11 wants it."""
+        """Sign in a child process, which initializes the module itself, as PKCS #11 requires."""
         child = os.fork()
         if not child:
             try:
                 self._begin()
                 self.sign()
-            except BaseException:  # noqa: BLE001 - the parent says it
+            except BaseException:  # noqa: BLE001 - the parent reports it
                 os._exit(1)
             os._exit(0)
         if os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]):
@@ -70,7 +70,7 @@ class Program:
 
 
 def main() -> None:
-    """Run it."""
+    """Run the commands from standard input."""
     program = Program(*sys.argv[1:])
     for line in sys.stdin:
         try:

@@ -1,4 +1,4 @@
-"""Officers and quorums that no security domain is made for, each with words of the refusal (G4, G8)."""
+"""Invalid officers and quorums for a security domain, each with its expected error text (G4, G8)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.running_pool import TestOfficer
 
 @dataclass(frozen=True, slots=True)
 class RefusedOfficers:
-    """Certificates (DER) and a quorum that do not go together, and what the refusal says of it."""
+    """An invalid combination of certificates (DER) and quorum, and the text that its error contains."""
 
     certificates_der: list[bytes]
     required: int
@@ -35,7 +35,7 @@ def certificate(key: rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey) -> bytes:
 
 
 def refused_officers(officers: list[TestOfficer]) -> dict[str, RefusedOfficers]:
-    """Return what is refused, by name; what is not at fault in a case is of these three good officers."""
+    """Return the invalid cases by name; their valid parts come from the three given officers."""
     good = [officer.certificate_der for officer in officers]
     small, smaller = (certificate(rsa.generate_private_key(65537, bits)) for bits in (2047, 1024))
     curve = certificate(ec.generate_private_key(ec.SECP256R1()))

@@ -1,4 +1,4 @@
-"""An authority, what it says of an environment, and policies and keys for it."""
+"""An attestation authority, its claims about an environment, and matching policies and keys."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ HASHES = {
 
 
 def opened(algorithm: str, private: rsa.RSAPrivateKey, wrapped: bytes) -> bytes:
-    """Return what PKCS #11 v3.0, 2.1.21 says is in it, without any of the product's code."""
+    """Unwrap a key as specified in PKCS #11 v3.0, 2.1.21, without any of the product's code."""
     size, hashed = private.key_size // 8, HASHES[algorithm]
     one_time = private.decrypt(wrapped[:size], padding.OAEP(padding.MGF1(hashed), hashed, None))
     assert len(one_time) == 32

@@ -1,4 +1,4 @@
-"""Plain HTTPS against the REST front of a real pool, and what Azure's clients send."""
+"""A plain HTTPS client for a real pool's REST API, and the request bodies that Azure's clients send."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _SECONDS = 60.0
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """An answer; ``value`` is its JSON."""
+    """A response; ``value`` is its JSON body."""
 
     status: int
     headers: dict[str, str]
@@ -37,7 +37,7 @@ class Reply:
 
     @property
     def code(self) -> str:
-        """Code of the error, "" when it is none."""
+        """The error code, or "" if the response is not an error."""
         return str(self.value.get("error", {}).get("code", ""))
 
 
@@ -49,7 +49,7 @@ def send(
     body: bytes | None = None,
     headers: dict[str, str] | None = None,
 ) -> Reply:
-    """Send one request to localhost; header names of the answer are in lower case."""
+    """Send one request to localhost; the response's header names are in lower case."""
     context = ssl.create_default_context(cafile=ca_file)
     connection = http.client.HTTPSConnection("localhost", port, timeout=_SECONDS, context=context)
     try:
@@ -63,7 +63,7 @@ def send(
 
 
 def token_of(pool: RunningPool, name: str) -> dict[str, Any]:
-    """Return a token of the development issuer as soon as that answers: "mhsm up" does not wait for it."""
+    """Return a token from the development issuer once it responds; "mhsm up" does not wait for it."""
 
     def token() -> dict[str, Any] | None:
         with contextlib.suppress(tokens.NoIssuer):
@@ -74,7 +74,7 @@ def token_of(pool: RunningPool, name: str) -> dict[str, Any]:
 
 
 class RestClient:
-    """One caller of the development issuer at one partition."""
+    """Calls one partition with a token from the development issuer."""
 
     def __init__(self, pool: RunningPool, partition: int = 0, name: str = "administrator") -> None:
         self._pool = pool
@@ -91,7 +91,7 @@ class RestClient:
 
     @property
     def authorization(self) -> dict[str, str]:
-        """The header that says who calls."""
+        """The Authorization header."""
         return {"Authorization": f"Bearer {self._token}"}
 
     def at(self, partition: int) -> RestClient:
@@ -120,7 +120,7 @@ class RestClient:
     ) -> Reply:
         """Send one request with the token; a body that is not bytes is sent as JSON.
 
-        The answer is one that the OpenAPI document describes.
+        The response is validated against the OpenAPI document.
         """
         octets = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
         query = f"{'&' if '?' in path else '?'}api-version={version}" if version else ""
@@ -131,16 +131,16 @@ class RestClient:
         return reply
 
     def follow(self, reply: Reply) -> Reply:
-        """Poll what a reply names in azure-asyncoperation, at this partition."""
+        """Poll a response's azure-asyncoperation URL at this partition."""
         url = reply.headers["azure-asyncoperation"]
         path = "/" + url.split("/", 3)[3]
         return self.call("GET", path, version="")
 
 
 def refusal_of(connection: ssl.SSLSocket) -> bytes:
-    """Return head and body of a refusal, b"" if the server closed before it could be read.
+    """Return the headers and body of an error response; b"" if the server closed before it was read.
 
-    The server reads on for a while, for clients that are still sending.
+    The server keeps reading for a while, for clients that are still sending.
     """
     answer = b""
     with contextlib.suppress(ConnectionError, ssl.SSLError):
@@ -150,7 +150,7 @@ def refusal_of(connection: ssl.SSLSocket) -> bytes:
 
 
 def download_body(officers: Sequence[TestOfficer], required: int) -> dict[str, Any]:
-    """Return the body of a download, as az makes it (the members that matter here)."""
+    """Return the body of a download request as az builds it, with only the fields that matter here."""
     entries = []
     for officer in officers:
         der = officer.certificate_der

@@ -1,8 +1,8 @@
-"""The roles of Azure Managed HSM written down a second time, and not from hsm_pool.
+"""An independent copy of the Azure Managed HSM roles, not derived from hsm_pool.
 
-Source: the permission table of the local RBAC built-in roles, and the role list of the real
-service where both differ (Auditor, settings, names of Backup and Restore). Those of external key managers
-belong to a role of their own in Azure, whose GUID is not published.
+Source: the permission table of the local RBAC built-in roles, and the role list of the real service where the
+two differ (Auditor, settings, names of Backup and Restore). In Azure, the actions for external key managers
+belong to a separate role, whose GUID is not published.
 """
 
 from __future__ import annotations
@@ -200,5 +200,5 @@ METHODS: dict[str, tuple[str, str]] = {
     f"/mhsm.{service}/{method}": (action, scope)
     for service, method, action, scope in (line.split() for line in _METHODS.strip().splitlines())
 }
-"""The data action of each method but the stream, and whether the request names a scope ("key") or not; what
-vaults hold ("vault") has data actions that no role of the Managed HSM has."""
+"""The data action of each method but the stream, and whether the request names a scope ("key") or not.
+Objects in vaults ("vault") have data actions that no Managed HSM role has."""

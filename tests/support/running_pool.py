@@ -1,4 +1,4 @@
-"""A real pool for tests: started by the mhsm command, activated by officers, broken by signals.
+"""A real pool for tests: started by the mhsm command, activated by officers, disrupted by signals.
 
 Nothing here is mocked: three partitions, three etcd members, node agents, the fabric
 controller and the supervisor run as processes of this machine.
@@ -41,7 +41,7 @@ from tests.support.retries import report_retry
 T = TypeVar("T")
 ROOT = Path(__file__).resolve().parents[2]
 SECONDS_MIN = 60.0
-"""Nothing is given up earlier: a busy machine is slow, and stands still for some seconds now and then."""
+"""The minimum timeout: a busy machine is slow, and sometimes stalls for several seconds."""
 CHANNEL_OPTIONS = tuple(
     {
         **dict(OPTIONS),
@@ -49,14 +49,14 @@ CHANNEL_OPTIONS = tuple(
         "grpc.keepalive_timeout_ms": 60_000,
     }.items()
 )
-"""Of the product's clients, but a handshake or a ping may take long."""
+"""The options of the product's clients, with longer timeouts for handshakes and pings."""
 TRANSIENT = (NotFresh, StoreUnavailable, PoolUnreachable, CommitUnknown, CallIndefinite)
 """Errors that a healthy partition may return briefly on a busy machine."""
 
 
 @dataclass(frozen=True, slots=True)
 class TestOfficer:
-    """An officer made for this test run."""
+    """An officer generated for this test run."""
 
     __test__ = False
     certificate_der: bytes
@@ -64,7 +64,7 @@ class TestOfficer:
 
 
 def make_officers(count: int) -> list[TestOfficer]:
-    """Make officers with real keys."""
+    """Create officers with real keys."""
     made = [make_officer(f"officer-{index}") for index in range(1, count + 1)]
     return [
         TestOfficer(x509.load_pem_x509_certificate(pem).public_bytes(serialization.Encoding.DER), key)
@@ -111,7 +111,7 @@ def until(condition: Callable[[], T | None], seconds: float, what: str | Callabl
 
 
 def logs(directory: Path, name: str) -> list[str]:
-    """Return what a process and those before it have logged; each start gives the files other names."""
+    """Return the logs of a process and its predecessors; the files are rotated at each start."""
     found = []
     for file in directory.glob(f"{name}*.log"):
         with contextlib.suppress(FileNotFoundError):
@@ -120,7 +120,7 @@ def logs(directory: Path, name: str) -> list[str]:
 
 
 def changes(status: Any) -> int:
-    """Return how many changes the chain holds; every now and then it also takes note of an audit log."""
+    """Return how many changes the chain holds, excluding its periodic notes about audit logs."""
     return int(status.applied_sequence - status.audit_notes)
 
 
@@ -218,7 +218,7 @@ class PoolAccess:
         )
 
     def clear(self) -> None:
-        """End ceremonies that are under way, and purge all keys."""
+        """Cancel any ceremonies in progress, and purge all keys."""
         with self.client("administrator") as administrator:
             for index in range(3):
                 if (ceremony := administrator.get_ceremony(index)) is not None and not ceremony.complete:
@@ -229,11 +229,11 @@ class PoolAccess:
             for deleted in list(user.list_deleted_keys()):
                 user.purge_deleted_key(deleted.key.name.rpartition("/versions/")[0])
 
-    # -- looking -------------------------------------------------------------------------
+    # -- inspection ----------------------------------------------------------------------
 
     @property
     def connection(self) -> Connection:
-        """The connection file, read anew."""
+        """The connection file, reloaded on every access."""
         return load_connection(self.directory)
 
     def client(self, name: str = "application", **options: Any) -> Pool:
@@ -241,7 +241,7 @@ class PoolAccess:
         return RetryingPool(self.connection, name, **{"timeout_seconds": SECONDS_MIN, **options})
 
     def status(self, index: int) -> Any:
-        """Return a partition's status, None while it does not answer."""
+        """Return a partition's status, or None if it does not respond."""
         for _ in range(3):  # on a busy machine a handshake may take too long
             try:
                 with Pool(self.connection, "administrator", timeout_seconds=20.0) as pool:
@@ -253,7 +253,7 @@ class PoolAccess:
         return None
 
     def states(self) -> list[str]:
-        """Return the state of each partition, "" while it does not answer."""
+        """Return the state of each partition, or "" for one that does not respond."""
         names = []
         for index in range(3):
             status = self.status(index)
@@ -262,7 +262,7 @@ class PoolAccess:
         return names
 
     def await_states(self, wanted: list[str], seconds: float = 120.0) -> None:
-        """Wait until the partitions are in these states, and fresh where they serve."""
+        """Wait until the partitions are in these states, and the serving ones hold a lease."""
 
         def reached() -> bool:
             statuses = [self.status(index) for index in range(3)]
@@ -287,13 +287,13 @@ class RunningPool(PoolAccess):
             with _setting_up():
                 self.up()
         except BaseException:
-            self.down()  # one that is late goes on starting, and nobody else knows of it
+            self.down()  # a slow pool would keep starting, with no owner to stop it
             raise
 
-    # -- life ----------------------------------------------------------------------------
+    # -- lifecycle -----------------------------------------------------------------------
 
     def up(self) -> dict[str, Any]:
-        """Start it; made new at the first time."""
+        """Start the pool, creating it on first use."""
         attended = ("--attended",) if self.attended else ()
         output = mhsm("up", *attended, *self._options, "--data-dir", str(self.directory), "--json").stdout
         result: dict[str, Any] = json.loads(output)
@@ -316,7 +316,7 @@ class RunningPool(PoolAccess):
             found.extend(value for value in entry.process_ids.values())
         return [value for value in found if value]
 
-    # -- breaking ------------------------------------------------------------------------
+    # -- fault injection -----------------------------------------------------------------
 
     def signal(self, index: int, what: str, number: signal.Signals) -> int | None:
         """Send a signal to one process of a partition; returns its id, None if it was gone."""
@@ -345,9 +345,9 @@ class RunningPool(PoolAccess):
                     os.kill(process_id, signal.SIGCONT)
 
     def lose_disk(self, index: int) -> None:
-        """Take away what a partition and its store member have on disk, and kill both.
+        """Delete the on-disk state of a partition and its store member, and kill both.
 
-        They are stopped before, so that no file comes or goes meanwhile.
+        They are paused first, so that no file is created or removed meanwhile.
         """
         node = Path(self.connection.partitions[index].data_directory)
         with self.paused(index, "partition", "store_member"):
@@ -375,7 +375,7 @@ def ceremony_children(process_id: int) -> list[int]:
     """Return the children of a partition's process that run a ceremony."""
     found = []
     for task in Path(f"/proc/{process_id}/task").glob("*"):
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # a thread that has just ended
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # the thread has just exited
             children = map(int, (task / "children").read_text().split())
             found.extend(child for child in children if _runs_a_ceremony(child))
     return found

@@ -1,4 +1,4 @@
-"""A partition that serves, as far as its services see it: real keys, state, roles and lease, but no store."""
+"""A serving partition as its services see it: real keys, state, roles and lease, but no store."""
 
 from __future__ import annotations
 
@@ -35,13 +35,13 @@ LEASE_SECONDS = 600.0
 
 
 class Served:
-    """What a partition serves with; :meth:`do` commits by the real core, here and at once."""
+    """A partition's serving runtime; :meth:`do` commits synchronously through the real core."""
 
     def __init__(self) -> None:
         keys = PoolKeys.generate("0" * 32, 1, SecretBytes(bytes(32)))
         self.replica = Replica(keys, 0, 1)
         self.replica._fresh_until = boot_time() + LEASE_SECONDS
-        # The real one, without the threads that follow and write to a store.
+        # The real class, without the threads that follow and write to a store.
         self.serving: Serving = object.__new__(Serving)
         self.serving.replica = self.replica
         self.serving.committer = cast("Any", self)
@@ -54,7 +54,7 @@ class Served:
         return outcome.reply
 
     def submit(self, mutation: Mutation, until: Deadline) -> bytes:
-        """Stand for the committer."""
+        """Stand in for the committer."""
         del until
         read_sets.validate(self.replica.snapshot.state, mutation.read_set)
         return mutation.encode_reply(self.do(mutation.command))
@@ -66,7 +66,7 @@ class Served:
         operations: tuple[KeyOperation, ...],
         release_policy: KeyReleasePolicy | None = None,
     ) -> ObjectVersion:
-        """Keep a key with this material; return its version."""
+        """Store a key with this material; return its version."""
         kind = {"key_type": made.key_type, "curve": made.curve, "size_bits": made.size_bits}
         command = create(
             key_id,
@@ -87,12 +87,12 @@ class Served:
         return version
 
     def give(self, principal: str, role: str, scope: str) -> None:
-        """Give somebody a role."""
+        """Assign a role to a principal."""
         self.do(CreateRoleAssignment(RoleAssignment(str(uuid.uuid4()), principal, GUIDS[role], scope)))
 
 
 def call_of(principal: str, method: str, expires_at: float | None = None) -> Call:
-    """Return a call of a method, as if it had come through the gate; with a token that expires, or none."""
+    """Return a call of a method as if it had been admitted, optionally with a token that expires."""
     uri = f"spiffe://{'0' * 32}/{principal}"
     caller = Caller(uri, Kind.CLIENT, principals=(principal,), expires_at=expires_at)
     return Call(caller, authorize(caller, method), Operation("", uri), Deadline.after(LEASE_SECONDS))

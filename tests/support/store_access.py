@@ -1,4 +1,4 @@
-"""The store as an attacker has it: the pool's keys in etcd, read and written past the partitions."""
+"""An attacker's view of the store: reads and writes the pool's etcd keys, bypassing the partitions."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
 
 
 class ChainWentOn(Exception):
-    """The head of the chain is another one than was expected; nothing was written."""
+    """The head of the chain differs from the expected one; nothing was written."""
 
 
 class StoreAccess:
@@ -47,13 +47,13 @@ class StoreAccess:
         self._channel.close()
 
     def dump(self) -> dict[str, bytes]:
-        """Return everything that stands under the pool's prefix."""
+        """Return all keys and values under the pool's prefix."""
         end = self._prefix[:-1] + bytes([self._prefix[-1] + 1])
         response = self._kv.Range(rpc_pb2.RangeRequest(key=self._prefix, range_end=end), timeout=60)
         return {kv.key[len(self._prefix) :].decode(): kv.value for kv in response.kvs}
 
     def head(self) -> bytes:
-        """Return the head of the chain, alone and therefore quickly."""
+        """Return only the head of the chain, which is faster than a dump."""
         response = self._kv.Range(rpc_pb2.RangeRequest(key=self._prefix + b"head"), timeout=60)
         return bytes(response.kvs[0].value)
 
@@ -62,10 +62,10 @@ class StoreAccess:
         return {key: value for key, value in self.dump().items() if key.startswith("record/")}
 
     def write(self, puts: Mapping[str, bytes], deletes: tuple[str, ...] = ()) -> None:
-        """Write in one transaction, comparing nothing but the head that is expected, if one is.
+        """Write in one transaction, conditional only on ``expected_head`` if that is set.
 
         Raises:
-            ChainWentOn: It is another one.
+            ChainWentOn: The head is not the expected one.
         """
         request = rpc_pb2.TxnRequest()
         if self.expected_head is not None:
@@ -86,7 +86,7 @@ class StoreAccess:
         self.expected_head = None
 
     def restore(self, snapshot: Mapping[str, bytes]) -> None:
-        """Put everything back as it was, in batches that etcd takes."""
+        """Restore a dump, in batches within etcd's transaction limit."""
         gone = [key for key in self.dump() if key not in snapshot]
         items = list(snapshot.items())
         for start in range(0, len(items), 100):

@@ -1,4 +1,4 @@
-"""Key transfer blobs, made without the code of the product."""
+"""Key transfer blobs, built without the product's code."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ VERSION = "0123456789abcdef" * 2
 def ciphertext(
     public: rsa.RSAPublicKey, secret: bytes, hashed: Callable[[], Any] = hashes.SHA1, one_time_bytes: int = 32
 ) -> bytes:
-    """Return what Azure's page says a BYOK tool makes, without any of the product's code."""
+    """Wrap a secret as Azure's docs specify for a BYOK tool, without any of the product's code."""
     one_time = os.urandom(one_time_bytes)
     pad = padding.OAEP(padding.MGF1(hashed()), hashed(), None)
     return public.encrypt(one_time, pad) + keywrap.aes_key_wrap_with_padding(one_time, secret)

@@ -1,4 +1,4 @@
-"""What a program asks a vault of a real pool, on machines that know no names of vaults."""
+"""A REST client for a vault of a real pool, which works without resolving vault host names."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.support.running_pool import until
 
 
 class VaultClient:
-    """A caller of one vault; names resolve to this machine."""
+    """Calls one vault on this machine, selecting it by the Host header."""
 
     def __init__(self, client: RestClient, vault: str) -> None:
         self.client, self.vault = client, vault
@@ -35,6 +35,6 @@ class VaultClient:
 
 
 def made(reply: Reply) -> Any:
-    """Return what a call that has to succeed answers."""
+    """Assert that a request succeeded, and return the response's JSON."""
     assert reply.status in {200, 201, 202}, reply.value
     return reply.value

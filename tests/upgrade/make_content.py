@@ -1,8 +1,8 @@
-"""Makes a pool with all that people keep in one or get out of one; run with the code of a release.
+"""Uses a release's code to create a pool with everything that users store in one or export from one.
 
-``python make_content.py DIRECTORY attended|platform [vaults]`` leaves there the stopped pool ``mhsm``,
-``officers/``, ``security-domain.json``, ``backup/``, ``audit/``, for an attended one ``transcript.json``, and
-``content.json``: what the pool held, and what its keys had made. It uses the documented names alone.
+``python make_content.py DIRECTORY attended|platform [vaults]`` writes to DIRECTORY the stopped pool ``mhsm``,
+``officers/``, ``security-domain.json``, ``backup/``, ``audit/``, ``transcript.json`` (attended pools only),
+and ``content.json``, which records the pool's contents and its keys' outputs. It uses only documented names.
 With ``vaults`` it also stores vaults, PKCS #11 objects and REST responses.
 """
 
@@ -67,7 +67,7 @@ SIGNED = {
     "gone": {"ES256": 32},
     "saved": {"ES256": 32},
 }
-"""By key: algorithms, and how long what they sign is."""
+"""For each key, its algorithms and the length of their input."""
 ENCRYPTED = {
     "rsa": ["RSA-OAEP-256", "RSA-OAEP", "RSA1_5"],
     "aes-128": ["A128GCM", "A128CBC", "A128CBCPAD"],
@@ -131,7 +131,7 @@ PRINTED = (
     "security-domain rotate-kek",
     "ceremony list",
 )
-"""Documented commands, run before and after the upgrade: the members of their JSON stay."""
+"""Documented commands that run before and after the upgrade; their JSON must keep its fields."""
 PRINTED_OF_VAULTS = (
     "env",
     "vault create {run}-vault",
@@ -174,9 +174,9 @@ PRINTED_OF_VAULTS = (
 
 
 def mhsm(directory: Path, *arguments: str) -> str:
-    """Run a command of the release, in this process: it has imported all that a new one would need.
+    """Run a command of the release in this process, which has already imported what it needs.
 
-    One that found no pool to answer is repeated, as by whoever is at a busy machine.
+    A command that reached no pool is retried once, as a user on a busy machine would do.
     """
     code, printed = _ended(directory, arguments)
     if code == UNREACHABLE:
@@ -209,7 +209,7 @@ def printed_as_json(directory: Path, lines: tuple[str, ...]) -> list[tuple[str, 
 
 
 def activate(directory: Path, *, attended: bool) -> None:
-    """Hold the activation: by the ceremony runner, whose transcript is kept, or by hand."""
+    """Activate the pool with the ceremony runner, saving its transcript, or with individual commands."""
     mhsm(directory, "officers", "make", "--output-dir", "officers")
     if attended:
         answers = {"parameters": {}, "confirm": ["continue"] * ACTIVATION_STEPS}
@@ -227,12 +227,12 @@ def activate(directory: Path, *, attended: bool) -> None:
 
 
 def text(octets: bytes) -> str:
-    """Return octets as JSON can hold them."""
+    """Encode bytes as base64 for JSON."""
     return base64.b64encode(octets).decode()
 
 
 def make_keys(pool: Pool) -> None:
-    """Make keys of every kind, and in every state."""
+    """Create keys of every type and in every state."""
     for name, fields in KEYS.items():
         pool.create_key(name, **fields)
     now = datetime.now(UTC)
@@ -265,7 +265,7 @@ def make_keys(pool: Pool) -> None:
 
 
 def use_keys(pool: Pool) -> list[dict[str, str]]:
-    """Return what each key has made of what."""
+    """Use the keys, and return each operation's input and output."""
     made: list[dict[str, str]] = []
 
     def note(what: str, key: str, algorithm: str, given: bytes, result: bytes) -> None:
@@ -295,7 +295,7 @@ def use_keys(pool: Pool) -> list[dict[str, str]]:
 
 
 def give_roles(directory: Path, administrator: Pool) -> None:
-    """Let a further client sign with one key, and read another one."""
+    """Create another client that may read and sign with one key."""
     mhsm(directory, "client", "create", "reports")
     role = administrator.create_role_definition(
         "readers-and-signers", ["keys/sign/action", "keys/read/action"]
@@ -351,7 +351,7 @@ def make_vault_content(directory: Path, pool: Pool, administrator: Pool) -> dict
 
 
 def make(directory: Path, kind: str, *, vaults: bool) -> None:
-    """Make the pool, fill it, take from it what people keep, and stop it."""
+    """Create the pool, fill it, export the files that users retain, and stop it."""
     directory.mkdir(parents=True)
     (directory / "answers.txt").write_text("what is signed and encrypted")
     os.environ["XDG_STATE_HOME"] = str(directory)  # where mhsm looks for its data directory

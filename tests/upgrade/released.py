@@ -1,7 +1,7 @@
-"""Releases whose programs and stored data must go on working, taken out of the repository's own history.
+"""Past releases whose programs and stored data must keep working, extracted from git history.
 
-Nothing here names a module of the product: a program is run by what its pyproject.toml says, so that these
-tests hold whatever is moved inside of the packages.
+Nothing here names a module of the product. Commands are run through the entry points in pyproject.toml, so
+these tests still work when modules move within the packages.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 HISTORY = Path(os.environ.get("MHSM_HISTORY", ROOT))
-"""Where the history is; a copy of the tree, such as a mutant, is told where it came from."""
+"""The git repository; a copy of the tree, such as a mutant, gets the original's path in MHSM_HISTORY."""
 _SECONDS = 500
 _RUNNER = str(Path(__file__).with_name("run_commands.py"))
 
@@ -41,7 +41,7 @@ RELEASES = (FIRST, WITH_VAULTS)
 
 @dataclass(frozen=True, slots=True)
 class Printed:
-    """How a command ended."""
+    """A command's exit code and output."""
 
     exit_code: int
     output: str
@@ -56,7 +56,7 @@ class NoHistory(Exception):
 
 @dataclass(frozen=True)
 class Program:
-    """A tree of the product, run with this interpreter: the current one, or a released one."""
+    """A source tree of the product, current or released, that is run with this interpreter."""
 
     tree: Path
     environment: dict[str, str] = field(default_factory=dict)
@@ -87,9 +87,9 @@ class Program:
         return completed.stdout
 
     def commands(self, *lines: str, home: Path) -> list[Printed]:
-        """Run commands of the package as a shell in the directory ``home`` would, each ending with 0.
+        """Run commands of the package as a shell in the directory ``home`` would, expecting exit code 0.
 
-        A line may begin with another exit code, as in ``3 mhsm status``. The pool is that of ``home/mhsm``.
+        A line may begin with its expected exit code, as in ``3 mhsm status``. The pool is in ``home/mhsm``.
         """
         told = self.python(_RUNNER, given=self._given(lines, home))
         printed = [Printed(**entry) for entry in json.loads(told)]
@@ -98,7 +98,7 @@ class Program:
         return printed
 
     def start(self, line: str, home: Path) -> subprocess.Popen[bytes]:
-        """Start a command and let it run."""
+        """Start a command without waiting for it."""
         environment = {**os.environ, **self.environment}
         process = subprocess.Popen(
             [sys.executable, _RUNNER], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, env=environment
@@ -116,10 +116,10 @@ CURRENT = Program(ROOT)
 
 
 def unpack(release: Release, directory: Path) -> Program:
-    """Write a released tree to a directory, and return the program that it is.
+    """Write a released tree to a directory, and return it as a program.
 
     Raises:
-        NoHistory: The commit is not here.
+        NoHistory: The commit is not in the repository.
     """
     git = ["git", "-C", str(HISTORY)]
     try:
@@ -139,7 +139,7 @@ def unpack(release: Release, directory: Path) -> Program:
         raise NoHistory(f"commit {release.commit} is not in {HISTORY} ({told})") from None
     directory.mkdir(parents=True, exist_ok=True)
     subprocess.run(["tar", "-x", "-C", directory], input=archive, check=True, timeout=_SECONDS)
-    # Each process of a pool would do it anew.
+    # Compile once; otherwise each process of a pool would compile the modules again.
     compiled = [sys.executable, "-m", "compileall", "-q", "-x", "/tests/", str(directory)]
     subprocess.run(compiled, check=True, timeout=_SECONDS, capture_output=True)
     paths = os.pathsep.join(str(path) for path in (directory, directory / "proto" / "gen"))

@@ -1,7 +1,7 @@
-"""Runs commands of the product one after the other, in one process: most of a command's time is its start.
+"""Runs commands of the product in sequence in one process, because startup dominates their run time.
 
-Reads one JSON object from standard input, and prints how each command ended; after one that ends with another
-exit code than expected none follows. It is run with the packages of a release or of the current tree.
+Reads one JSON object from standard input and prints each command's result, stopping at the first unexpected
+exit code. It runs with the packages of a release or of the current tree.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from contextlib import redirect_stderr, redirect_stdout
 from typing import Any
 
 UNREACHABLE = 5
-"""Exit code of a command that found no pool to answer; who is at a busy machine repeats it."""
+"""The exit code of a command that reached no pool; a user on a busy machine would retry it."""
 
 
 def run(scripts: dict[str, str], words: list[str]) -> tuple[int, str, str]:
@@ -36,7 +36,7 @@ def run(scripts: dict[str, str], words: list[str]) -> tuple[int, str, str]:
 
 
 def main() -> None:
-    """Run what standard input says."""
+    """Run the commands given on standard input."""
     given = json.load(sys.stdin)
     os.chdir(given["home"])
     os.environ["XDG_STATE_HOME"] = given["home"]

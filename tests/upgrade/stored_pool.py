@@ -1,4 +1,4 @@
-"""What make_content.py left, in the hands of the current program: its documented commands and client."""
+"""Opens the pool from make_content.py with the current program's documented commands and client."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class PoolKind:
 
 
 def kept(old: Any, new: Any) -> bool:
-    """Return whether all that was said before is still said; more may be said now."""
+    """Return whether ``new`` has every value of ``old``; it may have additional fields."""
     if isinstance(old, dict):
         return isinstance(new, dict) and all(name in new and kept(old[name], new[name]) for name in old)
     if isinstance(old, list):
@@ -39,7 +39,7 @@ def kept(old: Any, new: Any) -> bool:
 
 
 def share(attempt: str, officer: int) -> str:
-    """Return the command by which an officer submits his share of the old security-domain file."""
+    """Return the command with which an officer submits their share of the old security-domain file."""
     return (
         f"mhsm security-domain submit-share --attempt {attempt} --security-domain security-domain.json "
         f"--officer-key officers/officer-{officer}.key"
@@ -71,7 +71,7 @@ class StoredPool:
         return content
 
     def commands(self, *lines: str) -> list[str]:
-        """Run commands of the current program where the files of this pool are; return what they printed."""
+        """Run commands of the current program in this pool's directory; return their output."""
         return [printed.output for printed in CURRENT.commands(*lines, home=self.directory)]
 
     def up(self) -> None:
@@ -105,9 +105,10 @@ class StoredPool:
         self.hold_ports()
 
     def hold_ports(self) -> None:
-        """Keep the ports of the stopped pool, which other tests may draw for theirs: an old one has no row.
+        """Reserve the stopped pool's ports, so that other tests' pools do not pick them.
 
-        What holds them does not listen, so that the pool starts beside it.
+        An old pool has no consecutive port range. The sockets are bound but do not listen, so the pool can
+        still start on these ports.
         """
         files = [*self.data.glob("nodes/*/*.json"), *self.data.glob("token-issuer/token-issuer.json")]
         ports = {port for file in files for port in re.findall(r"127\.0\.0\.1:(\d+)", file.read_text())}
@@ -116,11 +117,11 @@ class StoredPool:
             holder = socket.socket()
             self._held.append(holder)
             holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            with contextlib.suppress(OSError):  # it is held already, or taken: then `mhsm up` says by whom
+            with contextlib.suppress(OSError):  # already reserved, or in use: `mhsm up` names the process
                 holder.bind(("127.0.0.1", int(port)))
 
     def end(self) -> None:
-        """Stop the pool for good."""
+        """Stop the pool and release its ports."""
         self.commands("mhsm down")
         for holder in self._held:
             holder.close()

@@ -1,8 +1,8 @@
-"""Prints what a tree offers to the programs of its users: documented Python, commands, contract, routes.
+"""Prints a tree's public API: documented Python names, commands, the gRPC contract and REST routes.
 
-It runs with the packages of a release, and then with the current ones. Standard input holds the package's
-``scripts`` and the release's ``page`` of Python names, and its ``other_pages``; the second time the ``names``
-that were found there.
+It runs first with the packages of a release, then with the current ones. Standard input holds the package's
+``scripts``, and either the release's ``page`` of Python names and its ``other_pages`` (first run) or the
+``names`` that were found there (second run).
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ def own(value: Any) -> dict[str, Any]:
 
 
 def python(names: list[str]) -> dict[str, Any]:
-    """Return what each name is, of those that are there: arguments of a function, or facts of an error."""
+    """Describe each name that exists: a function's arguments, or an error's attributes and bases."""
     found: dict[str, Any] = {}
     for name in names:
         try:
@@ -218,7 +218,7 @@ def routes() -> list[str]:
 
 
 def main() -> None:
-    """Print all of it."""
+    """Print the public API as JSON."""
     given = json.load(sys.stdin)
     names = given.get("names") or documented(given["page"], given["other_pages"])
     offered = {"python": python(names), "commands": commands(given["scripts"]), "protos": protos()}

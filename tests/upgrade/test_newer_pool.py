@@ -1,4 +1,4 @@
-"""A pool that a newer version made is refused by name, by each command that opens a data directory."""
+"""Every command that opens a data directory rejects a pool from a newer version, and names the format."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ OPEN_A_DIRECTORY = ("up", "up --attended", "up --purge-protection", "client crea
 
 @pytest.mark.parametrize("json_option", ["", " --json"])
 def test_a_newer_pool_is_refused_by_name(tmp_path: Path, json_option: str) -> None:
-    """Whatever else is different there: nothing but the format is looked at, and nothing is written."""
+    """Only the format number is read, so other differences do not matter; nothing is written."""
     (tmp_path / "mhsm").mkdir()
     pool = tmp_path / "mhsm" / "pool.json"
     pool.write_text(json.dumps({"format": NEWEST + 90}))

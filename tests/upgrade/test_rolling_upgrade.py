@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full, pytest.mark.
 
 
 class Load:
-    """One client that signs and one that writes, while something happens."""
+    """Background load: one client that signs and one that writes."""
 
     def __init__(self, pool: StoredPool) -> None:
         self._pool, self._stop = pool, threading.Event()
@@ -68,7 +68,7 @@ def pool(released: Program, tmp_path: Path) -> Iterator[StoredPool]:
 
 
 def test_partitions_are_patched_to_this_version_while_the_pool_serves(pool: StoredPool) -> None:
-    """No operation fails and no officer is needed. Supervisor and agents follow at the next stop."""
+    """No operation fails and no officer is needed. The supervisor and agents upgrade at the next restart."""
     with Load(pool) as load:
         *_, shown = pool.commands(
             "mhsm firmware build --version 1 --output 1.zip",

@@ -1,4 +1,4 @@
-"""What a released program has stored is opened and used by this one, all of it, on the same directories.
+"""The current program opens and uses everything that a release has stored, in the same directories.
 
 The tests of one pool run in file order. Comparisons come before tests that change the pool.
 """
@@ -62,7 +62,7 @@ pools_with_vaults = pools(lambda kind: kind.release.has_vaults)
 
 
 def lost(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
-    """Return what is not there any more, or is something else."""
+    """Return the entries that are missing or changed."""
     return {name: (value, new.get(name)) for name, value in old.items() if not kept(value, new.get(name))}
 
 
@@ -90,7 +90,7 @@ def assert_same_roles(stored: StoredPool, administrator: Pool) -> None:
 
 
 def opened(pool: Pool, made: dict[str, str]) -> bytes:
-    """Return what the pool gets out of something that it made before; of a signature, what was signed."""
+    """Decrypt or unwrap an earlier output; for a signature, verify it and return what was signed."""
     key, algorithm = made["key"], made["algorithm"]
     given, result = base64.b64decode(made["given"]), base64.b64decode(made["made"])
     if made["what"] == "sign":
@@ -254,7 +254,7 @@ def tags_of_returned(created: StoredPool) -> list[dict[str, str]]:
 
 @all_pools
 def test_deleted_keys_recover_and_a_key_backup_restores(tags_of_returned: list[dict[str, str]]) -> None:
-    """Those two keys have signed before, and are checked with all the others below."""
+    """Both keys signed before the upgrade; the next test verifies those signatures with the others."""
     assert tags_of_returned == [{"state": "gone"}, {"state": "saved"}]
 
 
@@ -270,7 +270,7 @@ def test_what_keys_have_made_is_opened_by_them(stored: StoredPool) -> None:
 
 @all_pools
 def test_a_vault_is_made_in_it_and_found_by_its_name(stored: StoredPool) -> None:
-    """Its partitions had certificates without such names."""
+    """The old partitions' certificates did not include vault host names."""
     with stored.client("administrator") as administrator, stored.client() as pool:
         administrator.create_vault("younger", administrators=["client/application"])
         pool.set_secret("vaults/younger/secrets/one", "value")
@@ -290,7 +290,7 @@ def test_a_vault_is_made_in_it_and_found_by_its_name(stored: StoredPool) -> None
 
 @all_pools
 def test_it_serves_over_rest_at_once(stored: StoredPool) -> None:
-    """A key that was made before there was REST signs for who is given a role, and for nobody else."""
+    """A key created before REST existed signs over REST, but only for a caller with a role."""
     running = cast("RunningPool", SimpleNamespace(connection=load_connection(stored.data)))
     user = RestClient(running, name="younger")
     value = base64.urlsafe_b64encode(bytes(32)).rstrip(b"=").decode()
@@ -326,7 +326,7 @@ def test_attributes_roles_and_rotation_policy_decide_as_before(stored: StoredPoo
 
 @all_pools
 def test_keys_go_to_attested_environments_as_before(stored: StoredPool) -> None:
-    """Under the policies that were stored: an exportable key, and one that was wrapped securely."""
+    """The stored release policies apply to an exportable key and to a securely wrapped one."""
     (wrapped,) = (entry for entry in stored.content["made"] if entry["what"] == "secure_wrap")
     environment = rsa.generate_private_key(65537, 2048).public_key().public_numbers()
     modulus = base64.urlsafe_b64encode(environment.n.to_bytes(256, "big")).rstrip(b"=").decode()
@@ -344,12 +344,12 @@ def test_keys_go_to_attested_environments_as_before(stored: StoredPool) -> None:
 
 
 def missing(old: Any, new: Any, path: str = "") -> Iterator[str]:
-    """Say which members of a JSON document are gone or empty now, or hold another kind of value."""
+    """Yield the fields of a JSON document that are now missing, empty or of another type."""
     if isinstance(old, dict) and isinstance(new, dict):
         for name, value in old.items():
             if name not in new:
                 yield f"{path}.{name}"
-            elif name != "tags":  # their names are the user's
+            elif name != "tags":  # tag names are user data
                 yield from missing(value, new[name], f"{path}.{name}")
     elif isinstance(old, list) and isinstance(new, list):
         if old and new:
@@ -391,7 +391,7 @@ def test_programs_of_the_old_page_run(
 
 @all_pools
 def test_records_of_before_verify_together_with_new_ones(stored: StoredPool) -> None:
-    """The logs of the running pool, against the checkpoints of the old backup; and what was taken out."""
+    """The running pool's logs verify against the old backup's checkpoints, as do the exported files."""
     root = "--owner-root mhsm/nodes/0/owner/root.crt"
     stored.commands(
         "mhsm audit verify --anchor backup/manifest.json",

@@ -1,4 +1,4 @@
-"""What a release documented is there, and can be used in the same way: Python, commands, contract, errors."""
+"""Everything that a release documented still works the same way: Python, commands, contract, errors."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ print(json.dumps(found))
 
 @pytest.fixture(scope="module")
 def surfaces(released: Program) -> tuple[dict[str, Any], dict[str, Any]]:
-    """What the release offers, and what the current tree has of it."""
+    """The public API of the release, and the same names in the current tree."""
     page = (released.tree / "docs" / "python.md").read_text()
     other_pages = "\n".join(file.read_text() for file in sorted(released.tree.glob("docs/*.md")))
     given = {"scripts": released.scripts, "page": page, "other_pages": other_pages}
@@ -53,7 +53,7 @@ def surfaces(released: Program) -> tuple[dict[str, Any], dict[str, Any]]:
 
 
 def narrower(old: dict[str, Any], new: dict[str, Any]) -> Iterator[str]:
-    """Say in which ways an argument or option takes less than before, or means something else."""
+    """Yield each way in which an argument or option accepts less than before, or has changed meaning."""
     if new["required"] and not old["required"]:
         yield "is needed now"
     if old.get("position") not in (None, new.get("position")):
@@ -72,7 +72,7 @@ def narrower(old: dict[str, Any], new: dict[str, Any]) -> Iterator[str]:
 
 
 def lost_arguments(what: str, old: dict[str, Any], new: dict[str, Any]) -> Iterator[str]:
-    """Say which arguments or options are gone, take less, or are needed and new."""
+    """Yield the arguments or options that were removed, narrowed, or added as required."""
     for name, facts in old.items():
         if name not in new:
             yield f"{what} has no {name} any more"
@@ -82,7 +82,7 @@ def lost_arguments(what: str, old: dict[str, Any], new: dict[str, Any]) -> Itera
 
 
 def test_documented_python_takes_what_it_took(surfaces: tuple[dict[str, Any], dict[str, Any]]) -> None:
-    """Names, arguments with their places and defaults, and what errors are."""
+    """Compares names, arguments with their positions and defaults, and the errors' attributes and bases."""
     old, new = (surface["python"] for surface in surfaces)
     assert len(old) > 150
     lost = [f"{path} is gone" for path in old if path not in new]
@@ -96,7 +96,7 @@ def test_documented_python_takes_what_it_took(surfaces: tuple[dict[str, Any], di
 
 
 def test_modules_are_imported_by_the_names_that_they_had(program_of: Callable[[Release], Program]) -> None:
-    """Each is today's module, so that its classes are one, and a warning says its name."""
+    """Each is an alias of the current module, so classes are identical; a renamed one gives a warning."""
     released = program_of(FIRST)
     files = [file for name in PACKAGES for file in released.tree.glob(f"{name}/**/[!_]*.py")]
     names = [".".join(file.relative_to(released.tree).with_suffix("").parts) for file in sorted(files)]
@@ -115,7 +115,7 @@ def test_commands_have_their_options(surfaces: tuple[dict[str, Any], dict[str, A
 
 
 def test_the_contract_only_grows(surfaces: tuple[dict[str, Any], dict[str, Any]]) -> None:
-    """Every RPC, each field with number, name and type, each name of an enumeration; stored ones, too."""
+    """Every RPC, field (number, name and type) and enum value remains, including in stored messages."""
     old, new = (surface["protos"] for surface in surfaces)
     assert len(old) > 1000
     assert {name: (facts, new.get(name)) for name, facts in old.items() if new.get(name) != facts} == {}

@@ -1,4 +1,4 @@
-"""What the suites need of pytest: their proxy's fixture, and pauses fit for a service that is near."""
+"""A pytest plugin for the suites: their proxy fixture, and shorter sleeps for a local service."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ from azure.identity.aio import ClientSecretCredential as AsyncCredential
 
 
 def is_live() -> bool:
-    """Say that there are no recordings."""
+    """Report that tests run live, without recordings."""
     return True
 
 
@@ -26,12 +26,12 @@ def test_proxy() -> None:
 
 
 def recorded_by_proxy(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Leave a test as it is."""
+    """Return the test unchanged."""
     return function
 
 
 def __getattr__(name: str) -> Callable[..., None]:
-    if name.startswith(("add_", "remove_", "set_")):  # what changes recordings
+    if name.startswith(("add_", "remove_", "set_")):  # functions that edit recordings
         return lambda *_, **__: None
     raise AttributeError(name)
 
@@ -64,13 +64,13 @@ class AzureRecordedTestCase:
 
 
 class AzureMgmtPreparer:
-    """Named by a module of the suites that no test uses."""
+    """Imported by a module of the suites that no test uses."""
 
 
 class PowerShellPreparer:
-    """Gives a test the values of environment variables, which it names in small letters.
+    """Passes environment variables to a test, as keyword arguments with lowercase names.
 
-    The values that it names beside are those of recordings.
+    The values given to the constructor are meant for recordings, and are ignored.
     """
 
     def __init__(self, _directory: str, **recorded: str) -> None:

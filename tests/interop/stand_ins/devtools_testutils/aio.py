@@ -1,4 +1,4 @@
-"""The asynchronous half."""
+"""Stand-ins for the asynchronous helpers."""
 
 from __future__ import annotations
 
