@@ -39,7 +39,7 @@ def test_check_and_restore_name_the_cause(
     assert backup("restore", "--yes", "--from", "manifest.json").exit_code == 0
 
 
-def test_the_same_holds_in_an_object_store(tmp_path: Path) -> None:
+def test_backups_are_located_the_same_way_in_an_object_store(tmp_path: Path) -> None:
     root = f"memory://{tmp_path.name}"
     open_location(f"{root}/monday").write("manifest.json", b"{}")
     assert backups.manifest_of(backups.locate(f"{root}/monday/manifest.json")) == b"{}"

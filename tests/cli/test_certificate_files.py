@@ -66,7 +66,9 @@ BROUGHT: dict[str, list[bytes]] = {
 
 
 @pytest.mark.parametrize("contents", BROUGHT.values(), ids=BROUGHT)
-def test_what_is_brought_is_the_certificate_with_its_key(contents: list[bytes], tmp_path: Path) -> None:
+def test_every_import_format_yields_the_certificate_and_its_key(
+    contents: list[bytes], tmp_path: Path
+) -> None:
     """The password is read exactly from its file, including trailing spaces."""
     files = []
     for number, content in enumerate(contents):
@@ -81,7 +83,7 @@ def test_what_is_brought_is_the_certificate_with_its_key(contents: list[bytes], 
 
 
 @pytest.mark.parametrize(("file_format", "password"), [("pem", ""), ("pfx", ""), ("pfx", PASSWORD)])
-def test_what_is_written_can_be_brought_again(file_format: str, password: str) -> None:
+def test_an_exported_certificate_can_be_imported_again(file_format: str, password: str) -> None:
     octets = certificate_files.encode(OWN, [OWN], PKCS8, file_format, password)
     value = base64.b64encode(octets).decode()
     found = of_the_pool.parse_import(value, password, keep_order=False, now_ms=0)
@@ -113,7 +115,7 @@ SPELLED: list[Any] = [
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("spelled", SPELLED, ids=["REST", "az"])
-def test_a_policy_is_read_in_the_spelling_of_az_too(spelled: Any, encoding: str, tmp_path: Path) -> None:
+def test_a_policy_file_may_use_the_field_names_of_az(spelled: Any, encoding: str, tmp_path: Path) -> None:
     file = tmp_path / "policy.json"
     file.write_bytes(json.dumps(spelled, indent=2).replace("\n", "\r\n").encode(encoding))
     assert read_policy(file) == SPELLED[0]
@@ -126,7 +128,7 @@ NOTHING = {"policy_file": None, "subject": None, "dns_names": (), "valid_months"
 NOTHING |= {"key_type": None}
 
 
-def test_options_say_what_a_policy_says(tmp_path: Path) -> None:
+def test_command_options_build_a_policy(tmp_path: Path) -> None:
     """Options override the file, and a new certificate gets a default subject and issuer."""
     assert policy_of(NOTHING, new=True) is None
     names = {**NOTHING, "dns_names": ("www.example.com", "192.0.2.1")}
@@ -146,7 +148,7 @@ def test_options_say_what_a_policy_says(tmp_path: Path) -> None:
         policy_of({**NOTHING, "valid_months": 3}, new=True)
 
 
-def test_nobody_is_asked_where_nobody_can_answer(tmp_path: Path) -> None:
+def test_import_does_not_prompt_for_a_password_without_a_terminal(tmp_path: Path) -> None:
     """The command fails before it calls the pool; no pool runs in this test."""
     file = tmp_path / "own.pfx"
     file.write_bytes(PFX)

@@ -48,7 +48,7 @@ def chaos(*arguments: str, cwd: Path) -> subprocess.CompletedProcess[str]:
         (("--judge", "there/text"), "not a history"),
     ],
 )
-def test_what_cannot_be_done_is_refused_at_once(
+def test_invalid_arguments_are_rejected_before_anything_starts(
     arguments: tuple[str, ...], said: str, tmp_path: Path
 ) -> None:
     (tmp_path / "there").mkdir()
@@ -58,7 +58,7 @@ def test_what_cannot_be_done_is_refused_at_once(
     assert [path.name for path in tmp_path.iterdir()] == ["there"]
 
 
-def test_the_list_names_everything(tmp_path: Path) -> None:
+def test_list_shows_the_workloads_and_faults(tmp_path: Path) -> None:
     listed = json.loads(chaos("--list", "--json", cwd=tmp_path).stdout)
     assert {"keys", "writes"} <= listed["workloads"].keys()
     assert {"kill-partition", "power-cut"} <= listed["faults"].keys()
@@ -84,7 +84,7 @@ def test_a_program_that_fails_is_reported_as_text(tmp_path: Path) -> None:
 @pytest.mark.full
 @pytest.mark.pool
 @pytest.mark.slow
-def test_a_program_that_repeats_what_failed_survives(tmp_path: Path) -> None:
+def test_a_program_that_retries_survives_faults(tmp_path: Path) -> None:
     """As docs/chaos.md describes; the pool's client retries automatically."""
     (tmp_path / "program.py").write_text(SIGNS)
     program = f"{sys.executable} program.py"

@@ -24,7 +24,7 @@ def at(pool: RunningPool) -> tuple[str, str]:
 
 
 @pytest.mark.full
-def test_officers_prove_their_shares_where_no_pool_is(
+def test_officers_can_prove_their_shares_offline(
     make_pool: Callable[..., RunningPool], tmp_path: Path
 ) -> None:
     """G4: they need only the pool's two roots. Retrying a download returns the same file."""
@@ -63,7 +63,7 @@ def test_officers_prove_their_shares_where_no_pool_is(
 
 
 @pytest.mark.slow
-def test_keys_and_files(at: tuple[str, str], tmp_path: Path) -> None:
+def test_crypto_commands_sign_verify_encrypt_and_decrypt_files(at: tuple[str, str], tmp_path: Path) -> None:
     text = tmp_path / "text"
     text.write_text("signed text")
     mhsm("key", "create", "cli-ec", "--type", "EC", "--curve", "P-384", "--tag", "a=b", *at)
@@ -113,7 +113,7 @@ def test_keys_and_files(at: tuple[str, str], tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_with_json_an_error_gives_the_pool_s_reason(at: tuple[str, str]) -> None:
+def test_a_json_error_includes_the_reason_from_the_pool(at: tuple[str, str]) -> None:
     """G8: the same reason that gRPC clients get, and whether the outcome is definite."""
     failed = mhsm("key", "show", "none", *at, "--json", check=False)
     assert (failed.returncode, failed.stdout) == (1, "")
@@ -122,7 +122,7 @@ def test_with_json_an_error_gives_the_pool_s_reason(at: tuple[str, str]) -> None
 
 
 @pytest.mark.slow
-def test_the_life_of_a_key_by_commands(at: tuple[str, str]) -> None:
+def test_key_commands_cover_the_key_lifecycle(at: tuple[str, str]) -> None:
     mhsm("key", "create", "cli-life", "--type", "EC", "--curve", "P-256", *at)
     assert mhsm("key", "create", "cli-life", "--type", "oct", "--new-only", *at, check=False).returncode == 1
     mhsm("key", "update", "cli-life", "--disable", *at)
@@ -149,11 +149,11 @@ def test_the_life_of_a_key_by_commands(at: tuple[str, str]) -> None:
         ("kill", "7"),
     ],
 )
-def test_wrong_usage_ends_with_2(arguments: tuple[str, ...]) -> None:
+def test_a_usage_error_exits_with_2(arguments: tuple[str, ...]) -> None:
     assert mhsm(*arguments, check=False).returncode == 2
 
 
-def test_without_a_pool_the_next_command_is_named(tmp_path: Path) -> None:
+def test_commands_suggest_mhsm_up_when_there_is_no_pool(tmp_path: Path) -> None:
     for arguments in (("status",), ("key", "list"), ("kill", "0")):
         ended = mhsm(*arguments, "--data-dir", str(tmp_path / "none"), check=False)
         assert ended.returncode == 5
@@ -161,7 +161,7 @@ def test_without_a_pool_the_next_command_is_named(tmp_path: Path) -> None:
     assert mhsm("down", "--data-dir", str(tmp_path / "none")).returncode == 0
 
 
-def test_up_refuses_a_directory_that_is_something_else(tmp_path: Path) -> None:
+def test_up_rejects_a_directory_that_holds_other_files(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("mine")
     ended = mhsm("up", "--data-dir", str(tmp_path), check=False)
     assert ended.returncode == 1
@@ -193,7 +193,7 @@ def test_two_pools_run_side_by_side_and_leave_nothing(
 
 
 @pytest.mark.full
-def test_a_killed_supervisor_takes_everything_with_it(make_pool: Callable[..., RunningPool]) -> None:
+def test_killing_the_supervisor_stops_all_pool_processes(make_pool: Callable[..., RunningPool]) -> None:
     import os
     import signal
 
@@ -205,7 +205,7 @@ def test_a_killed_supervisor_takes_everything_with_it(make_pool: Callable[..., R
     made.down()
 
 
-def test_the_scripts_are_thin_fronts() -> None:
+def test_the_scripts_are_thin_wrappers_around_mhsm() -> None:
     """scripts/make-officers and its siblings run the same commands."""
     for script, command in (
         ("make-officers", "officers create"),
@@ -224,7 +224,7 @@ def test_the_scripts_are_thin_fronts() -> None:
 
 
 @pytest.mark.full
-def test_files_that_are_something_else_are_refused_in_words(pool: RunningPool, tmp_path: Path) -> None:
+def test_invalid_files_are_rejected_with_a_message(pool: RunningPool, tmp_path: Path) -> None:
     """G8: junk in any file that a ceremony command reads; never a traceback, nothing written."""
     junk, empty, output = tmp_path / "junk", tmp_path / "empty.json", tmp_path / "output"
     junk.write_bytes(b"\x00junk")

@@ -89,7 +89,7 @@ def processes_of(directory: Path) -> list[str]:
 
 
 @pytest.mark.usefixtures("endless_start")
-def test_an_interrupted_start_ends_what_it_started_and_leaves_the_directory_whole(place: Path) -> None:
+def test_an_interrupted_start_stops_its_processes_and_keeps_the_directory(place: Path) -> None:
     made = place / "made"
     command = begun("hsm_pool.cli", "up", "--data-dir", str(made))
     starting(made)
@@ -107,7 +107,7 @@ def test_an_interrupted_start_ends_what_it_started_and_leaves_the_directory_whol
 
 
 @pytest.mark.full
-def test_a_moved_pool_starts_without_what_was_there_when_it_was_made(running: Path) -> None:
+def test_a_moved_pool_starts_without_its_original_paths(running: Path) -> None:
     """The original directory and the checkout with its etcd are gone; new options are not ignored."""
     made, moved = running, running.with_name("moved")
     mhsm("down", "--data-dir", str(made))
@@ -133,7 +133,7 @@ def test_a_moved_pool_starts_without_what_was_there_when_it_was_made(running: Pa
 
 
 @pytest.mark.full
-def test_a_copy_of_a_running_pool_is_told_whose_ports_it_has(running: Path) -> None:
+def test_starting_a_copied_pool_names_the_pool_that_uses_its_ports(running: Path) -> None:
     copy = running.with_name("copy")
     # The controller's temporary files may vanish before they are copied.
     shutil.copytree(running, copy, symlinks=True, ignore=shutil.ignore_patterns("*.new"))
@@ -146,7 +146,7 @@ def test_a_copy_of_a_running_pool_is_told_whose_ports_it_has(running: Path) -> N
 
 
 @pytest.mark.full
-def test_after_a_crash_a_command_says_at_once_that_the_pool_does_not_run(running: Path) -> None:
+def test_commands_report_at_once_that_a_crashed_pool_is_not_running(running: Path) -> None:
     """If another process has since taken a port, up names both before it starts anything."""
     connection = json.loads((running / "connection.json").read_text())
     supervisor = supervisor_process_id(running)

@@ -40,13 +40,13 @@ def thumbprint(directory: Path, first: str) -> str:
     return str(json.loads(result.stdout)["officers"][0]["thumbprint"])
 
 
-def test_an_officer_is_the_same_in_every_file(inputs: Path) -> None:
+def test_an_officer_has_the_same_thumbprint_in_every_file_format(inputs: Path) -> None:
     """G4: the thumbprint does not depend on the certificate's file format."""
     for file in ("officer-1-root-first.pem", "officer-1-der.cer"):
         assert thumbprint(inputs, file) == thumbprint(inputs, "officer-1.pem")
 
 
-def test_key_files_hold_the_key_that_is_written_there(inputs: Path) -> None:
+def test_key_files_in_every_format_import_the_expected_key(inputs: Path) -> None:
     def imported(name: str) -> dict[str, bytes]:
         return key_material.material_of((inputs / name).read_bytes()).material
 
@@ -63,7 +63,7 @@ def test_key_files_hold_the_key_that_is_written_there(inputs: Path) -> None:
     assert jwk.operations(wrapping) == [KeyOperation.WRAP_KEY, KeyOperation.UNWRAP_KEY]
 
 
-def test_text_that_could_be_two_keys_is_not_imported(tmp_path: Path) -> None:
+def test_key_text_with_an_ambiguous_encoding_is_rejected(tmp_path: Path) -> None:
     """The output of `openssl rand -hex 16` is valid both as raw bytes and as hex."""
     text = tmp_path / "text"
     text.write_text(bytes(range(16)).hex())
@@ -73,7 +73,7 @@ def test_text_that_could_be_two_keys_is_not_imported(tmp_path: Path) -> None:
     assert "raw (256 bits) or hex (128 bits)" in refused.output
 
 
-def test_a_policy_of_notepad_is_a_policy(tmp_path: Path) -> None:
+def test_a_release_policy_saved_by_notepad_is_accepted(tmp_path: Path) -> None:
     condition = {"authority": "https://authority.example", "allOf": [{"claim": "tee", "equals": "good"}]}
     document = json.dumps({"version": "1.0.0", "anyOf": [condition]}, indent=2).replace("\n", "\r\n")
     for octets in (codecs.BOM_UTF8 + document.encode(), codecs.BOM_UTF16_LE + document.encode("utf-16-le")):

@@ -32,7 +32,7 @@ OCTETS = bytes(range(256))
 
 
 @pytest.mark.parametrize("columns", [20, 80, 100, 200])
-def test_a_name_is_never_cut(
+def test_a_name_is_never_truncated(
     columns: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("COLUMNS", str(columns))
@@ -61,13 +61,13 @@ def writing(output: tuple[Path, ...], as_json: bool) -> None:
     report({}, as_json=as_json, text="wrote it", next_steps="mhsm status")
 
 
-def test_standard_output_holds_the_octets_and_nothing_else() -> None:
+def test_standard_output_contains_only_the_file_bytes() -> None:
     ended = CliRunner().invoke(writing, ["--output", "-"])
     assert (ended.exit_code, ended.stdout_bytes, ended.stderr) == (0, OCTETS, "wrote it\n")
 
 
 @pytest.mark.parametrize("arguments", [("--output", "-", "--json"), ("--output", "-", "--output", "-")])
-def test_two_answers_do_not_share_standard_output(arguments: tuple[str, ...]) -> None:
+def test_two_outputs_cannot_share_standard_output(arguments: tuple[str, ...]) -> None:
     ended = CliRunner().invoke(writing, arguments)
     assert (ended.exit_code, ended.stdout) == (2, "")
 
@@ -83,7 +83,7 @@ def test_two_answers_do_not_share_standard_output(arguments: tuple[str, ...]) ->
     ],
     ids=lambda command: " ".join(command[:2]),
 )
-def test_what_is_more_than_a_file_is_refused_by_name(
+def test_commands_that_write_several_files_reject_standard_output(
     command: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -102,7 +102,9 @@ def test_what_is_more_than_a_file_is_refused_by_name(
         ("token/3f1c4e5a-0000-4000-8000-000000000000", "token/3f1c4e5a-0000-4000-8000-000000000000"),
     ],
 )
-def test_every_caller_is_shown(identity: str, shown: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_audit_output_shows_certificate_and_token_callers(
+    identity: str, shown: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     record: dict[str, Any] = {
         "time": datetime.now(UTC).isoformat(),
         "index": 1,
@@ -130,7 +132,7 @@ def test_officers_create_and_its_alias_write_a_key_and_a_certificate(verb: str, 
     assert {path.name for path in tmp_path.glob("officer-*")} == {"officer-1.crt", "officer-1.key"}
 
 
-def test_the_environment_names_the_pool(tmp_path: Path) -> None:
+def test_mhsm_data_dir_selects_the_pool(tmp_path: Path) -> None:
     ended: Result = CliRunner().invoke(mhsm, ["status"], env={"MHSM_DATA_DIR": str(tmp_path / "mine")})
     assert str(tmp_path / "mine") in ended.output + str(ended.exception)
     assert "MHSM_DATA_DIR" in CliRunner().invoke(mhsm, ["status", "--help"]).stdout
@@ -149,7 +151,7 @@ def test_a_hint_repeats_the_options_of_up(tmp_path: Path, monkeypatch: pytest.Mo
     assert not os.path.lexists(at)
 
 
-def test_a_watched_status_is_read_through_a_pipe_while_it_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_status_watch_flushes_each_update_to_a_pipe(monkeypatch: pytest.MonkeyPatch) -> None:
     pipe = io.BytesIO()
     looks: list[int] = []
 

@@ -40,7 +40,7 @@ def imported(pool: RunningPool, name: str, file: Path, *options: str) -> keys_pb
         return client.get_key(f"keys/{name}")
 
 
-def test_key_files_hold_the_key_that_is_written_there(pool: RunningPool, inputs: Path) -> None:
+def test_key_files_in_every_format_import_the_expected_key(pool: RunningPool, inputs: Path) -> None:
     """Hex text is not read as raw bytes, a JWK's key_ops apply, and text around a key is ignored."""
     at = ("--data-dir", str(pool.directory))
     text = inputs / "aes128-hex.txt"
@@ -62,7 +62,7 @@ def test_key_files_hold_the_key_that_is_written_there(pool: RunningPool, inputs:
     assert imported(pool, "openssh", inputs / "ec-openssh.key").key_type == keys_pb2.KEY_TYPE_EC
 
 
-def test_a_name_is_one_whatever_its_case(pool: RunningPool) -> None:
+def test_key_names_are_case_insensitive(pool: RunningPool) -> None:
     at = ("--data-dir", str(pool.directory))
     mhsm("key", "create", "Written", "--type", "EC", *at)
     assert "keys/Written/" in mhsm("key", "show", "written", "--json", *at).stdout
@@ -70,7 +70,7 @@ def test_a_name_is_one_whatever_its_case(pool: RunningPool) -> None:
     assert (second.returncode, "exists" in second.stderr) == (1, True)
 
 
-def test_release_policies_as_they_are_saved(pool: RunningPool, inputs: Path) -> None:
+def test_release_policies_may_have_a_trailing_slash_or_a_bom(pool: RunningPool, inputs: Path) -> None:
     """One authority ends in a slash, as in Microsoft's own policy; the other file starts with a BOM."""
     command = [sys.executable, "-m", "hsm_pool.cli"]
     wrapper = pool.directory.parent / "mhsm"
@@ -84,7 +84,7 @@ def test_release_policies_as_they_are_saved(pool: RunningPool, inputs: Path) -> 
     mhsm("key", "create", "marked", "--type", "EC", *policy, "--data-dir", str(pool.directory))
 
 
-def test_a_cluster_that_cannot_be_reached_is_refused_at_once(inputs: Path, tmp_path: Path) -> None:
+def test_invalid_external_store_credentials_are_rejected_at_once(inputs: Path, tmp_path: Path) -> None:
     """The endpoints are one string, as in ETCDCTL_ENDPOINTS, and the key does not match the certificate."""
     new = tmp_path / "new"
     refused = mhsm(
@@ -106,7 +106,7 @@ def attempt(pool: RunningPool, tmp_path: Path) -> Iterator[Path]:
 
 
 @pytest.mark.parametrize("saved", ["newline", "marked", "pretty", "utf-16"])
-def test_a_share_opens_however_its_file_was_saved(
+def test_a_share_is_accepted_from_a_reencoded_security_domain_file(
     pool: RunningPool, officers: list[TestOfficer], attempt: Path, tmp_path: Path, saved: str
 ) -> None:
     """G4: the file's encoding and whitespace must not block officers during a ceremony."""

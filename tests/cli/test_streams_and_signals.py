@@ -46,7 +46,7 @@ def ended(command: str, cwd: Path) -> subprocess.CompletedProcess[str]:
     "command",
     ["mhsm --help", "mhsm ceremony list", "mhsm ceremony run activation --dry-run", "fabric --help"],
 )
-def test_standard_output_that_nobody_reads_or_that_is_full_or_closed(command: str, tmp_path: Path) -> None:
+def test_broken_full_or_closed_standard_output_causes_no_traceback(command: str, tmp_path: Path) -> None:
     assert ended(f"{command} | true", tmp_path).returncode in (0, 1)
     full = ended(f"{command} >/dev/full", tmp_path)
     assert full.returncode == 1
@@ -77,7 +77,7 @@ def test_with_json_an_error_is_one_object(
     assert not [line for line in error["hints"] if line.startswith("mhsm ")]
 
 
-def test_a_file_does_not_take_the_place_of_a_closed_stream(tmp_path: Path) -> None:
+def test_an_output_file_does_not_reuse_a_closed_standard_descriptor(tmp_path: Path) -> None:
     """Output for a closed standard output must not end up in a file that the command writes."""
     made = ended("mhsm officers make --output-dir o --count 1 >&- 2>&-", tmp_path)
     assert made.returncode == 0
@@ -94,7 +94,7 @@ def test_a_file_does_not_take_the_place_of_a_closed_stream(tmp_path: Path) -> No
         ([*FABRIC, "drain", "1", "--settings", "fabric.json"], "mhsm-fabric: interrupted"),
     ],
 )
-def test_ctrl_c_in_the_middle_ends_with_130(command: list[str], said: str, tmp_path: Path) -> None:
+def test_ctrl_c_during_a_command_exits_with_130(command: list[str], said: str, tmp_path: Path) -> None:
     """The command is interrupted while it blocks on reading a named pipe."""
     os.mkfifo(tmp_path / "pipe")
     files = dict.fromkeys(("certificate_file", "key_file", "ca_file"), str(tmp_path / "pipe"))
@@ -135,9 +135,7 @@ def test_ctrl_c_in_the_middle_ends_with_130(command: list[str], said: str, tmp_p
 
 
 @pytest.mark.parametrize("answers", ["", "</dev/null", "<&-"])
-def test_what_asks_before_it_destroys_ends_with_2_where_nobody_can_answer(
-    answers: str, tmp_path: Path
-) -> None:
+def test_a_destructive_command_exits_with_2_if_it_cannot_be_confirmed(answers: str, tmp_path: Path) -> None:
     """Nothing is sent before confirmation, so no pool is needed; the hint is the command with --yes."""
     refused = ended(f"mhsm key purge gone {answers}", tmp_path)
     assert (refused.returncode, refused.stdout) == (2, "")
@@ -171,7 +169,9 @@ def test_what_asks_before_it_destroys_ends_with_2_where_nobody_can_answer(
         ("fabric status --settings .", 2),
     ],
 )
-def test_files_and_values_that_are_something_else(command: str, code: int, tmp_path: Path) -> None:
+def test_invalid_files_and_values_give_the_documented_exit_code(
+    command: str, code: int, tmp_path: Path
+) -> None:
     (tmp_path / "junk").write_bytes(b"\xff\x00junk")
     (tmp_path / "deep").mkdir()
     (tmp_path / "deep" / "connection.json").write_text("[" * 100_000)

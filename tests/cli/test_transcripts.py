@@ -127,7 +127,7 @@ def documented_codes() -> dict[int, str]:
     }
 
 
-def test_the_table_of_exit_codes_is_that_of_the_code() -> None:
+def test_documented_exit_codes_match_the_code() -> None:
     """docs/commands.md, the help of mhsm and the constants of the commands name the same codes."""
     names = ("FAILED", "USAGE", "LOCKED", "QUORUM", "UNREACHABLE", "VERIFICATION", "UNKNOWN", "INTERRUPTED")
     constants = {0, exit_codes.NO_VERDICT} | {getattr(exit_codes, name) for name in names}

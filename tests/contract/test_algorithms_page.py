@@ -48,7 +48,7 @@ def rows() -> list[str]:
     return made
 
 
-def test_the_page_has_the_table_of_the_code() -> None:
+def test_the_documented_algorithm_table_matches_the_code() -> None:
     page = (ROOT / "docs/algorithms.md").read_text()
     found = re.search("<!-- algorithms -->\n(.*?)<!-- /algorithms -->", page, re.DOTALL)
     assert found
@@ -67,7 +67,7 @@ def test_the_page_has_the_table_of_the_code() -> None:
         ("secure-unwrap", KeyOperation.SECURE_UNWRAP_KEY),
     ],
 )
-def test_the_command_line_offers_what_the_table_has(command: str, operation: KeyOperation) -> None:
+def test_cli_algorithm_choices_match_the_table(command: str, operation: KeyOperation) -> None:
     group = key if command in key.deferred else crypto
     found = group.get_command(click.Context(group), command)
     assert found

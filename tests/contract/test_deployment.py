@@ -25,7 +25,7 @@ def checked(*command: str, cwd: Path) -> str:
     return done.stdout + done.stderr
 
 
-def test_systemd_takes_the_unit(tmp_path: Path) -> None:
+def test_the_systemd_unit_is_valid(tmp_path: Path) -> None:
     """The verifier also checks that the program exists, so its path is pointed at this checkout."""
     unit = (DEPLOY / "mhsm.service").read_text()
     assert "ExecStart=/opt/mhsm/.venv/bin/python" in unit
@@ -34,11 +34,11 @@ def test_systemd_takes_the_unit(tmp_path: Path) -> None:
     assert "mhsm.service" not in said, said  # it may complain of the machine's own units
 
 
-def test_compose_takes_its_file() -> None:
+def test_the_compose_file_is_valid() -> None:
     assert checked("docker-compose", "--file", "compose.yaml", "config", "--quiet", cwd=DEPLOY) == ""
 
 
-def test_kubernetes_takes_each_object() -> None:
+def test_every_kubernetes_object_is_valid() -> None:
     """Strict validation rejects a misspelled field, which the API server would only warn about."""
     objects = list(yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text()))
     assert [found["kind"] for found in objects].count("StatefulSet") == 1
@@ -46,7 +46,7 @@ def test_kubernetes_takes_each_object() -> None:
         kubernetes_validate.validate(found, "1.30", strict=True)
 
 
-def test_a_loaded_image_is_used_and_readiness_asks_the_partition() -> None:
+def test_kubernetes_uses_a_local_image_and_probes_partition_readiness() -> None:
     """Kubernetes always pulls an image without a tag. A locked partition stays reachable by name."""
     objects = list(yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text()))
     (pod,) = (found["spec"]["template"]["spec"] for found in objects if found["kind"] == "StatefulSet")
@@ -61,7 +61,7 @@ def test_a_loaded_image_is_used_and_readiness_asks_the_partition() -> None:
     assert not services["hsm-clients"].get("publishNotReadyAddresses")
 
 
-def test_ports_are_those_of_the_machines() -> None:
+def test_kubernetes_ports_match_the_default_machine_ports() -> None:
     ports = Machines(("a", "b", "c")).ports(0)
     text = (DEPLOY / "kubernetes.yaml").read_text()
     assert f"{{name: grpc, port: {ports.client}}}" in text

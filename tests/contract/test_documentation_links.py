@@ -25,12 +25,12 @@ def headings(page: Path) -> set[str]:
     return {re.sub(r"[^\w\- ]", "", text.lower()).replace(" ", "-") for text in texts}
 
 
-def test_there_are_pages_to_look_at() -> None:
+def test_documentation_pages_are_found() -> None:
     assert {"README.md", "pools.md", "architecture.md"} <= {page.name for page in PAGES}
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_links_lead_somewhere(page: Path) -> None:
+def test_links_point_to_existing_files_and_headings(page: Path) -> None:
     broken = []
     for link in _LINK.findall(_FENCED.sub("", page.read_text())):
         if "://" in link or link.startswith("mailto:"):

@@ -64,7 +64,7 @@ def every_option(command: click.Command) -> set[str]:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_an_option_that_is_named_alone_is_one_of_some_command(page: Path) -> None:
+def test_every_option_mentioned_alone_belongs_to_some_command(page: Path) -> None:
     known = every_option(mhsm) | every_option(mhsm_fabric)
     alone = {o for line in commands(page) if line.startswith("--") for o in _OPTION.findall(line)}
     assert alone - known - OF_OTHERS == set()

@@ -22,7 +22,7 @@ from tests.support.running_pool import ROOT
         pytest.param("RSA 4096", {"key_type": "RSA", "size_bits": 4096}, marks=pytest.mark.full),
     ],
 )
-def test_the_page_says_how_many_versions_fit(
+def test_documented_version_capacity_matches_real_record_sizes(
     api_pool: InProcessPool, kind: str, fields: dict[str, Any]
 ) -> None:
     """The sizes are those of real records, counted as pool_limits.check_bytes counts them."""

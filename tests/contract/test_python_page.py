@@ -53,7 +53,7 @@ def retry_advice(kind: type[errors.MHSMError]) -> str:
     return "new request" if kind.code == "ABORTED" else "no"
 
 
-def test_the_table_of_errors_is_that_of_the_code() -> None:
+def test_the_documented_error_table_matches_the_code() -> None:
     """Reason, status code, retry advice, class, family, metadata, and the class's own sentence."""
     given = metadata()
     assert given["InvalidField"] == {"field"}
@@ -69,7 +69,7 @@ def test_the_table_of_errors_is_that_of_the_code() -> None:
     assert f"Only {' and '.join(open_ones)} leave the outcome unknown;" in TEXT
 
 
-def test_the_errors_of_the_client_are_all_there() -> None:
+def test_every_client_error_is_documented() -> None:
     shown = {
         (name, definite) for name, definite in re.findall(r"^\| `(\w+)` \| (yes|no) \|", PAGE, re.MULTILINE)
     }
@@ -78,7 +78,7 @@ def test_the_errors_of_the_client_are_all_there() -> None:
     }
 
 
-def test_the_times_are_those_of_the_code() -> None:
+def test_documented_timeouts_match_the_code() -> None:
     rows = [
         f"| {KINDS[kind]} | {ATTEMPT_SECONDS[kind]:.0f} s | {CALL_SECONDS[kind]:.0f} s |"
         for kind in ATTEMPT_SECONDS
@@ -86,7 +86,7 @@ def test_the_times_are_those_of_the_code() -> None:
     assert table("timeouts") == rows, "the page should say:\n" + "\n".join(rows)
 
 
-def test_the_bounds_of_a_batch_are_those_of_the_code() -> None:
+def test_documented_batch_limits_match_the_code() -> None:
     bounds = f"at most {limits.BATCH_ITEMS_MAX} items ({limits.BATCH_ITEMS_RSA_MAX} with an RSA key) and "
     bounds += f"{limits.REQUEST_BYTES_MAX >> 20} MiB, and one plaintext "
     bounds += f"at most {limits.PAYLOAD_BYTES_MAX >> 10} KiB"

@@ -38,7 +38,7 @@ def tables() -> dict[str, list[str]]:
     }
 
 
-def test_the_page_of_vaults_has_their_roles() -> None:
+def test_documented_vault_roles_match_the_code() -> None:
     rows = ["| role | GUID | allows |", "|---|---|---|"]
     rows += [
         f"| {role.role_name} | {role.role_definition_id} | {allows[0].lower()}{allows[1:-1]} |"
@@ -52,7 +52,7 @@ def test_the_page_of_vaults_has_their_roles() -> None:
     assert found[1].splitlines() == rows, "it should be:\n" + "\n".join(rows)
 
 
-def test_the_page_of_roles_has_the_tables_of_the_code() -> None:
+def test_documented_role_tables_match_the_code() -> None:
     page = (ROOT / "docs/roles.md").read_text()
     for name, rows in tables().items():
         found = re.search(f"<!-- {name} -->\n(.*?)<!-- /{name} -->", page, re.DOTALL)

@@ -31,7 +31,7 @@ def tracked_files() -> list[Path]:
     return [ROOT / name for name in listed if (ROOT / name).is_file()]
 
 
-def test_no_registry_host_and_no_machine_path_is_written_down() -> None:
+def test_no_file_contains_a_registry_host_or_machine_path() -> None:
     hosts = ["pypi" + ".org", "pythonhosted" + ".org", "deb.debian" + ".org", "registry.npmjs" + ".org"]
     paths = ["/" + "work/", "/" + "tmp/venv", "/" + "root/"]
     pattern = re.compile("|".join(re.escape(text) for text in hosts + paths))
@@ -44,7 +44,7 @@ def test_no_registry_host_and_no_machine_path_is_written_down() -> None:
     assert not found
 
 
-def test_helpers_stand_in_modules_without_tests() -> None:
+def test_no_module_imports_from_a_test_module() -> None:
     """A test module can then be split, renamed or removed without affecting others."""
     found = []
     for path in (ROOT / "tests").rglob("*.py"):
@@ -70,18 +70,18 @@ def test_core_modules_have_no_import_cycle() -> None:
     graphlib.TopologicalSorter(imports).prepare()  # raises CycleError
 
 
-def test_no_lock_file_with_addresses() -> None:
+def test_no_lock_file_with_registry_urls_is_tracked() -> None:
     assert not [path for path in tracked_files() if path.name in {"uv.lock", "pylock.toml", "poetry.lock"}]
 
 
-def test_no_private_key_is_written_down() -> None:
+def test_no_file_contains_a_private_key() -> None:
     """Test keys are generated at test time."""
     marker = "-----BEGIN " + "(RSA |EC |ENCRYPTED )?PRIVATE KEY"
     for path in tracked_files():
         assert not re.search(marker, path.read_text(errors="replace")), path
 
 
-def test_the_store_client_never_uses_what_etcd_gets_wrong() -> None:
+def test_the_store_client_avoids_unreliable_etcd_features() -> None:
     """No lease, no progress notification, no automatic compaction (docs/store.md)."""
     source = "".join(path.read_text() for path in (ROOT / "hsm_pool" / "partition" / "store").glob("*.py"))
     for word in ("LeaseGrant", "LeaseKeepAlive", "progress_notify", "auto-compaction"):

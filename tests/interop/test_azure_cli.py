@@ -108,7 +108,7 @@ def test_az_opens_our_document_with_every_quorum_and_we_open_its_blob(
     assert opened(az_restore_blob(desk, quorum), exchange) == list(CONTENT.items())
 
 
-def test_az_makes_no_blob_with_two_of_three(desk: Path) -> None:
+def test_az_cannot_create_a_blob_with_two_of_three_required_shares(desk: Path) -> None:
     """G4: also when the document claims that two are enough."""
     for quorum in itertools.combinations(range(4), 2):
         with pytest.raises(CLIError):
@@ -122,7 +122,7 @@ def test_az_makes_no_blob_with_two_of_three(desk: Path) -> None:
     assert not made
 
 
-def test_our_blob_is_one_that_azs_own_code_reads(
+def test_az_can_decrypt_our_restore_blob(
     four: list[TestOfficer], exchange: ExchangeKey, domain: bytes
 ) -> None:
     """The reverse direction: az's JWE and key derivation code decrypt our blob."""
@@ -168,7 +168,7 @@ def test_we_refuse_the_short_tag_that_az_accepts(desk: Path, exchange: ExchangeK
 
 @pytest.mark.pool
 @pytest.mark.full
-def test_a_pool_takes_the_blob_that_az_makes(
+def test_a_pool_accepts_a_restore_blob_created_by_az(
     make_pool: Callable[..., RunningPool], four: list[TestOfficer], tmp_path: Path
 ) -> None:
     """G4: az opens the file of a real pool with three of four officers, and its blob unlocks that pool."""

@@ -120,7 +120,7 @@ def test_az_restores_a_locked_pool(new_pool: RunningPool, desk: Path) -> None:
 
 
 @pytest.mark.full
-def test_az_brings_a_lost_domain_into_a_new_pool(make_pool: Callable[..., RunningPool], desk: Path) -> None:
+def test_az_restores_a_lost_domain_into_a_new_pool(make_pool: Callable[..., RunningPool], desk: Path) -> None:
     """One-step ``upload`` with keys and file; a bad token and a blob for another key are rejected first."""
     pool = make_pool(attended=True)
 

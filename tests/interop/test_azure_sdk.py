@@ -85,7 +85,7 @@ def test_a_program_needs_nothing_but_its_environment(keys: KeyClient) -> None:
         keys.get_key("sdk-signs")
 
 
-def test_a_key_comes_back_from_its_backup(keys: KeyClient) -> None:
+def test_a_purged_key_is_restored_from_its_backup(keys: KeyClient) -> None:
     """The restored key has the same public key, and restoring it again is rejected."""
     made = keys.create_ec_key("sdk-kept")
     backup = keys.backup_key("sdk-kept")
@@ -111,7 +111,9 @@ def test_roles_and_settings(url: str) -> None:
     assert setting.getboolean() is False
 
 
-def test_a_program_has_roles_of_its_own(pool: RunningPool, url: str, tmp_path: Path) -> None:
+def test_a_program_with_its_own_identity_needs_its_own_role(
+    pool: RunningPool, url: str, tmp_path: Path
+) -> None:
     """It uses a token for its name as client assertion (docs/clients.md), and is denied without a role."""
     file = tmp_path / "alice.token"
     made = json.loads(

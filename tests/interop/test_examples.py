@@ -14,7 +14,7 @@ from tests.support.running_pool import RunningPool
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 
 
-def test_the_first_program(pool: RunningPool) -> None:
+def test_the_first_python_example_creates_a_valid_signature(pool: RunningPool) -> None:
     """The pool verifies the program's signature."""
     verify = """
 verifier = CryptographyClient(key, credential)
@@ -23,7 +23,7 @@ print(verifier.verify(SignatureAlgorithm.es256, bytes(32), signed.signature).is_
     assert run_python(documented_program("clients.md", "## Python") + verify, environment(pool)) == "True\n"
 
 
-def test_data_outlives_the_rotation_of_what_protects_its_keys(pool: RunningPool) -> None:
+def test_data_stays_readable_after_its_protecting_key_is_rotated(pool: RunningPool) -> None:
     """The old version of the protecting key ends up disabled, and the data is still readable."""
     printed = run_python(documented_program("key-hierarchy.md", "# A key hierarchy"), environment(pool))
     assert printed == "the rows of customers\nthe rows of orders\n"

@@ -32,7 +32,7 @@ def test_a_program_uses_keys(pool: RunningPool) -> None:
     assert node(Path(__file__).with_name("keys.mjs").read_text(), pool) == "done\n"
 
 
-def test_the_example_of_the_page(pool: RunningPool) -> None:
+def test_the_documented_javascript_example_creates_a_valid_signature(pool: RunningPool) -> None:
     """It runs unchanged, and the pool verifies its signature."""
     verify = """
     const verifier = new CryptographyClient(key, credential, options);

@@ -114,7 +114,7 @@ def test_opensc(place: Place) -> None:
     assert "opensc" not in place.tool("--list-objects")
 
 
-def test_opensc_writes_and_destroys_a_pair_half_by_half(place: Place) -> None:
+def test_opensc_writes_and_deletes_each_half_of_a_key_pair_separately(place: Place) -> None:
     place.run("openssl", "genrsa", "-out", "privkey", "2048")
     place.run("openssl", "pkey", "-in", "privkey", "-pubout", "-outform", "DER", "-out", "pubkey")
     for half in ("privkey", "pubkey"):
@@ -125,7 +125,7 @@ def test_opensc_writes_and_destroys_a_pair_half_by_half(place: Place) -> None:
     assert "halves" not in place.tool("--list-objects")
 
 
-def test_opensc_finds_no_fault(place: Place) -> None:
+def test_the_opensc_self_test_passes(place: Place) -> None:
     """The token passes ``pkcs11-tool --test``."""
     place.tool("--keypairgen", "--key-type", "rsa:2048", "--label", "tested", "--id", "08")
     assert "No errors" in place.tool("--test")
@@ -143,7 +143,7 @@ def test_gnutls(place: Place) -> None:
     place.run(*user, "--list-all", f"{token};object=gnutls", code=2)  # it finds none
 
 
-def test_java_finds_what_java_made(place: Place) -> None:
+def test_a_key_generated_by_keytool_persists_across_runs(place: Place) -> None:
     """A key that keytool generates as a session object outlives that process, and can sign a CSR."""
     named = ("-alias", "java", "-dname", "CN=java")
     place.keytool("-genkeypair", *named, "-keyalg", "EC", "-groupname", "secp256r1")

@@ -27,7 +27,9 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/client/data_directory.py",
         "    if form not in (POOL_FORMAT, MACHINE_FORMAT):\n",
         "    if form is None:\n",
-        ("tests/upgrade/test_newer_pool.py::test_a_newer_pool_is_refused_by_name",),
+        (
+            "tests/upgrade/test_newer_pool.py::test_a_pool_in_a_newer_format_is_rejected_with_its_format_number",
+        ),
     ),
     Mutant(
         "a documented function loses an argument",
@@ -37,6 +39,6 @@ MUTANTS: tuple[Mutant, ...] = (
         '        """Permanently delete a soft-deleted key."""\n'
         "        self._run(calls.purge_deleted_key(name, request_id))\n",
         "def purge_deleted_key(self, name: str) -> None:\n        self._run(calls.purge_deleted_key(name))\n",
-        ("tests/upgrade/test_surface.py::test_documented_python_takes_what_it_took[961ec03]",),
+        ("tests/upgrade/test_surface.py::test_the_documented_python_api_is_backward_compatible[961ec03]",),
     ),
 )

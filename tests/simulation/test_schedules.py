@@ -49,7 +49,7 @@ def events_of(*arguments: str) -> list[str]:
     return re.findall(r"^ +\d+\.\d{4} .*", done.stdout, re.MULTILINE)
 
 
-def test_a_seed_repeats_its_schedule() -> None:
+def test_a_seed_reproduces_its_schedule() -> None:
     """A failure can be replayed without the schedules before it. Seed 10 runs the vault scenario."""
     longer, shorter = (
         events_of("--seed", "7", "--schedules", "4"),
@@ -61,7 +61,7 @@ def test_a_seed_repeats_its_schedule() -> None:
 
 
 @pytest.mark.full
-def test_a_seed_repeats_its_vault_schedule() -> None:
+def test_a_seed_reproduces_its_vault_schedule() -> None:
     """Keys, signatures and caches must not make a schedule depend on anything but its seed."""
     longer = events_of("--vaults", "--seed", "10", "--schedules", "30")
     shorter = events_of("--vaults", "--seed", "110", "--schedules", "20")

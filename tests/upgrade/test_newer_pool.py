@@ -14,7 +14,9 @@ OPEN_A_DIRECTORY = ("up", "up --attended", "up --purge-protection", "client crea
 
 
 @pytest.mark.parametrize("json_option", ["", " --json"])
-def test_a_newer_pool_is_refused_by_name(tmp_path: Path, json_option: str) -> None:
+def test_a_pool_in_a_newer_format_is_rejected_with_its_format_number(
+    tmp_path: Path, json_option: str
+) -> None:
     """Only the format number is read, so other differences do not matter; nothing is written."""
     (tmp_path / "mhsm").mkdir()
     pool = tmp_path / "mhsm" / "pool.json"

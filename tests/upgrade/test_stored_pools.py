@@ -109,7 +109,7 @@ def test_the_current_version_starts_the_pool(created: StoredPool) -> None:
 
 
 @all_pools
-def test_every_key_version_and_role_is_as_it_was(stored: StoredPool) -> None:
+def test_keys_versions_and_roles_are_unchanged(stored: StoredPool) -> None:
     with stored.client() as pool, stored.client("administrator") as administrator:
         assert_same_keys(stored, pool)
         assert_same_roles(stored, administrator)
@@ -260,7 +260,7 @@ def test_deleted_keys_recover_and_a_key_backup_restores(tags_of_returned: list[d
 
 @pytest.mark.usefixtures("tags_of_returned")
 @all_pools
-def test_what_keys_have_made_is_opened_by_them(stored: StoredPool) -> None:
+def test_old_signatures_verify_and_old_ciphertexts_decrypt(stored: StoredPool) -> None:
     made = [entry for entry in stored.content["made"] if entry["what"] != "secure_wrap"]
     assert len(made) > 40
     with stored.client() as pool:
@@ -269,7 +269,7 @@ def test_what_keys_have_made_is_opened_by_them(stored: StoredPool) -> None:
 
 
 @all_pools
-def test_a_vault_is_made_in_it_and_found_by_its_name(stored: StoredPool) -> None:
+def test_a_new_vault_is_reachable_by_its_host_name(stored: StoredPool) -> None:
     """The old partitions' certificates did not include vault host names."""
     with stored.client("administrator") as administrator, stored.client() as pool:
         administrator.create_vault("younger", administrators=["client/application"])
@@ -289,7 +289,7 @@ def test_a_vault_is_made_in_it_and_found_by_its_name(stored: StoredPool) -> None
 
 
 @all_pools
-def test_it_serves_over_rest_at_once(stored: StoredPool) -> None:
+def test_rest_works_immediately_after_the_upgrade(stored: StoredPool) -> None:
     """A key created before REST existed signs over REST, but only for a caller with a role."""
     running = cast("RunningPool", SimpleNamespace(connection=load_connection(stored.data)))
     user = RestClient(running, name="younger")
@@ -325,7 +325,7 @@ def test_attributes_roles_and_rotation_policy_decide_as_before(stored: StoredPoo
 
 
 @all_pools
-def test_keys_go_to_attested_environments_as_before(stored: StoredPool) -> None:
+def test_keys_are_released_to_attested_environments_as_before(stored: StoredPool) -> None:
     """The stored release policies apply to an exportable key and to a securely wrapped one."""
     (wrapped,) = (entry for entry in stored.content["made"] if entry["what"] == "secure_wrap")
     environment = rsa.generate_private_key(65537, 2048).public_key().public_numbers()
@@ -361,7 +361,7 @@ def missing(old: Any, new: Any, path: str = "") -> Iterator[str]:
 
 
 @platform_pools
-def test_commands_print_the_members_that_they_printed(stored: StoredPool) -> None:
+def test_json_output_of_commands_keeps_its_fields(stored: StoredPool) -> None:
     """A script of documented commands, run by the release before the upgrade and by this program after it."""
     before = stored.content["printed"]
     assert len(before) > 40
@@ -372,7 +372,7 @@ def test_commands_print_the_members_that_they_printed(stored: StoredPool) -> Non
 
 
 @all_pools
-def test_programs_of_the_old_page_run(
+def test_python_examples_from_the_released_docs_still_run(
     stored: StoredPool, program_of: Callable[[Release], Program], request: pytest.FixtureRequest
 ) -> None:
     """All code of the release's docs/python.md: with its client on attended pools, otherwise with ours."""
@@ -390,7 +390,7 @@ def test_programs_of_the_old_page_run(
 
 
 @all_pools
-def test_records_of_before_verify_together_with_new_ones(stored: StoredPool) -> None:
+def test_old_and_new_audit_records_verify_together(stored: StoredPool) -> None:
     """The running pool's logs verify against the old backup's checkpoints, as do the exported files."""
     root = "--owner-root mhsm/nodes/0/owner/root.crt"
     stored.commands(

@@ -81,7 +81,9 @@ def lost_arguments(what: str, old: dict[str, Any], new: dict[str, Any]) -> Itera
     yield from (f"{what} needs {name} now" for name in new.keys() - old.keys() if new[name]["required"])
 
 
-def test_documented_python_takes_what_it_took(surfaces: tuple[dict[str, Any], dict[str, Any]]) -> None:
+def test_the_documented_python_api_is_backward_compatible(
+    surfaces: tuple[dict[str, Any], dict[str, Any]],
+) -> None:
     """Compares names, arguments with their positions and defaults, and the errors' attributes and bases."""
     old, new = (surface["python"] for surface in surfaces)
     assert len(old) > 150
@@ -95,7 +97,7 @@ def test_documented_python_takes_what_it_took(surfaces: tuple[dict[str, Any], di
     assert lost == []
 
 
-def test_modules_are_imported_by_the_names_that_they_had(program_of: Callable[[Release], Program]) -> None:
+def test_modules_can_be_imported_by_their_former_names(program_of: Callable[[Release], Program]) -> None:
     """Each is an alias of the current module, so classes are identical; a renamed one gives a warning."""
     released = program_of(FIRST)
     files = [file for name in PACKAGES for file in released.tree.glob(f"{name}/**/[!_]*.py")]
@@ -105,7 +107,9 @@ def test_modules_are_imported_by_the_names_that_they_had(program_of: Callable[[R
     assert {name: why for name, why in found.items() if why} == {}
 
 
-def test_commands_have_their_options(surfaces: tuple[dict[str, Any], dict[str, Any]]) -> None:
+def test_commands_and_options_are_backward_compatible(
+    surfaces: tuple[dict[str, Any], dict[str, Any]],
+) -> None:
     old, new = (surface["commands"] for surface in surfaces)
     assert len(old) > 100
     lost = [f"{command} is gone" for command in old if command not in new]

@@ -42,7 +42,7 @@ def test_the_library_agrees_with_the_official_vectors(vectors: list[Any]) -> Non
     assert (combined, refused) == (15, 30)
 
 
-def test_our_own_code_combines_its_own_shape_and_refuses_the_rest(
+def test_our_code_combines_only_vectors_with_our_share_parameters(
     vectors: list[Any], capsys: pytest.CaptureFixture[str]
 ) -> None:
     """G4: right or refused, for every vector and every quorum we could be told."""
