@@ -1,23 +1,35 @@
-"""Compares unary calls to pools from this checkout and from an earlier commit, alternating in one run."""
+"""Compares pools from this checkout and from an earlier commit, alternating between them in one run."""
 
 from __future__ import annotations
 
 import io
 import subprocess
 import tarfile
+import time
+import uuid
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import Any
 
+from benchmarks import rest
 from benchmarks.bench_pool import BenchmarkPool
 from benchmarks.operations import OPERATIONS, create_keys
+from benchmarks.request import Sender
 from benchmarks.summaries import summary
 from benchmarks.throughput import ClientProcesses, Task
+from hsm_pool.client.pool import Pool
 
 _ROOT = Path(__file__).resolve().parent.parent
 _CLIENTS = 2
-_Turn = tuple[tuple[float, float], tuple[float, float]]
-"""(operations a second, partition CPU an operation) of this tree's pool, and of the other."""
+_REST_CONNECTIONS = (1, 16)
+_WRITERS = (1, 8)
+_KEYS_PER_ROUND = 96
+"""Keys accumulate, so all rounds together must stay below the pool's limit of 5,000."""
+_Measurement = Callable[[], tuple[float, float]]
+"""Returns operations per second, and the partitions' CPU time per operation."""
 
 
 def measure(
@@ -27,8 +39,8 @@ def measure(
     seconds: float,
     repeats: int,
     say: Callable[[str], None],
-) -> list[dict[str, Any]]:
-    """Measure both pools with this tree's clients; each ratio compares values from the same round.
+) -> dict[str, list[dict[str, Any]]]:
+    """Measure unary gRPC calls, REST signatures and writes on both pools, with this checkout's clients.
 
     Raises:
         RuntimeError: The commit is not in this repository, or its pool does not start.
@@ -37,41 +49,65 @@ def measure(
     tree = directory / "tree"
     _unpack(commit, tree)
     say(f"starting a pool of this tree and one of {commit}")
-    pools = [BenchmarkPool(directory / "now")]
-    try:
-        pools.append(BenchmarkPool(directory / "earlier", tree=tree))
-        for pool in pools:
-            pool.activate()
-            with pool.client() as client:
-                create_keys(client)
-        with ClientProcesses(pools[0], _CLIENTS) as now, ClientProcesses(pools[1], _CLIENTS) as earlier:
-            results = []
-            for name in OPERATIONS:
-                say(f"{name}, {repeats} turns")
-                task = Task(name, "unary", warm_up_seconds, seconds)
-                turns = [_turn(now, earlier, task, number) for number in range(repeats)]
-                results.append(_compared(name, turns))
-            return results
-    finally:
-        for pool in pools:
-            pool.close()
+    results: dict[str, list[dict[str, Any]]] = {}
+    with ExitStack() as stack:
+        sender = stack.enter_context(Sender())
+        now, earlier = (
+            _measurements(stack, pool_directory, source, sender, warm_up_seconds, seconds)
+            for pool_directory, source in ((directory / "now", None), (directory / "earlier", tree))
+        )
+        for group, name in now:
+            say(f"{name}, {repeats} rounds")
+            compared = _compare(now[group, name], earlier[group, name], repeats)
+            results.setdefault(group, []).append({"operation": name, **compared})
+    return results
 
 
-def _turn(now: ClientProcesses, earlier: ClientProcesses, task: Task, number: int) -> _Turn:
-    """Measure both pools, alternating which one goes first."""
-    if number % 2:
-        later = earlier.measure(task)
-        return now.measure(task), later
-    return now.measure(task), earlier.measure(task)
+def _measurements(
+    stack: ExitStack, directory: Path, tree: Path | None, sender: Sender, warm_up: float, seconds: float
+) -> dict[tuple[str, str], _Measurement]:
+    """Start a pool, and return its measurements by group and name."""
+    pool = BenchmarkPool(directory, tree=tree)
+    stack.callback(pool.close)
+    pool.activate()
+    client = stack.enter_context(pool.client())
+    create_keys(client)
+    clients = stack.enter_context(ClientProcesses(pool, _CLIENTS))
+    found: dict[tuple[str, str], _Measurement] = {
+        ("unary", name): partial(clients.measure, Task(name, "unary", warm_up, seconds))
+        for name in OPERATIONS
+    }
+    for count in _REST_CONNECTIONS:
+        found["rest", f"ES256 sign, REST, {count} connections"] = partial(
+            rest.measure_signatures, pool, sender, count, warm_up, seconds
+        )
+    for count in _WRITERS:
+        found["writes", f"create key, {count} writers"] = partial(_create_keys, pool, client, count)
+    return found
 
 
-def _compared(name: str, turns: list[_Turn]) -> dict[str, Any]:
+def _create_keys(pool: BenchmarkPool, client: Pool, writers: int) -> tuple[float, float]:
+    names = [uuid.uuid4().hex for _ in range(_KEYS_PER_ROUND)]
+    cpu, began = pool.partition_cpu_seconds(), time.monotonic()
+    with ThreadPoolExecutor(writers) as threads:
+        list(threads.map(lambda name: client.create_key(name, key_type="EC", curve="P-256"), names))
+    return len(names) / (time.monotonic() - began), (pool.partition_cpu_seconds() - cpu) / len(names)
+
+
+def _compare(measure_now: _Measurement, measure_earlier: _Measurement, repeats: int) -> dict[str, Any]:
+    """Measure both pools in each round, changing which goes first. Each ratio is of one round."""
+    rounds = []
+    for number in range(repeats):
+        if number % 2:
+            earlier, now = measure_earlier(), measure_now()
+        else:
+            now, earlier = measure_now(), measure_earlier()
+        rounds.append((now, earlier))
     return {
-        "operation": name,
-        "operations_per_second": summary([now[0] for now, _ in turns]),
-        "earlier_operations_per_second": summary([earlier[0] for _, earlier in turns]),
-        "rate_ratio": summary([now[0] / earlier[0] for now, earlier in turns], 3),
-        "cpu_ratio": summary([now[1] / earlier[1] for now, earlier in turns], 3),
+        "operations_per_second": summary([now[0] for now, _ in rounds]),
+        "earlier_operations_per_second": summary([earlier[0] for _, earlier in rounds]),
+        "rate_ratio": summary([now[0] / earlier[0] for now, earlier in rounds], 3),
+        "cpu_ratio": summary([now[1] / earlier[1] for now, earlier in rounds], 3),
     }
 
 

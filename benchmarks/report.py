@@ -93,8 +93,8 @@ def audit_table(entries: list[dict[str, Any]]) -> Table:
 
 
 def earlier_table(entries: list[dict[str, Any]]) -> Table:
-    """Return the table that compares unary calls with an earlier commit's pool."""
-    table = Table(title="Unary calls, now and before, in turns", title_justify="left")
+    """Return the table that compares this checkout with an earlier commit."""
+    table = Table(title="This checkout and the earlier commit, measured alternately", title_justify="left")
     for heading in ("operation", "per second", "before", "ratio", "partition CPU, ratio"):
         table.add_column(heading, justify="left" if heading == "operation" else "right")
     for entry in entries:

@@ -86,6 +86,17 @@ def measure(
     return results
 
 
+def measure_signatures(
+    pool: BenchmarkPool, sender: Sender, connections: int, warm_up_seconds: float, seconds: float
+) -> tuple[float, float]:
+    """Return ES256 signatures per second at one partition, and the CPU microseconds of each."""
+    token = tokens.development_token(pool.connection, _CALLER)["access_token"]
+    operation = next(operation for operation in OPERATIONS.values() if operation.algorithm == "ES256")
+    request = _operation_request(pool, token, operation, os.urandom(_DIGEST_BYTES))
+    way = _Way("REST", connections, request, pool.partition_cpu_seconds)
+    return _sent(sender, way, warm_up_seconds, seconds)
+
+
 def _read_by_grpc(pool: BenchmarkPool, seconds: float) -> tuple[float, float]:
     """Return (reads per second, CPU microseconds per read) for one sequential gRPC client."""
     with pool.client() as client:

@@ -15,7 +15,7 @@ PART selects a single benchmark:
 - ``watchers``: the overhead of health watchers
 - ``writes``: key creation, compared with puts to the same etcd
 
-``--against COMMIT`` alternates unary calls between pools from this checkout and from an earlier commit.
+``--against COMMIT`` alternates gRPC, REST and writes between this checkout and an earlier commit.
 
 Every figure is reported with a baseline from the same run on the same machine: the hardware limit
 (``openssl speed``), the library without a pool, or plain puts to the same etcd. Clients, partitions and store
@@ -316,7 +316,7 @@ def _arguments() -> argparse.Namespace:
         help="one part alone",
     )
     parser.add_argument(
-        "--against", metavar="COMMIT", help="only unary calls, in turns with a pool of an earlier commit"
+        "--against", metavar="COMMIT", help="compare gRPC, REST and writes with an earlier commit"
     )
     parser.add_argument("--json", action="store_true", help="print the JSON object only")
     parser.add_argument("--quick", action="store_true", help="rough figures in under a minute")
@@ -327,7 +327,7 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--output", type=Path, default=None, help="also write the JSON object to a new file")
     arguments = parser.parse_args()
     if arguments.against and arguments.part != "all":
-        parser.error("--against measures unary calls only: leave out the part")
+        parser.error("--against cannot be combined with a part")
     if arguments.seconds is not None and not 0.1 <= arguments.seconds <= 60:
         parser.error("--seconds is 0.1-60")
     if arguments.output and arguments.output.exists():
@@ -363,7 +363,7 @@ def main() -> int:
                 compared = earlier.measure(
                     arguments.against, place, plan.warm_up_seconds, plan.seconds, 3 * plan.repeats, _say
                 )
-                result: dict[str, Any] = {"format": FORMAT, "against": arguments.against, "unary": compared}
+                result: dict[str, Any] = {"format": FORMAT, "against": arguments.against, **compared}
             elif arguments.part == "audit":
                 logged = audit.measure(Path(temporary) / "audit", plan.seconds, plan.repeats)
                 result = {"format": FORMAT, "processors": os.cpu_count(), "audit": logged}
@@ -381,7 +381,7 @@ def main() -> int:
         with arguments.output.open("x") as file:
             file.write(json.dumps(result, indent=2) + "\n")
     if not arguments.json and arguments.against:
-        Console(width=130).print(earlier_table(result["unary"]))
+        Console(width=130).print(earlier_table([*result["unary"], *result["rest"], *result["writes"]]))
     elif not arguments.json and arguments.part == "audit":
         Console(width=130).print(audit_table(result["audit"]))
     elif not arguments.json:
