@@ -176,7 +176,9 @@ def load_running(path: Path) -> Connection:
         if is_locked(lock) is False:
             raise NoConnection("the pool is not running: its supervisor has exited")
     elif (home / "pool.json").is_file() and written_in.is_dir():
-        raise NoConnection(f"the pool in {home} is not running: it is a copy of {written_in}")
+        raise NoConnection(
+            f"the pool in {home} is not running: it is a copy of {written_in} and has not been started itself"
+        )
     return connection
 
 

@@ -170,7 +170,7 @@ class Applied(Leases):
             expected.add(key)
             if change.old_digest != self._snapshot.table.get(change.opaque_id):
                 raise Tampered(
-                    f"sequence {head.sequence} changes a record whose previous digest does not match"
+                    f"transaction {head.sequence} replaces a record that differs from the applied one"
                 )
             digests.append((change.opaque_id, change.new_digest))
             if not change.new_digest:

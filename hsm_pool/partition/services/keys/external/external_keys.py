@@ -194,7 +194,7 @@ class ExternalKeys:
         """Test the connection, and return the external key manager's vendor and product information.
 
         Raises:
-            ExternalKeyManagerMissing: There is no connection.
+            ExternalKeyManagerMissing: No external key manager is configured.
             ExternalKeyManagerRefused: The external key manager rejected the request.
             ExternalKeyManagerUnavailable: It is unreachable or its response is invalid.
         """
@@ -217,7 +217,7 @@ class ExternalKeys:
 
         Raises:
             InvalidField: The external key id is malformed, or an option is not supported for external keys.
-            ExternalKeyManagerMissing: There is no connection.
+            ExternalKeyManagerMissing: No external key manager is configured.
             ExternalKeyManagerRefused: The external key manager has no such key or denies this pool access.
             ExternalKeyManagerUnavailable: It is unreachable or its response is invalid.
             MHSMError: The command is rejected.
@@ -249,10 +249,10 @@ class ExternalKeys:
         Raises:
             AlgorithmNotSupported: The algorithm is not supported for this type of external key.
             DecryptionFailed: The external key manager could not unwrap an item.
-            ExternalKeyManagerMissing: There is no connection.
+            ExternalKeyManagerMissing: No external key manager is configured.
             ExternalKeyManagerRefused: The external key manager denies this pool access to the key.
             ExternalKeyManagerUnavailable: It is unreachable or its response is invalid.
-            NotFresh: The connection changed during the call, or the deadline passed.
+            NotFresh: The key manager was reconfigured during the call, or the deadline passed.
         """
         call.deadline.may_block()
         if algorithm not in _ALGORITHMS[version.key.key_type]:
