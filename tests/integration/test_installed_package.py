@@ -99,7 +99,7 @@ def test_the_demo_signs_the_installed_package(installed: InstalledPackage, tmp_p
 
 def test_the_help_topics_named_in_hints_are_installed(installed: InstalledPackage) -> None:
     """Hints must not depend on the checkout's pages or scripts, or name a removed help topic."""
-    code = installed.programs.parent.glob("lib/python*/site-packages/hsm_pool/cli/*.py")
+    code = installed.programs.parent.glob("lib/python*/site-packages/hsm_pool/cli/**/*.py")
     topics = {topic for file in code for topic in re.findall(r"mhsm help ([a-z0-9-]+)", file.read_text())}
     assert topics
     for topic in {*topics, "operations"}:
