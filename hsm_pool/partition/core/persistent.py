@@ -1,8 +1,8 @@
 """Immutable collections whose updated copies share most of their memory with the original.
 
-Each one is split into small built-in containers. An update copies the list of containers and those that it
-changes: a few thousand references in a pool of the maximum size. Lookups and bulk loading run at nearly the
-speed of a ``dict``, which is several times faster than a hash trie.
+Each one is split into small built-in containers. An update copies only the containers that it changes and the
+lists that lead to them. Lookups and bulk loading run at nearly the speed of a ``dict``, which is several
+times faster than a hash trie.
 """
 
 from __future__ import annotations
@@ -16,46 +16,53 @@ K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
 T = TypeVar("T", bound=tuple[str, ...])
 
-_SHARDS = 1024
+_FANOUT = 32
 _CHUNK_ITEMS = 256
 
 
 class ShardedMap(Generic[K, V]):
-    """An immutable, unordered map. None is not a valid value."""
+    """An immutable, unordered map. None is not a valid value.
 
-    __slots__ = ("_length", "_shards")
+    The shards are arranged in rows, so an update copies two short lists instead of one long one.
+    """
+
+    __slots__ = ("_length", "_rows")
 
     def __init__(self) -> None:
-        self._shards: list[dict[K, V]] = [{}] * _SHARDS
+        self._rows: list[list[dict[K, V]]] = [[{}] * _FANOUT] * _FANOUT
         self._length = 0
 
     def __len__(self) -> int:
         return self._length
 
     def __iter__(self) -> Iterator[K]:
-        return itertools.chain.from_iterable(self._shards)
+        return itertools.chain.from_iterable(itertools.chain.from_iterable(self._rows))
 
     def get(self, key: K) -> V | None:
         """Return the value of a key, or None if the key is absent."""
-        return self._shards[hash(key) % _SHARDS].get(key)
+        code = hash(key)
+        return self._rows[code // _FANOUT % _FANOUT][code % _FANOUT].get(key)
 
     def updated(self, changes: Mapping[K, V | None]) -> ShardedMap[K, V]:
         """Return a map with the changes applied. None removes a key."""
         if not changes:
             return self
-        shards, length = self._shards.copy(), self._length
+        rows, length = self._rows.copy(), self._length
         for key, value in changes.items():
-            index = hash(key) % _SHARDS
-            shard = shards[index]
-            if shard is self._shards[index]:
-                shard = shards[index] = shard.copy()
+            row, column = divmod(hash(key) % _FANOUT**2, _FANOUT)
+            shards, original = rows[row], self._rows[row]
+            if shards is original:
+                shards = rows[row] = shards.copy()
+            shard = shards[column]
+            if shard is original[column]:
+                shard = shards[column] = shard.copy()
             length += (value is not None) - (key in shard)
             if value is None:
                 shard.pop(key, None)
             else:
                 shard[key] = value
         result: ShardedMap[K, V] = object.__new__(ShardedMap)
-        result._shards, result._length = shards, length
+        result._rows, result._length = rows, length
         return result
 
 

@@ -68,7 +68,13 @@ class PoolKeys:
         self._backup_private_keys = {
             generation: _protect(key) for generation, key in message.backup_private_keys.items()
         }
-        self._keks = {epoch: _protect(kek) for epoch, kek in message.key_encryption_keys.items()}
+        self._keks = {epoch: self._protect_kek(kek) for epoch, kek in message.key_encryption_keys.items()}
+
+    def _protect_kek(self, kek: bytes) -> SecretMemory:
+        """Store a key-encryption key followed by its MAC key, which every commit and lease renewal needs."""
+        memory = _protect(kek, capacity=2 * KEY_BYTES)
+        memory.view()[KEY_BYTES:] = self._hkdf(kek, _MAC_KEY)
+        return memory
 
     @property
     def pool_id(self) -> str:
@@ -183,7 +189,7 @@ class PoolKeys:
         Raises:
             Tampered: The epoch is unknown.
         """
-        return _mac(self.derive(epoch, _MAC_KEY), label + b"\x00" + data)
+        return _mac(self._kek(epoch).view()[KEY_BYTES:], label + b"\x00" + data)
 
     def check_mac(self, epoch: int, label: bytes, data: bytes, mac: bytes, what: str) -> None:
         """Verify a MAC made with the key version ``epoch``. The caller must check that it is allowed.
@@ -200,10 +206,7 @@ class PoolKeys:
         Raises:
             Tampered: The epoch is unknown.
         """
-        kek = self._keks.get(epoch)
-        if kek is None:
-            raise Tampered(f"a record refers to the unknown epoch {epoch}")
-        secret: bytes | memoryview = kek.view()[:KEY_BYTES]
+        secret: bytes | memoryview = self._kek(epoch).view()[:KEY_BYTES]
         if vault:
             secret = self._hkdf(secret, _binding(_VAULT, vault))
         return self._hkdf(secret, info)
@@ -215,6 +218,12 @@ class PoolKeys:
             Tampered: The epoch is unknown.
         """
         return SecretBytes(_mac(self.pool_id.encode(), self.derive(epoch, _binding(_VAULT, vault))))
+
+    def _kek(self, epoch: int) -> SecretMemory:
+        kek = self._keks.get(epoch)
+        if kek is None:
+            raise Tampered(f"a record refers to the unknown epoch {epoch}")
+        return kek
 
     def _hkdf(self, secret: bytes | memoryview, info: bytes) -> bytes:
         return HKDF(hashes.SHA256(), KEY_BYTES, salt=self.pool_id.encode(), info=info).derive(secret)
@@ -232,10 +241,10 @@ def _mac(key: bytes | memoryview, data: bytes) -> bytes:
     return mac.finalize()
 
 
-def _protect(data: bytes) -> SecretMemory:
+def _protect(data: bytes, capacity: int = KEY_BYTES) -> SecretMemory:
     if len(data) != KEY_BYTES:
         raise ValueError(f"a pool key must be {KEY_BYTES} bytes, got {len(data)}")
-    memory = SecretMemory(KEY_BYTES)
+    memory = SecretMemory(capacity)
     memory.write(data)
     return memory
 

@@ -12,7 +12,7 @@ from hsm_pool.partition.core.persistent import OrderedMap, ShardedMap, SortedSet
 
 @pytest.fixture(autouse=True)
 def small_containers(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(persistent, "_SHARDS", 4)
+    monkeypatch.setattr(persistent, "_FANOUT", 2)
     monkeypatch.setattr(persistent, "_CHUNK_ITEMS", 2)
 
 
