@@ -77,7 +77,7 @@ MUTANTS: tuple[Mutant, ...] = (
         r"StageFirmware: a text in an error \(PERMISSION_DENIED\)",
     ),
     Mutant(
-        "a trailer on the enclave plane holds keys",
+        "a gRPC trailer on the enclave plane contains keys",
         "hsm_pool/partition/services/admin/controller.py",
         "            if not serving.replica.drained:\n",
         "            key = serving.keyring().export().reveal().hex()\n"
@@ -97,7 +97,7 @@ MUTANTS: tuple[Mutant, ...] = (
 )
 
 NOT_SEEN = Mutant(
-    "a partition spells a key out in the applied sequence, 48 bits a reply",
+    "a partition leaks a key through the applied sequence, 48 bits per response",
     "hsm_pool/partition/services/admin/controller.py",
     "        fresh = replica.lease_remaining() > 0\n        return ControllerView(\n            *known,\n"
     "            fresh=fresh,\n            applied_sequence=replica.snapshot.head.sequence,\n",

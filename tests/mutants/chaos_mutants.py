@@ -1,6 +1,6 @@
-"""Mutants that a run of `mhsm chaos` has to see: from outside, by what clients are answered.
+"""Mutants that `mhsm chaos` must detect from outside the pool, mostly from the responses to clients.
 
-Some are those of other modules, which tests of one part catch as well.
+Some are reused from other modules, where narrower tests also catch them.
 """
 
 from __future__ import annotations
@@ -18,19 +18,19 @@ _ELSEWHERE = {
 
 
 def _seen_by_chaos(name: str, run: str) -> Mutant:
-    return replace(_ELSEWHERE[name], name=f"chaos sees that {name}", tests=(run,), fails_with="")
+    return replace(_ELSEWHERE[name], name=f"chaos detects that {name}", tests=(run,), fails_with="")
 
 
 MUTANTS: tuple[Mutant, ...] = (
     _seen_by_chaos("a mutation is acknowledged before it is committed", _KILLS),
-    _seen_by_chaos("an ambiguous commit is taken for committed", _KILLS),
-    _seen_by_chaos("a mutation does not carry its record", _KILLS),
-    _seen_by_chaos("a key asked for in another case is another key", _KILLS),
-    _seen_by_chaos("a decision is used again although the key has changed", _KILLS),
-    _seen_by_chaos("acknowledged before it is applied everywhere", _PAUSES),
-    _seen_by_chaos("no freshness check", _PAUSES),
+    _seen_by_chaos("an ambiguous commit is treated as committed", _KILLS),
+    _seen_by_chaos("a mutation is committed without its audit record", _KILLS),
+    _seen_by_chaos("key name lookup is case-sensitive", _KILLS),
+    _seen_by_chaos("a cached decision is reused after its key has changed", _KILLS),
+    _seen_by_chaos("a write is acknowledged before all partitions have applied it", _PAUSES),
+    _seen_by_chaos("a partition's lease never expires", _PAUSES),
     Mutant(
-        "chaos sees that a repeated request is carried out again",
+        "chaos detects that a retried request is executed twice",
         "G1",
         "hsm_pool/partition/core/idempotency.py",
         '        raise RequestIdReused("request_id was already used for a different request")\n    return record\n',
@@ -38,7 +38,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (_KILLS,),
     ),
     Mutant(
-        "chaos sees that a change was acknowledged and not made",
+        "chaos detects that an update is acknowledged but not applied",
         "G1",
         "hsm_pool/partition/core/objects/lifecycle.py",
         "        tags=old.tags if command.tags is None else dict(command.tags),\n",
@@ -46,7 +46,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (_KILLS,),
     ),
     Mutant(
-        "chaos sees that imported octets are in a log",
+        "chaos detects that imported key bytes are logged",
         "G3",
         "hsm_pool/partition/services/keys/key_creation.py",
         "            return import_symmetric(SecretBytes(data))\n",
@@ -54,7 +54,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (_KILLS,),
     ),
     Mutant(
-        "chaos sees that the pool's URL is dead after a roll-out",
+        "chaos detects that the pool's URL is unreachable after a rollout",
         "G1",
         "hsm_pool/partition/api/http/shared_listener.py",
         "        if self._listener.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):\n            with",
@@ -62,7 +62,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (_OPERATORS,),
     ),
     Mutant(
-        "chaos sees that a disabled key is used",
+        "chaos detects that a disabled key is used",
         "G2",
         "hsm_pool/partition/core/keys/key_use.py",
         "    if not version.enabled:\n",

@@ -1,4 +1,4 @@
-"""Mutants of the client: what it does while a partition lets a call wait."""
+"""Mutants of the client's handling of slow partitions."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from tests.mutants.mutant import Mutant
 
 MUTANTS: tuple[Mutant, ...] = (
     Mutant(
-        "a refusal counts as definite while another partition may still make the change",
+        "a rejection is treated as definite while another attempt is in flight",
         "G8",
         "hsm_pool/client/hedged_call.py",
         "        if self._final_error and not self._in_flight:\n",
@@ -17,7 +17,7 @@ MUTANTS: tuple[Mutant, ...] = (
         fails_with="^KeyExists",
     ),
     Mutant(
-        "a slow pool gets every call twice",
+        "hedged calls are not limited by their budget",
         "G8",
         "hsm_pool/client/hedging.py",
         "        self._credit -= 1.0\n",

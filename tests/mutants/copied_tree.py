@@ -1,4 +1,4 @@
-"""Copies of the tree in which something may be broken, and tests that are run on them."""
+"""Copies the source tree for mutation and runs tests against the copy."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from tests.support.running_pool import ROOT
 from tests.upgrade.released import HISTORY
 
 TESTS_SECONDS = 1500
-"""For all tests that are run at once: on a busy machine those that start pools take minutes."""
+"""Timeout for one pytest run. On a busy machine, tests that start pools take minutes."""
 _COPIED = ("hsm_pool", "security_domain", "fabric_controller", "proto", "tests", "pyproject.toml")
 
 
 def copy_tree(target: Path) -> Path:
-    """Copy what the tests need, compiled as it is: each process of a pool would compile it anew."""
+    """Copy the files that the tests need, including bytecode so that pool processes do not recompile."""
     ignored = shutil.ignore_patterns(".hypothesis")
     for name in _COPIED:
         source = ROOT / name

@@ -1,4 +1,4 @@
-"""Mutants: what the development profile gives away."""
+"""Mutants of the limits on the development profile."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ _AUTHORITY = "tests/unit/identity/test_development_authority.py"
 
 MUTANTS = (
     Mutant(
-        "the development authority vouches in the place of one that was configured",
+        "the development attestation authority overrides a configured authority",
         "G3",
         "hsm_pool/partition/tokens/attestation.py",
         'if name.removesuffix("/") in self._configured or not',

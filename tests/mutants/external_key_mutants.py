@@ -19,7 +19,7 @@ MUTANTS = (
         fails_with="^PermissionDenied",
     ),
     Mutant(
-        "an external key is used over a connection that was deleted meanwhile",
+        "an external key operation succeeds although its connection was deleted concurrently",
         "G2",
         _SERVICE,
         "        if not serving.replica.unchanged(read_result):\n",
@@ -27,7 +27,7 @@ MUTANTS = (
         (f"{_KEYS}::test_result_is_withheld_if_a_concurrent_change_forbids_it",),
     ),
     Mutant(
-        "whoever sets up the connection sends partitions anywhere",
+        "an external key manager's host is not checked against the allowed host",
         "G8",
         _SERVICE,
         "    if host_names.endpoint(host) != host_names.endpoint(allowed):\n",
@@ -35,7 +35,7 @@ MUTANTS = (
         (f"{_KEYS}::test_only_the_host_that_the_operator_named_is_reached",),
     ),
     Mutant(
-        "an external key manager that goes on talking is listened to for ever",
+        "reading an external key manager's response has no overall deadline",
         "G8",
         _PROXY,
         "        if not until.remaining():\n            raise TimeoutError\n        connection.settimeout(until.remaining())\n",
@@ -43,7 +43,7 @@ MUTANTS = (
         (f"{_KEYS}::test_misbehaving_key_manager_causes_a_typed_error",),
     ),
     Mutant(
-        "calls that wait for an external key manager keep everybody else's places",
+        "calls waiting for an external key manager do not release their slots",
         "G8",
         _SERVICE,
         "            with call.deadline.idle():\n                yield self._proxy(serving, *read_result.value)\n",

@@ -1,4 +1,4 @@
-"""Mutants of the readers of people's files: each takes a file for something else, without a word."""
+"""Mutants of the parsers for user-supplied files: each silently misinterprets a file."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ _MATERIAL = "tests/unit/client/test_key_material.py"
 
 MUTANTS = (
     Mutant(
-        "the first certificate of a file is the officer",
+        "the first certificate in a chain is used as the officer's instead of the leaf",
         "G4",
         "security_domain/certificates.py",
         "    return _select_one(load_all(content), lambda entry, other: other.issuer == entry.subject)\n",
@@ -17,7 +17,7 @@ MUTANTS = (
         (f"{_SAVED}::test_the_officers_leaf_certificate_is_selected_from_a_chain",),
     ),
     Mutant(
-        "of two strangers in a file one becomes the officer",
+        "a file with two unrelated certificates is accepted for an officer",
         "G4",
         "security_domain/certificates.py",
         "    if len(candidates) == 1:\n",
@@ -25,7 +25,7 @@ MUTANTS = (
         (f"{_SAVED}::test_a_file_with_unrelated_certificates_is_rejected",),
     ),
     Mutant(
-        "hex text of 32 letters is a key of 256 bits",
+        "32 hex digits are read as a raw 256-bit key",
         "G8",
         "hsm_pool/client/key_material.py",
         "        if RAW in readings and len(readings) > 1:\n",
@@ -33,7 +33,7 @@ MUTANTS = (
         (f"{_MATERIAL}::test_an_ambiguous_encoding_is_not_guessed",),
     ),
     Mutant(
-        "key_ops of a JWK are read as none",
+        "the key_ops of a JWK are ignored",
         "G8",
         "hsm_pool/common/jwk.py",
         "    return list(dict.fromkeys(known))\n",
@@ -41,7 +41,7 @@ MUTANTS = (
         (f"{_MATERIAL}::test_jwk_key_ops_map_to_key_operations",),
     ),
     Mutant(
-        "of a member that stands twice in a document the last one counts",
+        "duplicate JSON fields are accepted",
         "G8",
         "security_domain/saved_json.py",
         "    if len(fields) != len(pairs):\n",

@@ -1,4 +1,4 @@
-"""Mutants: pools that people copy and move."""
+"""Mutants of the handling of copied and moved pool directories."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ _RUNNING = "tests/unit/client/test_running_connection.py"
 
 MUTANTS = (
     Mutant(
-        "a copied pool writes into its original",
+        "a copied pool writes to the original's directory",
         "G1",
         "hsm_pool/common/moved_directory.py",
         "or _is_same(home, written_for):",
@@ -17,7 +17,7 @@ MUTANTS = (
         (f"{_MOVED}::test_settings_resolve_to_the_current_directory_location",),
     ),
     Mutant(
-        "a command at a copied directory reaches the pool that it was copied from",
+        "a command run on a copied directory connects to the original pool",
         "G8",
         "hsm_pool/client/connection.py",
         '    elif (home / "pool.json").is_file() and written_in.is_dir():\n',

@@ -58,7 +58,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "an ambiguous commit is taken for committed",
+        "an ambiguous commit is treated as committed",
         "G1",
         "hsm_pool/partition/store/committer.py",
         "        committed = self._replica.transaction_at(transaction.sequence) == transaction.transaction_id\n",
@@ -66,7 +66,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/integration/test_guarantees.py::test_concurrent_writers_on_all_partitions_lose_no_write",),
     ),
     Mutant(
-        "kept answers are counted and not weighed",
+        "the total size of stored responses is not limited",
         "G8",
         "hsm_pool/partition/core/idempotency.py",
         '    surplus_bytes = view.bytes_held("request") + stored_bytes(record) - limits.REQUESTS_BYTES_MAX\n',
@@ -74,7 +74,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_STORE_ROOM}::test_stored_responses_never_exceed_their_size_limit",),
     ),
     Mutant(
-        "the newest answers are forgotten when there are too many",
+        "the newest stored response is evicted instead of the oldest",
         "G1",
         "hsm_pool/partition/core/idempotency.py",
         "        changes[request_name(old.request_key)] = None\n",
@@ -82,7 +82,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_STORE_ROOM}::test_stored_responses_never_exceed_their_size_limit",),
     ),
     Mutant(
-        "keys are counted and not weighed",
+        "the total size of keys is not limited",
         "G8",
         "hsm_pool/partition/core/objects/pool_limits.py",
         '    if _exceeds_limit(view, changes, limits.KEYS_BYTES_MAX, "key", "version"):\n',
@@ -90,7 +90,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_STORE_ROOM}::test_total_key_size_is_limited_and_shrinking_is_allowed",),
     ),
     Mutant(
-        "a store that is nearly full takes whatever comes",
+        "a nearly full store accepts writes that add data",
         "G8",
         "hsm_pool/partition/store/committer.py",
         "                store_space.check(self.room, mutation.command)\n",
@@ -98,7 +98,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_STORE_ROOM}::test_full_store_rejects_growth_but_allows_retries_and_deletions",),
     ),
     Mutant(
-        "a store that met its quota stays full",
+        "the store's quota alarm is never disarmed",
         "G1",
         "hsm_pool/partition/runtime/jobs/store_maintenance.py",
         "            self._store.disarm()\n",
@@ -107,7 +107,7 @@ MUTANTS: tuple[Mutant, ...] = (
         fails_with="not within .*: the end of the quota alarm",
     ),
     Mutant(
-        "no freshness check",
+        "a partition's lease never expires",
         "G2",
         "hsm_pool/partition/store/leases.py",
         "        return max(0.0, self._fresh_until - boot_time())\n",
@@ -117,7 +117,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "whatever lies in a firmware repository vouches for evidence",
+        "unverified images in a firmware repository are trusted when evidence is checked",
         "G5",
         "hsm_pool/cli/security_domain/evidence_files.py",
         "            source.refresh()\n            return {image.measurement: version for version, image in source.known().items()}\n",
@@ -126,7 +126,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/cli/test_firmware_evidence.py",),
     ),
     Mutant(
-        "a process that stays up is called unstable for ever",
+        "the failure count of a stable process is never reset",
         "G8",
         "hsm_pool/node/supervision/processes.py",
         "        if not self.failures or not stable:\n            return False\n",
@@ -136,7 +136,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "the old partition of a replacement may be resumed later, it says",
+        "resuming a replaced partition fails with a retryable error",
         "G5",
         "hsm_pool/partition/services/admin/controller.py",
         "            if self._index in serving.replica.half_replaced():\n",
@@ -145,7 +145,7 @@ MUTANTS: tuple[Mutant, ...] = (
         fails_with="^NotFresh",
     ),
     Mutant(
-        "a half-done replacement does not show",
+        "an incomplete replacement is not reported",
         "G5",
         "hsm_pool/partition/core/cluster/membership.py",
         "if seen.get(index, 0) < admission.incarnation",
@@ -153,7 +153,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/partition/store/test_half_replaced.py",),
     ),
     Mutant(
-        "a partition whose evidence is refused calls for a quorum",
+        "a partition whose evidence is rejected reports that it needs a quorum",
         "G8",
         "hsm_pool/partition/runtime/key_search.py",
         "            cause = Cause.EVIDENCE_REFUSED if self._state_directory.has_head() else Cause.DISK_IS_EMPTY\n",
@@ -161,7 +161,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/partition/runtime/test_partition_state.py",),
     ),
     Mutant(
-        "mhsm kill signals whatever process has a recorded id",
+        "mhsm kill signals a recorded PID without checking that it belongs to the pool",
         "G8",
         "hsm_pool/node/supervision/process_facts.py",
         "            if supervisor is None or supervisor not in _ancestors(process_id):\n",
@@ -169,7 +169,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/cli/test_own_processes.py",),
     ),
     Mutant(
-        "an answer leaves although its key changed while it was computed",
+        "a response is sent although its key changed during the operation",
         "G2",
         "hsm_pool/partition/store/replica.py",
         "            if self.unchanged(result):\n",
@@ -179,7 +179,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "acknowledged before it is applied everywhere",
+        "a write is acknowledged before all partitions have applied it",
         "G2",
         "hsm_pool/partition/core/cluster/freshness.py",
         "            if not shown and self._holds_on(hold) and now < hold.until:\n",
@@ -189,7 +189,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "a share stands plain in the security-domain file",
+        "a share is stored in plaintext in the security domain file",
         "G3",
         "security_domain/domain.py",
         "        token = wrap_to_officer(officer.public_key, officer.thumbprint, canonical(share))\n",
@@ -198,7 +198,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/security_domain/test_file.py::test_the_file_holds_no_share",),
     ),
     Mutant(
-        "a partition gets the security domain's root from its ceremonies and keeps it",
+        "a partition retains the security domain's root secret after a ceremony",
         "G3",
         "hsm_pool/partition/ceremony/child.py",
         "        result.complete = True\n",
@@ -223,7 +223,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/integration/test_guarantees.py::test_a_forged_share_is_rejected_and_its_officer_named",),
     ),
     Mutant(
-        "no floor of two serving partitions",
+        "the minimum of two serving partitions is not enforced",
         "G5",
         "hsm_pool/partition/core/cluster/membership.py",
         "    if len(remaining) < SERVING_MIN:\n",
@@ -231,7 +231,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/partition/core/test_core.py::test_two_drains_cannot_both_win",),
     ),
     Mutant(
-        "the floor of two counts a partition that renews and holds no lease",
+        "a partition that sends renewals but holds no lease counts as serving",
         "G5",
         "hsm_pool/partition/core/cluster/freshness.py",
         "index for index in self.lease_holders(now) if now < self._peers[index].lease_until",
@@ -239,7 +239,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_FLOOR}::test_a_partition_whose_clock_is_off_does_not_count_for_the_floor",),
     ),
     Mutant(
-        "the floor of two counts a partition by a renewal that may be old",
+        "a renewal of unknown age makes a partition count as serving",
         "G5",
         "hsm_pool/partition/store/leases.py",
         "now + _lease_seconds(renewal) if of_now else 0.0",
@@ -247,7 +247,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_FLOOR}::test_a_renewal_of_an_unknown_time_does_not_count_for_the_floor",),
     ),
     Mutant(
-        "each call that comes too often is put on record",
+        "every rate-limited call writes its own audit record",
         "G7",
         "hsm_pool/partition/api/grpc/enclave_guard.py",
         "            self._record_at = now + limits.ENCLAVE_REFUSALS_RECORD_SECONDS\n",
@@ -255,7 +255,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_FABRIC_PLANE}::test_rate_limited_calls_are_audited_once_a_second_with_a_count",),
     ),
     Mutant(
-        "commands use up the calls for status",
+        "commands and status calls share one rate limit",
         "G5",
         "hsm_pool/partition/api/grpc/enclave_guard.py",
         "                self._polls.take(caller.uri)\n",
@@ -263,7 +263,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_FABRIC_PLANE}::test_commands_and_status_calls_have_separate_rate_limits",),
     ),
     Mutant(
-        "a partition is replaced as often as the controller likes",
+        "partition replacements are not rate-limited",
         "G5",
         "hsm_pool/partition/core/cluster/membership.py",
         "    if made_up_ms > command.time_ms + ADMISSIONS_AT_ONCE * ADMISSION_MS:\n",
@@ -273,7 +273,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "what replaced partitions left behind is kept for ever",
+        "the directories of replaced partitions are never deleted",
         "G5",
         "hsm_pool/node/supervision/partition_admission.py",
         "        _remove_older(directory, users)\n",
@@ -281,7 +281,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_LEFT_BEHIND}::test_only_the_newest_two_replaced_directories_are_retained",),
     ),
     Mutant(
-        "a quarantined partition renews as if it held a lease",
+        "a quarantined partition does not surrender its lease",
         "G5",
         "hsm_pool/partition/store/leases.py",
         "        return self._drained or self._stopped or self.mutation_log.refuses\n",
@@ -289,7 +289,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_FLOOR}::test_quarantined_partition_surrenders_and_no_longer_counts",),
     ),
     Mutant(
-        "the guard looks at requests only",
+        "the enclave guard does not validate responses",
         "G5",
         "hsm_pool/partition/api/grpc/enclave_guard.py",
         "            check(reply)\n",
@@ -297,7 +297,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_FABRIC_PLANE}::test_response_outside_the_contract_is_not_sent",),
     ),
     Mutant(
-        "the controller reads why a partition is not available",
+        "the message of an UNAVAILABLE error reaches the controller",
         "G5",
         "hsm_pool/partition/api/grpc/interceptor.py",
         '            context.abort(getattr(grpc.StatusCode, failure.code), "")\n',
@@ -306,7 +306,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_FABRIC_PLANE}::test_errors_carry_only_a_status_code",),
     ),
     Mutant(
-        "a partition obeys while it restarts",
+        "a partition accepts commands while it restarts",
         "G5",
         "hsm_pool/partition/services/admin/controller.py",
         "            self._ending = True\n",
@@ -314,7 +314,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_SERVICES}::test_commands_are_rejected_after_a_restart_command",),
     ),
     Mutant(
-        "a partition without a lease gives keys",
+        "a partition without a lease sends pool keys to a peer",
         "G3",
         "hsm_pool/partition/api/grpc/plane_services.py",
         "        if not serving.replica.lease_remaining():\n",
@@ -322,7 +322,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_SERVICES}::test_partition_without_a_lease_gives_no_keys",),
     ),
     Mutant(
-        "keys leave although the lease ended while evidence was verified",
+        "pool keys are sent although the lease expired during evidence verification",
         "G3",
         "hsm_pool/partition/api/grpc/plane_services.py",
         "        self._require_fresh_runtime()  # check again before the keys are sent\n",
@@ -347,7 +347,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/integration/test_guarantees.py::test_a_sealed_record_opens_under_its_own_id_only",),
     ),
     Mutant(
-        "the table is not compared with the chain",
+        "the table digest is not compared with the hash chain",
         "G6",
         "hsm_pool/partition/store/loading.py",
         "    if last.table_digest != table.root():\n",
@@ -356,7 +356,7 @@ MUTANTS: tuple[Mutant, ...] = (
         fails_with=_NOT_QUARANTINED,
     ),
     Mutant(
-        "a start takes log entries that do not follow each other",
+        "the links between log entries are not checked at startup",
         "G6",
         "hsm_pool/partition/store/loading.py",
         "            chain.check_link(position, entry)\n",
@@ -366,7 +366,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "a transaction under the keys of a revoked epoch is taken",
+        "a transaction sealed under a revoked epoch is accepted",
         "G4",
         "hsm_pool/partition/store/chain.py",
         "    if entry.epoch < head.epoch:\n",
@@ -374,7 +374,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_REVOKED}::test_a_transaction_under_an_old_epoch_is_refused",),
     ),
     Mutant(
-        "a record sealed under a revoked epoch is taken",
+        "a record sealed under a revoked epoch is accepted",
         "G4",
         "hsm_pool/partition/store/sealing.py",
         "    if epochs is not None and envelope.epoch not in epochs:\n",
@@ -382,7 +382,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_REVOKED}::test_a_record_sealed_under_an_old_epoch_is_refused",),
     ),
     Mutant(
-        "a branch from before a new epoch is loaded",
+        "a history that forked before the current epoch is loaded",
         "G4",
         "hsm_pool/partition/store/loading.py",
         "    if head.epoch < keys.epoch:\n",
@@ -417,7 +417,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/integration/test_guarantees.py::test_an_unhandled_exception_shows_a_correlation_id_only",),
     ),
     Mutant(
-        "the pool becomes active before every officer has proved his share",
+        "the pool is activated before all officers have proved their shares",
         "G4",
         "hsm_pool/partition/ceremony/child.py",
         "                everyone=True,\n",
@@ -435,7 +435,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_ROTATION}::test_new_shares_unlock_after_a_rotation_and_old_ones_do_not",),
     ),
     Mutant(
-        "a header that comes outside the chain is taken",
+        "a header written outside the hash chain is accepted",
         "G6",
         "hsm_pool/partition/store/applied.py",
         "                    if not key.startswith(chain.FRESH_PREFIX):\n",
@@ -468,7 +468,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_RESTORE_AND_EPOCHS}::test_an_epoch_needs_every_serving_partition_and_two",),
     ),
     Mutant(
-        "a partition that was restarted still counts as holding a proposed key",
+        "a drained partition still counts as a holder of a proposed key",
         "G1",
         "hsm_pool/partition/core/cluster/membership.py",
         "            holders = pool.holders - {command.index}\n",
@@ -476,7 +476,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_RESTORE_AND_EPOCHS}::test_drained_partition_must_confirm_again_that_it_holds_the_key",),
     ),
     Mutant(
-        "an epoch is activated although a partition was resumed since it was asked who serves",
+        "an epoch is activated although the set of drained partitions has changed",
         "G5",
         "hsm_pool/partition/core/cluster/epochs.py",
         "            if command.drained != pool.drained:\n",
@@ -484,7 +484,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_RESTORE_AND_EPOCHS}::test_an_epoch_is_not_activated_over_a_drain_or_a_resumption",),
     ),
     Mutant(
-        "a new proposal of an epoch inherits the holders of the one before it",
+        "a new epoch proposal inherits the holders of the previous proposal",
         "G1",
         "hsm_pool/partition/core/cluster/epochs.py",
         "            holders = frozenset({command.holder})\n",
@@ -492,7 +492,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_RESTORE_AND_EPOCHS}::test_a_new_proposal_begins_with_its_proposer_alone",),
     ),
     Mutant(
-        "a share is taken for another purpose than its officer agreed to",
+        "a share is accepted for a purpose that its officer did not approve",
         "G4",
         "security_domain/submission.py",
         '    if (fields["purpose"], detail) != (context.purpose, context.detail):\n',
@@ -500,7 +500,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_ROTATION}::test_a_share_submitted_for_a_proof_cannot_authorize_a_rotation",),
     ),
     Mutant(
-        "a restart does not keep the floor of two",
+        "a restart does not enforce the minimum of two serving partitions",
         "G5",
         "hsm_pool/partition/core/cluster/membership.py",
         "            _check_floor(command, pool)\n            return {}\n",
@@ -508,7 +508,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/partition/core/test_core.py::test_a_restart_needs_a_drained_partition_and_two_others",),
     ),
     Mutant(
-        "the counter of the controller's commands is not written down",
+        "the controller's command counter is not persisted",
         "G5",
         "hsm_pool/partition/runtime/command_counter.py",
         "            write_atomically(self._path, str(counter).encode())\n",
@@ -518,7 +518,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "unknown fields pass the guard of the fabric plane",
+        "the enclave guard accepts unknown fields",
         "G5",
         "hsm_pool/partition/api/grpc/enclave_guard.py",
         "    if len(UnknownFieldSet(message)):\n",
@@ -526,7 +526,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/partition/api/grpc/test_enclave_guard.py::test_unknown_fields_are_refused",),
     ),
     Mutant(
-        "the planner takes a second partition out",
+        "the planner takes a second partition out of service",
         "G5",
         "fabric_controller/planner.py",
         "        others_suffice = others_serving(snapshot, index) >= SERVING_MIN\n",
@@ -534,7 +534,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/fabric_controller/test_planner.py::test_g5_no_plan_takes_a_second_partition_out",),
     ),
     Mutant(
-        "evidence counts without the owner's signature",
+        "evidence is accepted without the owner's signature",
         "G5",
         "hsm_pool/partition/attestation/verifier.py",
         '        owner, owner_uri, _ = open_token(evidence.owner_token, self._anchors.owner_root, "owner", now)\n',
@@ -542,7 +542,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/partition/attestation/test_evidence.py::test_both_roots_must_have_certified",),
     ),
     Mutant(
-        "a peer is admitted whatever its evidence says of it",
+        "a peer's evidence is not checked against the admission policy",
         "G5",
         "hsm_pool/partition/attestation/verifier.py",
         "            release_policy.require(self._policy, admission.AUTHORITY, claims.as_dict())\n",
@@ -550,7 +550,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/integration/test_attestation.py::test_a_stolen_peer_tls_identity_cannot_obtain_pool_keys",),
     ),
     Mutant(
-        "an officer opens his share for an exchange key without evidence",
+        "a share is decrypted for an unattested exchange key",
         "G4",
         "hsm_pool/cli/security_domain/submit_share_command.py",
         "        require_evidence(attempt_file, attempt, anchors, attempt.exchange_public_key)\n",
@@ -560,7 +560,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "a partition that lost its state file serves all the same",
+        "a partition serves after losing its state file",
         "G6",
         "hsm_pool/partition/store/applied.py",
         "        if known is None:\n",
@@ -569,7 +569,7 @@ MUTANTS: tuple[Mutant, ...] = (
         fails_with=_NOT_QUARANTINED,
     ),
     Mutant(
-        "a partition that serves is replaced",
+        "a serving partition can be replaced",
         "G5",
         "hsm_pool/partition/core/cluster/membership.py",
         "    if command.index in command.serving:\n",
@@ -579,7 +579,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "a controller that was killed replaces the healthy new partition again",
+        "a restarted controller repeats a replacement that already succeeded",
         "G5",
         "fabric_controller/planner.py",
         "        if dead.state_name == State.DRAINED:\n            # The new one",
@@ -597,7 +597,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "a command to a partition that has just started does not wait for the word of the others",
+        "a newly started partition handles a command without waiting for its peers' renewals",
         "G5",
         "hsm_pool/partition/store/leases.py",
         "                lambda: self._stopped or self.serving() == self.lease_holders(), _RENEWAL_WAIT_SECONDS\n",
@@ -607,7 +607,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "a limit is refused by what is not stable yet",
+        "a limit error is returned based on records that are not yet stable",
         "G2",
         "hsm_pool/partition/store/replica.py",
         "                self._confirm(snapshot, deadline)\n                raise\n",
@@ -618,7 +618,7 @@ MUTANTS: tuple[Mutant, ...] = (
         fails_with="^LimitExceeded",
     ),
     Mutant(
-        "the last commands of a flood are on no record",
+        "pending rate-limited calls are not audited at shutdown",
         "G7",
         "hsm_pool/partition/api/grpc/enclave_guard.py",
         "        self._audit_rejections(at_once=True)\n",
@@ -628,7 +628,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "a drain counts who may hold a lease",
+        "a drain counts possible lease holders as serving",
         "G5",
         "hsm_pool/partition/services/admin/controller.py",
         "DrainPartition(self._index, serving.replica.await_serving())",
@@ -638,7 +638,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "a restart counts everybody",
+        "a restart counts all partitions as serving",
         "G5",
         "hsm_pool/partition/services/admin/controller.py",
         "RestartPartition(self._index, serving.replica.await_serving())",
@@ -648,7 +648,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "a replacement counts everybody",
+        "a replacement counts all other partitions as serving",
         "G5",
         "hsm_pool/partition/runtime/admissions.py",
         "member_id, replica.await_serving())",
@@ -658,7 +658,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "a link at the place of a directory is followed when the directory is given",
+        "changing a directory's owner follows a symlink",
         "G3",
         "hsm_pool/common/regular_files.py",
         "os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC",
@@ -666,7 +666,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/node/supervision/test_ownership.py",),
     ),
     Mutant(
-        "links in a node's directory are followed at the start",
+        "symlinks in a node's directory are followed at startup",
         "G3",
         "hsm_pool/node/supervision/users.py",
         "        if path.is_symlink():  # owned by the agent; its target keeps its owner\n",
@@ -674,7 +674,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/node/supervision/test_ownership.py",),
     ),
     Mutant(
-        "keys that the owner has not certified sign logs",
+        "audit log signing keys are accepted without the owner's certificate",
         "G7",
         "hsm_pool/partition/audit/signers.py",
         "            key.check(self._root, self._pool_id)\n",
@@ -682,7 +682,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/partition/audit/test_verify.py::test_a_root_of_another_owner_is_one_finding",),
     ),
     Mutant(
-        "a transaction forgets more answers than the store takes operations",
+        "response evictions exceed the store's limit on operations per transaction",
         "G1",
         "hsm_pool/partition/store/committer.py",
         "            room = limits.OPERATIONS_PER_TRANSACTION_MAX - 3 - len(scratch.changes)\n",
@@ -700,7 +700,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/node/etcd/test_store_disk.py",),
     ),
     Mutant(
-        "that a store member had data is forgotten by the next agent",
+        "a restarted agent forgets that its store member had data",
         "G1",
         "hsm_pool/node/etcd/store_disk.py",
         "        self._had_log = noted == admission\n",
@@ -708,7 +708,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/node/etcd/test_store_disk.py",),
     ),
     Mutant(
-        "who a dead partition was is forgotten with the keys of then",
+        "a dead partition's incarnation is lost after an epoch change",
         "G5",
         "hsm_pool/partition/core/cluster/freshness.py",
         "        self._reported[index] = max(incarnation, self._reported.get(index, 0))\n",
@@ -718,7 +718,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "keys of then say who a partition is now, beyond what restarts can come to",
+        "an implausible incarnation reported under an old epoch is accepted",
         "G5",
         "hsm_pool/partition/store/applied.py",
         "                    if not membership.may_be_of(state.pool(), index, incarnation):\n                        incarnation = 0\n",
@@ -728,7 +728,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "the controller does not ask who answers at a partition's place",
+        "the controller does not verify which partition is at an endpoint",
         "G5",
         "fabric_controller/enclave_client.py",
         """                    ("grpc.ssl_target_name_override", f"partition-{partition.index}.{settings.pool_id}"),\n""",
@@ -738,7 +738,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "a command leaves before it is in the journal",
+        "a command is sent before it is written to the journal",
         "G5",
         "fabric_controller/issuing.py",
         "    journal.append(command)\n    try:\n        state = client.command(verb, partition, counter, now_ms + VALID_MS, argument)\n",
@@ -748,7 +748,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "work halts and leaves out what it could not change",
+        "the planner halts without resuming a partition that rejected activation",
         "G5",
         "fabric_controller/planner.py",
         "            if failed and index in work.drained:\n",
@@ -758,7 +758,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "the rest of a torn entry stays behind the next one",
+        "a torn journal entry is not truncated before the next append",
         "G5",
         "fabric_controller/journal.py",
         "            os.ftruncate(self._descriptor, self._offset)\n",
@@ -768,7 +768,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "an operator who is root follows a link that the controller has laid",
+        "root follows a symlink created by the controller's user",
         "G5",
         "fabric_controller/own_files.py",
         " | os.O_NOFOLLOW | os.O_NONBLOCK, mode)\n",
@@ -778,7 +778,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "the journal's entries may name partitions that there are not",
+        "journal entries may name nonexistent partitions",
         "G8",
         "fabric_controller/work.py",
         "    if _integer(value, max(pool)) not in pool:\n",
@@ -786,7 +786,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/fabric_controller/test_journal.py::test_an_entry_with_an_impossible_value_is_rejected",),
     ),
     Mutant(
-        "roles are not decided again in the commit",
+        "a mutation is not authorized again at commit",
         "G2",
         "hsm_pool/partition/store/committer.py",
         "                if mutation.access:\n",
@@ -794,7 +794,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/partition/core/access/test_roles.py::test_mutation_is_authorized_again_in_its_batch",),
     ),
     Mutant(
-        "roles are not decided with the key",
+        "a cryptographic operation skips the RBAC check on its key",
         "G2",
         "hsm_pool/partition/services/keys/crypto.py",
         "            roles.check(view, call.access_to_key(use.key, operation))\n",
@@ -802,7 +802,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/integration/test_roles.py::test_a_role_at_a_key_holds_for_that_key_only",),
     ),
     Mutant(
-        "a custom role has what it excludes",
+        "a custom role grants its excluded data actions",
         "G8",
         "hsm_pool/partition/core/access/roles.py",
         "    allowed = set(record.data_actions) - set(record.not_data_actions)\n",
@@ -810,7 +810,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/model/test_pool_machine.py::test_a_pool_answers_as_the_reference",),
     ),
     Mutant(
-        "a signature that does not verify is called valid on the wire",
+        "an invalid signature is reported as valid",
         "G8",
         "hsm_pool/partition/services/keys/crypto.py",
         "            except operations.InvalidSignature:\n                return False\n",
@@ -826,7 +826,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/partition/tokens/test_tokens.py::test_a_token_with_bad_claims_is_refused",),
     ),
     Mutant(
-        "a method is without its data action",
+        "a method is missing from the authorization table",
         "G8",
         "hsm_pool/partition/services/pipeline/operations.py",
         '        replace(_crypto("GetRandomBytes", _A.RANDOM), scoped=False),\n',
@@ -834,7 +834,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/integration/test_authorization.py::test_the_table_names_every_method_and_no_other",),
     ),
     Mutant(
-        "a role at one key holds for all",
+        "a role assigned on one key applies to all keys",
         "G8",
         "hsm_pool/partition/core/access/roles.py",
         "    return assigned in _WHOLE_POOL_SCOPES or same_scope(view, assigned, wanted)\n",
@@ -844,7 +844,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "whoever reads the roles of one key lists those of all",
+        "permission to read one key's role assignments allows listing all assignments",
         "G8",
         "hsm_pool/partition/services/admin/roles.py",
         "read_all(roles.permitted(access, decide), call.deadline)",
@@ -870,7 +870,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "a firmware repository may hold a pipe",
+        "a FIFO in a firmware repository is opened as a regular file",
         "G5",
         "hsm_pool/common/regular_files.py",
         "    if stat.S_ISREG(os.fstat(descriptor).st_mode):\n",
@@ -878,7 +878,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_REPOSITORY}::test_a_pipe_in_the_place_of_a_file_is_refused",),
     ),
     Mutant(
-        "a firmware repository that hangs is waited for",
+        "reads from a firmware repository have no timeout",
         "G5",
         "hsm_pool/partition/firmware/bounded_reads.py",
         "            return result.result(timeout_seconds)\n",
@@ -889,7 +889,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "the floor of the security version is left to the policy",
+        "the minimum security version is not enforced independently of the policy",
         "G5",
         "hsm_pool/partition/attestation/verifier.py",
         "        if claims.security_version < self._security_version_floor:\n",
@@ -897,7 +897,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_PARTITION_FIRMWARE}::test_the_floor_holds_for_peers_under_a_policy_of_the_owner",),
     ),
     Mutant(
-        "officers do not know the pool's floor of the security version",
+        "the officers' evidence check ignores the pool's minimum security version",
         "G4",
         "hsm_pool/cli/security_domain/evidence_files.py",
         "            floor = security_version_floor(directory)\n",
@@ -905,7 +905,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/cli/test_evidence_files.py::test_firmware_below_the_floor_of_any_node_is_refused",),
     ),
     Mutant(
-        "a damaged image is an accident",
+        "a corrupt image raises an unhandled zlib error",
         "G8",
         "hsm_pool/partition/firmware/image.py",
         "    zlib.error,\n",
@@ -922,7 +922,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_PARTITION_FIRMWARE}::test_an_older_version_is_neither_staged_nor_activated",),
     ),
     Mutant(
-        "a partition below the floor of the security version serves",
+        "a partition below the minimum security version serves",
         "G5",
         "hsm_pool/partition/runtime/firmware.py",
         "        if running().security_version < pool.security_version_floor:\n",
@@ -932,7 +932,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "firmware below the floor serves until somebody looks",
+        "the minimum security version is not checked when the state is loaded",
         "G5",
         "hsm_pool/partition/store/applied.py",
         "        self.on_loaded(state.pool())\n",
@@ -942,7 +942,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "a partition on a new disk stays with what is installed",
+        "a partition on a new disk does not switch to the pool's firmware",
         "G5",
         "hsm_pool/partition/runtime/firmware.py",
         "            self.stage(version, self._floor)\n            self.activate(version)\n",
@@ -950,7 +950,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_PARTITION_FIRMWARE}::test_rejected_partition_switches_to_the_pools_firmware",),
     ),
     Mutant(
-        "a firmware repository leads out of its directory",
+        "a firmware repository allows path traversal",
         "G5",
         "hsm_pool/partition/firmware/update.py",
         " or not path.is_relative_to(self._directory):\n",
@@ -958,7 +958,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_REPOSITORY}::test_a_repository_that_was_attacked_is_refused",),
     ),
     Mutant(
-        "a process with a debugger attests that it has none",
+        "evidence does not report an attached debugger",
         "G5",
         "hsm_pool/partition/attestation/evidence.py",
         "DebugStatus.ENABLED if dumpable or traced else",
@@ -966,7 +966,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/partition/attestation/test_evidence.py::test_attached_debugger_is_reported",),
     ),
     Mutant(
-        "an image is kept as soon as it holds a lease",
+        "an image is confirmed as soon as its partition holds a lease",
         "G5",
         "hsm_pool/partition/runtime/firmware.py",
         "        if now - self._served_since >= SERVED_SECONDS:\n",
@@ -974,7 +974,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_PARTITION_FIRMWARE}::test_image_is_confirmed_after_serving_for_a_while",),
     ),
     Mutant(
-        "an image that may be given up raises the floor",
+        "an unconfirmed image raises the minimum security version",
         "G5",
         "hsm_pool/partition/runtime/firmware.py",
         "        if self._slots is None or not self._confirmed:\n",
@@ -982,7 +982,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_PARTITION_FIRMWARE}::test_image_is_confirmed_after_serving_for_a_while",),
     ),
     Mutant(
-        "an image that hangs is waited for",
+        "a partition that hangs on a new image is never killed",
         "G5",
         "hsm_pool/node/supervision/agent.py",
         "        partition.kill()\n",
@@ -990,7 +990,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/node/supervision/test_firmware.py::test_an_image_that_does_not_serve_is_rolled_back",),
     ),
     Mutant(
-        "an image is kept because the one before it served",
+        "the active image is confirmed because the previous image served",
         "G5",
         "hsm_pool/partition/firmware/slots.py",
         "        if not state.confirmed and state.version == version:\n",
@@ -998,7 +998,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_SLOTS}::test_only_the_active_image_can_be_confirmed",),
     ),
     Mutant(
-        "a node goes back to an image that never served",
+        "a node rolls back to an image that never served",
         "G5",
         "hsm_pool/partition/firmware/slots.py",
         "        if state.confirmed:\n            new",
@@ -1006,7 +1006,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_SLOTS}::test_image_that_never_served_is_not_a_fallback",),
     ),
     Mutant(
-        "a node goes back below the security version of the pool",
+        "a node rolls back below the pool's minimum security version",
         "G5",
         "hsm_pool/partition/firmware/slots.py",
         "            self._write(replace(state, previous=state.version))\n",
@@ -1014,7 +1014,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_SLOTS}::test_no_fallback_to_a_previous_image_below_the_floor",),
     ),
     Mutant(
-        "a new partition keeps the image that its node ran",
+        "a replacement partition inherits the confirmation of its node's image",
         "G5",
         "hsm_pool/node/supervision/partition_admission.py",
         "            Slots(Path(settings.firmware.directory)).mark_unconfirmed()\n",
@@ -1032,7 +1032,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "a record is written after the answer has left",
+        "an audit record is written after the response is sent",
         "G7",
         "hsm_pool/partition/services/pipeline/pipeline.py",
         "            self._audit_log.append(call.record.record())\n",
@@ -1041,7 +1041,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/integration/test_audit.py::test_every_operation_is_audited_before_its_response",),
     ),
     Mutant(
-        "the backup of a key is polled, so it is never on record",
+        "BackupKey is marked as polled and is never audited",
         "G7",
         "hsm_pool/partition/services/pipeline/operations.py",
         '        _read("BackupKey", _A.KEYS_BACKUP, "KeyBackup", scoped=True),\n',
@@ -1049,7 +1049,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_EVERY_METHOD}::test_each_call_leaves_one_record_with_its_operation_name",),
     ),
     Mutant(
-        "a mutation does not carry its record",
+        "a mutation is committed without its audit record",
         "G7",
         "hsm_pool/partition/store/committer.py",
         "snapshot.keys, replica.index, head, snapshot.table, changes, records, header\n",
@@ -1065,7 +1065,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/partition/audit/test_verify.py::test_a_rewritten_record_is_detected",),
     ),
     Mutant(
-        "verify does not look for a checkpoint that was dropped",
+        "verify does not detect a dropped checkpoint",
         "G7",
         "hsm_pool/partition/audit/verify.py",
         "            if number not in shown and number >= first:\n",
@@ -1073,7 +1073,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/partition/audit/test_verify.py::test_a_dropped_checkpoint_is_detected",),
     ),
     Mutant(
-        "a log that was begun anew is taken for the one before",
+        "a recreated audit log is treated as the original",
         "G7",
         "hsm_pool/partition/audit/lost_logs.py",
         "        if partition in present and present[partition] in {None, origin}:\n",
@@ -1081,7 +1081,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/partition/audit/test_verify.py::test_recreated_log_is_detected",),
     ),
     Mutant(
-        "one known loss excuses all",
+        "acknowledging one lost audit log suppresses the findings for all",
         "G7",
         "hsm_pool/partition/audit/lost_logs.py",
         "log_id_of(newest) in known, partition",
@@ -1089,7 +1089,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/partition/audit/test_verify.py::test_recreated_log_is_detected",),
     ),
     Mutant(
-        "verify believes a removal that no checkpoint covers",
+        "verify accepts a removal that no checkpoint covers",
         "G7",
         "hsm_pool/partition/audit/retention.py",
         "            and size <= self._covered.get(index, (0, 0))[0]\n",
@@ -1097,7 +1097,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_REMOVAL}::test_removal_without_a_checkpoint_is_not_accepted_as_retention",),
     ),
     Mutant(
-        "an anchor that nobody signed makes records the word of a log",
+        "verify treats records as signed based on an unsigned anchor",
         "G7",
         "hsm_pool/partition/audit/verify.py",
         "for own in compared if own.source == _OWN), default=0)",
@@ -1105,7 +1105,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_REMOVAL}::test_removal_without_a_checkpoint_is_not_accepted_as_retention",),
     ),
     Mutant(
-        "verify believes what a log says of its own removal",
+        "verify accepts a removal that only the affected log records",
         "G7",
         "hsm_pool/partition/audit/retention.py",
         "            and (index != partition or sequence > elsewhere)\n",
@@ -1113,7 +1113,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_REMOVAL}::test_a_removal_that_was_forged_at_a_stopped_partition_is_detected",),
     ),
     Mutant(
-        "anchors that nothing is left of are said to agree",
+        "verify counts anchors of removed records as matching",
         "G7",
         "hsm_pool/partition/audit/verify.py",
         "        compared = pending[begin:position]\n",
@@ -1121,7 +1121,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_REMOVAL}::test_only_anchors_that_were_compared_are_counted",),
     ),
     Mutant(
-        "old records are removed before a checkpoint covers the record of it",
+        "audit records are removed before a checkpoint covers the removal record",
         "G7",
         "hsm_pool/partition/audit/removal.py",
         "elsewhere >= removal.sequence and covered >= removal.size",
@@ -1129,7 +1129,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_REMOVAL}::test_retention_removes_the_oldest_files",),
     ),
     Mutant(
-        "old records are removed before another partition has it on record",
+        "audit records are removed before another partition has recorded the removal",
         "G7",
         "hsm_pool/partition/audit/removal.py",
         "elsewhere >= removal.sequence and covered >= removal.size",
@@ -1137,7 +1137,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_REMOVAL}::test_retention_removes_the_oldest_files",),
     ),
     Mutant(
-        "a partition removes the last word about another one's log",
+        "retention drops the last record of another log's retention boundary",
         "G7",
         "hsm_pool/partition/audit/retention.py",
         "    boundaries = {log.log_id: log for log in known if log.first_record}\n",
@@ -1145,7 +1145,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_REMOVAL}::test_retention_keeps_logs_that_verify",),
     ),
     Mutant(
-        "a file that lies beside the records makes others go",
+        "a foreign file in the audit directory triggers the removal of records",
         "G7",
         "hsm_pool/partition/audit/removal.py",
         "        if header.first + self._counted[path][1] != after.first:\n",
@@ -1153,7 +1153,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_REMOVAL}::test_foreign_file_does_not_trigger_a_removal",),
     ),
     Mutant(
-        "an export says itself which logs there must be",
+        "verify trusts an export's own list of partitions",
         "G7",
         "hsm_pool/cli/audit/audit_commands.py",
         "partition_directory(directory, index) for index in _PARTITIONS}",
@@ -1168,7 +1168,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "of a group commit verify compares the first record",
+        "verify compares only the first record of a group commit",
         "G7",
         "hsm_pool/partition/audit/mutations.py",
         "        self._open.digest.update(leaf_hash(record))\n",
@@ -1176,7 +1176,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_VERIFY}::test_each_record_of_a_group_commit_is_compared[1-rewritten]",),
     ),
     Mutant(
-        "nobody counts the records of a group commit",
+        "verify does not check the record count of a group commit",
         "G7",
         "hsm_pool/partition/audit/mutations.py",
         "        return self.count == self.expected\n",
@@ -1184,7 +1184,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_VERIFY}::test_each_record_of_a_group_commit_is_compared[1-dropped]",),
     ),
     Mutant(
-        "nobody misses what a witness has forgotten",
+        "verify does not detect a rolled-back witness",
         "G7",
         "hsm_pool/partition/audit/verify.py",
         "            for what in self._cosignatures.forgotten(witness, known):\n",
@@ -1192,7 +1192,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_VERIFY}::test_rolled_back_witness_is_detected",),
     ),
     Mutant(
-        "verify takes the first key of a name for the only one",
+        "verify tries only the first of several keys with the same name",
         "G7",
         "hsm_pool/partition/audit/signers.py",
         "        return next((key for key in known if key.is_named_by(line)), known[0])\n",
@@ -1200,7 +1200,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_VERIFY}::test_two_legitimate_keys_with_one_name_are_not_a_finding",),
     ),
     Mutant(
-        "a query leaves out records of its first second",
+        "a time filter omits the records in its first second",
         "G7",
         "hsm_pool/partition/audit/query.py",
         "    return whole\n",
@@ -1216,7 +1216,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_SIGNATURES}::test_a_checkpoint_of_another_signer_is_detected",),
     ),
     Mutant(
-        "a witness cosigns what its log has not signed",
+        "a witness cosigns a checkpoint without verifying the log's signature",
         "G7",
         "hsm_pool/partition/audit/witness.py",
         "            key.verify(note.checkpoint, note.signatures[0])\n",
@@ -1224,7 +1224,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_SIGNATURES}::test_witness_cosigns_only_a_valid_successor",),
     ),
     Mutant(
-        "a cosignature is kept without a look at it",
+        "a cosignature is stored without verification",
         "G7",
         "hsm_pool/partition/audit/trail.py",
         "            key.verify_cosignature(note.checkpoint, response.cosignature)\n",
@@ -1232,7 +1232,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_SIGNATURES}::test_mismatched_cosignature_is_not_stored",),
     ),
     Mutant(
-        "records are never synced",
+        "audit records are never synced to disk",
         "G7",
         "hsm_pool/partition/audit/log.py",
         "                os.fdatasync(descriptor)\n",
@@ -1240,7 +1240,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_SIGNATURES}::test_a_checkpoint_covers_only_what_is_synced",),
     ),
     Mutant(
-        "a checkpoint is shown before it is durable",
+        "a checkpoint is published before it is durable",
         "G7",
         "hsm_pool/partition/audit/history.py",
         "            os.fsync(self._file)\n",
@@ -1264,7 +1264,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_EACH_SIGNATURE}::test_verify_checks_each_signature",),
     ),
     Mutant(
-        "a proof is believed whoever certified its signers",
+        "a proof is accepted without checking its signers' certificates",
         "G7",
         "hsm_pool/partition/audit/signers.py",
         "            key.check(self._root, self._pool_id)\n",
@@ -1272,7 +1272,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_PROOF}::test_a_proof_of_another_pool_is_refused",),
     ),
     Mutant(
-        "a proof's record need not be in the tree of its checkpoint",
+        "a proof's record is not checked for inclusion in its checkpoint",
         "G7",
         "hsm_pool/partition/audit/proof.py",
         "        self.shown.check(checkpoint)\n",
@@ -1283,7 +1283,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "a proof does without a witness",
+        "a proof is accepted without a cosignature",
         "G7",
         "hsm_pool/partition/audit/proof.py",
         "        if not cosigned:\n",
@@ -1291,7 +1291,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_PROOF}::test_a_checkpoint_that_no_other_partition_cosigned_proves_nothing",),
     ),
     Mutant(
-        "a proof may say one thing to its reader and another one to verify-proof",
+        "verify-proof accepts a non-canonical encoding",
         "G7",
         "hsm_pool/partition/audit/proof.py",
         "            if proof.render() != data:\n",
@@ -1299,7 +1299,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_PROOF}::test_proof_must_be_canonically_encoded",),
     ),
     Mutant(
-        "a proof of consistency may begin with another checkpoint than the one that was kept",
+        "a consistency proof is not checked against the saved checkpoint",
         "G7",
         "hsm_pool/cli/audit/audit_proof_commands.py",
         "    if roots != {shown.old_root}:\n",
@@ -1307,7 +1307,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_PROOF}::test_consistency_proof_is_checked_against_the_saved_checkpoint",),
     ),
     Mutant(
-        "a witness cosigns for one partition what another one signed",
+        "a witness cosigns a checkpoint signed by the wrong partition",
         "G7",
         "hsm_pool/partition/audit/witness.py",
         "            if key.check(self._root, self._pool_id) != partition or note",
@@ -1323,7 +1323,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/partition/audit/test_verify.py::test_a_witness_does_not_cosign_another_history",),
     ),
     Mutant(
-        "operations go on when their records cannot be written",
+        "operations continue when their audit records cannot be written",
         "G7",
         "hsm_pool/partition/audit/log.py",
         '        if self._on_failure == "stop":\n            raise',
@@ -1332,7 +1332,7 @@ MUTANTS: tuple[Mutant, ...] = (
         fails_with="^TimeoutExpired",
     ),
     Mutant(
-        "shares of Azure's format are not compared with their commitments",
+        "Azure-format shares are not compared with their commitments",
         "G4",
         "security_domain/azure/submission.py",
         "        wrapped.check(share)\n    except InvalidShare as error:\n",
@@ -1341,7 +1341,7 @@ MUTANTS: tuple[Mutant, ...] = (
         fails_with="^InvalidShare: exactly 2 shares",
     ),
     Mutant(
-        "first come, first served: no fairness between principals",
+        "calls are scheduled in arrival order without fairness between principals",
         "G8",
         "hsm_pool/partition/core/cluster/fair_queue.py",
         "            ticket = min(allowed, key=lambda entry: self._used[entry.principal])\n",
@@ -1349,7 +1349,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_ADMISSION}::test_principal_with_the_lowest_usage_goes_first",),
     ),
     Mutant(
-        "a full queue refuses whoever comes last",
+        "a full queue rejects the newest call instead of the heaviest user's",
         "G8",
         "hsm_pool/partition/core/cluster/fair_queue.py",
         "        return next(entry for entry in reversed(waiting) if counts[entry.principal] == most)\n",
@@ -1357,7 +1357,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_ADMISSION}::test_full_queue_rejects_only_the_heaviest_users_newest_calls",),
     ),
     Mutant(
-        "one principal may hold every place",
+        "one principal can occupy every execution slot",
         "G8",
         "hsm_pool/partition/core/cluster/fair_queue.py",
         "            and self._running_of.get(principal, 0) < self.bounds.running_of_principal\n",
@@ -1365,7 +1365,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_ADMISSION}::test_light_user_runs_immediately_despite_a_heavy_user",),
     ),
     Mutant(
-        "calls of one principal that send no request hold every thread",
+        "one principal's idle calls can occupy every thread",
         "G8",
         "hsm_pool/partition/api/grpc/quotas.py",
         " or self._held[principal] + amount > self._principal_limit",
@@ -1373,7 +1373,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_REQUESTS}::test_idle_calls_block_only_their_own_principal",),
     ),
     Mutant(
-        "a call may take for ever to send its request",
+        "a call that sends no request never times out",
         "G8",
         "hsm_pool/partition/api/grpc/call_watch.py",
         "                watched.context.cancel()\n",
@@ -1389,7 +1389,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/partition/core/test_core.py::test_use_of_disabled_and_expired_versions",),
     ),
     Mutant(
-        "answers that nobody reads are not counted",
+        "unread responses do not count against the quota",
         "G8",
         "hsm_pool/partition/api/grpc/responses.py",
         "        self._quotas.add(principal, size)\n",
@@ -1398,7 +1398,7 @@ MUTANTS: tuple[Mutant, ...] = (
         fails_with="not within .*: the bound",
     ),
     Mutant(
-        "a call that finds no place is read first",
+        "a full queue does not reject a call before its request is read",
         "G8",
         "hsm_pool/partition/core/cluster/fair_queue.py",
         "        return self._newest_of_greediest([*waiting, newest]) is newest\n",
@@ -1414,7 +1414,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/partition/services/test_pipeline.py::test_steps_run_in_order",),
     ),
     Mutant(
-        "halted work resumes what an operator drained",
+        "halted work resumes a partition that an operator drained",
         "G5",
         "fabric_controller/planner.py",
         "            if out and few and view.index not in work.drained:\n",
@@ -1424,7 +1424,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "firmware that is given up resumes what an operator drained",
+        "a failed firmware update resumes a partition that an operator drained",
         "G5",
         "fabric_controller/planner.py",
         "            if failed and index in work.drained:\n                return failed\n",
@@ -1434,7 +1434,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "a refusal does not say when to come back",
+        "an overload error omits the retry delay",
         "G8",
         "hsm_pool/partition/api/grpc/errors.py",
         "        details.append(retry_info)\n",
@@ -1452,7 +1452,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/common/test_logs.py::test_a_field_of_a_forbidden_name_is_redacted",),
     ),
     Mutant(
-        "an object store overwrites",
+        "a write to an object store overwrites an existing object",
         "G8",
         "hsm_pool/client/locations.py",
         'self._filesystem.pipe_file(path, content, mode="create")',
@@ -1460,7 +1460,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/client/test_locations.py::test_an_object_that_is_not_listed_yet_is_not_overwritten",),
     ),
     Mutant(
-        "a broken file of a backup ends a command with a traceback",
+        "a corrupt backup file causes a traceback",
         "G8",
         "hsm_pool/client/backups.py",
         "    except (ValueError, KeyError, TypeError, RecursionError):\n        raise _unreadable(file)",
@@ -1469,7 +1469,7 @@ MUTANTS: tuple[Mutant, ...] = (
         fails_with="^JSONDecodeError",
     ),
     Mutant(
-        "parts of two snapshots in one backup",
+        "a resumed backup mixes parts of two snapshots",
         "G8",
         "hsm_pool/client/backups.py",
         "        elif location.read(_part(index), BACKUP_PART_BYTES_MAX) != content:\n",
@@ -1477,7 +1477,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/integration/test_backup.py::test_a_backup_does_not_resume_with_a_part_of_another_snapshot",),
     ),
     Mutant(
-        "evidence of an earlier start is taken",
+        "evidence from an earlier boot is accepted",
         "G6",
         "hsm_pool/partition/attestation/verifier.py",
         "        if claims.boot_count < expected.boot_count_min:\n",
@@ -1512,7 +1512,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/integration/test_hardening.py::test_each_user_can_access_only_its_own_files_and_processes",),
     ),
     Mutant(
-        "a partition says that it is confined and is not",
+        "an unconfined partition reports that it is confined",
         "G3",
         "hsm_pool/partition/sandbox/confinement.py",
         "    try:\n        os.scandir",
@@ -1520,7 +1520,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_HARDENING}::test_confined_process_is_restricted_and_reports_it",),
     ),
     Mutant(
-        "the controller's sandbox shows the whole machine",
+        "the controller's sandbox exposes the whole file system",
         "G5",
         "hsm_pool/node/supervision/sandbox.py",
         'return [*options, "--bind", str(data_directory), str(data_directory)]',
@@ -1528,7 +1528,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/integration/test_hardening.py::test_the_controller_sees_no_other_process_and_no_other_file",),
     ),
     Mutant(
-        "an old partition is restarted until it is taken for the new one",
+        "restarts let a replaced partition reach its successor's incarnation",
         "G5",
         "hsm_pool/partition/core/cluster/membership.py",
         "    incarnation = max(command.incarnation, number * INCARNATIONS_PER_ADMISSION)\n",
@@ -1546,7 +1546,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (_REPLACED,),
     ),
     Mutant(
-        "the poll of a replaced download confirms its successor",
+        "polling a replaced download confirms its successor",
         "G4",
         "hsm_pool/partition/ceremony/unverified_download.py",
         "        if generation is not None and generation != header.generation:\n",
@@ -1554,7 +1554,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (_REPLACED,),
     ),
     Mutant(
-        "pool keys that no partition has sealed are taken from the store",
+        "pool keys from the store are accepted although no partition sealed them",
         "G3",
         "hsm_pool/partition/ceremony/child.py",
         "    if not sealed or not constant_time.bytes_eq(sealed, recovery.backup_private_key().reveal()):\n",
@@ -1562,7 +1562,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/partition/ceremony/test_ceremony_child.py",),
     ),
     Mutant(
-        "a restore blob of another domain ends an attempt that began with a file",
+        "a restore blob of another domain aborts an attempt that began with a file",
         "G4",
         "hsm_pool/partition/ceremony/child.py",
         "        if self._recovery is None and self._azure_recovery is not None:\n",
@@ -1570,7 +1570,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/partition/ceremony/test_ceremony_child.py",),
     ),
     Mutant(
-        "a download that another one has overtaken answers with that one's file",
+        "a superseded download returns its successor's file",
         "G4",
         "hsm_pool/partition/ceremony/unverified_download.py",
         "        if current is None or current.activation_request_digest != digest:\n",
@@ -1586,7 +1586,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (_REPLACED,),
     ),
     Mutant(
-        "the first answer to a download leaves while one partition alone holds the keys",
+        "a download responds while only one partition holds the keys",
         "G1",
         "hsm_pool/partition/ceremony/unverified_download.py",
         "lambda: len(replica.serving()) >= HOLDERS_MIN",
@@ -1594,7 +1594,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_REST}::test_a_pool_that_dies_before_the_first_poll_is_opened_by_its_officers",),
     ),
     Mutant(
-        "an unhandled exception is shown by its text over REST",
+        "the text of an unhandled exception reaches a REST client",
         "G8",
         "hsm_pool/partition/api/rest/dispatcher.py",
         "            return self._error_response(request, failure.error, failure.record)\n",
@@ -1604,7 +1604,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "system calls are denied to one thread only",
+        "the seccomp filter applies to one thread only",
         "G3",
         "hsm_pool/partition/sandbox/system_calls.py",
         "        calls.set_attr(pyseccomp.Attr.CTL_TSYNC, 1)\n",
@@ -1612,7 +1612,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_HARDENING}::test_denied_system_calls_fail_in_every_thread",),
     ),
     Mutant(
-        "Landlock is prepared and not applied",
+        "the Landlock ruleset is built but not applied",
         "G3",
         "hsm_pool/partition/sandbox/landlock.py",
         "        _checked(_libc.syscall(_RESTRICT_SELF, ruleset, 0))\n",
@@ -1630,7 +1630,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "the controller can be dumped",
+        "the controller process is dumpable",
         "G5",
         "fabric_controller/hardening.py",
         "    _libc.prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0)\n",
@@ -1638,7 +1638,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_CONTROLLER_HARDENING}::test_reported_hardening_matches_the_kernel_state",),
     ),
     Mutant(
-        "the controller says that it is hardened whatever the kernel has",
+        "the controller reports hardening that is not in effect",
         "G5",
         "fabric_controller/hardening.py",
         "    return [name for name, holds in found.items() if holds]\n",
@@ -1646,7 +1646,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_CONTROLLER_HARDENING}::test_without_libseccomp_nothing_fails_and_no_filter_is_claimed",),
     ),
     Mutant(
-        "the controller may take connections",
+        "the controller can accept incoming connections",
         "G5",
         "fabric_controller/hardening.py",
         "        system_calls.deny(system_calls.FABRIC_CONTROLLER)\n",
@@ -1672,7 +1672,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_HARDENING}::test_denied_system_calls_fail_in_every_thread",),
     ),
     Mutant(
-        "a wrong padding is told apart from a wrong length",
+        "a padding error is distinguishable from other decryption failures",
         "G3",
         "hsm_pool/partition/crypto/operations.py",
         "    except (InvalidTag, ValueError):\n        raise DecryptionFailed from None\n",
@@ -1693,7 +1693,7 @@ MUTANTS: tuple[Mutant, ...] = (
         fails_with="^CeremonyState: the pool keys cannot be decrypted",
     ),
     Mutant(
-        "a new generation changes the header before the new key is held",
+        "a new generation changes the header before the partitions hold the new key",
         "G1",
         "hsm_pool/partition/ceremony/ceremony_completion.py",
         "            epochs.rotate(partition, requester, attempt.old_header_digest, new)\n",
@@ -1705,7 +1705,7 @@ MUTANTS: tuple[Mutant, ...] = (
         fails_with="^CeremonyState: the pool keys cannot be decrypted",
     ),
     Mutant(
-        "a second ceremony begins at another partition",
+        "a second ceremony can begin on another partition",
         "G8",
         "hsm_pool/cli/security_domain/begin_ceremony_commands.py",
         "        if ceremony:\n            fail(\n",
@@ -1713,7 +1713,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_CEREMONY_REFUSALS}::test_the_error_names_a_ceremony_in_progress_at_another_partition",),
     ),
     Mutant(
-        "the key-encryption key is rotated under an open ceremony",
+        "the key-encryption key is rotated while a ceremony is open",
         "G4",
         "hsm_pool/partition/ceremony/ceremonies.py",
         "            if self._attempts.live():\n                # Rotation changes",
@@ -1723,7 +1723,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "an officer is not asked before his key is opened",
+        "an officer's key is decrypted without a confirmation prompt",
         "G4",
         "hsm_pool/cli/security_domain/submit_share_command.py",
         "    if not yes and sys.stdin.isatty() and",
@@ -1731,7 +1731,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_RUNNER}::test_an_officer_who_declines_is_not_asked_for_a_passphrase",),
     ),
     Mutant(
-        "the officers of a change are checked when the old quorum is complete",
+        "new officers are not validated until the old quorum is complete",
         "G8",
         "hsm_pool/partition/ceremony/child.py",
         "            checked = officers.check_officers(self._new_officers, begin.open.new_required)\n",
@@ -1739,7 +1739,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_CEREMONY_REFUSALS}::test_a_change_of_officers_rejects_invalid_officers_and_quorums",),
     ),
     Mutant(
-        "any certificate issues the certificate of whoever signs a transcript",
+        "the CA constraints of a transcript signer's certificate chain are not checked",
         "G7",
         "hsm_pool/tools/ceremony_runner/verification.py",
         "    if not authority_is_ca or is_ca:\n",
@@ -1747,7 +1747,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/tools/ceremony_runner/test_certificates.py",),
     ),
     Mutant(
-        "what was made after the backup outlives the restore",
+        "objects created after a backup survive its restore",
         "G1",
         "hsm_pool/partition/core/cluster/restore.py",
         "    return {RESTORE: replace(restore, phase=RestorePhase.REMOVING)}\n",
@@ -1755,7 +1755,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_BACKUP}::test_a_restore_killed_before_commit_can_be_retried_or_cancelled[repeated]",),
     ),
     Mutant(
-        "a restore removes the custom role of whoever restores",
+        "a restore removes the caller's custom role",
         "G1",
         "hsm_pool/partition/core/cluster/restore.py",
         "                yield role_definition_name(assignment.role_definition_id)\n",
@@ -1765,7 +1765,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "a key is released whatever its policy says",
+        "a key is released without evaluating its release policy",
         "G3",
         "hsm_pool/partition/core/keys/key_release.py",
         "        release_policy.require(_with_authorities(policy, resolve_authority), authority, claims)\n",
@@ -1781,7 +1781,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_RELEASE}::test_a_policy_is_replaced_until_it_is_immutable",),
     ),
     Mutant(
-        "an attestation counts that its authority did not sign",
+        "an attestation token's signature is not verified",
         "G3",
         "hsm_pool/partition/tokens/attestation.py",
         "            claims = verified_claims(token, self._keys[issuer], claimed, self._now())\n",
@@ -1789,7 +1789,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_RELEASE}::test_every_bad_token_gets_the_same_error",),
     ),
     Mutant(
-        "a refused attestation says why",
+        "the error for a rejected attestation token reveals the cause",
         "G8",
         "hsm_pool/partition/tokens/attestation.py",
         "        except _VERIFICATION_ERRORS:\n            raise KeyReleaseRefused from None\n",
@@ -1798,7 +1798,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_RELEASE}::test_every_bad_token_gets_the_same_error",),
     ),
     Mutant(
-        "what ML-KEM wrapped is not checked when it is unwrapped",
+        "ML-KEM unwrap ignores a failed integrity check",
         "G3",
         "hsm_pool/partition/crypto/operations.py",
         "    return keywrap.aes_key_unwrap(kem_key_encryption_key(shared_secret).reveal(), wrapped[size:])\n",
@@ -1811,7 +1811,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "the shared secret of ML-KEM is the wrapping key itself",
+        "the ML-KEM shared secret is used as the wrapping key without a KDF",
         "G3",
         "hsm_pool/partition/crypto/operations.py",
         "    return SecretBytes(HKDF(hashes.SHA256(), length_bytes, None, other_info).derive(shared_secret.reveal()))\n",
@@ -1820,7 +1820,7 @@ MUTANTS: tuple[Mutant, ...] = (
         fails_with="^InvalidUnwrap",
     ),
     Mutant(
-        "a key attestation needs no signature of the platform",
+        "a key attestation is accepted without the platform's signature",
         "G5",
         "hsm_pool/partition/attestation/key_attestation.py",
         '    data, platform_uri, platform = open_token(inner, anchors.platform_root, "platform", now)\n',
@@ -1830,7 +1830,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_KEY_ATTESTATION}::test_both_roots_must_have_certified",),
     ),
     Mutant(
-        "the two halves of a key attestation are of different keys",
+        "the public and private parts of a key attestation may describe different keys",
         "G6",
         "hsm_pool/partition/attestation/key_attestation.py",
         "        if public != dataclasses.replace(claims, part=Part.PUBLIC) or others != certificates:\n",
@@ -1838,7 +1838,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_KEY_ATTESTATION}::test_inconsistent_attestations_are_rejected",),
     ),
     Mutant(
-        "a partition attests a key for another one",
+        "a partition can attest a key in another partition's name",
         "G5",
         "hsm_pool/partition/attestation/key_attestation.py",
         "    if (platform_uri, owner_uri) != names:\n",
@@ -1846,7 +1846,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_KEY_ATTESTATION}::test_both_roots_must_have_certified",),
     ),
     Mutant(
-        "a key that wraps securely decrypts, too",
+        "a secure wrap key also allows decryption",
         "G3",
         "hsm_pool/partition/core/keys/secure_wrap.py",
         "    if not OPERATIONS.issuperset(operations):\n",
@@ -1854,7 +1854,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_SECURE_WRAP}::test_a_key_that_wraps_securely_does_nothing_else",),
     ),
     Mutant(
-        "a key that decrypts becomes one that wraps securely",
+        "a decryption key can become a secure wrap key",
         "G3",
         "hsm_pool/partition/core/keys/secure_wrap.py",
         "    if wraps_securely(old) != wraps_securely(new):\n",
@@ -1862,7 +1862,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_SECURE_WRAP}::test_existing_key_cannot_become_a_secure_wrap_key",),
     ),
     Mutant(
-        "a secret of another length is unwrapped securely",
+        "secure unwrap returns a secret of the wrong length",
         "G3",
         "hsm_pool/partition/services/keys/secure_wrap.py",
         "            if len(material) != secure_wrap.WRAPPED_KEY_BYTES:\n",
@@ -1870,7 +1870,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_SECURE_WRAP}::test_secure_unwrap_returns_only_32_byte_keys",),
     ),
     Mutant(
-        "whoever may import anywhere opens the blobs of every exchange key",
+        "an import does not require permission on the key exchange key",
         "G3",
         "hsm_pool/partition/services/keys/key_creation.py",
         "    decision = roles.permitted(call.access(key_scope(object_id)), decide)\n",
@@ -1878,7 +1878,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_KEY_TRANSFER}::test_the_right_to_import_is_needed_at_the_exchange_key_too",),
     ),
     Mutant(
-        "a blob comes in although its exchange key was disabled while it was opened",
+        "an import succeeds although its key exchange key was disabled during the unwrap",
         "G2",
         "hsm_pool/partition/services/keys/key_creation.py",
         "    if not serving.replica.unchanged(read_result):\n",
@@ -1886,7 +1886,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_KEY_TRANSFER}::test_import_fails_if_its_preconditions_change_during_the_unwrap",),
     ),
     Mutant(
-        "a secure unwrap asks for no attestation that meets the policy",
+        "secure unwrap does not check the attestation against the release policy",
         "G3",
         "hsm_pool/partition/services/keys/secure_wrap.py",
         "            key_release.check_target(\n"
@@ -1898,7 +1898,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "a key exchange key becomes one that decrypts",
+        "a key exchange key can become a decryption key",
         "G3",
         "hsm_pool/partition/core/keys/key_transfer.py",
         "    if (KeyOperation.IMPORT in old) != (KeyOperation.IMPORT in new):\n",
@@ -1908,7 +1908,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "a due rotation is not compared with the key it was found for",
+        "a scheduled rotation does not recheck that the key is due",
         "G1",
         "hsm_pool/partition/core/objects/rotation.py",
         "(newest := _due_version(view, key, now_ms))",
@@ -1916,7 +1916,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_DUE}::test_a_rotation_is_due_at_its_date_and_once",),
     ),
     Mutant(
-        "a purge that was due is not decided again",
+        "a scheduled purge does not recheck that the key is due",
         "G1",
         "hsm_pool/partition/core/objects/lifecycle.py",
         "        if isinstance(command, PurgeDueKey):\n",
@@ -1924,7 +1924,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_DUE}::test_a_deleted_key_is_purged_at_its_date_and_a_recovered_one_never",),
     ),
     Mutant(
-        "purge protection is not asked",
+        "purge protection is not checked",
         "G1",
         "hsm_pool/partition/core/objects/lifecycle.py",
         "        if vaults.retention_of(view, key.object_id.vault).purge_protection:\n",
@@ -1932,7 +1932,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_DUE}::test_purge_protection_refuses_a_purge_before_the_date",),
     ),
     Mutant(
-        "the own clock alone brings the date of a protected purge",
+        "the purge date of a protected key is checked against the local clock only",
         "G1",
         "hsm_pool/partition/services/keys/keys.py",
         "PurgeDeletedKey(serving.replica.agreed_time_ms() or 0, key.object_id)",
@@ -1940,7 +1940,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_DUE}::test_a_protected_purge_waits_for_a_time_that_a_majority_agrees_on",),
     ),
     Mutant(
-        "the clock that is ahead decides what is due",
+        "the clock that is furthest ahead determines what is due",
         "G1",
         "hsm_pool/partition/core/cluster/freshness.py",
         "    return sorted(offsets.values())[(len(offsets) - 1) // 2]\n",
@@ -1948,7 +1948,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_DUE}::test_one_wrong_clock_never_brings_a_date_forward",),
     ),
     Mutant(
-        "a locked partition hands out whatever file the store has",
+        "a locked partition returns the unverified security domain file from the store",
         "G4",
         "hsm_pool/partition/ceremony/unverified_download.py",
         "                raise _missing_keys_error(status)\n            elif",
@@ -1956,7 +1956,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_REST}::test_a_pool_that_dies_before_the_first_poll_is_opened_by_its_officers",),
     ),
     Mutant(
-        "a replacement does not look whether the poll was first",
+        "replacing a download does not check for a concurrent first poll",
         "G4",
         "hsm_pool/partition/ceremony/unverified_download.py",
         "        epochs.rotate(self._partition, requester, old_header_digest, new)\n",
@@ -1964,7 +1964,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_REST}::test_a_download_can_be_retried_and_replaced_until_its_first_poll",),
     ),
     Mutant(
-        "a ceremony child may call what a partition may",
+        "a ceremony child uses the partition's seccomp filter",
         "G3",
         "hsm_pool/partition/ceremony/child.py",
         "    hardening.filter_system_calls(system_calls.CEREMONY_CHILD)\n",
@@ -1972,7 +1972,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_HARDENING}::test_a_ceremony_child_starts_with_its_own_filter",),
     ),
     Mutant(
-        "a request over REST may take for ever",
+        "a slow REST request never times out",
         "G8",
         "hsm_pool/partition/api/http/http_server.py",
         "        for connection in [other for other in self.connections if other.until <= now]:\n",
@@ -1983,7 +1983,7 @@ MUTANTS: tuple[Mutant, ...] = (
         fails_with="not within .*: the end of a slow request",
     ),
     Mutant(
-        "a decision is used again although the key has changed",
+        "a cached decision is reused after its key has changed",
         "G2",
         "hsm_pool/partition/store/replica.py",
         "        if cached is not None and self.unchanged(cached):\n",
@@ -1993,7 +1993,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "a token is believed although its issuer's keys may have changed",
+        "a cached token is accepted although its issuer's keys may have changed",
         "G3",
         "hsm_pool/partition/tokens/verification.py",
         "        return cached[1] if (cached[0], True) == self._keys.age() else None\n",
@@ -2003,7 +2003,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "root follows a link in a directory of another user",
+        "root follows a symlink in another user's directory",
         "G3",
         "hsm_pool/common/regular_files.py",
         "flags | os.O_NOFOLLOW | os.O_NONBLOCK",
@@ -2013,7 +2013,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "root takes a second name of a file for another file",
+        "root opens a file that has multiple hard links",
         "G3",
         "hsm_pool/common/regular_files.py",
         "    if os.fstat(descriptor).st_nlink == 1:\n",
@@ -2023,7 +2023,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "the supervisor takes any number from a node agent for a process",
+        "the supervisor does not validate a PID reported by a node agent",
         "G5",
         "hsm_pool/node/supervisor.py",
         "type(process_id) is not int or not 1 < process_id < 2**31",
@@ -2031,7 +2031,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/node/supervision/test_supervisor.py::test_an_invalid_agent_report_raises_value_error",),
     ),
     Mutant(
-        "an agent whose disk is gone ends whoever starts it",
+        "a child's unwritable log file crashes its supervisor",
         "G5",
         "hsm_pool/node/supervision/processes.py",
         "        except OSError as error:\n            _log.warning",
@@ -2040,7 +2040,7 @@ MUTANTS: tuple[Mutant, ...] = (
         fails_with="^FileNotFoundError.*child.log",
     ),
     Mutant(
-        "what a caller passes in a wrong type is an error of protobuf",
+        "an argument of the wrong type raises a raw protobuf error",
         "G8",
         "hsm_pool/client/messages.py",
         "    except (TypeError, ValueError):\n        # protobuf's own",
@@ -2049,7 +2049,7 @@ MUTANTS: tuple[Mutant, ...] = (
         fails_with="^TypeError",
     ),
     Mutant(
-        "a mutation that close() ends under asyncio looks like a cancelled task",
+        "an asyncio mutation interrupted by close() raises CancelledError",
         "G1",
         "hsm_pool/client/aio.py",
         "        return self._closed and not (task and task.cancelling())\n",

@@ -1,4 +1,4 @@
-"""Mutants: what happens to a pool when the machine below it changes."""
+"""Mutants of the handling of changes and differences in the host system."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _PASSAGE = "tests/unit/node/supervision/test_bind_mounts.py"
 
 MUTANTS = (
     Mutant(
-        "an agent stays whose rules keep its partition from starting",
+        "an agent does not restart when its stale sandbox rules block its partition",
         "G1",
         "hsm_pool/node/supervision/agent.py",
         "while not signals.stopping and not renewing.due(partition, member):",
@@ -20,7 +20,7 @@ MUTANTS = (
         fails_with="^TimeoutExpired",
     ),
     Mutant(
-        "two agents end at once to be started anew",
+        "two agents restart at the same time",
         "G1",
         "hsm_pool/node/supervision/renewal.py",
         "not (self._is_its_turn() and self._other_members_respond())",
@@ -28,7 +28,7 @@ MUTANTS = (
         (f"{_RENEWAL}::test_a_member_stops_only_in_its_time_slot_while_all_others_respond",),
     ),
     Mutant(
-        "an agent ends for a partition that crashes for reasons of its own",
+        "an agent restarts after a partition crash although no file was replaced",
         "G1",
         "hsm_pool/node/supervision/renewal.py",
         " and bool(self._held.replaced())",
@@ -36,7 +36,7 @@ MUTANTS = (
         (f"{_RENEWAL}::test_the_agent_exits_only_if_a_replaced_file_blocks_its_partition",),
     ),
     Mutant(
-        "what is started again is led to a Python that was removed",
+        "a restarted process uses stale bind mounts of a removed Python installation",
         "G1",
         "hsm_pool/node/supervision/bind_mounts.py",
         "    expose_paths(_mount_state.needed)\n",
@@ -44,7 +44,7 @@ MUTANTS = (
         (f"{_PASSAGE}::test_renewed_bind_mounts_expose_a_replaced_directory",),
     ),
     Mutant(
-        "who may become root is given all of /etc",
+        "the sandbox exposes all of /etc to a privileged non-root process",
         "G3",
         "hsm_pool/partition/sandbox/landlock.py",
         "if _may_read_secrets() else [etc]",
@@ -52,7 +52,7 @@ MUTANTS = (
         (f"{_RULES}::test_only_an_ordinary_user_is_given_the_whole_configuration",),
     ),
     Mutant(
-        "firmware is moved between directories",
+        "a firmware download renames files across directories, which Landlock v1 denies",
         "G5",
         "hsm_pool/partition/firmware/update.py",
         "updater = _Client(",
@@ -60,7 +60,7 @@ MUTANTS = (
         (f"{_RULES}::test_firmware_is_fetched_under_the_first_version_of_landlock",),
     ),
     Mutant(
-        "a partition that has keys ends for a ceremony",
+        "a partition that holds keys restarts to begin a ceremony",
         "G1",
         "hsm_pool/partition/ceremony/ceremony_start.py",
         "if partition.holding_keys():",

@@ -30,7 +30,7 @@ class Mutant:
 
     @property
     def changes(self) -> tuple[tuple[str, str, str], ...]:
-        """All that is changed: file, old and new text."""
+        """All replacements, as (file, old text, new text)."""
         return ((self.file, self.old, self.new), *self.elsewhere)
 
 

@@ -1,4 +1,4 @@
-"""Mutants of the names of keys."""
+"""Mutants of case-insensitive key names."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ _NAMES = "tests/unit/partition/core/test_core_names.py"
 
 MUTANTS = (
     Mutant(
-        "a key asked for in another case is another key",
+        "key name lookup is case-sensitive",
         "G2",
         "hsm_pool/partition/core/objects/ids.py",
         "self.name.lower())",
@@ -17,7 +17,7 @@ MUTANTS = (
         fails_with="^KeyNotFound",
     ),
     Mutant(
-        "material that is sealed for another spelling is committed and never opens",
+        "key material sealed for a case variant of the name is committed",
         "G1",
         "hsm_pool/partition/core/objects/lifecycle.py",
         "    if command.object_id != key.object_id:\n",
@@ -25,7 +25,7 @@ MUTANTS = (
         (f"{_NAMES}::test_material_that_is_sealed_for_another_spelling_changes_nothing",),
     ),
     Mutant(
-        "of two old keys that differ in case only the first is taken",
+        "an ambiguous name resolves to the first of two legacy keys that differ only in case",
         "G1",
         "hsm_pool/partition/core/objects/key_names.py",
         "    if len(others) > 1:\n",
@@ -34,7 +34,7 @@ MUTANTS = (
         fails_with="^KeyChanged",
     ),
     Mutant(
-        "a purge is awaited by those only who ask in the key's own spelling",
+        "a read of a case variant of a key name does not wait for a pending purge",
         "G2",
         "hsm_pool/partition/core/cluster/freshness.py",
         '    return ("key", folded(name[1])) if name[0] == "key" else name\n',
@@ -42,7 +42,7 @@ MUTANTS = (
         (f"{_NAMES}::test_pending_change_is_awaited_in_every_spelling",),
     ),
     Mutant(
-        "the role at a purged old key passes to the one that differs in case only",
+        "a role on a purged legacy key applies to its case variant",
         "G8",
         "hsm_pool/partition/core/objects/lifecycle.py",
         "    if len(key_names.spellings(view, key.object_id)) > 1:\n",

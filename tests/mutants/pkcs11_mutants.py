@@ -1,4 +1,4 @@
-"""Mutants of the tokens of PKCS #11."""
+"""Mutants of PKCS #11 tokens."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ _PROGRAMS = "tests/integration/test_pkcs11.py"
 
 MUTANTS = (
     Mutant(
-        "a handle of one token is good for another",
+        "an object handle of one token is valid on another token",
         "G2",
         "hsm_pool/pkcs11/application.py",
         "        if found is None or slot != session.token.slot:\n",
@@ -16,7 +16,7 @@ MUTANTS = (
         (f"{_PROGRAMS}::test_keys_of_vaults_and_of_the_managed_hsm_stay_apart",),
     ),
     Mutant(
-        "any PIN lets a program in",
+        "any PIN is accepted",
         "G2",
         "hsm_pool/pkcs11/pins.py",
         "        if known and known.equals(pin):\n",
@@ -24,7 +24,7 @@ MUTANTS = (
         (f"{_PROGRAMS}::test_nothing_is_accessible_without_the_right_pin",),
     ),
     Mutant(
-        "a new server deletes the keys of sessions of those that run",
+        "a new server deletes the session keys of running servers",
         "G2",
         "hsm_pool/pkcs11/session_keys.py",
         "                    fcntl.flock(left, fcntl.LOCK_EX | fcntl.LOCK_NB)\n",

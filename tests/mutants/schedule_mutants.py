@@ -1,4 +1,4 @@
-"""Mutants that simulated schedules catch: each needs a rare order of events to do harm."""
+"""Mutants that simulated schedules catch: each fails only under a rare ordering of events."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ _SEALING = "hsm_pool/partition/store/sealing.py"
 
 MUTANTS: tuple[Mutant, ...] = (
     Mutant(
-        "a change is acknowledged before every holder of a lease has applied it",
+        "a write is acknowledged before every lease holder has applied it",
         "G2",
         "hsm_pool/partition/core/cluster/freshness.py",
         "            if not shown and self._holds_on(hold) and now < hold.until:\n",
@@ -17,7 +17,7 @@ MUTANTS: tuple[Mutant, ...] = (
         _SCHEDULES,
     ),
     Mutant(
-        "the lease is not looked at again before an answer leaves",
+        "the lease is not rechecked before a response is sent",
         "G2",
         "hsm_pool/partition/store/replica.py",
         "        if not self.lease_remaining():\n            return False\n",
@@ -25,7 +25,7 @@ MUTANTS: tuple[Mutant, ...] = (
         _SCHEDULES,
     ),
     Mutant(
-        "a lease is counted from when the answer to its renewal came",
+        "a lease is timed from the renewal's response instead of its request",
         "G2",
         "hsm_pool/partition/store/leases.py",
         "        self._fresh_until = max(self._fresh_until, sent_at + limits.LEASE_SECONDS)\n",
@@ -33,7 +33,7 @@ MUTANTS: tuple[Mutant, ...] = (
         _SCHEDULES,
     ),
     Mutant(
-        "a change without an answer is sent again at once",
+        "a commit with an unknown outcome is retried immediately",
         "G1",
         "hsm_pool/partition/store/committer.py",
         "            ambiguous = True\n",
@@ -41,7 +41,7 @@ MUTANTS: tuple[Mutant, ...] = (
         _SCHEDULES,
     ),
     Mutant(
-        "what is applied here and not everywhere is shown",
+        "a read returns a write that not all partitions have applied",
         "G2",
         "hsm_pool/partition/store/replica.py",
         "awaited <= self._tracker.stable_sequence and ",

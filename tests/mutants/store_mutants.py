@@ -1,4 +1,4 @@
-"""Mutants of what the pool asks of etcd."""
+"""Mutants of the store layer and its use of etcd."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _LIFECYCLE = "tests/unit/partition/runtime/test_lifecycle.py"
 
 MUTANTS: tuple[Mutant, ...] = (
     Mutant(
-        "a part of a revision is taken for the whole",
+        "a watch fragment is treated as a complete revision",
         "G2",
         "hsm_pool/partition/store/etcd_client.py",
         "        if not response.fragment:\n            yield from self._flush()\n",
@@ -21,7 +21,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_CLIENT}::test_a_watcher_that_catches_up_gets_every_revision_whole",),
     ),
     Mutant(
-        "only the housekeeper's own member is checked for a full file",
+        "store maintenance checks only the local member's database size",
         "G1",
         "hsm_pool/partition/runtime/jobs/store_maintenance.py",
         " or self._check_due()",
@@ -29,7 +29,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_UPKEEP}::test_the_housekeeper_defragments_another_member_although_its_own_has_room",),
     ),
     Mutant(
-        "the alarm for corruption is ended like that of a full store",
+        "a corruption alarm is disarmed like a quota alarm",
         "G1",
         "hsm_pool/partition/store/etcd_client.py",
         "action=rpc_pb2.AlarmRequest.GET, alarm=rpc_pb2.NOSPACE),",
@@ -44,7 +44,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "a member is defragmented while another one still is",
+        "two members are defragmented at the same time",
         "G1",
         "hsm_pool/partition/runtime/jobs/store_maintenance.py",
         "            return status.alarm\n        return False\n",
@@ -52,7 +52,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_UPKEEP}::test_member_is_not_defragmented_while_another_one_is_defragmenting",),
     ),
     Mutant(
-        "a version that may lose data by it is defragmented",
+        "an etcd version with a defragmentation data loss bug is defragmented",
         "G1",
         "hsm_pool/partition/runtime/jobs/store_maintenance.py",
         "        if fault and fault.defragmenting:\n",
@@ -60,7 +60,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_UPKEEP}::test_etcd_versions_with_data_loss_bugs_are_never_defragmented",),
     ),
     Mutant(
-        "an etcd that loses data carries a pool once it was put in the place of another",
+        "a member starts after its etcd binary is replaced by a version with a data loss bug",
         "G1",
         "hsm_pool/node/etcd/etcd_binary.py",
         "    if fault and fault.refused:\n",
@@ -68,7 +68,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/unit/node/etcd/test_store_member.py::test_an_unusable_etcd_is_reported_in_the_member_log",),
     ),
     Mutant(
-        "a member whose data differs joins the others, which ends all writes",
+        "a corrupt member joins the cluster and blocks all writes",
         "G1",
         "hsm_pool/node/etcd/store_member.py",
         "    return all(_listens(url) for url in urls if url != settings.peer_url)\n",
@@ -76,7 +76,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_MEMBERS}::test_members_start_together_without_waiting_and_a_corrupt_one_stays_out",),
     ),
     Mutant(
-        "a partition that has started again does not know what it answered before",
+        "a restarted partition does not find its stored responses",
         "G1",
         "hsm_pool/partition/core/state.py",
         "        return self._lazy.get(name) if record is None and self._lazy else record\n",
@@ -84,7 +84,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_UNOPENED}::test_retry_gets_the_stored_response_and_decrypts_only_that_record",),
     ),
     Mutant(
-        "a version that was purged is opened once more",
+        "a purged key version can still be loaded lazily",
         "G2",
         "hsm_pool/partition/store/lazy_records.py",
         "self._entries.updated(removed), ",
@@ -92,7 +92,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_UNOPENED}::test_a_changed_version_is_the_new_one_and_a_purged_one_is_gone",),
     ),
     Mutant(
-        "a partition confirms an epoch key that is not in its seal",
+        "a partition confirms an epoch key before sealing it to disk",
         "G1",
         "hsm_pool/partition/runtime/key_search.py",
         "            return self._lifecycle.flush_seal()\n",
@@ -102,7 +102,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "a key is added although its seal was not written",
+        "a failed write of the seal is ignored when a key is added",
         "G1",
         "hsm_pool/partition/runtime/lifecycle.py",
         "        if failure := self._status.seal_failure:\n",

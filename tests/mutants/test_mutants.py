@@ -19,12 +19,12 @@ DEFAULT = [
     for name in (
         "a key-encryption key is used before every serving partition holds it",
         "a disabled key still decrypts",
-        "a partition without a lease gives keys",
-        "a transaction under the keys of a revoked epoch is taken",
-        "no floor of two serving partitions",
-        "a start takes log entries that do not follow each other",
+        "a partition without a lease sends pool keys to a peer",
+        "a transaction sealed under a revoked epoch is accepted",
+        "the minimum of two serving partitions is not enforced",
+        "the links between log entries are not checked at startup",
         "a transaction without audit records is applied",
-        "keys are counted and not weighed",
+        "the total size of keys is not limited",
     )
     for mutant in MUTANTS
     if mutant.name == name

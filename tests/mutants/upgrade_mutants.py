@@ -1,4 +1,4 @@
-"""Mutants that do without what people have: their pools, and the programs that they wrote."""
+"""Mutants that break compatibility with existing pools and client programs."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from tests.mutants.mutant import Mutant
 
 MUTANTS: tuple[Mutant, ...] = (
     Mutant(
-        "a stored field has another name",
+        "a stored field is renamed",
         "upgrade",
         "hsm_pool/node/provisioning/layout.py",
         '            "attended": self._new.attended,\n',
@@ -22,7 +22,7 @@ MUTANTS: tuple[Mutant, ...] = (
         fails_with="mhsm up .*KeyError: .*needs_quorum",
     ),
     Mutant(
-        "the format of a pool is not looked at",
+        "a pool's format version is not checked",
         "upgrade",
         "hsm_pool/client/data_directory.py",
         "    if form not in (POOL_FORMAT, MACHINE_FORMAT):\n",

@@ -1,4 +1,4 @@
-"""Mutants of what separates vaults."""
+"""Mutants of vault isolation."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _TOLD = f"{_VAULTS}::test_unauthorized_caller_cannot_tell_whether_a_vault_exists
 
 MUTANTS = (
     Mutant(
-        "all vaults have one key",
+        "all vaults share one sealing key",
         "G6",
         "hsm_pool/partition/store/sealing.py",
         "        if vault:\n",
@@ -19,7 +19,7 @@ MUTANTS = (
         (f"{_VAULTS}::test_material_of_one_vault_does_not_open_in_another",),
     ),
     Mutant(
-        "who may use a vault may use those whose names begin alike",
+        "a role on a vault applies to all vaults with that name prefix",
         "G8",
         _ROLES,
         'f"{folded(wanted)}/".startswith(f"{folded(assigned)}/")',
@@ -27,7 +27,7 @@ MUTANTS = (
         (_TOLD,),
     ),
     Mutant(
-        "the policies of a vault are for everybody",
+        "a vault's access policies apply to every principal",
         "G8",
         _ROLES,
         "        if policy.principal_id in principals\n",
@@ -35,7 +35,7 @@ MUTANTS = (
         (_TOLD,),
     ),
     Mutant(
-        "the addresses of a vault give it away",
+        "a vault's network rules reveal its existence to unauthorized callers",
         "G8",
         _ROLES,
         "    vault = vault_of_scope(access.scope)\n    if not _allowed(",
@@ -44,7 +44,7 @@ MUTANTS = (
         (_TOLD,),
     ),
     Mutant(
-        "the next vault of a name has the authority of the one before",
+        "a recreated vault reuses the CA key of its predecessor",
         "G3",
         "hsm_pool/partition/store/vault_authority.py",
         " {vault.created_ms} {name}",
@@ -52,7 +52,7 @@ MUTANTS = (
         ("tests/unit/partition/core/certificates/test_renewal.py::test_ca_key_is_unique_to_its_vault",),
     ),
     Mutant(
-        "certificates have another authority in the pool that takes a lost one's place",
+        "a vault's CA changes after a restore into another pool",
         "G1",
         "hsm_pool/partition/backup/contents.py",
         "if secret else vault",
@@ -60,7 +60,7 @@ MUTANTS = (
         (f"{_AUTHORITIES}::test_ca_survives_a_restore_into_another_pool",),
     ),
     Mutant(
-        "the authority of a new vault follows from the first epoch",
+        "a new vault's CA key is derived from the first epoch key",
         "G4",
         "hsm_pool/partition/services/vaults/vaults.py",
         "if serving.replica.record_level() >= _AUTHORITIES:",
