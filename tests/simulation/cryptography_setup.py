@@ -22,14 +22,14 @@ _CACHE_ENTRIES = 1024
 class _PlainMemory:
     """Replaces SecretMemory: a run creates more keyrings than a process may lock pages for."""
 
-    def __init__(self, _: int) -> None:
-        self._data = b""
+    def __init__(self, capacity: int) -> None:
+        self._view = memoryview(bytearray(capacity))
 
     def write(self, data: bytes) -> None:
-        self._data = data
+        self._view[: len(data)] = data
 
-    def view(self) -> bytes:
-        return self._data
+    def view(self) -> memoryview:
+        return self._view
 
 
 def _seeded_private_key(curve: ec.EllipticCurve) -> ec.EllipticCurvePrivateKey:
