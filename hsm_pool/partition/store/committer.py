@@ -219,14 +219,14 @@ class Committer:
         """
         with self._arrived:
             if not waiting:
-                self._await_queued(1, 0.2)
+                self._await_queued(1, None)
             if waiting or self._queue:
                 seconds = min(_GATHER_SECONDS, _GATHER_FRACTION * self._last_batch_seconds)
                 self._await_queued(self._last_batch_size - len(waiting), seconds)
             while self._queue and len(waiting) < limits.COMMANDS_PER_TRANSACTION_MAX:
                 waiting.append(self._queue.popleft())
 
-    def _await_queued(self, count: int, seconds: float) -> None:
+    def _await_queued(self, count: int, seconds: float | None) -> None:
         """Wait until ``count`` mutations are queued. The caller must hold the queue's lock."""
         self._wanted = count
         self._arrived.wait_for(lambda: len(self._queue) >= count or self._stopping.is_set(), seconds)
