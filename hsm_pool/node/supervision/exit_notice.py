@@ -5,13 +5,12 @@ from __future__ import annotations
 import fcntl
 import os
 import threading
+from contextlib import closing, suppress
 from pathlib import Path
 
-import grpc
-
-from hsm_pool.common import inner_channels
 from hsm_pool.common.settings import NodeSettings
-from mhsm.node.v1 import node_pb2, node_pb2_grpc
+from hsm_pool.node.supervision.node_client import CallFailed, NodeClient, tls_context
+from mhsm.node.v1 import node_pb2
 
 _CALL_SECONDS = 1.0
 
@@ -42,7 +41,7 @@ class ExitNotices:
 
     def __init__(self, settings: NodeSettings) -> None:
         self._endpoints = settings.peer_node_endpoints
-        self._credentials = inner_channels.credentials(settings.identity)
+        self._context = tls_context(settings.identity)
         self._threads: list[threading.Thread] = []
 
     def send(self, exited: int) -> None:
@@ -62,9 +61,7 @@ class ExitNotices:
             thread.join()
 
     def _notify(self, endpoint: str, exited: int) -> None:
-        try:
-            with inner_channels.open_channel(endpoint, self._credentials) as channel:
-                stub = node_pb2_grpc.NodeServiceStub(channel)
-                stub.NotifyExit(node_pb2.NotifyExitRequest(incarnation=exited), timeout=_CALL_SECONDS)
-        except grpc.RpcError:
-            return  # best effort: without the notice, peers wait for the lease to run out
+        request = node_pb2.NotifyExitRequest(incarnation=exited)
+        # Best effort: without the notice, peers wait for the lease to run out.
+        with closing(NodeClient(endpoint, self._context)) as client, suppress(CallFailed):
+            client.call("NotifyExit", request, node_pb2.NotifyExitResponse, _CALL_SECONDS)

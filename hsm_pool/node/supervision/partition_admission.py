@@ -16,18 +16,17 @@ import threading
 from dataclasses import dataclass
 from pathlib import Path
 
-import grpc
 import structlog
 
-from hsm_pool.common import inner_channels
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.settings import NodeSettings
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.node.supervision import ownership
 from hsm_pool.node.supervision.exit_notice import incarnation
+from hsm_pool.node.supervision.node_client import CallFailed, NodeClient, tls_context
 from hsm_pool.node.supervision.ownership import NodeUsers
 from hsm_pool.partition.firmware.slots import Slots
-from mhsm.node.v1 import node_pb2, node_pb2_grpc
+from mhsm.node.v1 import node_pb2
 
 _log = structlog.get_logger()
 _RETAINED_GENERATIONS = 2
@@ -121,8 +120,8 @@ class AdmissionWatch:
     """
 
     def __init__(self, settings: NodeSettings, known: int) -> None:
-        self._endpoints = settings.peer_node_endpoints
-        self._credentials = inner_channels.credentials(settings.identity)
+        context = tls_context(settings.identity)
+        self._clients = [NodeClient(endpoint, context) for endpoint in settings.peer_node_endpoints]
         self._known = known
         self._stopping = threading.Event()
         self.reader, self._writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
@@ -146,16 +145,15 @@ class AdmissionWatch:
         os.close(self._writer)
 
     def _run(self) -> None:
-        channels = [inner_channels.open_channel(endpoint, self._credentials) for endpoint in self._endpoints]
-        stubs = [node_pb2_grpc.NodeServiceStub(channel) for channel in channels]
+        request = node_pb2.GetAdmissionRequest()
         while not self._stopping.wait(_POLL_SECONDS):
-            for stub in stubs:
+            for client in self._clients:
                 try:
-                    reply = stub.GetAdmission(node_pb2.GetAdmissionRequest(), timeout=_CALL_SECONDS)
-                except grpc.RpcError:
+                    reply = client.call("GetAdmission", request, node_pb2.GetAdmissionResponse, _CALL_SECONDS)
+                except CallFailed:
                     continue
                 if reply.number > self._known:
                     self._known = reply.number
                     os.write(self._writer, f"{reply.number} {reply.incarnation}\n".encode())
-        for channel in channels:
-            channel.close()
+        for client in self._clients:
+            client.close()

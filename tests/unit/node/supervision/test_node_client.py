@@ -1,0 +1,151 @@
+"""The node agent's gRPC client, against a grpcio server."""
+
+from __future__ import annotations
+
+import socket
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from dataclasses import replace
+from pathlib import Path
+
+import grpc
+import pytest
+
+from hsm_pool.common import settings
+from hsm_pool.common.settings import Identity, NodeSettings, PartitionSettings
+from hsm_pool.node.provisioning.layout import NewPool, provision
+from hsm_pool.node.supervision import node_client
+from hsm_pool.node.supervision.node_client import CallFailed, NodeClient, tls_context
+from mhsm.node.v1.node_pb2 import GetAdmissionResponse
+
+SECONDS_MAX = 20.0
+LARGEST = GetAdmissionResponse(number=2**64 - 1, incarnation=2**64 - 1)
+
+
+class Server:
+    """A partition's node endpoint with methods that echo, fail, hang or return a wrong response."""
+
+    def __init__(self, partition: PartitionSettings) -> None:
+        self.endpoint = partition.node_endpoint
+        self.connections: set[str] = set()
+        self._identity = partition.node_plane
+        self.start()
+
+    def start(self) -> None:
+        methods = {
+            "Echo": self._echo,
+            "Fail": lambda _, context: context.abort(grpc.StatusCode.UNAVAILABLE, "starting"),
+            "Hang": self._hang,
+            "Large": lambda *_: b"\x08\x01" * 10_000,
+            "Malformed": lambda *_: b"\x08",
+        }
+        handlers = {name: grpc.unary_unary_rpc_method_handler(method) for name, method in methods.items()}
+        service = grpc.method_handlers_generic_handler("mhsm.node.v1.NodeService", handlers)
+        self._server = grpc.server(ThreadPoolExecutor(2), [service])
+        own = self._identity
+        pair = Path(own.key_file).read_bytes(), Path(own.certificate_file).read_bytes()
+        credentials = grpc.ssl_server_credentials([pair], Path(own.ca_file).read_bytes(), True)
+        self._server.add_secure_port(self.endpoint, credentials)
+        self._server.start()
+
+    def stop(self) -> None:
+        self._server.stop(None).wait(SECONDS_MAX)
+
+    def _echo(self, request: bytes, context: grpc.ServicerContext) -> bytes:
+        self.connections.add(context.peer())
+        return request
+
+    @staticmethod
+    def _hang(_: bytes, context: grpc.ServicerContext) -> bytes:
+        ended = threading.Event()
+        if context.add_callback(ended.set):
+            ended.wait(SECONDS_MAX)
+        return b""
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    directory = tmp_path_factory.mktemp("pool") / "data"
+    provision(directory, NewPool(attended=True, recoverable_days=7, etcd_binary="/etcd"))
+    return directory / "nodes"
+
+
+@pytest.fixture
+def agent(nodes: Path) -> Identity:
+    return settings.load(NodeSettings, nodes / "0/node.json").identity
+
+
+@pytest.fixture
+def server(nodes: Path) -> Iterator[Server]:
+    started = Server(settings.load(PartitionSettings, nodes / "1/partition.json"))
+    yield started
+    started.stop()
+
+
+@pytest.fixture
+def client(server: Server, agent: Identity) -> Iterator[NodeClient]:
+    with closing(NodeClient(server.endpoint, tls_context(agent))) as opened:
+        yield opened
+
+
+def echoes(client: NodeClient, message: GetAdmissionResponse = LARGEST) -> bool:
+    return client.call("Echo", message, GetAdmissionResponse, SECONDS_MAX) == message
+
+
+def test_an_agent_does_not_load_grpcio() -> None:
+    program = "import sys, hsm_pool.node.__main__; sys.exit('grpc' in sys.modules)"
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=SECONDS_MAX)
+
+
+def test_an_empty_message_is_a_response(client: NodeClient) -> None:
+    assert echoes(client, GetAdmissionResponse())
+
+
+def test_a_connection_is_reused_until_its_call_limit(client: NodeClient, server: Server) -> None:
+    """The largest messages must not exhaust the flow control window before that."""
+    assert all(echoes(client) for _ in range(node_client._CALLS_MAX))
+    assert len(server.connections) == 1
+    assert echoes(client)
+    assert len(server.connections) == 2
+
+
+@pytest.mark.parametrize("method", ["Fail", "Large", "Malformed", "Missing", "Hang"])
+def test_a_failed_call_does_not_affect_the_next(client: NodeClient, method: str) -> None:
+    assert echoes(client)
+    with pytest.raises(CallFailed):
+        client.call(method, LARGEST, GetAdmissionResponse, 0.05 if method == "Hang" else SECONDS_MAX)
+    assert echoes(client)
+
+
+def test_the_first_call_after_a_server_restart_succeeds(client: NodeClient, server: Server) -> None:
+    assert echoes(client)
+    server.stop()
+    server.start()
+    assert echoes(client)
+
+
+def test_a_server_that_never_responds_times_out(agent: Identity) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        client = NodeClient(f"127.0.0.1:{silent.getsockname()[1]}", tls_context(agent))
+        with pytest.raises(CallFailed, match="time"):
+            client.call("Echo", LARGEST, GetAdmissionResponse, 0.05)
+
+
+def test_a_server_of_another_ca_is_rejected(server: Server, agent: Identity, nodes: Path) -> None:
+    context = tls_context(replace(agent, ca_file=str(nodes / "0/pki/peer-trusted.crt")))
+    with pytest.raises(CallFailed, match="CERTIFICATE_VERIFY_FAILED"):
+        echoes(NodeClient(server.endpoint, context))
+    assert not server.connections
+
+
+@pytest.mark.parametrize("length", [126, 127, 128, 254, 255, 260])
+def test_long_header_values_are_encoded_correctly(client: NodeClient, server: Server, length: int) -> None:
+    """The authority can be a host name of up to 253 characters."""
+    assert echoes(client)
+    client._endpoint = "a" * length  # only the header uses it while the connection is open
+    assert echoes(client)
+    assert len(server.connections) == 1
