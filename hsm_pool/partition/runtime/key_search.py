@@ -22,6 +22,9 @@ from hsm_pool.partition.store.sealing import PoolKeys, Tampered
 from hsm_pool.partition.store.state_file import StateDirectory
 
 _POLL_SECONDS = 0.3
+_NEW_POOL_POLL_SECONDS = 0.03
+_NEW_POOL_POLLS = 100
+"""How many polls use the short interval: ``mhsm up --activate`` activates a pool as soon as it starts."""
 _HEALING_SECONDS = 2.0
 """How long to retry an unresponsive peer before reporting LOCKED. Retries continue after that."""
 
@@ -89,9 +92,13 @@ class KeySearch:
         return keys is not None
 
     def _run(self) -> None:
+        polls = 0  # counted from the first one that found the pool not activated
         while self._lifecycle.status.needs_keys:
             self.search_once()
-            if self._lifecycle.closing.wait(_POLL_SECONDS):
+            if polls or self._lifecycle.status.phase is PartitionState.PROVISIONED:
+                polls += 1
+            seconds = _NEW_POOL_POLL_SECONDS if 0 < polls <= _NEW_POOL_POLLS else _POLL_SECONDS
+            if self._lifecycle.closing.wait(seconds):
                 return
 
     def search_once(self) -> None:

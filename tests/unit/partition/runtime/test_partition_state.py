@@ -189,3 +189,25 @@ def test_ceremony_survives_a_brief_store_outage(harness) -> None:
     harness.partition.activation.activate(header, harness.keys, Operation("", "client/administrator"))
     assert harness.partition.holding_keys() is not None
     assert harness.partition.status.header == header
+
+
+def test_a_new_pool_is_polled_quickly_for_a_limited_time(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The short interval applies only once the store has shown that the pool is not activated."""
+    waits: list[float] = []
+
+    def get(_: str) -> None:
+        if not waits:
+            raise Ambiguous
+
+    def wait(seconds: float) -> bool:
+        waits.append(seconds)
+        return len(waits) == 5
+
+    monkeypatch.setattr(key_search, "_NEW_POOL_POLLS", 2)
+    monkeypatch.setattr(harness.partition.store, "get", get)
+    monkeypatch.setattr(harness.partition.lifecycle.closing, "wait", wait)
+    harness.partition.key_search._run()
+    slow, quick = key_search._POLL_SECONDS, key_search._NEW_POOL_POLL_SECONDS
+    assert waits == [slow, quick, quick, slow, slow]
