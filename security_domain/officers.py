@@ -89,6 +89,11 @@ def check_officers(certificates_der: Sequence[bytes], required: int) -> list[Off
 def make_officer(common_name: str) -> tuple[bytes, rsa.RSAPrivateKey]:
     """Generate an officer's RSA-3072 key and self-signed certificate (PEM), for practice ceremonies."""
     key = rsa.generate_private_key(65537, RSA_BITS_GENERATED)
+    return self_signed_certificate(common_name, key), key
+
+
+def self_signed_certificate(common_name: str, key: rsa.RSAPrivateKey) -> bytes:
+    """Return a self-signed certificate (PEM) for an officer's key."""
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
     now = datetime.now(UTC)
     certificate = (
@@ -101,7 +106,7 @@ def make_officer(common_name: str) -> tuple[bytes, rsa.RSAPrivateKey]:
         .not_valid_after(now + _VALIDITY)
         .sign(key, hashes.SHA256())
     )
-    return certificate.public_bytes(serialization.Encoding.PEM), key
+    return certificate.public_bytes(serialization.Encoding.PEM)
 
 
 def certificate_der(file: bytes) -> bytes:

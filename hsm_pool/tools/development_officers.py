@@ -32,7 +32,7 @@ _DOMAIN_FILE: Final = "security-domain.json"
 _OFFICERS: Final = new_officers.COUNT
 _REQUIRED: Final = 2
 _SERVING_SECONDS: Final = 60.0
-_POLL_SECONDS: Final = 0.05
+_POLL_SECONDS: Final = 0.02
 
 
 def has_domain(data_directory: Path) -> bool:
@@ -45,7 +45,7 @@ def activate(data_directory: Path, generated: new_officers.NewOfficers | None = 
 
     Args:
         data_directory: The pool's data directory.
-        generated: Officers whose generation the caller has already started.
+        generated: Keys whose generation the caller has already started.
 
     Raises:
         MHSMError: The pool rejected the activation.
@@ -59,8 +59,8 @@ def activate(data_directory: Path, generated: new_officers.NewOfficers | None = 
         for number in range(_OFFICERS):
             if not _key_file(directory, number).is_file():
                 generated = generated or new_officers.generate()
-                certificate_pem, key = generated[number].result()
-                new_keys[number] = key
+                key = new_keys[number] = generated[number].result()
+                certificate_pem = officers.self_signed_certificate(f"own-officer-{number + 1}", key)
                 _certificate_file(directory, number).write_bytes(certificate_pem)
                 write_atomically(_key_file(directory, number), officers.save_private_key(key))
         _cancel_unfinished_ceremony(pool)
@@ -153,8 +153,9 @@ def _submit(
 def _await_serving(pool: Pool) -> None:
     """Wait until all partitions serve. A timeout is not an error: clients use those that are serving."""
     until = time.monotonic() + _SERVING_SECONDS
-    while time.monotonic() < until and not all(_serves(pool, index) for index in range(3)):
-        time.sleep(_POLL_SECONDS)
+    for index in range(3):
+        while time.monotonic() < until and not _serves(pool, index):
+            time.sleep(_POLL_SECONDS)
 
 
 def _serves(pool: Pool, index: int) -> bool:

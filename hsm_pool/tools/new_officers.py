@@ -1,6 +1,6 @@
 """Generates the keys of development officers in the background, so that a new pool can start meanwhile.
 
-Keep this module's imports light: ``mhsm up --activate`` imports it before it starts any process.
+Keep this module's imports light: ``mhsm up --activate`` imports it before it creates the pool.
 """
 
 from __future__ import annotations
@@ -8,19 +8,19 @@ from __future__ import annotations
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Final
 
-from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
-
-from security_domain import officers
+from cryptography.hazmat.primitives.asymmetric import rsa
 
 COUNT: Final = 3
+_RSA_BITS: Final = 2048
+"""The minimum for an officer. Larger keys take several times as long, and these are stored unencrypted."""
 
-NewOfficers = list[Future[tuple[bytes, RSAPrivateKey]]]
-"""Each officer's certificate (PEM) and key."""
+NewOfficers = list[Future[rsa.RSAPrivateKey]]
+"""Each officer's key."""
 
 
 def generate() -> NewOfficers:
-    """Start generating the officers in another thread. Key generation releases the GIL."""
+    """Start generating the keys in another thread. Key generation releases the GIL."""
     executor = ThreadPoolExecutor(1, thread_name_prefix="officers")
-    generating = [executor.submit(officers.make_officer, f"own-officer-{n}") for n in range(1, COUNT + 1)]
+    generating = [executor.submit(rsa.generate_private_key, 65537, _RSA_BITS) for _ in range(COUNT)]
     executor.shutdown(wait=False)
     return generating

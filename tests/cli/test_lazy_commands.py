@@ -41,6 +41,7 @@ def test_each_deferred_command_exists_and_its_help_fits_a_line() -> None:
         (["key", "list", "--help"], {"cryptography"}),
         (["certificate", "--help"], set()),
         (["secret", "list", "--help"], set()),
+        (["up", "--help"], set()),
         (["down", "--help"], set()),
         (["kill", "--help"], set()),
     ],

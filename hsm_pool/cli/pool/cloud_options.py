@@ -9,7 +9,7 @@ import os
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
@@ -17,9 +17,10 @@ from hsm_pool import limits
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
 from hsm_pool.client import development_client
 from hsm_pool.client.connection import Connection, GatewayConnection, NotAClientDirectory, load_running
-from hsm_pool.client.tokens import NoIssuer
-from hsm_pool.cloud import environment
 from hsm_pool.cloud import settings as cloud_settings
+
+if TYPE_CHECKING:
+    from hsm_pool.cloud.environment import Environment
 
 F = TypeVar("F", bound=Callable[..., Any])
 _RETRY_SECONDS = 0.2
@@ -27,6 +28,8 @@ _RETRY_SECONDS = 0.2
 
 def identity_options(function: F) -> F:
     """Add --as and --credential."""
+    from hsm_pool.cloud import environment  # slow, and mhsm up does not need it
+
     credential = click.option(
         "--credential",
         type=click.Choice(environment.CREDENTIALS),
@@ -98,11 +101,14 @@ def running_gateway(data_dir: Path) -> tuple[Connection, GatewayConnection]:
 
 def prepared_environment(
     connection: Connection, gateway: GatewayConnection, principal: str, credential: str, vault: str
-) -> environment.Environment:
+) -> Environment:
     """Return the environment variables that route a program through the gateway proxy, or exit on error.
 
     Retries while the token issuer is still starting, because ``mhsm up`` waits only for the partitions.
     """
+    from hsm_pool.client.tokens import NoIssuer
+    from hsm_pool.cloud import environment
+
     deadline = time.monotonic() + limits.GATEWAY_CONNECT_SECONDS
     while True:
         try:

@@ -8,32 +8,28 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from hsm_pool.cli.pool import start_failures
 from hsm_pool.client.command_failures import STILL_STARTING
-from hsm_pool.client.connection import Connection, NoConnection, load_connection
+from hsm_pool.client.connection import NoConnection, load_connection
 from hsm_pool.cloud import settings as cloud_settings
-from hsm_pool.errors import MHSMError
 from hsm_pool.node.provisioning import ports
 from hsm_pool.node.supervision.process_facts import supervisor_process_id
-from hsm_pool.node.supervision.processes import with_parent_death_signal
 from hsm_pool.tools.interruption import defer_signals
-from mhsm.enclave.v1 import enclave_pb2
 
 if TYPE_CHECKING:
+    from hsm_pool.cli.pool.start_readiness import Readiness
+    from hsm_pool.client.connection import Connection
     from mhsm.enclave.v1.enclave_pb2 import PartitionState
 
-_READY = {
-    enclave_pb2.PARTITION_STATE_PROVISIONED,
-    enclave_pb2.PARTITION_STATE_LOCKED,
-    enclave_pb2.PARTITION_STATE_SERVING,
-    enclave_pb2.PARTITION_STATE_DRAINED,
-    enclave_pb2.PARTITION_STATE_QUARANTINED,
-}
 _UP_SECONDS = 90.0
 _POLL_SECONDS = 0.1
+_EARLY_POLL_SECONDS = 0.025
+_EARLY_SECONDS = 5.0
+"""How long the short interval is used. A start that takes longer has a busy machine or a problem."""
 _PORT_SECONDS = 5.0
 """How long to wait for another process to release a port."""
 _END_SECONDS = 40.0
@@ -104,8 +100,12 @@ class PoolStart:
                 self._log_size = os.fstat(log).st_size
                 module = "hsm_pool.node.supervisor"
                 command = [sys.executable, "-m", module, "--data-dir", str(self._directory)]
+                if self.attached:
+                    from hsm_pool.node.supervision import processes  # slow to import
+
+                    command = processes.with_parent_death_signal(command)
                 self._process = subprocess.Popen(
-                    with_parent_death_signal(command) if self.attached else command,
+                    command,
                     stdin=subprocess.DEVNULL,
                     stdout=log,
                     stderr=log,
@@ -146,16 +146,22 @@ class PoolStart:
         Raises:
             NotStarted: The wait timed out, or a process failed to start.
         """
-        deadline = time.monotonic() + _UP_SECONDS
-        while time.monotonic() < deadline:
-            self._check_not_attached()
-            states, waits_for = self._look()
-            if states is not None:
-                return states
-            self.on_progress(waits_for)
-            self._check_supervisor()
-            self._check_processes()
-            time.sleep(_POLL_SECONDS)
+        from hsm_pool.cli.pool.start_readiness import Readiness  # slow: imported while the supervisor starts
+
+        began = time.monotonic()
+        with closing(Readiness()) as readiness:
+            while (elapsed := time.monotonic() - began) < _UP_SECONDS:
+                self._check_not_attached()
+                waits_for = "the processes are being started"
+                if connection := self._connection():
+                    states, waits_for, awaited = readiness.check(connection)
+                    if states is not None:
+                        self.awaited = list(awaited)
+                        return states
+                self.on_progress(waits_for)
+                self._check_supervisor()
+                self._check_processes(readiness)
+                time.sleep(_EARLY_POLL_SECONDS if elapsed < _EARLY_SECONDS else _POLL_SECONDS)
         raise NotStarted(
             f"the pool is not ready after {_UP_SECONDS:.0f} s ({waits_for}), and is still starting",
             f"mhsm status\nmhsm down\nlogs: {self._directory}/nodes/*/logs",
@@ -202,10 +208,15 @@ class PoolStart:
             why = start_failures.last_error(log, self._log_size) or "no reason was logged"
             raise NotStarted(f"the supervisor exited immediately: {why}", f"log: {log}")
 
-    def _check_processes(self) -> None:
+    def _connection(self) -> Connection | None:
         try:
-            connection = load_connection(self._directory)
+            return load_connection(self._directory)
         except NoConnection:
+            return None
+
+    def _check_processes(self, readiness: Readiness) -> None:
+        connection = self._connection()
+        if connection is None:
             return
         lost = start_failures.explain_lost_pool(connection)
         if lost:
@@ -213,61 +224,11 @@ class PoolStart:
         why = start_failures.process_failure(connection)
         if why is None:
             return
-        ready = sum(_state(connection, entry.index)[0] in _READY for entry in connection.partitions)
+        ready = readiness.count_ready(connection)
         check_room(self._directory, _MEBIBYTE)  # a full disk would be the real cause of any logged error
         # Keep one machine of three running, so that its partition can be replaced from the first one.
         useful = ready >= _SERVING_MIN or not all(entry.is_here for entry in connection.partitions)
         raise NotStarted(why, "mhsm status" if useful else "", hopeless=not useful)
-
-    def _look(self) -> tuple[list[PartitionState.ValueType] | None, str]:
-        """Return the partitions' states if all are ready; otherwise None and the reason for waiting."""
-        try:
-            connection = load_connection(self._directory)
-        except NoConnection:
-            return None, "the processes are being started"
-        states: list[PartitionState.ValueType] = []
-        for entry in filter(lambda entry: entry.is_here, connection.partitions):
-            if not entry.process_ids.get("partition"):
-                return None, f"partition {entry.index}: its process is being started"
-            state, what = _state(connection, entry.index)
-            if state not in _READY:
-                if state and (awaited := _unreachable_machines(connection)):
-                    self.awaited = awaited
-                    return [state], ""
-                return None, f"partition {entry.index}: {what}"
-            states.append(state)
-        locked = enclave_pb2.PARTITION_STATE_LOCKED
-        if locked in states and len({*states, *_states_elsewhere(connection)} - {None}) > 1:
-            # One partition may unseal or heal a moment later than the first: then it is not locked.
-            return None, f"partition {states.index(locked)} is getting the pool's keys from its peers"
-        return states, ""
-
-
-def _states_elsewhere(connection: Connection) -> list[PartitionState.ValueType | None]:
-    return [_state(connection, entry.index)[0] for entry in connection.partitions if not entry.is_here]
-
-
-def _unreachable_machines(connection: Connection) -> list[str]:
-    """Return the hosts of the pool's other machines if none of them responds; otherwise an empty list.
-
-    Without at least one of them, the etcd cluster has no quorum.
-    """
-    if any(_states_elsewhere(connection)):
-        return []
-    return [entry.endpoint.rpartition(":")[0] for entry in connection.partitions if not entry.is_here]
-
-
-def _state(connection: Connection, index: int) -> tuple[PartitionState.ValueType | None, str]:
-    """Return a partition's state (None if it does not respond) and a description of it."""
-    from hsm_pool.client.pool import Pool  # slow, so it is imported while the supervisor starts
-
-    with Pool(connection, connection.observer, partition=index, timeout_seconds=1.0) as pool:
-        try:
-            status = pool.partition_status(index)
-        except MHSMError:
-            return None, "it does not respond yet"
-    name = enclave_pb2.PartitionState.Name(status.state).removeprefix("PARTITION_STATE_").lower()
-    return status.state, f"{name}, {status.state_reason}" if status.state_reason else name
 
 
 def check_room(directory: Path, needed_bytes: int) -> None:

@@ -1,15 +1,21 @@
-"""mhsm up: create a pool, start its processes and wait until they are ready."""
+"""mhsm up: create a pool, start its processes and wait until they are ready.
+
+Nothing else runs until this command has started the supervisor, so it imports gRPC and protobuf after that.
+"""
 
 from __future__ import annotations
 
+import importlib
+import sys
 import time
-from contextlib import ExitStack, nullcontext
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from hsm_pool.cli.common.exit_codes import FAILED, INTERRUPTED, LOCKED, UNREACHABLE, fail
+from hsm_pool.cli.common.exit_codes import INTERRUPTED, UNREACHABLE, fail
 from hsm_pool.cli.common.options import data_directory_option, json_option
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo, escape
@@ -21,20 +27,17 @@ from hsm_pool.cli.pool import (
     up_cloud,
     up_foreground,
     up_options,
-    up_report,
     up_variables,
 )
 from hsm_pool.cli.pool.pool_settings import new_pool, usable_etcd
 from hsm_pool.client import data_directory
 from hsm_pool.client.connection import load_connection
-from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.common import starting
-from hsm_pool.errors import InvalidField, MHSMError
+from hsm_pool.errors import InvalidField
 from hsm_pool.identity import issuer_key_cache
 from hsm_pool.node.provisioning import ports
 from hsm_pool.node.supervision.process_facts import supervisor_process_id
 from hsm_pool.tools.interruption import interruptible
-from mhsm.enclave.v1 import enclave_pb2
 
 if TYPE_CHECKING:
     from hsm_pool.tools.new_officers import NewOfficers
@@ -76,8 +79,9 @@ def up(context: click.Context, /, data_dir: Path, as_json: bool, activate: bool,
     if export_directory:
         up_clients.check_export_directory(export_directory)
     with interruptible(), ExitStack() as stack:
-        created = not data_directory.is_pool(directory) and _create_pool(directory, options)
-        generated = _generate_officers() if created and activate else None
+        is_new = not data_directory.is_pool(directory)
+        generated = _generate_officers() if is_new and activate else None
+        created = is_new and _create_pool(directory, options)
         if not created:
             up_cloud.refuse_hosted(directory)
             _store_options(directory, options, explicit)
@@ -91,9 +95,12 @@ def up(context: click.Context, /, data_dir: Path, as_json: bool, activate: bool,
         if foreground:
             stack.enter_context(up_foreground.attached(directory, start))
         with nullcontext() if start.joined else starting.marked(directory):
-            states = _start(start, as_json=as_json)
+            needed_next = "hsm_pool.cli.pool.up_activation" if activate else "hsm_pool.cli.pool.up_report"
+            states = _start(start, needed_next, as_json=as_json)
             if activate:
-                states = _serve_with_own_officers(directory, states, generated, as_json=as_json)
+                from hsm_pool.cli.pool import up_activation
+
+                states = up_activation.serve_with_own_officers(directory, states, generated, as_json=as_json)
                 _prepare_payment(directory)
             if gateway := load_connection(directory).gateway:
                 up_cloud.await_hosted_pools(directory, gateway.hsm_name)
@@ -103,6 +110,8 @@ def up(context: click.Context, /, data_dir: Path, as_json: bool, activate: bool,
                 up_clients.export_authorities(directory, export_directory)
         if (keys := issuer_key_cache.status(directory)) and (keys["error"] or not keys["fetched_at"]):
             echo(issuer_key_cache.describe(keys), err=True)
+        from hsm_pool.cli.pool import up_report
+
         up_report.report_started(directory, states, start, created=created, as_json=as_json)
 
 
@@ -208,28 +217,16 @@ def _changed_rest_port(directory: Path, wanted: int | None) -> int | None:
     return wanted
 
 
-def _start(start: pool_start.PoolStart, *, as_json: bool) -> list[PartitionState.ValueType]:
+def _start(start: pool_start.PoolStart, needed_next: str, *, as_json: bool) -> list[PartitionState.ValueType]:
     """Start the pool's processes and wait for them. Return the partition states.
 
-    After a permanent failure or an interruption, the processes that this command started are stopped.
+    The module ``needed_next`` is imported meanwhile. After a permanent failure or an interruption, the
+    processes that this command started are stopped.
     """
-    from rich.console import Console
-    from rich.text import Text
-
-    console = Console(stderr=True)
-    reported_at = time.monotonic()
-    with console.status("starting the pool") as status:
-
-        def on_progress(waits_for: str) -> None:
-            nonlocal reported_at
-            status.update(Text(f"waiting: {escape(waits_for)}"))
-            if not console.is_terminal and not as_json and time.monotonic() - reported_at > _SILENT_SECONDS:
-                reported_at = time.monotonic()
-                echo(f"waiting: {waits_for}", err=True)
-
-        start.on_progress = on_progress
+    with _progress(as_json=as_json) as start.on_progress:
         try:
             start.begin()
+            importlib.import_module(needed_next)
             return start.await_ready()
         except KeyboardInterrupt:
             if start.attached:
@@ -244,36 +241,31 @@ def _start(start: pool_start.PoolStart, *, as_json: bool) -> list[PartitionState
             fail(str(failed), failed.next_steps + stopped, UNREACHABLE, reason=failed.reason)
 
 
+@contextmanager
+def _progress(*, as_json: bool) -> Iterator[Callable[[str], None]]:
+    """Yield a function that shows what the start is waiting for: in a spinner, or in occasional lines."""
+    if sys.stderr.isatty():
+        from rich.console import Console
+        from rich.text import Text
+
+        with Console(stderr=True).status("starting the pool") as status:
+            yield lambda waits_for: status.update(Text(f"waiting: {escape(waits_for)}"))
+        return
+    reported_at = time.monotonic()
+
+    def report(waits_for: str) -> None:
+        nonlocal reported_at
+        if not as_json and time.monotonic() - reported_at > _SILENT_SECONDS:
+            reported_at = time.monotonic()
+            echo(f"waiting: {waits_for}", err=True)
+
+    yield report
+
+
 def _generate_officers() -> NewOfficers:
     from hsm_pool.tools import new_officers
 
     return new_officers.generate()
-
-
-def _serve_with_own_officers(
-    directory: Path, states: list[PartitionState.ValueType], generated: NewOfficers | None, *, as_json: bool
-) -> list[PartitionState.ValueType]:
-    """Activate or unlock the pool with generated officer keys, and return the partitions' new states."""
-    from hsm_pool.tools import development_officers
-
-    is_new = set(states) == {enclave_pb2.PARTITION_STATE_PROVISIONED}
-    if not is_new and enclave_pb2.PARTITION_STATE_LOCKED not in states:
-        return states
-    if not is_new and not development_officers.has_domain(directory):
-        fail("the pool is locked, and was not activated with --activate", up_report.UNLOCK, LOCKED)
-    if not as_json:
-        echo(f"{'activating' if is_new else 'unlocking'} the pool with generated officers", err=True)
-    try:
-        if is_new:
-            development_officers.activate(directory, generated)
-        else:
-            development_officers.unlock(directory)
-    except MHSMError as error:
-        fail(error.message, "mhsm status", UNREACHABLE if isinstance(error, PoolUnreachable) else FAILED)
-    if is_new:
-        keys = directory / development_officers.DIRECTORY
-        echo(f"anyone who can read {keys} can unlock the pool: do not store important keys in it", err=True)
-    return [enclave_pb2.PARTITION_STATE_SERVING] * len(states)
 
 
 def _check_admission_policy(directory: Path) -> None:

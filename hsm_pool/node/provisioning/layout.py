@@ -26,6 +26,7 @@ from hsm_pool.client.data_directory import (
     DirectoryRefused,
 )
 from hsm_pool.client.development_client import object_id
+from hsm_pool.common import development_authority
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.settings import (
     AttestationAuthority,
@@ -44,7 +45,6 @@ from hsm_pool.common.settings import (
     TokenSettings,
     TraceSettings,
 )
-from hsm_pool.identity import attestation_authority
 from hsm_pool.identity.issuer_files import ATTESTATION_KEY, KEYS_PATH, SIGNING_KEY, new_key
 from hsm_pool.identity.issuer_key_cache import POOL_FIELD, KeyCache, KeySource
 from hsm_pool.limits import PARTITIONS
@@ -52,10 +52,11 @@ from hsm_pool.node.provisioning.machines import Machines, Ports, operators_conne
 from hsm_pool.node.provisioning.pki import POOL_VALIDITY, SHORT_VALIDITY, Authority
 from hsm_pool.node.provisioning.ports import REST_PORT_FILE, reserve_new
 from hsm_pool.node.provisioning.server_certificates import VAULT_HOSTS
-from hsm_pool.partition.core.access.roles import CRYPTO_OFFICER, CRYPTO_USER
 from hsm_pool.pkcs11 import pins
 
 _CONCURRENT_SYNCS = 16
+_KEY_ROLES = ("21dbd100-6940-42c2-9190-5d6cb909625b", "515eb02d-2335-4d2d-92f2-b1cbdf9c3778")
+"""Azure's ids of Crypto User and Crypto Officer. Importing the roles would load the partition's core."""
 
 STORE_PREFIX = "/mhsm/"
 AUDIENCE = "https://managedhsm.azure.net"
@@ -416,9 +417,7 @@ class _Builder:
             versions_per_key_max=self._new.versions_per_key_max,
             initial_administrators=self._initial_administrators(),
             initial_assignments=tuple(
-                InitialAssignment(name, role.role_definition_id)
-                for name in self._key_users()
-                for role in (CRYPTO_USER, CRYPTO_OFFICER)
+                InitialAssignment(name, role) for name in self._key_users() for role in _KEY_ROLES
             ),
             tokens=self._tokens(index),
             rest=self._rest(index),
@@ -566,9 +565,9 @@ class _Builder:
         if self._new.tokens != "development":
             return self._new.attestation_authorities
         url = f"https://{self._issuer}"
-        keys_url = url + attestation_authority.KEYS_PATH
+        keys_url = url + development_authority.KEYS_PATH
         keys = self._keys_of_issuer(index, "attestations", self._attestation_key, keys_url)
-        own = AttestationAuthority(url + attestation_authority.ISSUER_PATH, *keys)
+        own = AttestationAuthority(url + development_authority.ISSUER_PATH, *keys)
         return (*self._new.attestation_authorities, own)
 
     def _token_issuer(self) -> None:

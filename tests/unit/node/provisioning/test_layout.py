@@ -20,6 +20,7 @@ from hsm_pool.common import settings
 from hsm_pool.common.settings import NodeSettings, PartitionSettings
 from hsm_pool.identity.issuer import object_id
 from hsm_pool.node.provisioning.layout import ExternalIssuer, ExternalStore, NewPool, provision
+from hsm_pool.partition.core.access.roles import CRYPTO_OFFICER, CRYPTO_USER
 from tests.support.running_pool import mhsm
 
 pytestmark = pytest.mark.slow
@@ -60,6 +61,12 @@ def node(directory: Path, index: int) -> NodeSettings:
 
 
 # -- created files -----------------------------------------------------------------------
+
+
+def test_the_application_starts_as_crypto_user_and_crypto_officer(made: Path) -> None:
+    assignments = partition(made, 0).initial_assignments
+    roles = {one.role_definition_id for one in assignments if one.principal_id == "client/application"}
+    assert roles == {CRYPTO_USER.role_definition_id, CRYPTO_OFFICER.role_definition_id}
 
 
 def test_every_file_that_settings_name_is_there_under_its_final_path(made: Path) -> None:

@@ -1,0 +1,115 @@
+"""Asks the partitions of a starting pool whether they are ready.
+
+This module loads gRPC, so ``mhsm up`` imports it only after it has started the supervisor.
+"""
+
+from __future__ import annotations
+
+import socket
+from typing import TYPE_CHECKING, NamedTuple
+
+from hsm_pool.client.pool import Pool
+from hsm_pool.errors import MHSMError
+from mhsm.enclave.v1 import enclave_pb2
+
+if TYPE_CHECKING:
+    from hsm_pool.client.connection import Connection
+    from mhsm.enclave.v1.enclave_pb2 import PartitionState
+
+_READY = {
+    enclave_pb2.PARTITION_STATE_PROVISIONED,
+    enclave_pb2.PARTITION_STATE_LOCKED,
+    enclave_pb2.PARTITION_STATE_SERVING,
+    enclave_pb2.PARTITION_STATE_DRAINED,
+    enclave_pb2.PARTITION_STATE_QUARANTINED,
+}
+_CALL_SECONDS = 1.0
+_SILENT = "it does not respond yet"
+
+
+class Progress(NamedTuple):
+    """The result of one readiness check."""
+
+    states: list[PartitionState.ValueType] | None
+    """The states of this machine's partitions, or None if they are not all ready."""
+    waits_for: str = ""
+    awaited_machines: tuple[str, ...] = ()
+    """The other machines, at least one of which must start before the pool can."""
+
+
+class Readiness:
+    """Polls the partitions' states. Not thread-safe; close it after use.
+
+    A poll is cheap: it opens a client only once the partition listens, and keeps the client while it works.
+    """
+
+    def __init__(self) -> None:
+        self._clients: dict[int, Pool] = {}
+
+    def close(self) -> None:
+        """Close the connections to the partitions."""
+        while self._clients:
+            self._clients.popitem()[1].close()
+
+    def check(self, connection: Connection) -> Progress:
+        """Return the partitions' states if all are ready, or else the reason for waiting."""
+        states: list[PartitionState.ValueType] = []
+        for entry in filter(lambda entry: entry.is_here, connection.partitions):
+            if not entry.process_ids.get("partition"):
+                return Progress(None, f"partition {entry.index}: its process is being started")
+            state, what = self._state(connection, entry.index)
+            if state not in _READY:
+                if state and (awaited := self._unreachable_machines(connection)):
+                    return Progress([state], awaited_machines=awaited)
+                return Progress(None, f"partition {entry.index}: {what}")
+            states.append(state)
+        locked = enclave_pb2.PARTITION_STATE_LOCKED
+        if locked in states and len({*states, *self._states_elsewhere(connection)} - {None}) > 1:
+            # One partition may unseal or heal a moment later than the first: then it is not locked.
+            index = states.index(locked)
+            return Progress(None, f"partition {index} is getting the pool's keys from its peers")
+        return Progress(states)
+
+    def count_ready(self, connection: Connection) -> int:
+        """Return how many of the pool's partitions, on any machine, are ready."""
+        return sum(self._state(connection, entry.index)[0] in _READY for entry in connection.partitions)
+
+    def _states_elsewhere(self, connection: Connection) -> list[PartitionState.ValueType | None]:
+        others = (entry for entry in connection.partitions if not entry.is_here)
+        return [self._state(connection, entry.index)[0] for entry in others]
+
+    def _unreachable_machines(self, connection: Connection) -> tuple[str, ...]:
+        """Return the hosts of the pool's other machines if none of them responds; otherwise no hosts.
+
+        Without at least one of them, the etcd cluster has no quorum.
+        """
+        if any(self._states_elsewhere(connection)):
+            return ()
+        others = (entry for entry in connection.partitions if not entry.is_here)
+        return tuple(entry.endpoint.rpartition(":")[0] for entry in others)
+
+    def _state(self, connection: Connection, index: int) -> tuple[PartitionState.ValueType | None, str]:
+        """Return a partition's state (None if it does not respond) and a description of it."""
+        if index not in self._clients:
+            entry = connection.partitions[index]
+            if entry.is_here and not _listens(entry.endpoint):
+                return None, _SILENT
+            self._clients[index] = Pool(
+                connection, connection.observer, partition=index, timeout_seconds=_CALL_SECONDS
+            )
+        try:
+            status = self._clients[index].partition_status(index)
+        except MHSMError:
+            self._clients.pop(index).close()  # it would wait before it reconnects
+            return None, _SILENT
+        name = enclave_pb2.PartitionState.Name(status.state).removeprefix("PARTITION_STATE_").lower()
+        return status.state, f"{name}, {status.state_reason}" if status.state_reason else name
+
+
+def _listens(endpoint: str) -> bool:
+    host, _, port = endpoint.rpartition(":")
+    try:
+        socket.create_connection((host, int(port)), _CALL_SECONDS).close()
+    except OSError:
+        return False
+    return True

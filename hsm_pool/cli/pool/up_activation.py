@@ -1,0 +1,42 @@
+"""mhsm up --activate: activates or unlocks a started pool with generated officers."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from hsm_pool.cli.common.exit_codes import FAILED, LOCKED, UNREACHABLE, fail
+from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.pool import up_report
+from hsm_pool.client.errors import PoolUnreachable
+from hsm_pool.errors import MHSMError
+from hsm_pool.tools import development_officers
+from mhsm.enclave.v1 import enclave_pb2
+
+if TYPE_CHECKING:
+    from hsm_pool.tools.new_officers import NewOfficers
+    from mhsm.enclave.v1.enclave_pb2 import PartitionState
+
+
+def serve_with_own_officers(
+    directory: Path, states: list[PartitionState.ValueType], generated: NewOfficers | None, *, as_json: bool
+) -> list[PartitionState.ValueType]:
+    """Activate or unlock the pool with generated officer keys, and return the partitions' new states."""
+    is_new = set(states) == {enclave_pb2.PARTITION_STATE_PROVISIONED}
+    if not is_new and enclave_pb2.PARTITION_STATE_LOCKED not in states:
+        return states
+    if not is_new and not development_officers.has_domain(directory):
+        fail("the pool is locked, and was not activated with --activate", up_report.UNLOCK, LOCKED)
+    if not as_json:
+        echo(f"{'activating' if is_new else 'unlocking'} the pool with generated officers", err=True)
+    try:
+        if is_new:
+            development_officers.activate(directory, generated)
+        else:
+            development_officers.unlock(directory)
+    except MHSMError as error:
+        fail(error.message, "mhsm status", UNREACHABLE if isinstance(error, PoolUnreachable) else FAILED)
+    if is_new:
+        keys = directory / development_officers.DIRECTORY
+        echo(f"anyone who can read {keys} can unlock the pool: do not store important keys in it", err=True)
+    return [enclave_pb2.PARTITION_STATE_SERVING] * len(states)
