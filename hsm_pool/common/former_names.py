@@ -9,11 +9,13 @@ import importlib
 import sys
 import warnings
 from collections.abc import Sequence
-from importlib.abc import InspectLoader, MetaPathFinder
 from importlib.machinery import ModuleSpec
 from importlib.util import find_spec, spec_from_loader
 from types import CodeType, ModuleType
-from typing import Final
+from typing import TYPE_CHECKING, Final, cast
+
+if TYPE_CHECKING:
+    from importlib.abc import InspectLoader, Loader
 
 _ROOT: Final = "hsm_pool."
 _PACKAGES: Final = {
@@ -239,8 +241,11 @@ def current_name(name: str) -> str | None:
     return current_name(_ROOT + moved) or _ROOT + moved  # it may have moved again
 
 
-class _FormerNames(MetaPathFinder, InspectLoader):
-    """Resolves an old name to the current module object, so that its classes are not duplicated."""
+class _FormerNames:
+    """Resolves an old name to the current module object, so that its classes are not duplicated.
+
+    It is a finder and a loader. It has no base classes, because importing ``importlib.abc`` is slow.
+    """
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None = None, target: ModuleType | None = None
@@ -251,7 +256,11 @@ class _FormerNames(MetaPathFinder, InspectLoader):
         if found is None:
             return None
         is_package = fullname.removeprefix(_ROOT) in _PACKAGES
-        return spec_from_loader(fullname, self, origin=found.origin, is_package=is_package)
+        return spec_from_loader(fullname, cast("Loader", self), origin=found.origin, is_package=is_package)
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        """Return None, which selects the default module type."""
+        del spec
 
     def exec_module(self, module: ModuleType) -> None:
         now = current_name(module.__name__)
@@ -265,8 +274,7 @@ class _FormerNames(MetaPathFinder, InspectLoader):
         """Return the code of a module that is run by its former name (``python -m``)."""
         spec = find_spec(current_name(fullname) or fullname)
         assert spec is not None
-        assert isinstance(spec.loader, InspectLoader)
-        return spec.loader.get_code(spec.name)
+        return cast("InspectLoader", spec.loader).get_code(spec.name)
 
     def get_source(self, fullname: str) -> str | None:
         """Return None; the source belongs to the current module."""

@@ -21,6 +21,7 @@ from hsm_pool.partition.ceremony.frames import read_frame, write_frame
 from hsm_pool.partition.sandbox import hardening, system_calls
 from hsm_pool.partition.sandbox.hardening import Measure
 from mhsm.ceremony.v1 import ceremony_pb2
+from mhsm.pool.v1 import pool_pb2
 from mhsm.record.v1 import record_pb2
 from security_domain import domain, officers
 from security_domain.azure import domain as azure_domain
@@ -119,7 +120,7 @@ class _Ceremony:
             security_domain_file=self.file,
             azure_security_domain_file=self.azure_file,
             new_officers=self.new_thumbprints,
-            hardening=[measure.value for measure in measures],
+            hardening=[pool_pb2.HardeningMeasure.ValueType(measure.value) for measure in measures],
         )
         collector = self._recovery or self._azure_recovery
         if collector:

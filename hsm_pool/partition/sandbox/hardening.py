@@ -16,7 +16,6 @@ from pathlib import Path
 from hsm_pool.partition.sandbox import confinement, landlock, system_calls
 from hsm_pool.partition.sandbox.landlock import LandlockUnavailable
 from hsm_pool.partition.sandbox.system_calls import FilterUnavailable
-from mhsm.pool.v1 import pool_pb2
 
 _PR_GET_DUMPABLE = 3
 _PR_SET_DUMPABLE = 4
@@ -32,13 +31,16 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 class Measure(Enum):
-    """A hardening measure. The values are those of the protobuf enum."""
+    """A hardening measure. The values are those of mhsm.pool.v1.HardeningMeasure.
 
-    NO_CORE_FILES = pool_pb2.HARDENING_MEASURE_NO_CORE_FILES
-    NOT_DUMPABLE = pool_pb2.HARDENING_MEASURE_NOT_DUMPABLE
-    NO_NEW_PRIVILEGES = pool_pb2.HARDENING_MEASURE_NO_NEW_PRIVILEGES
-    SYSTEM_CALL_FILTER = pool_pb2.HARDENING_MEASURE_SYSTEM_CALL_FILTER
-    LANDLOCK = pool_pb2.HARDENING_MEASURE_LANDLOCK
+    They are repeated here so that node agents need not import protobuf.
+    """
+
+    NO_CORE_FILES = 1
+    NOT_DUMPABLE = 2
+    NO_NEW_PRIVILEGES = 3
+    SYSTEM_CALL_FILTER = 4
+    LANDLOCK = 5
 
 
 def harden_process() -> None:

@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from hsm_pool.partition.sandbox.hardening import Measure
+from mhsm.pool.v1 import pool_pb2
 from tests.support.kernel import needs_landlock, needs_seccomp
 from tests.support.running_pool import ROOT
 
@@ -329,3 +331,8 @@ def test_landlock_is_refused_while_another_thread_runs() -> None:
 def test_duplicated_modules_are_identical(module: str) -> None:
     ours = (ROOT / "hsm_pool" / "partition" / "sandbox" / module).read_bytes()
     assert (ROOT / "fabric_controller" / module).read_bytes() == ours
+
+
+def test_measures_have_the_values_of_the_protobuf_enum() -> None:
+    values = {f"HARDENING_MEASURE_{measure.name}": measure.value for measure in Measure}
+    assert {"HARDENING_MEASURE_UNSPECIFIED": 0, **values} == dict(pool_pb2.HardeningMeasure.items())

@@ -1,0 +1,58 @@
+"""Compiles the generated methods of a dataclass when they are first used, instead of at import.
+
+A partition defines about 300 dataclasses with up to six generated methods each, and calls few of them.
+Compiling them all takes a quarter of its import time. The source text is still generated when the class is
+defined, so nothing is read from disk later. After the first use, the class has the ordinary method.
+
+This wraps a private function of :mod:`dataclasses`, which Python 3.13 removed. There it has no effect.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable
+from functools import partial
+from types import FunctionType
+from typing import Any, Final
+
+_HOOK: Final = "_create_fn"
+_create_method: Final = getattr(dataclasses, _HOOK, None)
+
+
+class _DeferredMethod:
+    """A descriptor that replaces itself with the compiled method. Threads that race compile equal methods."""
+
+    def __init__(self, name: str, *arguments: Any, **options: Any) -> None:
+        assert _create_method
+        self.__name__ = name
+        self._compile: Callable[[], FunctionType] = partial(_create_method, name, *arguments, **options)
+        self._method: FunctionType | None = None
+
+    def _compiled(self) -> FunctionType:
+        if self._method is None:
+            self._method = self._compile()
+        return self._method
+
+    def __get__(self, instance: object, owner: type) -> Any:
+        method = self._compiled()
+        for base in owner.__mro__:
+            if vars(base).get(self.__name__) is self:
+                method.__qualname__ = f"{base.__qualname__}.{self.__name__}"
+                setattr(base, self.__name__, method)
+        return method.__get__(instance, owner)
+
+    def __call__(self, instance: object) -> Any:
+        """Call ``__repr__``, which dataclasses wraps in a recursion guard instead of storing it directly."""
+        return self._compiled()(instance)
+
+
+def install() -> None:
+    """Defer the methods of the dataclasses that are defined from now on."""
+    if _create_method:
+        setattr(dataclasses, _HOOK, _DeferredMethod)
+
+
+def uninstall() -> None:
+    """Restore the default for later dataclasses. Methods that are already deferred keep working."""
+    if _create_method:
+        setattr(dataclasses, _HOOK, _create_method)

@@ -1,0 +1,23 @@
+"""A pool's processes do not import libraries that they do not need, which would slow down every start."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+
+_NO_SERVER_NEEDS = {"azure", "fsspec", "greenlet", "jinja2", "opentelemetry", "rich", "tuf", "yaml"}
+_UNWANTED = {
+    "hsm_pool.partition.__main__": {"click", "hsm_pool.partition.api.payment.server"},
+    "hsm_pool.partition.ceremony.child": {"asyncio", "grpc", "ssl", "structlog"},
+    "hsm_pool.identity.issuer": {"asyncio", "google.protobuf", "grpc", "importlib.abc"},
+    "hsm_pool.cloud.gateway": {"cryptography", "google.protobuf", "grpc", "importlib.abc"},
+}
+
+
+@pytest.mark.parametrize("module", _UNWANTED)
+def test_a_process_does_not_import_what_it_does_not_need(module: str) -> None:
+    program = f"import sys, {module}; print(*sys.modules)"
+    output = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    assert not set(output.stdout.split()) & (_NO_SERVER_NEEDS | _UNWANTED[module])
