@@ -2,8 +2,8 @@
 
 Each transaction costs four etcd writes: its own, and one lease renewal from each partition to confirm it. To
 share that cost among more mutations, the next transaction waits until the other partitions have applied the
-last one. Mutations that arrive meanwhile are batched, and each caller is woken once, when its response can be
-sent.
+last one, and briefly for the callers of the last one to submit again. Mutations that arrive meanwhile are
+batched, and each caller is woken once, when its response can be sent.
 
 Each transaction is a compare-and-swap on the head of the hash chain, so only one can take each sequence
 number. If etcd's response is ambiguous, the watch shows the outcome: the transaction committed if the next
@@ -53,10 +53,8 @@ _DECISION_SECONDS = 1.0
 """How long to wait for an ambiguous transaction to appear before an empty mutation forces a decision."""
 _APPLIED_SECONDS = 0.1
 """How long the next transaction waits for all partitions to apply the last one; one may be down."""
-_GATHER_FRACTION = 0.25
-"""Callers in one batch tend to return together. Wait for them for this fraction of the last commit time."""
-_GATHER_SECONDS = 0.02
-"""Upper limit on that wait."""
+_GATHER_SECONDS_MAX = 0.05
+"""Upper limit on how long the next transaction waits for the callers of the last one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,10 +133,10 @@ class Committer:
         self._arrived = threading.Condition()
         """Guards the queue. Notified when the queue reaches the length that the commit thread waits for."""
         self._wanted = 1
-        self._last_batch_size = 1
-        """The number of mutations in the last committed batch."""
-        self._last_batch_seconds = 0.0
-        """How long the last batch took, from evaluation to response."""
+        self._expected = 1
+        """The number of callers that were in the last committed batch or queued behind it."""
+        self._expected_until = 0.0
+        """When to stop waiting for those callers, on the monotonic clock."""
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="committer", daemon=True)
         self._thread.start()
@@ -213,16 +211,11 @@ class Committer:
         self._fail_waiting(waiting)
 
     def _gather(self, waiting: list[_Submission]) -> None:
-        """Move queued mutations into the next batch.
-
-        Callers of the last batch often submit again at once, so wait briefly for as many mutations as it had.
-        """
+        """Move queued mutations into the next batch. Deferred mutations in ``waiting`` are not delayed."""
         with self._arrived:
             if not waiting:
                 self._await_queued(1, None)
-            if waiting or self._queue:
-                seconds = min(_GATHER_SECONDS, _GATHER_FRACTION * self._last_batch_seconds)
-                self._await_queued(self._last_batch_size - len(waiting), seconds)
+                self._await_queued(self._expected, max(0.0, self._expected_until - time.monotonic()))
             while self._queue and len(waiting) < limits.COMMANDS_PER_TRANSACTION_MAX:
                 waiting.append(self._queue.popleft())
 
@@ -230,6 +223,16 @@ class Committer:
         """Wait until ``count`` mutations are queued. The caller must hold the queue's lock."""
         self._wanted = count
         self._arrived.wait_for(lambda: len(self._queue) >= count or self._stopping.is_set(), seconds)
+
+    def _expect_callers(self, count: int, commit_seconds: float) -> None:
+        """Let the next batch wait for the ``count`` callers of this one, which often submit again at once.
+
+        Otherwise concurrent callers split into two groups that commit alternately, and need twice as many
+        transactions. Waiting for longer than a commit takes would cost more than that second transaction.
+        """
+        with self._arrived:
+            self._expected = min(count + len(self._queue), limits.COMMANDS_PER_TRANSACTION_MAX)
+        self._expected_until = time.monotonic() + min(commit_seconds, _GATHER_SECONDS_MAX)
 
     def _fail_waiting(self, waiting: list[_Submission]) -> None:
         """Fail all waiting submissions after the replica has stopped."""
@@ -289,7 +292,7 @@ class Committer:
             return deferred
         if committed:
             self._await_others(transaction.sequence)
-            self._last_batch_size, self._last_batch_seconds = len(accepted), time.monotonic() - began
+            self._expect_callers(len(accepted), time.monotonic() - began)
             for submission, reply in accepted:
                 submission.operation.on_chain = True
                 submission.finish(transaction.sequence, reply)

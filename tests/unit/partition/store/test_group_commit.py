@@ -7,8 +7,10 @@ import queue
 import random
 import threading
 from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 import orjson
 import pytest
@@ -17,7 +19,7 @@ from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import CommitUnknown, PayloadTooLarge
 from hsm_pool.partition.core.model import POOL, PoolRecord, Record, object_name
 from hsm_pool.partition.deadline import Deadline
-from hsm_pool.partition.store import chain, loading
+from hsm_pool.partition.store import chain, committer, loading
 from hsm_pool.partition.store.committer import Committer, Mutation
 from hsm_pool.partition.store.etcd_client import (
     Ambiguous,
@@ -158,8 +160,8 @@ class Partitions:
         return made
 
     def close(self) -> None:
-        for committer in self.committers:
-            committer.close()
+        for running in self.committers:
+            running.close()
         for follower in self.followers:
             follower._stopping.set()
         self.store.close()
@@ -191,6 +193,38 @@ def test_concurrent_writes_at_one_partition_are_batched(partitions: Partitions) 
     made = partitions.write([0] * WRITERS, 20)
     assert len(made) == 20 * WRITERS
     assert partitions.store.committed <= len(made) / 2
+
+
+@pytest.mark.parametrize("partitions", [0.0], indirect=True)
+@pytest.mark.parametrize("returns", [True, False])
+def test_queued_write_waits_a_limited_time_for_the_previous_caller(
+    partitions: Partitions, monkeypatch: pytest.MonkeyPatch, returns: bool
+) -> None:
+    """Without the wait, two callers commit alternately and never share a transaction."""
+    writer, evaluating = partitions.committers[0], threading.Event()
+    # On this clock, the first commit takes a minute.
+    monkeypatch.setattr(committer, "time", SimpleNamespace(monotonic=lambda: 60.0 * evaluating.is_set()))
+    if returns:
+        monkeypatch.setattr(committer, "_GATHER_SECONDS_MAX", 60.0)
+
+    def wait_for_second_caller(_: object) -> bytes:
+        evaluating.set()
+        until(lambda: writer._queue, 60, "a queued write")
+        return b""
+
+    def submit_second() -> None:
+        assert evaluating.wait(60)
+        writer.submit(Mutation(create("queued", 1)), Deadline.after(20))
+
+    with ThreadPoolExecutor(1) as threads:
+        queued = threads.submit(submit_second)
+        first = Mutation(create("first", 1), encode_reply=wait_for_second_caller)
+        writer.submit(first, Deadline.after(20))
+        if returns:
+            until(lambda: writer._wanted == 2 or queued.done(), 60, "the next batch")
+            writer.submit(Mutation(create("again", 1)), Deadline.after(20))
+        queued.result()
+    assert partitions.store.committed == 2
 
 
 @pytest.mark.parametrize("partitions", [0.0], indirect=True)
