@@ -138,13 +138,15 @@ class SortedSet(Generic[T]):
             return edited[index]
 
         for item in removed:
-            chunk_of(item).remove(item)
-        for item in added:
-            chunk_of(item).append(item)
+            chunk = chunk_of(item)
+            del chunk[bisect.bisect_left(chunk, item)]
+        # Sorted first, so that a bulk load only appends.
+        for item in sorted(added):
+            bisect.insort(chunk_of(item), item)
         result: SortedSet[T] = SortedSet()
         result._chunks, result._firsts = self._chunks.copy(), self._firsts.copy()
         for index in sorted(edited, reverse=True):
-            chunk = sorted(edited[index])
+            chunk = edited[index]
             size = _CHUNK_ITEMS if len(chunk) > 2 * _CHUNK_ITEMS else 2 * _CHUNK_ITEMS
             pieces = [chunk[start : start + size] for start in range(0, len(chunk), size)]
             result._chunks[index : index + 1] = pieces

@@ -8,7 +8,7 @@ from hsm_pool import limits
 from hsm_pool.errors import LimitExceeded
 from hsm_pool.partition.core.model import POOL, PoolRecord, Record, stored_bytes
 from hsm_pool.partition.core.objects.ids import ObjectId
-from hsm_pool.partition.core.state import Changes, Overlay, View
+from hsm_pool.partition.core.state import Changes, View
 
 
 def check_keys(view: View, added: int = 1, vault: str = "") -> None:
@@ -101,9 +101,12 @@ def check_backup(object_id: ObjectId, records: Iterable[Record]) -> None:
 
 def _exceeds_limit(view: View, changes: Changes, bytes_max: int, *kinds: str) -> bool:
     """Return whether the changes grow the records of these kinds to more than ``bytes_max``."""
-    changed = Overlay(view)
-    changed.put(changes)
-    return changed.bytes_held(*kinds) > max(bytes_max, view.bytes_held(*kinds))
+    growth = 0
+    for name, record in changes.items():
+        before = view.get(name)
+        if name[0] in kinds:
+            growth += (stored_bytes(record) if record else 0) - (stored_bytes(before) if before else 0)
+    return growth > 0 and view.bytes_held(*kinds) + growth > bytes_max
 
 
 def _pool(view: View) -> PoolRecord:
