@@ -355,6 +355,12 @@ LEASE_SECONDS: Final = 3.0
 RENEWAL_SECONDS: Final = 0.5
 """Interval between lease renewals. One is also sent immediately after each mutation."""
 
+IDLE_SECONDS: Final = 10.0
+"""A healthy pool stops renewing its leases after this long without a request."""
+
+IDLE_RENEWAL_SECONDS: Final = 30.0
+"""Interval between the renewals with which a sleeping partition shows that it is alive."""
+
 CLOCK_RATE_ERROR: Final = 0.01
 """Bound on the difference of clock rates between machines."""
 

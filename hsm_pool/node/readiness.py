@@ -22,17 +22,18 @@ from hsm_pool.client.connection import NoConnection, load_running
 _TIMEOUT_SECONDS: Final = 3.0
 _METRICS_BYTES_MAX: Final = 16 * 1024 * 1024
 _STATE: Final = "mhsm_partition_state"
-_LEASE: Final = "mhsm_lease_remaining_seconds"
+_AVAILABLE: Final = ("mhsm_lease_remaining_seconds", "mhsm_standby")
 
 
 def problem_in(metrics: str) -> str:
     """Return why a partition with these metrics is not ready, "" if it is."""
-    lines = "\n".join(line for line in metrics.splitlines() if line.startswith((_STATE, _LEASE)))
+    lines = "\n".join(line for line in metrics.splitlines() if line.startswith((_STATE, *_AVAILABLE)))
     samples = [sample for family in text_string_to_metric_families(lines) for sample in family.samples]
     states = [sample.labels.get("state") for sample in samples if sample.name == _STATE and sample.value]
     if states != ["serving"]:
         return f"is {states[0]}" if states else "reports no state"
-    return "" if any(sample.name == _LEASE and sample.value > 0 for sample in samples) else "has no lease"
+    available = any(sample.name in _AVAILABLE and sample.value > 0 for sample in samples)
+    return "" if available else "has no lease"
 
 
 def problems(directory: Path) -> list[str]:

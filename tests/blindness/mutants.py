@@ -99,9 +99,9 @@ MUTANTS: tuple[Mutant, ...] = (
 NOT_SEEN = Mutant(
     "a partition leaks a key through the applied sequence, 48 bits per response",
     "hsm_pool/partition/services/admin/controller.py",
-    "        fresh = replica.lease_remaining() > 0\n        return ControllerView(\n            *known,\n"
+    "        fresh = replica.is_available()\n        return ControllerView(\n            *known,\n"
     "            fresh=fresh,\n            applied_sequence=replica.snapshot.head.sequence,\n",
-    "        fresh = replica.lease_remaining() > 0\n        key = serving.keyring().export().reveal()\n"
+    "        fresh = replica.is_available()\n        key = serving.keyring().export().reveal()\n"
     "        place = int(time.time()) % (len(key) // 6) * 6\n        return ControllerView(\n"
     "            *known,\n            fresh=fresh,\n"
     '            applied_sequence=int.from_bytes(key[place : place + 6], "big"),\n',

@@ -600,8 +600,8 @@ MUTANTS: tuple[Mutant, ...] = (
         "a newly started partition handles a command without waiting for its peers' renewals",
         "G5",
         "hsm_pool/partition/store/leases.py",
-        "                lambda: self._stopped or self.serving() == self.lease_holders(), _RENEWAL_WAIT_SECONDS\n",
-        "                lambda: True, _RENEWAL_WAIT_SECONDS\n",
+        "lambda: self._stopped or self.serving() == self.lease_holders(), seconds",
+        "lambda: True, seconds",
         (
             "tests/unit/partition/store/test_floor.py::test_newly_started_partition_waits_for_its_peers_renewals",
         ),

@@ -33,6 +33,14 @@ MUTANTS: tuple[Mutant, ...] = (
         _SCHEDULES,
     ),
     Mutant(
+        "a partition on standby responds without a lease",
+        "G2",
+        "hsm_pool/partition/store/leases.py",
+        "        return max(0.0, self._fresh_until - boot_time())\n",
+        "        return max(0.0, self._fresh_until - boot_time(), self.standby_remaining())\n",
+        _SCHEDULES,
+    ),
+    Mutant(
         "a commit with an unknown outcome is retried immediately",
         "G1",
         "hsm_pool/partition/store/committer.py",

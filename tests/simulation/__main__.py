@@ -25,8 +25,9 @@ _MODULES = (
     "hsm_pool.partition.services.vaults.secrets",
     "hsm_pool.partition.services.vaults.vaults",
 )
-_VAULT_SEEDS = 10
-"""Multiples of this number run the vault scenario, and all other seeds the key scenario."""
+_CYCLE = 10
+_REMAINDERS = {"vaults": 0, "idle": 3}
+"""A seed's remainder modulo ``_CYCLE`` selects these scenarios. All other seeds run the key scenario."""
 
 
 def main() -> int:
@@ -37,7 +38,10 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, help="of processor time, after which no further one begins")
     parser.add_argument("--replay", action="store_true", help="begin with the seeds that failed once")
     parser.add_argument("--trace", action="store_true", help="tell what happens")
-    parser.add_argument("--vaults", action="store_true", help="use only the seeds of the vault scenario")
+    for name, remainder in _REMAINDERS.items():
+        parser.add_argument(
+            f"--{name}", dest="remainder", action="store_const", const=remainder, help="only this scenario"
+        )
     options = parser.parse_args()
 
     import_product(_MODULES)
@@ -48,13 +52,14 @@ def main() -> int:
     from tests.simulation import cryptography_setup
 
     cryptography_setup.install()
-    from tests.simulation import pool, vault_pool
+    from tests.simulation import idle_pool, pool, vault_pool
 
     disks = pool.new_disks()
     seeds = list(range(options.seed, options.seed + options.schedules))
-    if options.vaults:
-        first = options.seed + -options.seed % _VAULT_SEEDS
-        seeds = [first + number * _VAULT_SEEDS for number in range(options.schedules)]
+    scenarios = {_REMAINDERS["vaults"]: vault_pool.VaultPool, _REMAINDERS["idle"]: idle_pool.IdlePool}
+    if options.remainder is not None:
+        first = options.seed + (options.remainder - options.seed) % _CYCLE
+        seeds = [first + number * _CYCLE for number in range(options.schedules)]
     if options.replay:
         lines = FAILED_BEFORE.read_text().splitlines()
         seeds = [int(line.split()[0]) for line in lines if line and line[0] != "#"] + seeds
@@ -65,7 +70,7 @@ def main() -> int:
         if options.seconds and time.process_time() - started > options.seconds:
             break
         random.seed(seed)
-        scenario = pool.Pool if seed % _VAULT_SEEDS else vault_pool.VaultPool
+        scenario = scenarios.get(seed % _CYCLE, pool.Pool)
         schedule = scenario(seed, disks, print if options.trace else lambda _: None)
         try:
             schedule.run()

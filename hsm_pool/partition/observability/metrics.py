@@ -189,6 +189,11 @@ class PartitionCollector:
             "Seconds that the partition may serve without renewing its lease.",
             lease,
         )
+        yield _gauge(
+            "mhsm_standby",
+            "1 while the partition needs no lease because the pool is idle or just waking up, otherwise 0.",
+            float(replica is not None and not lease and replica.is_available()),
+        )
         snapshot = replica.snapshot if replica else None
         sequence = snapshot.head.sequence if snapshot else 0
         yield _gauge("mhsm_applied_sequence", "Sequence number of the last applied transaction.", sequence)

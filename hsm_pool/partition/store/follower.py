@@ -26,6 +26,8 @@ _STALL_SECONDS = 0.7
 """The watch is considered stuck if it has not delivered a committed renewal after this long."""
 _SILENT_SECONDS = 5.0
 """Interval between renewals while the partition has surrendered its lease."""
+_WAKING_SECONDS = 0.1
+"""Interval between renewals while a partition that slept has not obtained a lease."""
 _LAGGING_READS_MAX = 4
 _LAGGING_READ_SECONDS = 0.5
 _UNRECORDED_SECONDS = 0.25
@@ -54,7 +56,8 @@ class Follower:
         self._saved_sequence = 0
         self._disk_writes = True
         self._loaded = threading.Event()
-        replica.on_applied = self._renew_now.set
+        replica.on_applied = self._confirm_applied
+        replica.on_wake = self._renew_now.set
         self._threads = [
             threading.Thread(target=self._guarded(target), name=name, daemon=True)
             for name, target in (("follower", self._follow), ("renewer", self._renew))
@@ -74,6 +77,11 @@ class Follower:
         for thread in self._threads:
             if thread is not threading.current_thread():
                 thread.join()
+
+    def _confirm_applied(self) -> None:
+        """Send a renewal at once, because the writer waits for it."""
+        self._replica.keep_awake()
+        self._renew_now.set()
 
     def _guarded(self, target: Callable[[], None]) -> Callable[[], None]:
         def run() -> None:
@@ -113,6 +121,7 @@ class Follower:
                 self._load(self._applied())
             except Ambiguous as error:
                 _log.debug("watch broken", cause=str(error))
+                self._replica.keep_awake()
                 self._stopping.wait(_RECONNECT_SECONDS)
 
     def _await_audit_log(self) -> None:
@@ -176,18 +185,23 @@ class Follower:
 
     def _renew(self) -> None:
         self._loaded.wait()
+        replica = self._replica
         counter = 0
         surrendered = False
         silent_until = 0.0
         while not self._stopping.is_set():
             self._renew_now.clear()
-            # No one waits for a surrendered partition. It still renews occasionally, because that is the only
-            # way to detect a stuck watch, which would hide that it was resumed.
-            if not (surrendered and self._replica.withdrawn) or boot_time() >= silent_until:
-                silent_until = boot_time() + _SILENT_SECONDS
+            # No one waits for a surrendered or sleeping partition. It still renews occasionally, because that
+            # is the only way to detect a stuck watch, which would hide that it was resumed.
+            silent = surrendered if replica.withdrawn else replica.asleep
+            if not silent or boot_time() >= silent_until:
                 counter += 1
                 surrendered = self._renew_once(counter)
-            self._renew_now.wait(limits.RENEWAL_SECONDS)
+                asleep = replica.sleep_if_idle()
+                silent_until = boot_time() + (limits.IDLE_RENEWAL_SECONDS if asleep else _SILENT_SECONDS)
+            waking = not replica.asleep and replica.standby_remaining() and not replica.lease_remaining()
+            # A long wait would not count the time for which the machine is suspended.
+            self._renew_now.wait(_WAKING_SECONDS if waking else limits.RENEWAL_SECONDS)
 
     def _renew_once(self, counter: int) -> bool:
         """Write one lease renewal to etcd; return whether it gave up the lease instead of extending it."""

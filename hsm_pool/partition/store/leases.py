@@ -5,7 +5,8 @@ Partitions renew their leases by writing to etcd, and all of them see the renewa
 
 A lease starts just before its renewal is sent. It becomes valid when the watch has delivered the renewal and
 this partition has applied every transaction that committed before the renewal. The rules are in
-:mod:`hsm_pool.partition.core.cluster.freshness`.
+:mod:`hsm_pool.partition.core.cluster.freshness`. An unused pool sleeps, and renews its leases on demand
+(:mod:`hsm_pool.partition.core.cluster.idleness`).
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from hsm_pool.partition.core.cluster.freshness import (
     agreed_clock_offset,
     clock_skew_seconds,
 )
+from hsm_pool.partition.core.cluster.idleness import IdleTracker
 from hsm_pool.partition.core.state import State
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.store import chain, record_levels
@@ -89,6 +91,9 @@ class Leases:
         """Replaced by a single assignment, under the lock."""
         self.revision = 0
         self._tracker = FreshnessTracker(index)
+        self._idleness = IdleTracker(boot_time())
+        self.on_wake: Callable[[], None] = lambda: None
+        """Called under the lock when the partition needs a lease again."""
         self.pool_time_ms = 0
         self.mutation_log: MutationLog = _NoLog()
         self.wall_time_ms: Callable[[], int] = system_time_ms
@@ -158,6 +163,48 @@ class Leases:
                 self._note_drained()
                 self._condition.notify_all()
 
+    def keep_awake(self) -> None:
+        """Record that this partition is in use, and wake the pool if it sleeps. Does not wait for a lease."""
+        self._idleness.used_at = boot_time()
+        if self._idleness.asleep:
+            with self._condition:
+                self._wake()
+
+    def _wake(self) -> None:
+        if self._idleness.asleep:
+            self._idleness.wake(boot_time())
+            self.on_wake()
+            self._condition.notify_all()
+
+    def sleep_if_idle(self) -> bool:
+        """After a renewal, fall or stay asleep if the whole pool is healthy and idle; otherwise wake up.
+
+        Returns:
+            Whether the partition sleeps.
+        """
+        with self._condition:
+            healthy = self.lease_remaining() and len(self.available()) == limits.PARTITIONS
+            if healthy and self._idleness.all_idle(boot_time()):
+                self._idleness.sleep(boot_time())
+                # The next request then waits for a renewal, which also brings the pool time up to date.
+                self._fresh_until = 0.0
+            elif self._idleness.asleep:
+                self.keep_awake()
+            return self._idleness.asleep
+
+    @property
+    def asleep(self) -> bool:
+        """Whether this partition has stopped renewing its lease because the pool is idle."""
+        return self._idleness.asleep
+
+    def standby_remaining(self) -> float:
+        """Return for how many seconds this partition still counts as available without a lease."""
+        return 0.0 if self.withdrawn else max(0.0, self._idleness.standby_until - boot_time())
+
+    def is_available(self) -> bool:
+        """Return whether this partition holds a lease, or sleeps and expects to obtain one on demand."""
+        return bool(self.lease_remaining() or self.standby_remaining())
+
     def new_renewal(self, counter: int) -> record_pb2.Renewal:
         """Build a lease renewal that reports the last applied transaction, and record its send time."""
         with self._condition:
@@ -173,6 +220,7 @@ class Leases:
                 epoch=self.keys.epoch,
                 lease_remaining_ms=0 if self.withdrawn else int(1000 * self.lease_remaining()),
                 record_level=record_levels.CURRENT,
+                idle=self._idleness.is_unused(boot_time()) and len(self.available()) == limits.PARTITIONS,
             )
             content = renewal.SerializeToString(deterministic=True)
             renewal.mac = self.keys.mac(renewal.epoch, _RENEWAL_LABEL, content)
@@ -225,6 +273,11 @@ class Leases:
             return False
         now = boot_time()
         self._clocks[renewal.partition_index] = (renewal.wall_time_ms / 1000 - now, now)
+        self._idleness.observe_renewal(renewal.partition_index, now, idle=renewal.idle and of_now)
+        if not renewal.idle:
+            self._wake()  # not keep_awake(): the partitions would keep each other awake forever
+        if of_now:  # before the lease starts, because requests read both without the lock
+            self._advance_pool_time(renewal.wall_time_ms)
         if renewal.partition_index == self.index:
             if renewal.incarnation == self.incarnation:
                 self._own_renewal_returned(renewal.counter)
@@ -274,12 +327,15 @@ class Leases:
         return clock_skew_seconds(self._recent_clocks(), self.index) > limits.CLOCK_SKEW_SECONDS_MAX
 
     def _recent_clocks(self) -> dict[int, float]:
-        """Return each partition's recently reported wall clock, as an offset from the boot clock."""
+        """Return each partition's recently reported wall clock, as an offset from the boot clock.
+
+        On standby, the reports from the sleeping partitions' last renewals count as recent.
+        """
         now = boot_time()
         return {
             index: offset
             for index, (offset, received_at) in self._clocks.items()
-            if now - received_at < limits.LEASE_SECONDS
+            if now - received_at < limits.LEASE_SECONDS or now < self._idleness.standby_until
         }
 
     def agreed_time_ms(self) -> int | None:
@@ -331,6 +387,7 @@ class Leases:
     def peer_exited(self, index: int, incarnation: int) -> None:
         """Record a node agent's notice that a partition's process has exited."""
         with self._condition:
+            self.keep_awake()
             self._tracker.observe_exit(index, incarnation)
             self._tracker.advance(boot_time())
             self._condition.notify_all()
@@ -340,21 +397,29 @@ class Leases:
         with self._condition:
             return self._tracker.serving(boot_time()) | self._itself()
 
+    def available(self) -> frozenset[int]:
+        """Return the partitions that hold a lease or are on standby. This does not wake the pool."""
+        with self._condition:
+            return self.serving() | self._on_standby()
+
+    def _on_standby(self) -> frozenset[int]:
+        return self._tracker.running() | {self.index} if self.standby_remaining() else frozenset()
+
     def await_serving(self) -> frozenset[int]:
         """Return the partitions that hold a lease, after waiting briefly for a renewal from each candidate.
 
-        A partition that has just started has not received renewals from the others yet.
+        A partition that has just started or woken up has not received renewals from the others yet.
         """
         with self._condition:
-            self._condition.wait_for(
-                lambda: self._stopped or self.serving() == self.lease_holders(), _RENEWAL_WAIT_SECONDS
-            )
+            self.keep_awake()
+            seconds = max(_RENEWAL_WAIT_SECONDS, self.standby_remaining())
+            self._condition.wait_for(lambda: self._stopped or self.serving() == self.lease_holders(), seconds)
             return self.serving()
 
     def lease_holders(self) -> frozenset[int]:
-        """Return the partitions that may hold a lease, itself included."""
+        """Return the partitions that may hold a lease or are on standby, itself included."""
         with self._condition:
-            return self._tracker.lease_holders(boot_time()) | self._itself()
+            return self._tracker.lease_holders(boot_time()) | self._itself() | self._on_standby()
 
     def lease_holders_and_snapshot(self) -> tuple[frozenset[int], Snapshot]:
         """Return the partitions that may hold a lease and the latest snapshot, as of one store revision."""
@@ -398,7 +463,7 @@ class Leases:
         It is safe for two partitions to believe so: compaction and restores are idempotent, and scheduled
         work is evaluated again when it is committed.
         """
-        return membership.housekeeper(self.state.pool().housekeeper, self.serving()) == self.index
+        return membership.housekeeper(self.state.pool().housekeeper, self.available()) == self.index
 
     def compaction_revision(self) -> int:
         """Return the oldest etcd revision that this partition or any possibly serving one still needs."""

@@ -75,6 +75,7 @@ class Replica(Applied):
             MHSMError: The error that ``decide`` raised, once the other partitions have confirmed the records
                 that it read.
         """
+        self.keep_awake()
         cached = self._cache.get(cache_key)
         if cached is not None and self.unchanged(cached):
             return cached
@@ -205,11 +206,32 @@ class Replica(Applied):
         self.wait_stable(snapshot.head.sequence, deadline)
         self._await_lease(deadline)
 
+    def await_awake(self, deadline: Deadline) -> None:
+        """Wake a sleeping pool, and wait until this partition and one other have renewed their leases.
+
+        A write then waits for that other partition, which saves its position in the hash chain and can thus
+        detect a rollback (guarantee G6, tamper detection). The wait ends silently with the standby.
+        """
+
+        def is_awake() -> bool:
+            return not self.standby_remaining() or bool(
+                self.lease_remaining() and self._tracker.lease_holders(boot_time())
+            )
+
+        with self._condition:
+            self.keep_awake()
+            if not is_awake():
+                with deadline.idle():
+                    self._condition.wait_for(is_awake, min(deadline.remaining(), self.standby_remaining()))
+
     def _await_lease(self, deadline: Deadline) -> None:
+        self.keep_awake()
         if self.lease_remaining():
             return
-        until = min(deadline.at, boot_time() + _LEASE_WAIT_SECONDS)
         with self._condition:
+            self.keep_awake()  # the partition may have fallen asleep just now
+            # A lease would have bridged an etcd election, so a partition that slept waits equally long.
+            until = min(deadline.at, boot_time() + max(_LEASE_WAIT_SECONDS, self.standby_remaining()))
             while not self.lease_remaining():
                 if self._stopped:
                     raise Stopped

@@ -9,6 +9,7 @@ from typing import Any
 import grpc
 from grpc_health.v1 import health_pb2
 
+from hsm_pool import limits
 from hsm_pool.common import compat_rules
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.errors import MHSMError, NotFresh, PartitionStarting, PermissionDenied, Unauthenticated
@@ -16,6 +17,7 @@ from hsm_pool.partition.api.grpc.errors import final_status
 from hsm_pool.partition.api.grpc.health_watchers import HealthWatchers, Watcher
 from hsm_pool.partition.api.grpc.interceptor import GrpcCall
 from hsm_pool.partition.attestation.evidence import certificate_key
+from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.firmware.running import running
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
@@ -160,6 +162,7 @@ class PeerService:
     def _require_fresh_runtime(self) -> Serving:
         """Return the active runtime. A drained, quarantined or stale partition must not share keys."""
         serving = self._partition.serving_or_unconfirmed()
+        serving.replica.await_awake(Deadline.after(limits.RENEWAL_SECONDS))
         if not serving.replica.lease_remaining():
             raise NotFresh("this partition cannot confirm that its state is current: it holds no read lease")
         return serving

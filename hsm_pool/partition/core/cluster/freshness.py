@@ -199,6 +199,10 @@ class FreshnessTracker:
             and now < peer.observed_at + limits.LEASE_SECONDS
         )
 
+    def running(self) -> frozenset[int]:
+        """Return the other partitions that have not surrendered their lease or exited."""
+        return frozenset(hold.index for hold in self._holds())
+
     def _holds(self) -> tuple[_Hold, ...]:
         return tuple(
             _Hold(index, peer.incarnation, peer.observed_at + WAIT_SECONDS)

@@ -35,6 +35,7 @@ from hsm_pool.partition.store.committer import Committer, Mutation
 from hsm_pool.partition.store.replica import Replica
 
 _POLL_SECONDS = 0.25
+_SLEEP_SECONDS = 5.0
 _DECIDED = {RestorePhase.REMOVING, RestorePhase.PLACING, RestorePhase.CANCELLING}
 
 
@@ -42,7 +43,7 @@ class ReportFirmware(Protocol):
     """A callback that tracks the running firmware and decides what to report about it."""
 
     def __call__(self, pool: PoolRecord, *, serves: bool) -> Command | None:
-        """Return a command to submit, or None. ``serves`` is whether the partition holds a lease."""
+        """Return a command to submit, or None. ``serves`` is whether the partition is available."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,13 +65,12 @@ class Housekeeper(PeriodicJob):
         report_firmware: ReportFirmware,
         trail: AuditTrail,
     ) -> None:
-        super().__init__("housekeeper", _POLL_SECONDS)
+        super().__init__("housekeeper", replica, _POLL_SECONDS, _SLEEP_SECONDS)
         self._trail = trail
         self._note_at = boot_time() + limits.AUDIT_NOTE_SECONDS
         self._hold_epoch = hold_epoch
         self._asked = epochs.Asked()
         self._report_firmware = report_firmware
-        self._replica = replica
         self._committer = committer
 
     def _pass(self) -> None:
@@ -82,7 +82,7 @@ class Housekeeper(PeriodicJob):
 
     def _report(self) -> None:
         """Report the running firmware's security version if the pool has not recorded it."""
-        serves = self._replica.lease_remaining() > 0
+        serves = self._replica.is_available()
         command = self._report_firmware(self._replica.snapshot.state.pool(), serves=serves)
         if command is not None:
             self._submit(command)

@@ -8,7 +8,7 @@ from abc import ABC, abstractmethod
 import structlog
 
 from hsm_pool.errors import MHSMError
-from hsm_pool.partition.store.replica import Stopped
+from hsm_pool.partition.store.replica import Replica, Stopped
 
 _log = structlog.get_logger()
 
@@ -18,10 +18,14 @@ class PeriodicJob(ABC):
 
     Args:
         name: The name of the thread, also used in logs.
+        replica: The partition's replica.
         pause_seconds: The pause between two passes.
+        sleep_seconds: An additional pause while the pool sleeps. It ends when the pool wakes up.
     """
 
-    def __init__(self, name: str, pause_seconds: float) -> None:
+    def __init__(self, name: str, replica: Replica, pause_seconds: float, sleep_seconds: float = 0.0) -> None:
+        self._replica = replica
+        self._sleep_seconds = sleep_seconds
         self._pause_seconds = pause_seconds
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
@@ -31,7 +35,7 @@ class PeriodicJob(ABC):
         self._thread.start()
 
     def close(self) -> None:
-        """Stop the job and wait for the current pass to finish."""
+        """Stop the job and wait for the current pass to finish. Stop the replica first."""
         self._stopping.set()
         self._thread.join()
 
@@ -40,6 +44,7 @@ class PeriodicJob(ABC):
         """Do one round of work. Failed work is left to the next pass or to another partition."""
 
     def _run(self) -> None:
+        replica = self._replica
         while not self._stopping.wait(self._pause_seconds):
             try:
                 self._pass()
@@ -47,3 +52,5 @@ class PeriodicJob(ABC):
                 return
             except MHSMError as error:
                 _log.debug("background job postponed", work=self._thread.name, reason=error.reason)
+            if self._sleep_seconds and replica.asleep:
+                replica.wait_until(lambda: replica.stopped or not replica.asleep, self._sleep_seconds)

@@ -86,8 +86,7 @@ class DueWork(PeriodicJob):
     """The background job for due purges, rotations and renewals. It acts on one designated partition only."""
 
     def __init__(self, replica: Replica, committer: Committer, generator: KeyGenerator) -> None:
-        super().__init__("due-work", _PASS_SECONDS)
-        self._replica = replica
+        super().__init__("due-work", replica, _PASS_SECONDS)
         self._committer = committer
         self._generator = generator
         self._position: ObjectId | None = None
@@ -100,7 +99,7 @@ class DueWork(PeriodicJob):
     def _pass(self) -> None:
         """Run the due actions for the next batch of keys, and log the counts."""
         replica = self._replica
-        if not replica.lease_remaining() or not replica.is_housekeeper():
+        if not replica.is_available() or not replica.is_housekeeper():
             return
         self._clock_offset_ms = replica.clock_offset_ms
         now_ms = replica.agreed_object_time_ms()
@@ -109,7 +108,15 @@ class DueWork(PeriodicJob):
         if boot_time() >= self._skipped_until:
             self._skipped.clear()
             self._skipped_until = boot_time() + _SKIP_SECONDS
-        actions, self._position = core_rotation.due_work(replica.snapshot.state, now_ms, self._position)
+        state = replica.snapshot.state
+        actions, position = core_rotation.due_work(state, now_ms, self._position)
+        if not replica.lease_remaining():
+            if not all(map(self._is_skipped, actions)) or vaults.due(state, now_ms):
+                replica.keep_awake()  # the next pass decides again, with current clocks
+            else:
+                self._position = position
+            return
+        self._position = position
         counts = dict.fromkeys(("purged", "rotated", "changed", "put_off"), 0)
         for action in actions:
             if self._stopping.is_set() or not replica.is_housekeeper():

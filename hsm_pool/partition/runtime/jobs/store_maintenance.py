@@ -25,6 +25,8 @@ from hsm_pool.partition.store.replica import Replica, Stopped
 
 _log = structlog.get_logger()
 _POLL_SECONDS = 1.0
+_SLEEP_SECONDS = 600.0
+"""A sleeping pool adds only a few small revisions a minute."""
 _COMPACT_SECONDS = 60.0
 """The compaction interval, and the minimum age of the revisions that a scheduled compaction removes.
 
@@ -43,11 +45,10 @@ class StoreUpkeep(PeriodicJob):
     def __init__(
         self, store: EtcdClient, settings: StoreSettings, replica: Replica, committer: Committer
     ) -> None:
-        super().__init__("store-upkeep", _POLL_SECONDS)
+        super().__init__("store-upkeep", replica, _POLL_SECONDS, _SLEEP_SECONDS)
         self._store = store
         self._quota_bytes = settings.quota_bytes
         self._own_members = bool(settings.member_peer_urls)
-        self._replica = replica
         self._committer = committer
         self._compacted_at = boot_time()
         self._previous_revision = 0
@@ -67,7 +68,7 @@ class StoreUpkeep(PeriodicJob):
                 return
             room = self._room(status)
             self._committer.room = room
-            if self._replica.is_housekeeper() or not self._replica.serving():
+            if self._replica.is_housekeeper() or not self._replica.available():
                 self._compact(room, alarm=status.alarm)
                 if self._own_members and (status.alarm or room.defragmentation_helps or self._check_due()):
                     self._make_room()

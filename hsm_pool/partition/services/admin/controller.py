@@ -90,12 +90,12 @@ class Commands:
         if serving is None:
             return ControllerView(*known)
         replica = serving.replica
-        fresh = replica.lease_remaining() > 0
+        fresh = replica.is_available()
         return ControllerView(
             *known,
             fresh=fresh,
             applied_sequence=replica.snapshot.head.sequence,
-            serving_count=len(replica.serving()),
+            serving_count=len(replica.available()),
             housekeeper=fresh and replica.is_housekeeper(),
             replaced=self._index in replica.half_replaced(),
         )

@@ -14,6 +14,7 @@ from hsm_pool.partition.attestation.evidence import client_report_data
 from hsm_pool.partition.ceremony.ceremonies import Ceremonies
 from hsm_pool.partition.core.model import CheckpointRecord, checkpoint_name
 from hsm_pool.partition.core.testing import faults
+from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
 from hsm_pool.partition.runtime.status import PartitionState
@@ -89,7 +90,7 @@ class PoolStatus:
         """
         status = self._partition.status
         if status.runtime and status.state is PartitionState.SERVING:
-            return status.runtime.replica.lease_remaining() > 0
+            return status.runtime.replica.is_available()
         nobody = status.state is PartitionState.PROVISIONED or status.cause is Cause.NOBODY_HOLDS_KEYS
         return nobody and self._partition.settings.index == 0
 
@@ -102,7 +103,7 @@ class PoolStatus:
         return serving and self.answers_for_pool() and not starting.is_marked(pool_directory)
 
     def status(self) -> PartitionStatus:
-        """Return the partition's current status."""
+        """Return the partition's current status. This wakes a sleeping pool, to show a real lease."""
         partition, audit = self._partition, self._partition.audit
         store = partition.store.nearest_status()
         status = partition.status
@@ -131,6 +132,7 @@ class PoolStatus:
 
     def _serving(self, serving: Serving) -> ServingStatus:
         replica, room = serving.replica, serving.committer.room
+        replica.await_awake(Deadline.after(limits.RENEWAL_SECONDS))
         snapshot = replica.snapshot
         head = snapshot.head
         noted = (
@@ -164,8 +166,8 @@ class PoolStatus:
         return self._partition.attester.attest(nonce, client_report_data(nonce))
 
     def is_healthy(self) -> bool:
-        """Return whether this partition has the pool's keys, holds its read lease and is not draining."""
+        """Return whether this partition has the pool's keys, is available and is not draining."""
         serving = self._partition.holding_keys()
         if serving is None or self._partition.state is not PartitionState.SERVING:
             return False
-        return serving.replica.lease_remaining() > 0 and not serving.replica.leaving
+        return serving.replica.is_available() and not serving.replica.leaving

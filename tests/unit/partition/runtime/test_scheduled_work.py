@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from hsm_pool.errors import LimitExceeded
-from hsm_pool.partition.core.objects.rotation import RotationDue
+from hsm_pool.partition.core.objects.rotation import PurgeDue, RotationDue
 from hsm_pool.partition.runtime.jobs import scheduled_work
 from hsm_pool.partition.runtime.jobs.scheduled_work import DueWork
 from tests.support.core_commands import oid
@@ -32,6 +32,7 @@ def test_failed_rotation_is_retried_after_a_delay(monkeypatch: pytest.MonkeyPatc
         index=0,
         snapshot=SimpleNamespace(state=None, keys=SimpleNamespace(pool_id="pool")),
         lease_remaining=lambda: 1.0,
+        is_available=lambda: True,
         read=lambda decide, _: SimpleNamespace(value=decide(MutableState())),
         is_housekeeper=lambda: True,
         agreed_object_time_ms=lambda: 1,
@@ -49,3 +50,23 @@ def test_failed_rotation_is_retried_after_a_delay(monkeypatch: pytest.MonkeyPatc
         clock[0] = now
         work._pass()
     assert submitted == [1_000.0, 4_700.0]
+
+
+@pytest.mark.parametrize("due", [True, False])
+def test_due_work_wakes_a_sleeping_pool_before_it_acts(monkeypatch: pytest.MonkeyPatch, due: bool) -> None:
+    """G1: the clocks that a sleeping partition knows are too old to decide on a purge."""
+    events: list[str] = []
+    replica = SimpleNamespace(
+        snapshot=SimpleNamespace(state=None),
+        lease_remaining=lambda: 0.0,
+        is_available=lambda: True,
+        is_housekeeper=lambda: True,
+        keep_awake=lambda: events.append("woken"),
+        agreed_object_time_ms=lambda: 1,
+        clock_offset_ms=0,
+    )
+    actions = [PurgeDue(oid("deleted"))] if due else []
+    monkeypatch.setattr(scheduled_work.core_rotation, "due_work", lambda *_: (actions, None))
+    monkeypatch.setattr(scheduled_work.vaults, "due", lambda *_: [])
+    DueWork(replica, SimpleNamespace(submit=lambda *_: events.append("submitted")), None)._pass()  # type: ignore[arg-type]
+    assert events == ["woken"] * due

@@ -1907,6 +1907,7 @@ class Renewal(_message.Message):
     EPOCH_FIELD_NUMBER: _builtins.int
     LEASE_REMAINING_MS_FIELD_NUMBER: _builtins.int
     RECORD_LEVEL_FIELD_NUMBER: _builtins.int
+    IDLE_FIELD_NUMBER: _builtins.int
     partition_index: _builtins.int
     """Index of the partition."""
     incarnation: _builtins.int
@@ -1935,6 +1936,10 @@ class Renewal(_message.Message):
     """The record formats that the sender supports: 1 adds vaults, 2 their CAs, 3 role assignment details and
     policies as the client wrote them, 4 test controls. Older firmware omits this field.
     """
+    idle: _builtins.bool
+    """True if the sender is healthy and has had no recent request. Partitions sleep only while all of them report
+    this. Older firmware omits this field, and so keeps the pool awake.
+    """
     def __init__(
         self,
         *,
@@ -1950,10 +1955,11 @@ class Renewal(_message.Message):
         epoch: _builtins.int = ...,
         lease_remaining_ms: _builtins.int | None = ...,
         record_level: _builtins.int = ...,
+        idle: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_lease_remaining_ms", b"_lease_remaining_ms", "lease_remaining_ms", b"lease_remaining_ms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lease_remaining_ms", b"_lease_remaining_ms", "applied_revision", b"applied_revision", "applied_sequence", b"applied_sequence", "counter", b"counter", "epoch", b"epoch", "head_digest", b"head_digest", "incarnation", b"incarnation", "lease_remaining_ms", b"lease_remaining_ms", "mac", b"mac", "partition_index", b"partition_index", "record_level", b"record_level", "surrendered", b"surrendered", "wall_time_ms", b"wall_time_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lease_remaining_ms", b"_lease_remaining_ms", "applied_revision", b"applied_revision", "applied_sequence", b"applied_sequence", "counter", b"counter", "epoch", b"epoch", "head_digest", b"head_digest", "idle", b"idle", "incarnation", b"incarnation", "lease_remaining_ms", b"lease_remaining_ms", "mac", b"mac", "partition_index", b"partition_index", "record_level", b"record_level", "surrendered", b"surrendered", "wall_time_ms", b"wall_time_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__lease_remaining_ms: _TypeAlias = _typing.Literal["lease_remaining_ms"]  # noqa: Y015
     _WhichOneofArgType__lease_remaining_ms: _TypeAlias = _typing.Literal["_lease_remaining_ms", b"_lease_remaining_ms"]  # noqa: Y015

@@ -54,9 +54,12 @@ class Partition:
             deferred_drain=nullcontext,
             snapshot=SimpleNamespace(state=self.core, head=SimpleNamespace(sequence=7)),
             lease_remaining=lambda: self.lease,
+            is_available=lambda: bool(self.lease),
+            await_awake=lambda _: None,
             # Three different sets, to show which one a command's decision uses.
             await_serving=lambda: frozenset({1, 2}),
             serving=lambda: frozenset({0}),
+            available=lambda: frozenset({0}),
             lease_holders=lambda: frozenset({0, 1, 2}),
             is_housekeeper=lambda: True,
             peer_incarnation=lambda _: 3,

@@ -1,0 +1,53 @@
+"""Decides when an unused partition may stop renewing its lease, without I/O.
+
+Each lease renewal says whether its sender is *idle*: it sees a healthy pool and has had no request for
+``IDLE_SECONDS``. When all partitions are idle, each one *sleeps*: it drops its lease and renews only every
+``IDLE_RENEWAL_SECONDS``, to show that it is alive. A request, a transaction, a renewal that is not idle, or
+any sign of a failure wakes it.
+
+Sleeping cannot break linearizability (guarantee G2), because every response still needs a lease. From falling
+asleep until one lease duration after waking, the pool is on *standby*: its partitions are reported as
+available although they may hold no lease. Times are seconds on the boot clock.
+"""
+
+from __future__ import annotations
+
+from hsm_pool import limits
+
+
+class IdleTracker:
+    """One partition's view of whether the pool is in use. Only ``used_at`` may be written without a lock."""
+
+    def __init__(self, now: float) -> None:
+        self.used_at = now
+        self.asleep = False
+        self.standby_until = 0.0
+        self._idle_until: dict[int, float] = {}
+        """For each partition whose last renewal was idle, the time by which the next one must arrive."""
+
+    def is_unused(self, now: float) -> bool:
+        """Return whether this partition has had no request for ``IDLE_SECONDS``."""
+        return now >= self.used_at + limits.IDLE_SECONDS
+
+    def observe_renewal(self, index: int, now: float, *, idle: bool) -> None:
+        """Record whether a partition, which may be this one, reported that it is idle."""
+        self._idle_until[index] = _next_renewal_by(now) if idle else 0.0
+
+    def all_idle(self, now: float) -> bool:
+        """Return whether this partition is still unused, and all partitions recently reported idle."""
+        idle = sum(now < until for until in self._idle_until.values())
+        return idle == limits.PARTITIONS and self.is_unused(now)
+
+    def sleep(self, now: float) -> None:
+        """Fall asleep, or stay asleep after a successful renewal."""
+        self.asleep = True
+        self.standby_until = _next_renewal_by(now)
+
+    def wake(self, now: float) -> None:
+        """Wake up. The partitions have one lease duration to obtain their leases."""
+        self.asleep = False
+        self.standby_until = min(self.standby_until, now + limits.LEASE_SECONDS)
+
+
+def _next_renewal_by(now: float) -> float:
+    return now + limits.IDLE_RENEWAL_SECONDS + limits.LEASE_SECONDS

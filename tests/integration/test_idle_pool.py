@@ -1,0 +1,70 @@
+"""G2: a pool that sleeps looks healthy, and answers its first request without a retry."""
+
+from __future__ import annotations
+
+import urllib.request
+
+import pytest
+from grpc_health.v1 import health_pb2, health_pb2_grpc
+
+from hsm_pool import limits
+from hsm_pool.errors import KeyNotFound
+from hsm_pool.node import readiness
+from tests.integration.test_grpc_health import fabric
+from tests.support.rest_client import RestClient
+from tests.support.running_pool import until
+from tests.support.stock_grpc import SECONDS, partition_channel
+
+__all__ = ["fabric"]
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def fall_asleep(api_pool, monkeypatch):
+    """A function that returns once all partitions sleep. They then stay awake for the usual time."""
+
+    def wait():
+        with monkeypatch.context() as patch:
+            patch.setattr(limits, "IDLE_SECONDS", 0.0)
+            until(lambda: all(asleep(api_pool)), SECONDS, "a sleeping pool")
+
+    return wait
+
+
+def asleep(pool):
+    return [server.partition.serving().replica.asleep for server in pool.servers]
+
+
+def test_probes_report_a_sleeping_partition_as_serving_and_do_not_wake_it(api_pool, fall_asleep, fabric):
+    server = api_pool.servers[1]
+    fall_asleep()
+    with partition_channel(api_pool, 1) as channel:
+        health = health_pb2_grpc.HealthStub(channel).Check(health_pb2.HealthCheckRequest(), timeout=SECONDS)
+    with urllib.request.urlopen(
+        f"http://{api_pool.connection.partitions[1].metrics_endpoint}/metrics"
+    ) as page:
+        metrics = page.read().decode()
+    view = fabric.status(1)
+    assert health.status == health_pb2.HealthCheckResponse.SERVING
+    assert "\nmhsm_lease_remaining_seconds 0.0\n" in metrics
+    assert readiness.problem_in(metrics) == ""
+    assert server.services.pool_status.is_ready()
+    assert (view.fresh, view.serving_count) == (True, 3)
+    assert asleep(api_pool) == [True] * 3
+
+
+def test_each_kind_of_first_request_succeeds(api_pool, fall_asleep):
+    rest = RestClient(api_pool, 2)
+    with api_pool.client(partition=0) as writer, api_pool.client(partition=1) as reader:
+        fall_asleep()
+        writer.create_key("first", key_type="EC", curve="P-256")
+        fall_asleep()
+        assert len(reader.sign("keys/first", "ES256", bytes(32))) == 64
+        until(lambda: not any(asleep(api_pool)), SECONDS, "the other partitions' waking")
+        fall_asleep()
+        assert rest.call_once("GET", "/settings").status == 200
+        fall_asleep()
+        with pytest.raises(KeyNotFound):
+            writer.delete_key("keys/absent")
+        fall_asleep()
+        assert reader.partition_status(1).lease_remaining_ms > 0

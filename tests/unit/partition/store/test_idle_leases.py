@@ -1,0 +1,135 @@
+"""G2, G5: an unused pool drops its leases, and standby never takes the place of a lease."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+
+from hsm_pool import errors, limits
+from hsm_pool.partition.deadline import Deadline, WouldBlock
+from tests.unit.partition.store.test_floor import EVERYBODY, Store, clock, drains
+
+__all__ = ["clock"]
+
+
+class IdleStore(Store):
+    """Three partitions whose wall clocks advance with the test's boot clock."""
+
+    def __init__(self, now: list[float]) -> None:
+        super().__init__()
+        self._now, self._began = now, now[0]
+
+    def renew(self, *indexes: int, after: float = 0.0, ahead: float = 0.0) -> list[bool]:
+        """Let time pass and partitions renew; return which of them sleep afterwards."""
+        self._now[0] += after
+        for index in indexes:
+            self.commit(self.renewal(index, self._now[0] - self._began + ahead))
+            self.partitions[index].sleep_if_idle()
+        return [partition.asleep for partition in self.partitions]
+
+    def run(self, seconds: float) -> list[bool]:
+        for _ in range(int(seconds / limits.RENEWAL_SECONDS)):
+            awake = [partition.index for partition in self.partitions if not partition.asleep]
+            asleep = self.renew(*awake, after=limits.RENEWAL_SECONDS)
+        return asleep
+
+
+@pytest.fixture
+def sleeping(clock: list[float]) -> IdleStore:
+    store = IdleStore(clock)
+    assert store.run(limits.IDLE_SECONDS - 1) == [False] * 3
+    assert store.run(2) == [True] * 3
+    return store
+
+
+def test_one_partition_in_use_keeps_all_awake(clock: list[float]) -> None:
+    store = IdleStore(clock)
+    for _ in range(3):
+        store.partitions[1].keep_awake()
+        assert store.run(limits.IDLE_SECONDS - 1) == [False] * 3
+
+
+def test_an_older_release_keeps_the_pool_awake(clock: list[float], monkeypatch: pytest.MonkeyPatch) -> None:
+    store = IdleStore(clock)
+    commit = store.commit
+
+    def without_the_field(renewal) -> None:
+        if renewal.partition_index == 2:
+            renewal.ClearField("idle")
+        commit(renewal)
+
+    monkeypatch.setattr(store, "commit", without_the_field)
+    assert store.run(2 * limits.IDLE_SECONDS) == [False] * 3
+
+
+def test_a_sleeping_partition_is_available_but_cannot_respond(
+    sleeping: IdleStore, clock: list[float]
+) -> None:
+    clock[0] += limits.LEASE_SECONDS
+    partition = sleeping.partitions[0]
+    assert partition.is_available() and partition.available() == EVERYBODY
+    assert [each.is_housekeeper() for each in sleeping.partitions] == [True, False, False]
+    assert not drains(partition, partition.serving()), "only real leases count toward the floor of two"
+    with pytest.raises(errors.NotFresh):
+        partition.read(lambda _: None, Deadline(clock[0]))
+    assert not partition.asleep
+
+
+def test_one_renewal_serves_the_first_read_and_wakes_the_others(
+    sleeping: IdleStore, clock: list[float]
+) -> None:
+    partition = sleeping.partitions[0]
+    clock[0] += 20
+    partition.keep_awake()
+    assert sleeping.renew(0) == [False] * 3
+    assert partition.read(lambda _: 7, Deadline(clock[0])).value == 7
+    assert partition.pool_time_ms > 1000 * (time.time() + 25), "key expiry is checked with the current time"
+    assert sleeping.run(limits.IDLE_SECONDS + 1) == [True] * 3
+
+
+def test_a_write_waits_for_a_second_partition(sleeping: IdleStore, clock: list[float]) -> None:
+    """G6: otherwise no other partition would have saved the write when it is acknowledged."""
+    partition = sleeping.partitions[0]
+    must_not_block = Deadline(float("inf"), inline=True)
+    clock[0] += 20
+    partition.keep_awake()
+    sleeping.renew(0)
+    with pytest.raises(WouldBlock):
+        partition.await_awake(must_not_block)
+    sleeping.renew(2)
+    partition.await_awake(must_not_block)
+
+
+def test_a_partition_that_cannot_renew_stops_being_available(sleeping: IdleStore, clock: list[float]) -> None:
+    woken, silent, _ = sleeping.partitions
+    woken.keep_awake()
+    clock[0] += limits.LEASE_SECONDS
+    assert (woken.is_available(), silent.is_available()) == (False, True)
+    clock[0] += limits.IDLE_RENEWAL_SECONDS
+    assert not silent.is_available()
+
+
+def test_an_overdue_renewal_wakes_the_pool(sleeping: IdleStore) -> None:
+    assert sleeping.renew(0, 1, 2, after=limits.IDLE_RENEWAL_SECONDS) == [True] * 3
+    assert sleeping.renew(0, 1, after=limits.IDLE_RENEWAL_SECONDS)[:2] == [True] * 2
+    assert sleeping.renew(0, 0, after=limits.IDLE_RENEWAL_SECONDS)[:2] == [False] * 2
+    for _ in range(int(2 * limits.IDLE_SECONDS)):
+        assert sleeping.renew(0, 1, after=1.0)[:2] == [False] * 2
+    assert sleeping.partitions[0].available() == {0, 1}
+
+
+def test_an_exit_notice_wakes_the_pool(sleeping: IdleStore) -> None:
+    sleeping.partitions[0].peer_exited(2, 1)
+    assert sleeping.partitions[0].available() == {0, 1}
+    assert sleeping.renew(0)[:2] == [False] * 2
+
+
+def test_a_clock_that_jumped_during_sleep_gets_no_lease(sleeping: IdleStore) -> None:
+    partition = sleeping.partitions[0]
+    before = partition.pool_time_ms
+    sleeping.renew(after=20.0)
+    partition.keep_awake()
+    sleeping.renew(0, ahead=3600)
+    assert not partition.lease_remaining()
+    assert partition.pool_time_ms == before
