@@ -7,6 +7,7 @@ Unknown and missing keys are refused, so a misspelt setting cannot be ignored.
 from __future__ import annotations
 
 import dataclasses
+import functools
 import ipaddress
 import json
 import types
@@ -413,12 +414,18 @@ def _check_range(name: str, value: int, lowest: int, highest: int) -> None:
         raise ValueError(f"{name} must be between {lowest} and {highest}")
 
 
+@functools.cache
+def _field_types(kind: type) -> dict[str, Any]:
+    """Return the types of a settings class's fields. Evaluating them takes longer than decoding a file."""
+    return typing.get_type_hints(kind)
+
+
 def _decode(kind: Any, value: Any, where: str) -> Any:
     origin = typing.get_origin(kind)
     if dataclasses.is_dataclass(kind) and isinstance(kind, type):
         if not isinstance(value, dict):
             raise ValueError(f"{where} must be an object")
-        hints = typing.get_type_hints(kind)
+        hints = _field_types(kind)
         needed = {field.name for field in dataclasses.fields(kind) if field.default is dataclasses.MISSING}
         unknown, missing = set(value) - set(hints), needed - set(value)
         if unknown or missing:

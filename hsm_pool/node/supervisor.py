@@ -176,7 +176,8 @@ class Supervisor:
             )
             for index in self._indexes
         ]
-        self._controller, self._not_sandboxed = self._create_controller()
+        self._controller: Child | None = None
+        self._not_sandboxed = ""
         self._controller_process_id: int | None = None
         self._issuer: list[Child] = []
         if issuer_settings.is_file():
@@ -242,10 +243,16 @@ class Supervisor:
     def _node(self, index: int) -> Path:
         return self._directory / "nodes" / str(index)
 
+    def start(self) -> None:
+        """Start every child but the controller, and meanwhile test the controller's sandbox."""
+        for child in self._children():
+            self._start(child)
+        self._controller, self._not_sandboxed = self._create_controller()
+
     def run(self) -> None:
-        """Run until SIGTERM, then stop all children."""
+        """Start the controller and supervise all children until SIGTERM; then stop them."""
         self._selector.register(self._signals.reader, selectors.EVENT_READ)
-        changed = False
+        changed = True
         while not self._signals.stopping:
             if self._cloud:
                 self._cloud.reconcile()
@@ -261,10 +268,8 @@ class Supervisor:
                     changed = True
                     _log.warning("exited", name=child.name)
                 if child.due():
-                    self._prepare(child)
-                    child.start()
+                    self._start(child)
                     changed = True
-                    self._follow(child)
             longest = CHECK_SECONDS if self._shared_port else _LOOP_SECONDS
             for key, _ in self._selector.select(next_wait_seconds(children, longest)):
                 if key.fd == self._signals.reader:
@@ -280,6 +285,11 @@ class Supervisor:
         controller = [self._controller] if self._controller else []
         cloud = self._cloud.children() if self._cloud else ()
         return [*self._agents, *controller, *self._issuer, *self._key_fetcher, *cloud]
+
+    def _start(self, child: Child) -> None:
+        self._prepare(child)
+        child.start()
+        self._follow(child)
 
     def _stop(self) -> None:
         children = [*self._children(), *(self._cloud.stopping_children() if self._cloud else ())]
@@ -513,6 +523,7 @@ def main() -> int:
         logs.configure()
         os.umask(0o022)  # private files are created with explicit modes
         supervisor = Supervisor(directory)
+        supervisor.start()
     except OSError as error:  # mhsm up shows the last line
         sys.exit(f"supervisor: {error.filename or directory}: {error.strerror}")
     except (ValueError, DirectoryRefused) as error:

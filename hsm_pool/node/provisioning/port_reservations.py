@@ -14,7 +14,7 @@ import stat
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -30,7 +30,7 @@ _LOCK_SECONDS: Final = 30.0
 _LOCK_POLL_SECONDS: Final = 0.01
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class _Reservation:
     directory: str
     building: str
@@ -88,9 +88,8 @@ def locked() -> Iterator[Reservations]:
         yield reservations
         if usable:
             with suppress(OSError):
-                write_atomically(
-                    directory / _FILE, json.dumps(list(map(asdict, reservations.entries))).encode()
-                )
+                entries = list(map(vars, reservations.entries))  # asdict would copy each port number
+                write_atomically(directory / _FILE, json.dumps(entries).encode())
 
 
 def _lock(directory: Path, stack: ExitStack) -> None:
