@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import Enum
+from functools import lru_cache
 
 from cryptography.hazmat.primitives import hashes
 
@@ -199,6 +200,7 @@ def _size(key_type: KeyType, size_bits: int) -> str:
     return " ".join([str(size_bits), *(f"({name})" for name in sets)])
 
 
+@lru_cache(maxsize=32)
 def _supported_operations(key_type: KeyType, size_bits: int) -> frozenset[KeyOperation]:
     """Return the operations that some algorithm supports for this key. An EC key's size may be 0."""
     matching = (a for a in ALGORITHMS if a.key_type is key_type and a.size_bits in {0, size_bits})

@@ -13,6 +13,7 @@ import hashlib
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import lru_cache
 from pathlib import Path
 
 from cryptography import x509
@@ -202,8 +203,12 @@ def claimed_pool_id(evidence: evidence_pb2.Evidence) -> str:
         return ""
 
 
+@lru_cache(maxsize=16)
 def verified_statement(token: bytes, root: x509.Certificate) -> tuple[bytes, str]:
     """Verify a long-lived token, ignoring certificate expiry; return (payload, signer's URI).
+
+    The result depends only on the arguments. It is cached because a partition presents the same token with
+    every audit checkpoint and cosignature.
 
     Raises:
         EvidenceRefused: The token does not verify under this root.

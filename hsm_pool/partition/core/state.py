@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import copy
 import itertools
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from typing import Protocol
 
@@ -219,7 +219,7 @@ class State:
                 requests[name] = either if record else None
             elif isinstance(either, StagedRecord):
                 staged[name] = either if record else None
-            elif isinstance(either, PrincipalRecord | RoleDefinitionRecord | VaultRecord):
+            elif isinstance(either, AccessRecord):
                 access[name] = either if record else None
         self._records = self._records.updated(changes)
         self._requests = self._requests.updated(requests)
@@ -248,11 +248,11 @@ class Overlay:
     def __init__(self, base: View) -> None:
         self._base = base
         self._changes: dict[RecordName, Record | None] = {}
-        self._bytes: Counter[str] = Counter()
+        self._bytes: defaultdict[str, int] = defaultdict(int)
         """The net change in stored bytes, by record kind."""
-        self._counts: Counter[str] = Counter()
+        self._counts: defaultdict[str, int] = defaultdict(int)
         """The net change in the number of records, by record kind."""
-        self._key_counts: Counter[str] = Counter()
+        self._key_counts: defaultdict[str, int] = defaultdict(int)
         """The net change in the number of objects, by vault."""
         self._objects: dict[ObjectId, ObjectId] = {}
         """The folded id of each object that was created, changed or removed."""
@@ -277,13 +277,9 @@ class Overlay:
 
     def oldest_requests(self, count: int) -> list[RequestRecord]:
         """Return up to ``count`` responses stored for retries, oldest first, except those changed here."""
-        extra = len(self._changes)
-        unchanged = [
-            record
-            for record in self._base.oldest_requests(count + extra)
-            if ("request", record.request_key.hex()) not in self._changes
-        ]
-        return unchanged[:count]
+        changed = {name[1] for name in self._changes if name[0] == "request"}
+        known = self._base.oldest_requests(count + len(changed))
+        return [record for record in known if record.request_key.hex() not in changed][:count]
 
     def request_count(self) -> int:
         """Return the number of stored responses, including uncommitted changes."""

@@ -43,6 +43,8 @@ _PAGE_RECORDS = 500
 _GROUP_OPERATIONS = 40
 """Operations per nested transaction. etcd's default limit of 128 applies to three levels combined."""
 
+_DELETE = rpc_pb2.Event.DELETE
+
 CHANNEL_OPTIONS = (
     ("grpc.enable_retries", 0),
     # etcd closes connections that ping more often than every 5 s, or while no call is active. Call deadlines
@@ -505,12 +507,12 @@ class _Revisions:
     def take(self, response: rpc_pb2.WatchResponse) -> Iterator[Revision]:
         """Add a watch response to the buffer, and yield each etcd revision that is now complete."""
         for event in response.events:
-            if event.kv.mod_revision != self._revision:
+            kv = event.kv
+            if kv.mod_revision != self._revision:
                 yield from self._flush()
-            self._revision = event.kv.mod_revision
-            deleted = event.type == rpc_pb2.Event.DELETE
-            key = _text(event.kv.key)[self._prefix_length :]
-            self._changes.append(KeyValue(key, None if deleted else event.kv.value))
+                self._revision = kv.mod_revision
+            key = _text(kv.key)[self._prefix_length :]
+            self._changes.append(KeyValue(key, None if event.type == _DELETE else kv.value))
         if not response.fragment:
             yield from self._flush()
 
