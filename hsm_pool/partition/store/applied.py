@@ -138,9 +138,7 @@ class Applied(Leases):
                         )
             for key, value in values.items():
                 if key.startswith(chain.FRESH_PREFIX) and value is not None:
-                    renewal = self._read_renewal(value)
-                    if self._observe_renewal(renewal):
-                        self._advance_pool_time(renewal.wall_time_ms)
+                    self._observe_renewal(self._read_renewal(value))
             self.revision = revision.revision
             self._tracker.advance(boot_time())
             self._condition.notify_all()

@@ -171,6 +171,7 @@ class Committer:
         """
         operation = mutation.operation or self._internal_operation(type(mutation.command).__name__)
         submission = _Submission(mutation, operation)
+        self._replica.await_awake(deadline)
         with self._arrived:
             if self._stopping.is_set():
                 raise Stopped
