@@ -65,8 +65,10 @@ class IdlePool(Pool):
         self._until(self._all_follow, "not all partitions follow the chain")
         self.scheduler.sleep(6.0)  # the longest fault may still be in effect
         super()._heal()
-        self._until(self._asleep, "the pool does not fall asleep")
         scheduler, draw = self.scheduler, self.scheduler.draw
+        scheduler.until_pause = 1 << 60  # a stalled thread could exceed the client's timeout
+        scheduler.sleep(4.0)
+        self._until(self._asleep, "the pool does not fall asleep")
         revision = self.store.revision
         scheduler.sleep(6.0)
         if self.store.revision - revision > PARTITIONS * (1 + 6.0 / limits.IDLE_RENEWAL_SECONDS):
