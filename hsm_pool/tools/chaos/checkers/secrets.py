@@ -60,15 +60,15 @@ def may_trace() -> bool:
     return bool(int(effective, 16) >> _CAP_SYS_PTRACE & 1)
 
 
-def encodings(octets: bytes, run: int = RUN_BYTES) -> Iterator[tuple[str, bytes, int]]:
+def encodings(secret: bytes, run: int = RUN_BYTES) -> Iterator[tuple[str, bytes, int]]:
     """Yield (encoding name, encoded bytes, minimum match length) for each encoding of a secret."""
-    yield "raw", octets, run
-    yield "reversed", octets[::-1], run
-    yield "hex", octets.hex().encode(), 2 * run
-    yield "HEX", octets.hex().upper().encode(), 2 * run
+    yield "raw", secret, run
+    yield "reversed", secret[::-1], run
+    yield "hex", secret.hex().encode(), 2 * run
+    yield "HEX", secret.hex().upper().encode(), 2 * run
     for alignment in range(3):
         # Only the characters that depend on nothing but the secret.
-        padded = bytes(alignment) + octets
+        padded = bytes(alignment) + secret
         whole = padded[: len(padded) // 3 * 3]
         skipped = (0, 2, 3)[alignment]
         for name, encode in (("base64", base64.b64encode), ("base64url", base64.urlsafe_b64encode)):
