@@ -58,6 +58,8 @@ class Clients:
         self._show_data_directory = show_data_directory
         self._lock = threading.Lock()
         self._pools: dict[tuple[str, float | None], Pool] = {}
+        self._replaced: list[Pool] = []
+        """The previous clients. They stay open until the next change, because a request may be using one."""
         self._opened_for: object = None
 
     @property
@@ -101,7 +103,7 @@ class Clients:
         key = (self._client or default, timeout_seconds)
         with self._lock:
             if current != self._opened_for:
-                self._close()
+                self._replace()
                 self._opened_for = current
             if key not in self._pools:
                 options = {"data_dir": self.data_directory, "token_file": self.token_file}
@@ -125,8 +127,11 @@ class Clients:
     def close(self) -> None:
         """Close all clients."""
         with self._lock:
-            self._close()
+            for pool in (*self._replaced, *self._pools.values()):
+                pool.close()
+            self._replaced, self._pools = [], {}
 
-    def _close(self) -> None:
-        while self._pools:
-            self._pools.popitem()[1].close()
+    def _replace(self) -> None:
+        for pool in self._replaced:
+            pool.close()
+        self._replaced, self._pools = list(self._pools.values()), {}

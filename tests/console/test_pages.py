@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 from collections.abc import Iterator
+from contextlib import closing
 
 import click
 import pytest
@@ -12,6 +14,7 @@ import requests
 
 from fabric_controller.cli import cli as mhsm_fabric
 from hsm_pool.cli.main import mhsm
+from hsm_pool.client.errors import PoolClosed
 from hsm_pool.console import objects
 from hsm_pool.console.clients import Clients
 from hsm_pool.errors import PermissionDenied
@@ -463,6 +466,19 @@ def test_an_injected_fault_fails_a_request_and_shows_in_the_log(console, pool):
     with pool.client("administrator") as administrator:
         (fault,) = administrator.list_faults()
     assert "No faults" in text_of(act(console, f"fault/remove?id={fault.id}"))
+    assert f"There is no fault {fault.id}." in text_of(act(console, f"fault/remove?id={fault.id}"))
+
+
+def test_a_new_token_does_not_close_a_client_that_is_in_use(pool, tmp_path):
+    file = tmp_path / "token"
+    file.write_text(token_of(pool, "administrator")["access_token"])
+    with closing(Clients(pool.directory, token_file=file)) as clients:
+        in_use = clients.pool("application")
+        os.utime(file, ns=(0, 0))
+        assert clients.pool("application") is not in_use
+        assert in_use.partition_status(0).incarnation == 1
+    with pytest.raises(PoolClosed):
+        in_use.partition_status(0)
 
 
 def test_objects_expire_by_the_pools_clock(console):

@@ -92,8 +92,8 @@ def _remove_fault(visit: Visit) -> Form:
     fault_id = visit.number("id", 2**63)
 
     def run(_: Values) -> Done:
-        visit.pool(ADMINISTRATOR).clear_faults(fault_id)
-        return Done(f"Removed fault {fault_id}.")
+        removed = visit.pool(ADMINISTRATOR).clear_faults(fault_id)
+        return Done(f"Removed fault {fault_id}." if removed else f"There is no fault {fault_id}.")
 
     words = ["mhsm", "fault", "clear", str(fault_id)]
     return Form(f"Remove fault {fault_id}", "Remove", words, run, _PATH, "Later requests no longer get it.")
