@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cache
 from typing import Any
 
 import grpc
@@ -43,16 +44,22 @@ class _Descriptors:
             return self._pool.FindMethodByName(symbol).containing_service.file
 
 
-def add_to(server: grpc.Server, *optional: ServiceDescriptor) -> None:
-    """Serve grpc.reflection.v1 and v1alpha on ``server``, describing the client API and optional services."""
+@cache
+def _descriptors(*optional: ServiceDescriptor) -> _Descriptors:
+    """Return the descriptors of the client API and optional services. The client listeners share them."""
     pool = descriptor_pool.DescriptorPool()
     for file in client_files(*(service.file for service in optional)):
         pool.AddSerializedFile(file.serialized_pb)
     for described in _reflection_files():
         pool.Add(described)
+    return _Descriptors(pool)
+
+
+def add_to(server: grpc.Server, *optional: ServiceDescriptor) -> None:
+    """Serve grpc.reflection.v1 and v1alpha on ``server``, describing the client API and optional services."""
     listed = [*(service.full_name for service in (*CLIENT_SERVICES, *optional)), *_SERVICES]
     handler: grpc.RpcMethodHandler[object, object] = grpc.stream_stream_rpc_method_handler(
-        reflection.ReflectionServicer(listed, _Descriptors(pool)).ServerReflectionInfo,
+        reflection.ReflectionServicer(listed, _descriptors(*optional)).ServerReflectionInfo,
         reflection_pb2.ServerReflectionRequest.FromString,
         reflection_pb2.ServerReflectionResponse.SerializeToString,
     )
