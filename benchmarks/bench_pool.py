@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import signal
@@ -37,13 +38,15 @@ _STATUS_SECONDS = 0.5
 
 
 class BenchmarkPool:
-    """A dedicated attended pool with a quorum of 2 of 3. :meth:`close` stops it.
+    """A dedicated pool. :meth:`close` stops it. The caller's MHSM_* variables do not affect it.
 
     Args:
         directory: Its data directory.
         firmware_repository: Where it gets firmware.
         tree: The source tree whose code it runs; None for this one.
         options: Additional options for ``mhsm up``.
+        attended: Whether it needs :meth:`activate`, with a quorum of 2 of 3. Otherwise it is the pool of
+            ``mhsm up --activate``, which serves when the constructor returns.
     """
 
     def __init__(
@@ -52,14 +55,21 @@ class BenchmarkPool:
         firmware_repository: Path | None = None,
         tree: Path | None = None,
         options: tuple[str, ...] = (),
+        *,
+        attended: bool = True,
     ) -> None:
         self.directory = directory
         self._tree = tree
         self._pause = threading.Event()
-        self._officers = [make_officer(f"officer-{number}") for number in range(1, 4)]
+        self._officers = [make_officer(f"officer-{number}") for number in range(1, 4) if attended]
         self._file = b""
         firmware = ("--firmware-repository", str(firmware_repository)) if firmware_repository else ()
-        self._mhsm("up", "--attended", *firmware, *options)
+        try:
+            self._mhsm("up", "--attended" if attended else "--activate", *firmware, *options)
+        except BaseException:
+            with contextlib.suppress(RuntimeError):  # the pool may not exist
+                self.close()
+            raise
 
     def start(self) -> None:
         """Start the pool again after :meth:`close`; it is locked."""
@@ -122,6 +132,10 @@ class BenchmarkPool:
         """Return whether all partitions are locked."""
         statuses = [self.status(index) for index in range(PARTITIONS)]
         return all(status and status.state == LOCKED for status in statuses)
+
+    def process_ids(self) -> list[int]:
+        """Return the IDs of the supervisor and of the processes that the connection file lists."""
+        return PoolUnderTest(self.directory).processes()
 
     def partition_cpu_seconds(self) -> float:
         """Return the processor time that the three partition processes have used so far."""
@@ -198,9 +212,11 @@ class BenchmarkPool:
         return first, time.monotonic() - began
 
     def _environment(self) -> dict[str, str]:
-        if self._tree is None:
-            return {}
-        return {"PYTHONPATH": os.pathsep.join([str(self._tree), str(self._tree / "proto" / "gen")])}
+        # Earlier commits have no --ignore-env, so the variables are removed instead.
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("MHSM_")}
+        if self._tree is not None:
+            environment["PYTHONPATH"] = os.pathsep.join([str(self._tree), str(self._tree / "proto" / "gen")])
+        return environment
 
     def _mhsm(self, *arguments: str) -> dict[str, Any]:
         completed = subprocess.run(
@@ -210,7 +226,7 @@ class BenchmarkPool:
             timeout=150,
             check=False,
             cwd=self._tree,
-            env={**os.environ, **self._environment()},
+            env=self._environment(),
         )
         if completed.returncode:
             raise RuntimeError(f"mhsm {arguments[0]}: {completed.stderr.strip()}")

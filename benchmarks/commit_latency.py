@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 import threading
 import time
-from collections.abc import Callable
-from contextlib import ExitStack
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from typing import Any
 
@@ -14,6 +14,7 @@ import grpc
 
 from benchmarks.bench_pool import PARTITIONS, BenchmarkPool
 from benchmarks.summaries import percentile, summary
+from benchmarks.vault import Server
 from hsm_pool.tools.chaos.under_test import store_credentials
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
 from mhsm.keys.v1 import keys_pb2
@@ -21,6 +22,8 @@ from mhsm.keys.v1 import keys_pb2
 PUT_BYTES = 2048
 """The size of a new key in the store: its three records, and its share of the log entry."""
 _CALL_SECONDS = 10.0
+_WARM_UP = -1
+"""The number of the write that opens a connection and is not measured."""
 
 _Write = Callable[[int, int], None]
 """Takes the number of the writer, and that of the write."""
@@ -33,7 +36,7 @@ class _Round:
     latencies_ms: list[float]
     seconds: float
     cpu_seconds: float
-    """CPU time of the pool's processes: partitions, store members and node agents."""
+    """CPU time of the servers. For a pool, these are the partitions, store members and node agents."""
 
     @property
     def rate(self) -> float:
@@ -44,21 +47,31 @@ class _Round:
         return 1000 * self.cpu_seconds / len(self.latencies_ms)
 
 
-def measure(pool: BenchmarkPool, writers: int, writes: int, repeats: int) -> dict[str, Any]:
+def measure(
+    pool: BenchmarkPool, writers: int, writes: int, repeats: int, vaults: Mapping[str, Server] | None = None
+) -> dict[str, Any]:
     """Alternate rounds of key creation with rounds of etcd puts by the same number of clients.
+
+    The rounds write through each partition in turn, because the rate depends on whether that partition's etcd
+    member is the leader.
 
     Args:
         pool: An active pool.
         writers: The number of concurrent writers; each waits for one write before the next.
         writes: The writes per writer and round.
-        repeats: The number of rounds of each kind.
+        repeats: The number of rounds of each kind, preferably a multiple of three.
+        vaults: Servers that also create keys in each round, by their name in the result.
     """
-    with ExitStack() as stack:
-        create, put = _creates(pool, writers, stack), _puts(pool, writers, stack)
-        turns = []
-        for number in range(repeats):
-            numbers = range(number * writes, (number + 1) * writes)
-            turns.append((_round(pool, create, writers, numbers), _round(pool, put, writers, numbers)))
+    turns: list[tuple[_Round, _Round]] = []
+    others: dict[str, list[_Round]] = {}
+    for number in range(repeats):
+        with ExitStack() as stack:
+            create, put = _creates(pool, number % PARTITIONS, writers, stack), _puts(pool, writers, stack)
+            created = _round(pool.cpu_seconds, create, writers, writes)
+            turns.append((created, _round(pool.cpu_seconds, put, writers, writes)))
+            for name, server in (vaults or {}).items():
+                create = _vault_creates(server, writers, stack)
+                others.setdefault(name, []).append(_round(server.cpu_seconds, create, writers, writes))
     return {
         "writers": writers,
         "writes_per_repeat": writers * writes,
@@ -66,6 +79,7 @@ def measure(pool: BenchmarkPool, writers: int, writes: int, repeats: int) -> dic
         "etcd_put": {"bytes": PUT_BYTES, **_summary([put for _, put in turns])},
         "ratio_to_put": summary([created.rate / put.rate for created, put in turns], 3),
         "cpu_ratio_to_put": summary([created.cpu_ms / max(put.cpu_ms, 1e-3) for created, put in turns], 1),
+        **{name: _summary(rounds) for name, rounds in others.items()},
     }
 
 
@@ -78,14 +92,14 @@ def _summary(rounds: list[_Round]) -> dict[str, Any]:
     }
 
 
-def _round(pool: BenchmarkPool, write: _Write, writers: int, numbers: range) -> _Round:
+def _round(cpu_seconds: Callable[[], float], write: _Write, writers: int, writes: int) -> _Round:
     """Run one round of concurrent writers."""
     latencies: list[float] = []
     errors: list[Exception] = []
 
     def run(writer: int) -> None:
         try:
-            for number in numbers:
+            for number in range(writes):
                 began = time.monotonic()
                 write(writer, number)
                 latencies.append((time.monotonic() - began) * 1000)
@@ -93,29 +107,41 @@ def _round(pool: BenchmarkPool, write: _Write, writers: int, numbers: range) -> 
             errors.append(error)
 
     threads = [threading.Thread(target=run, args=(writer,)) for writer in range(writers)]
-    cpu_before, began = pool.cpu_seconds(), time.monotonic()
+    cpu_before, began = cpu_seconds(), time.monotonic()
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
     if errors:
         raise errors[0]
-    return _Round(latencies, time.monotonic() - began, pool.cpu_seconds() - cpu_before)
+    return _Round(latencies, time.monotonic() - began, cpu_seconds() - cpu_before)
 
 
-def _creates(pool: BenchmarkPool, writers: int, stack: ExitStack) -> _Write:
+def _creates(pool: BenchmarkPool, partition: int, writers: int, stack: ExitStack) -> _Write:
     """Return a function that creates a P-256 key and waits for the acknowledgement."""
     label = os.urandom(4).hex()
-    clients = [stack.enter_context(pool.client()) for _ in range(writers)]
+    clients = [stack.enter_context(pool.client(partition=partition)) for _ in range(writers)]
 
     def create(writer: int, number: int) -> None:
         clients[writer].create_key(
             f"commit-{label}-{writer}-{number}", key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P256
         )
 
-    for client in clients:
-        for _ in range(PARTITIONS):  # the warm-up: a connection to each partition
-            next(client.list_keys(page_size=1), None)
+    for writer in range(writers):
+        create(writer, _WARM_UP)
+    return create
+
+
+def _vault_creates(server: Server, writers: int, stack: ExitStack) -> _Write:
+    """Return a function that creates a P-256 key in Vault's transit engine."""
+    label = os.urandom(4).hex()
+    connections = [stack.enter_context(closing(server.connect())) for _ in range(writers)]
+
+    def create(writer: int, number: int) -> None:
+        server.create_key(connections[writer], f"commit-{label}-{writer}-{number}")
+
+    for writer in range(writers):
+        create(writer, _WARM_UP)
     return create
 
 

@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks import rest
-from benchmarks.bench_pool import BenchmarkPool
-from benchmarks.operations import OPERATIONS, create_keys
+from benchmarks.bench_pool import PARTITIONS, BenchmarkPool
+from benchmarks.operations import ES256, OPERATIONS, create_keys
 from benchmarks.request import Sender
 from benchmarks.summaries import summary
 from benchmarks.throughput import ClientProcesses, Task
@@ -26,7 +26,7 @@ _ROOT = Path(__file__).resolve().parent.parent
 _CLIENTS = 2
 _REST_CONNECTIONS = (1, 16)
 _WRITERS = (1, 8)
-_KEYS_PER_ROUND = 96
+_KEYS_PER_PARTITION = 48
 """Keys accumulate, so all rounds together must stay below the pool's limit of 5,000."""
 _Measurement = Callable[[], tuple[float, float]]
 """Returns operations per second, and the partitions' CPU time per operation."""
@@ -70,28 +70,38 @@ def _measurements(
     pool = BenchmarkPool(directory, tree=tree)
     stack.callback(pool.close)
     pool.activate()
-    client = stack.enter_context(pool.client())
-    create_keys(client)
+    pinned = [stack.enter_context(pool.client(partition=index)) for index in range(PARTITIONS)]
+    create_keys(pinned[0])
     clients = stack.enter_context(ClientProcesses(pool, _CLIENTS))
     found: dict[tuple[str, str], _Measurement] = {
         ("unary", name): partial(clients.measure, Task(name, "unary", warm_up, seconds))
         for name in OPERATIONS
     }
+    stub = Task(ES256.name, "stub", warm_up, seconds)
+    found["unary", f"{ES256.name}, stock stub"] = partial(clients.measure, stub)
     for count in _REST_CONNECTIONS:
         found["rest", f"ES256 sign, REST, {count} connections"] = partial(
             rest.measure_signatures, pool, sender, count, warm_up, seconds
         )
     for count in _WRITERS:
-        found["writes", f"create key, {count} writers"] = partial(_create_keys, pool, client, count)
+        found["writes", f"create key, {count} writers"] = partial(_create_keys, pool, pinned, count)
     return found
 
 
-def _create_keys(pool: BenchmarkPool, client: Pool, writers: int) -> tuple[float, float]:
-    names = [uuid.uuid4().hex for _ in range(_KEYS_PER_ROUND)]
+def _create_keys(pool: BenchmarkPool, pinned: list[Pool], writers: int) -> tuple[float, float]:
+    """Write through each partition in turn, so that it does not matter which etcd member is the leader."""
+
+    def create(client: Pool) -> None:
+        client.create_key(uuid.uuid4().hex, key_type="EC", curve="P-256")
+
+    for client in pinned:
+        create(client)  # opens the connection, and wakes a pool that was idle while the other was measured
     cpu, began = pool.partition_cpu_seconds(), time.monotonic()
     with ThreadPoolExecutor(writers) as threads:
-        list(threads.map(lambda name: client.create_key(name, key_type="EC", curve="P-256"), names))
-    return len(names) / (time.monotonic() - began), (pool.partition_cpu_seconds() - cpu) / len(names)
+        for client in pinned:
+            list(threads.map(create, [client] * _KEYS_PER_PARTITION))
+    keys = len(pinned) * _KEYS_PER_PARTITION
+    return keys / (time.monotonic() - began), (pool.partition_cpu_seconds() - cpu) / keys
 
 
 def _compare(measure_now: _Measurement, measure_earlier: _Measurement, repeats: int) -> dict[str, Any]:

@@ -6,14 +6,11 @@ three are measured under the same load. The output is one JSON object.
 
 from __future__ import annotations
 
-import argparse
-import json
-import tempfile
 import time
-from pathlib import Path
 from statistics import median
 from typing import Any
 
+from benchmarks import testing_pool
 from benchmarks.summaries import summary
 from hsm_pool.testing import findings
 from hsm_pool.testing.managed_hsm import ManagedHSM
@@ -46,17 +43,5 @@ def measure(pool: ManagedHSM, rounds: int) -> dict[str, Any]:
     }
 
 
-def main() -> None:
-    """Start a pool and measure it."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rounds", type=int, default=200)
-    rounds = max(1, parser.parse_args().rounds)
-    with (
-        tempfile.TemporaryDirectory(prefix="mhsm-benchmark-") as temporary,
-        ManagedHSM(Path(temporary) / "pool") as pool,
-    ):
-        print(json.dumps(measure(pool, rounds)))
-
-
 if __name__ == "__main__":
-    main()
+    testing_pool.main(measure, __doc__, default_rounds=200)

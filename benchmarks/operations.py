@@ -3,25 +3,32 @@
 from __future__ import annotations
 
 import hashlib
+import json
 import os
 import threading
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Literal
 
+import grpc
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa, utils
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
+from hsm_pool.client import channels
+from hsm_pool.client.connection import Connection
 from hsm_pool.client.pool import Pool
-from mhsm.crypto.v1 import crypto_pb2
+from hsm_pool.common.inner_channels import DIRECT
+from mhsm.crypto.v1 import crypto_pb2, crypto_pb2_grpc
 from mhsm.keys.v1 import keys_pb2
 
-Mode = Literal["unary", "batch", "stream", "library"]
+Mode = Literal["unary", "batch", "stream", "library", "stub"]
+"""``unary`` is one operation per call of the typed client, and ``stub`` the same with a generated stub."""
 MODES: tuple[Mode, ...] = ("unary", "batch", "stream")
 
 PLAINTEXT_BYTES = 1024
 STREAM_MESSAGES_IN_FLIGHT = 4
+_CALL_SECONDS = 30.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +58,7 @@ OPERATIONS = {
         Operation("A256GCM encrypt 1 KiB", "benchmark-aes-256", "A256GCM", 256, "aes-256-gcm"),
     )
 }
+ES256 = OPERATIONS["ES256 sign"]
 
 
 def create_keys(pool: Pool) -> None:
@@ -66,9 +74,31 @@ def call_of(operation: Operation, mode: Mode, pool: Pool) -> Callable[[], int]:
     name = f"keys/{operation.key_id}"
     if operation.algorithm == "A256GCM":
         items = [(os.urandom(PLAINTEXT_BYTES), b"")] * count
+        if mode == "unary":
+            return lambda: bool(pool.encrypt(name, operation.algorithm, items[0][0]))
         return lambda: len(pool.encrypt_batch(name, operation.algorithm, items))
     digests = [hashlib.sha256(str(number).encode()).digest() for number in range(count)]
+    if mode == "unary":
+        return lambda: bool(pool.sign(name, operation.algorithm, digests[0]))
     return lambda: len(pool.sign_batch(name, operation.algorithm, digests))
+
+
+def stock_channel(connection: Connection) -> grpc.Channel:
+    """Return a channel to all partitions, with the settings that the pool publishes for stock clients."""
+    settings = connection.grpc
+    assert settings is not None
+    options = {**settings["channel_options"], "grpc.service_config": json.dumps(settings["service_config"])}
+    credentials = channels.credentials(connection, "application")
+    return grpc.secure_channel(settings["target"], credentials, [*options.items(), DIRECT])
+
+
+def stub_call(operation: Operation, channel: grpc.Channel) -> Callable[[], int]:
+    """Return a function that requests one signature in a unary call of the generated stub."""
+    stub = crypto_pb2_grpc.CryptoServiceStub(channel)
+    request = crypto_pb2.SignRequest(
+        name=f"keys/{operation.key_id}", algorithm=operation.algorithm, digests=[os.urandom(32)]
+    )
+    return lambda: len(stub.Sign(request, timeout=_CALL_SECONDS).signatures)
 
 
 def library_call(operation: Operation) -> Callable[[], int]:

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-import os
+import time
 
-_TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
+_SCHEDULER_CLOCK = 2
 
 
 def cpu_seconds(process_id: int | None) -> float:
-    """Return a running process's CPU time since its start: utime plus stime, see proc(5)."""
-    with open(f"/proc/{process_id}/stat") as file:  # noqa: PTH123
-        fields = file.read().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / _TICKS_PER_SECOND
+    """Return the CPU time of all threads of a running process since its start.
+
+    This reads the clock that clock_getcpuclockid(3) returns. /proc/PID/stat counts in steps of 10 ms, which
+    is too coarse for an idle process.
+    """
+    if process_id is None:
+        raise RuntimeError("a measured process is not running")
+    return time.clock_gettime(~process_id << 3 | _SCHEDULER_CLOCK)

@@ -8,6 +8,8 @@ from typing import Any
 from rich.console import Console, Group
 from rich.table import Table
 
+from benchmarks.headline_report import headline_table
+
 
 def _range(value: dict[str, Any], digits: int = 0) -> str:
     low, middle, high = (f"{value[name]:,.{digits}f}" for name in ("minimum", "median", "maximum"))
@@ -229,6 +231,14 @@ def _pause_tables(result: dict[str, Any]) -> Group:
     return Group(*(_tail_table(entry, "calls") for entry in result["pauses"]))
 
 
+def _after_idle_table(result: dict[str, Any]) -> Table:
+    title = "The first requests after an idle period, in milliseconds"
+    table = Table("", "signature", "write", "failed calls", title=title, title_justify="left")
+    for row in result["after_idle"]:
+        table.add_row(row["fault"], _range(row["sign_ms"]), _range(row["write_ms"]), str(row["failed_calls"]))
+    return table
+
+
 def _patch_table(result: dict[str, Any]) -> Table:
     entry = result["patch"]
     took = f"{entry['patch_ms'] / 1000:,.1f} s each, {entry['failed_calls']} failed calls"
@@ -289,12 +299,7 @@ def _start_table(result: dict[str, Any]) -> Table:
     entries = dict(result["start"])
     serving = entries.pop("partition_until_serving_cpu_ms")
     title = f"Processor time of starting, in ms; a partition until it serves: {_range(serving)}"
-    new = entries.pop("new_pool")
-    caption = (
-        f"A new pool, until it serves: {_range(new['elapsed_ms'])} ms elapsed, "
-        f"{new['ratio']['median']:.1f} times as long as importing {new['libraries']}"
-    )
-    table = Table(title=title, title_justify="left", caption=caption, caption_justify="left")
+    table = Table(title=title, title_justify="left")
     for heading in ("what", "CPU ms", "its libraries", "CPU ms of these", "ratio", "above them, ms"):
         table.add_column(heading, justify="left" if heading in {"what", "its libraries"} else "right")
     for name, entry in entries.items():
@@ -320,6 +325,7 @@ def print_tables(result: dict[str, Any]) -> None:
     if machine["load_average_before"] > machine["processors"] / 2:
         console.print("the machine was busy: trust the processor time, not the rates", style="bold")
     makers: dict[str, Callable[[dict[str, Any]], Table | Group]] = {
+        "headline": headline_table,
         "start": _start_table,
         "throughput": _throughput_table,
         "rest": _rest_table,
@@ -328,6 +334,7 @@ def print_tables(result: dict[str, Any]) -> None:
         "faults": _fault_table,
         "failover": _failover_table,
         "pauses": _pause_tables,
+        "after_idle": _after_idle_table,
         "failover_of_vault": lambda whole: _tail_table(whole["failover_of_vault"], "runs"),
         "restart": _restart_table,
         "growth": _growth_table,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import multiprocessing
 import time
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from multiprocessing.connection import Connection as Pipe
 from typing import Self
@@ -41,13 +42,15 @@ class Sender:
         self._process.terminate()
         self._process.join()
 
-    def send(self, request: Request, connections: int, seconds: float) -> int:
+    def send(self, request: Request, connections: int, seconds: float, *, keep_open: bool = False) -> int:
         """Send for some seconds; return the number of responses.
+
+        With ``keep_open``, the next call uses the same connections.
 
         Raises:
             RuntimeError: A request was rejected, or the sender process did not respond.
         """
-        self._pipe.send((request, connections, seconds))
+        self._pipe.send((request, connections, seconds, keep_open))
         if not self._pipe.poll(_ANSWER_SECONDS + seconds):
             raise RuntimeError("the process that sends over REST does not answer")
         answers: int | str = self._pipe.recv()
@@ -55,14 +58,37 @@ class Sender:
             raise RuntimeError(answers)
         return answers
 
+    def measure(
+        self,
+        request: Request,
+        connections: int,
+        cpu_seconds: Callable[[], float],
+        warm_up_seconds: float,
+        seconds: float,
+    ) -> tuple[float, float]:
+        """Return responses per second and the CPU microseconds of each, given the server's CPU clock.
+
+        The warm-up opens the connections, so their handshakes are not measured.
+        """
+        self.send(request, connections, warm_up_seconds, keep_open=True)
+        before, began = cpu_seconds(), time.monotonic()
+        done = self.send(request, connections, seconds)
+        return done / (time.monotonic() - began), (cpu_seconds() - before) * 1e6 / done
+
 
 def _serve(pipe: Pipe) -> None:
+    multi = pycurl.CurlMulti()  # it owns the connections
     while True:
-        request, connections, seconds = pipe.recv()
+        request, connections, seconds, keep_open = pipe.recv()
+        multi.setopt(pycurl.M_MAXCONNECTS, connections)
         try:
-            pipe.send(_drive([_handle(request) for _ in range(connections)], seconds))
+            pipe.send(_drive(multi, [_handle(request) for _ in range(connections)], seconds))
         except RuntimeError as error:
             pipe.send(str(error))
+            keep_open = False
+        if not keep_open:
+            multi.close()
+            multi = pycurl.CurlMulti()
 
 
 def _handle(request: Request) -> pycurl.Curl:
@@ -84,13 +110,13 @@ def _handle(request: Request) -> pycurl.Curl:
     return handle
 
 
-def _drive(handles: list[pycurl.Curl], seconds: float) -> int:
+def _drive(multi: pycurl.CurlMulti, handles: list[pycurl.Curl], seconds: float) -> int:
     """Keep all handles busy; return how many requests succeeded.
 
     Raises:
         RuntimeError: A request was rejected.
     """
-    multi, done = pycurl.CurlMulti(), 0
+    done = 0
     for handle in handles:
         multi.add_handle(handle)
     until = time.monotonic() + seconds

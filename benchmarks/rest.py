@@ -18,7 +18,7 @@ from typing import Any
 
 from benchmarks import vault
 from benchmarks.bench_pool import PARTITIONS, BenchmarkPool
-from benchmarks.operations import OPERATIONS, PLAINTEXT_BYTES, Operation
+from benchmarks.operations import ES256, OPERATIONS, PLAINTEXT_BYTES, Operation
 from benchmarks.request import Request, Sender
 from benchmarks.summaries import summary
 from benchmarks.throughput import ClientProcesses, Task
@@ -59,11 +59,13 @@ def measure(
         sender = stack.enter_context(Sender())
         program = vault.installed()
         other = stack.enter_context(vault.Vault(program, directory)) if program else None
+        if other:
+            other.create_keys()
         for operation in OPERATIONS.values():
             say(f"REST, {operation.name}")
             algorithm = operation.algorithm
             data = os.urandom(_BYTES.get(algorithm, _DIGEST_BYTES))
-            request = _operation_request(pool, token, operation, data)
+            request = _operation_request(pool, _partition_url(pool), token, operation, data)
             ways = [
                 _Way(f"REST, {connections}", connections, request, pool.partition_cpu_seconds)
                 for connections in CONNECTIONS[algorithm]
@@ -75,7 +77,7 @@ def measure(
             turns = [_turn(sender, others, operation, ways, warm_up_seconds, seconds) for _ in range(repeats)]
             results.append({"operation": operation.name, "ways": _compared(turns)})
         say("REST, get key")
-        read = _request(pool, token, "benchmark-p256")
+        read = _request(pool, _partition_url(pool), token, "benchmark-p256")
         readers = [_Way(f"REST, {count}", count, read, pool.partition_cpu_seconds) for count in _READERS]
         reads = [
             {way.name: _sent(sender, way, warm_up_seconds, seconds) for way in readers}
@@ -90,11 +92,16 @@ def measure_signatures(
     pool: BenchmarkPool, sender: Sender, connections: int, warm_up_seconds: float, seconds: float
 ) -> tuple[float, float]:
     """Return ES256 signatures per second at one partition, and the CPU microseconds of each."""
+    request = sign_request(pool, _partition_url(pool))
+    return _sent(
+        sender, _Way("REST", connections, request, pool.partition_cpu_seconds), warm_up_seconds, seconds
+    )
+
+
+def sign_request(pool: BenchmarkPool, url: str) -> Request:
+    """Return the request for an ES256 signature, given the URL of the pool or of one partition."""
     token = tokens.development_token(pool.connection, _CALLER)["access_token"]
-    operation = next(operation for operation in OPERATIONS.values() if operation.algorithm == "ES256")
-    request = _operation_request(pool, token, operation, os.urandom(_DIGEST_BYTES))
-    way = _Way("REST", connections, request, pool.partition_cpu_seconds)
-    return _sent(sender, way, warm_up_seconds, seconds)
+    return _operation_request(pool, url, token, ES256, os.urandom(_DIGEST_BYTES))
 
 
 def _read_by_grpc(pool: BenchmarkPool, seconds: float) -> tuple[float, float]:
@@ -129,12 +136,8 @@ def _turn(
 
 def _sent(sender: Sender, way: _Way, warm_up_seconds: float, seconds: float) -> tuple[float, float]:
     idle = idle_share(way.cpu_seconds, seconds / 4)
-    sender.send(way.request, way.connections, warm_up_seconds)
-    before, began = way.cpu_seconds(), time.monotonic()
-    done = sender.send(way.request, way.connections, seconds)
-    took = time.monotonic() - began
-    cpu = way.cpu_seconds() - before - idle * took
-    return done / took, max(0.0, cpu) * 1e6 / done
+    rate, cpu_us = sender.measure(way.request, way.connections, way.cpu_seconds, warm_up_seconds, seconds)
+    return rate, max(0.0, cpu_us - idle * 1e6 / rate)
 
 
 def idle_share(cpu_seconds: Callable[[], float], seconds: float) -> float:
@@ -160,18 +163,23 @@ def _ratio(to_library: list[float]) -> dict[str, Any]:
     return {"cpu_ratio_to_library": summary(to_library, 2)} if to_library else {}
 
 
-def _operation_request(pool: BenchmarkPool, token: str, operation: Operation, data: bytes) -> Request:
+def _partition_url(pool: BenchmarkPool) -> str:
+    return f"https://{pool.connection.partitions[0].rest_endpoint}"
+
+
+def _operation_request(
+    pool: BenchmarkPool, url: str, token: str, operation: Operation, data: bytes
+) -> Request:
     done = "encrypt" if operation.algorithm.endswith("GCM") else "sign"
     text = base64.urlsafe_b64encode(data).rstrip(b"=").decode()
     body = json.dumps({"alg": operation.algorithm, "value": text}).encode()
-    return _request(pool, token, f"{operation.key_id}/{done}", body)
+    return _request(pool, url, token, f"{operation.key_id}/{done}", body)
 
 
-def _request(pool: BenchmarkPool, token: str, path: str, body: bytes | None = None) -> Request:
-    connection = pool.connection
+def _request(pool: BenchmarkPool, url: str, token: str, path: str, body: bytes | None = None) -> Request:
     return Request(
-        f"https://{connection.partitions[0].rest_endpoint}/keys/{path}?api-version=2026-04-01",
+        f"{url}/keys/{path}?api-version=2026-04-01",
         (f"Authorization: Bearer {token}", "Content-Type: application/json"),
-        connection.client_ca_file,
+        pool.connection.client_ca_file,
         body,
     )

@@ -4,9 +4,10 @@ PART selects a single benchmark:
 
 - ``audit``: the audit log, without a pool
 - ``console``: the first page of the web console, and the cost of an open page
-- ``failover``: lost machines (50 with ``--full``) and paused processes
+- ``failover``: lost machines (50 with ``--full``) and paused processes, under load and after an idle period
 - ``gateway``: the overhead of the gateway
 - ``growth``: scaling with the number of keys
+- ``headline``: start, idle cost, signatures and key creation, beside Vault
 - ``overload``: ten times the sustainable load, for a minute
 - ``patch``: rolling patches
 - ``pkcs11``: signing through PKCS #11
@@ -34,7 +35,8 @@ import platform
 import sys
 import tempfile
 import time
-from dataclasses import dataclass
+from contextlib import closing
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -44,6 +46,7 @@ import grpc
 from rich.console import Console
 
 from benchmarks import (
+    after_idle,
     audit,
     commit_latency,
     console,
@@ -52,6 +55,7 @@ from benchmarks import (
     faults,
     gateway,
     growth,
+    headline,
     overload,
     patch,
     pkcs11,
@@ -94,15 +98,17 @@ class Plan:
     overload_seconds: float
     restarts: int
     answers: int
+    idle_periods: int
     sizes: tuple[tuple[int, int], ...] = growth.SIZES
 
 
-_DEFAULT = Plan(2.0, 3, 0.3, 2, 60, 25, 3, 2, 5, 3, 1, 60.0, 6, 4_000)
-_QUICK = Plan(0.6, 2, 0.2, 1, 25, 8, 1, 1, 2, 1, 1, 10.0, 2, 500)
+_DEFAULT = Plan(2.0, 3, 0.3, 2, 60, 25, 3, 2, 5, 3, 1, 60.0, 6, 4_000, 2)
+_QUICK = Plan(0.6, 2, 0.2, 1, 25, 8, 1, 1, 2, 1, 1, 10.0, 2, 500, 1)
 _FULL_RESTARTS = 30
 _FULL_FAILOVERS = 50
 _FULL_PAUSES = 10
 _FULL_PATCHES = 5
+_FULL_IDLE_PERIODS = 6
 
 
 def _machine(pool: BenchmarkPool) -> dict[str, Any]:
@@ -207,6 +213,7 @@ def measure_only(what: str, plan: Plan, directory: Path) -> dict[str, Any]:
                 create_keys(client)
             result["failover"] = machines_lost(pool, plan)
             result["pauses"] = faults.pauses(pool, plan.pauses, _say)
+            result["after_idle"] = after_idle.measure(pool, plan.idle_periods, _say)
             if program := vault.installed():
                 with vault_cluster.VaultCluster(program, directory.with_name("vaults")) as other:
                     result["failover_of_vault"] = other.lose_leaders(plan.failovers, _say)
@@ -245,6 +252,18 @@ def measure_only(what: str, plan: Plan, directory: Path) -> dict[str, Any]:
     if what == "patch":
         result["patch"] = rolled_out(directory, plan)
     return {**result, "seconds": round(time.monotonic() - began, 1)}
+
+
+def measure_headline(plan: headline.Plan, directory: Path) -> dict[str, Any]:
+    """Run the headline benchmark, which starts its own pools."""
+    began, load = time.monotonic(), round(os.getloadavg()[0], 2)
+    directory.mkdir()
+    starts = headline.measure_starts(plan, directory, _say)
+    with closing(BenchmarkPool(directory / "pool", attended=False)) as pool:
+        machine = {**_machine(pool), "load_average_before": load}
+        figures = {"start": starts, **headline.measure_running(plan, pool, directory, _say)}
+    seconds = round(time.monotonic() - began, 1)
+    return {"format": FORMAT, "machine": machine, "headline": figures, "seconds": seconds}
 
 
 def measure(plan: Plan, directory: Path) -> dict[str, Any]:
@@ -317,6 +336,7 @@ def _arguments() -> argparse.Namespace:
             "failover",
             "gateway",
             "growth",
+            "headline",
             "patch",
             "overload",
             "pkcs11",
@@ -335,7 +355,7 @@ def _arguments() -> argparse.Namespace:
         "--against", metavar="COMMIT", help="compare gRPC, REST and writes with an earlier commit"
     )
     parser.add_argument("--json", action="store_true", help="print the JSON object only")
-    parser.add_argument("--quick", action="store_true", help="rough figures in under a minute")
+    parser.add_argument("--quick", action="store_true", help="rough figures in much less time")
     parser.add_argument(
         "--full", action="store_true", help="more lost machines, pauses, patches and restarts"
     )
@@ -370,6 +390,7 @@ def main() -> int:
         base.overload_seconds,
         _FULL_RESTARTS if arguments.full else base.restarts,
         limits.REQUESTS_MAX if arguments.full else base.answers,
+        _FULL_IDLE_PERIODS if arguments.full else base.idle_periods,
         growth.SIZES_FULL if arguments.full else growth.SIZES,
     )
     with tempfile.TemporaryDirectory(prefix="mhsm-benchmark-") as temporary:
@@ -383,6 +404,9 @@ def main() -> int:
             elif arguments.part == "audit":
                 logged = audit.measure(Path(temporary) / "audit", plan.seconds, plan.repeats)
                 result = {"format": FORMAT, "processors": os.cpu_count(), "audit": logged}
+            elif arguments.part == "headline":
+                sizes = headline.QUICK if arguments.quick else headline.DEFAULT
+                result = measure_headline(replace(sizes, seconds=arguments.seconds or sizes.seconds), place)
             elif arguments.part == "all":
                 result = measure(plan, place)
             else:

@@ -1,12 +1,10 @@
-"""Startup time of commands, partitions and a new pool, compared with importing their libraries."""
+"""The CPU time that commands and partitions need to start, compared with importing their libraries."""
 
 from __future__ import annotations
 
 import resource
 import subprocess
 import sys
-import tempfile
-import time
 from typing import Any
 
 from benchmarks.bench_pool import BenchmarkPool
@@ -14,7 +12,6 @@ from benchmarks.processor_time import cpu_seconds
 from benchmarks.summaries import summary
 
 _LIBRARIES = {"help": "click, rich", "key_command": "grpc", "partition": "grpc, cryptography.x509"}
-_POOL_LIBRARIES = "grpc, cryptography.x509, google.protobuf.message"
 _MHSM = [sys.executable, "-m", "hsm_pool.cli"]
 
 
@@ -24,33 +21,6 @@ def _cpu_ms(command: list[str]) -> float:
     subprocess.run(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, check=True)
     after = resource.getrusage(resource.RUSAGE_CHILDREN)
     return 1000 * (after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime)
-
-
-def _elapsed_ms(command: list[str]) -> float:
-    began = time.monotonic()
-    subprocess.run(command, capture_output=True, check=True)
-    return 1000 * (time.monotonic() - began)
-
-
-def _new_pool_ms() -> float:
-    """Return how long ``mhsm up --activate`` takes to create a pool and make it serve."""
-    with tempfile.TemporaryDirectory(prefix="mhsm-start-") as temporary:
-        at = ["--data-dir", f"{temporary}/pool"]
-        try:
-            return _elapsed_ms([*_MHSM, "up", "--activate", "--ignore-env", *at])
-        finally:
-            subprocess.run([*_MHSM, "down", *at], capture_output=True, check=True)
-
-
-def _new_pool(repeats: int) -> dict[str, Any]:
-    libraries = [sys.executable, "-c", f"import {_POOL_LIBRARIES}"]
-    pairs = [(_new_pool_ms(), _elapsed_ms(libraries)) for _ in range(repeats)]
-    return {
-        "elapsed_ms": summary([own for own, _ in pairs]),
-        "libraries": _POOL_LIBRARIES,
-        "libraries_elapsed_ms": summary([other for _, other in pairs]),
-        "ratio": summary([own / other for own, other in pairs], 2),
-    }
 
 
 def measure(pool: BenchmarkPool, repeats: int) -> dict[str, Any]:
@@ -73,5 +43,4 @@ def measure(pool: BenchmarkPool, repeats: int) -> dict[str, Any]:
         }
     process_ids = [entry.process_ids["partition"] for entry in pool.connection.partitions]
     result["partition_until_serving_cpu_ms"] = summary([1000 * cpu_seconds(one) for one in process_ids])
-    result["new_pool"] = _new_pool(repeats)
     return result

@@ -5,6 +5,8 @@ from __future__ import annotations
 import multiprocessing
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from dataclasses import dataclass
 from multiprocessing.connection import Connection as Pipe
 from multiprocessing.process import BaseProcess
@@ -13,7 +15,15 @@ from types import TracebackType
 from typing import Any, Self
 
 from benchmarks.bench_pool import PARTITIONS, BenchmarkPool
-from benchmarks.operations import OPERATIONS, Mode, call_of, library_call, stream_counts
+from benchmarks.operations import (
+    OPERATIONS,
+    Mode,
+    call_of,
+    library_call,
+    stock_channel,
+    stream_counts,
+    stub_call,
+)
 from benchmarks.summaries import summary
 from hsm_pool.client.pool import Pool
 
@@ -28,6 +38,8 @@ class Task:
     mode: Mode
     warm_up_seconds: float
     seconds: float
+    callers: int = 1
+    """The number of threads, which share one client."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,21 +55,24 @@ class Rate:
 class _Work:
     """A prepared task; one-time setup, such as generating the library's keys, happens here."""
 
-    def __init__(self, task: Task, pool: Pool, number: int) -> None:
+    def __init__(self, task: Task, pool: Pool, number: int, stack: ExitStack) -> None:
         self._operation = OPERATIONS[task.operation]
         self._mode = task.mode
         self._pool = pool
         self._partition = number % PARTITIONS
-        self._call = (
-            library_call(self._operation)
-            if task.mode == "library"
-            else call_of(self._operation, task.mode, pool)
-        )
+        self._callers = task.callers
+        self._threads = stack.enter_context(ThreadPoolExecutor(task.callers))
+        if task.mode == "library":
+            self._call = library_call(self._operation)
+        elif task.mode == "stub":
+            self._call = stub_call(self._operation, stack.enter_context(stock_channel(pool.connection)))
+        else:
+            self._call = call_of(self._operation, task.mode, pool)
 
     def run(self, seconds: float) -> int:
         """Run for some seconds and return the number of operations."""
         deadline = time.monotonic() + seconds
-        return sum(self._counts(deadline))
+        return sum(self._threads.map(lambda _: sum(self._counts(deadline)), range(self._callers)))
 
     def _counts(self, deadline: float) -> Iterator[int]:
         if self._mode == "stream":
@@ -73,13 +88,14 @@ def _client_process(pipe: Pipe, directory: Path, number: int) -> None:
     """Run tasks until None arrives: warm up, report ready, wait for the start, measure, reply."""
     with Pool.connect(directory) as pool:
         while (task := pipe.recv()) is not None:
-            work = _Work(task, pool, number)
-            work.run(task.warm_up_seconds)
-            pipe.send("ready")
-            pipe.recv()
-            began, cpu_began = time.monotonic(), time.process_time()
-            operations = work.run(task.seconds)
-            pipe.send(Rate(operations, time.monotonic() - began, time.process_time() - cpu_began))
+            with ExitStack() as stack:
+                work = _Work(task, pool, number, stack)
+                work.run(task.warm_up_seconds)
+                pipe.send("ready")
+                pipe.recv()
+                began, cpu_began = time.monotonic(), time.process_time()
+                operations = work.run(task.seconds)
+                pipe.send(Rate(operations, time.monotonic() - began, time.process_time() - cpu_began))
 
 
 class ClientProcesses:

@@ -1,83 +1,57 @@
-"""A failover baseline: three Vault or OpenBao nodes with integrated Raft storage and default settings.
+"""A baseline cluster: three Vault or OpenBao nodes with integrated Raft storage and default settings.
 
-The leader is killed under load and restarted, as the pool's nodes are. Source for the settings and API: the
-integrated storage documentation.
+Source for the settings and API: the integrated storage documentation.
 """
 
 from __future__ import annotations
 
+import ipaddress
 import json
-import subprocess
 import threading
 import time
-import urllib.request
 from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Any, Self
+from typing import Any
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
 
 from benchmarks.faults import LOAD_SECONDS, Waits
 from benchmarks.summaries import tail
+from benchmarks.vault import POLL_SECONDS, Server, wait_for
 from hsm_pool.node.provisioning.ports import free_ports
 
 _NODES = 3
-_CALL_SECONDS = 30.0
 _WRITE_SECONDS = 2.0
 """How long a client waits for a node before it tries the next; the same as for the pool's clients."""
-_PAUSE_SECONDS = 0.01
-_WAIT_SECONDS = 120.0
 
 
-class VaultCluster:
-    """Three nodes on loopback, without TLS. Use as a context manager.
+class VaultCluster(Server):
+    """Three nodes on loopback. They serve before all are voters: see :meth:`wait_for_voters`."""
 
-    Args:
-        program: See :func:`benchmarks.vault.installed`.
-        directory: A new directory for their data.
-    """
+    name = "Vault, Raft"
+    _unseal_key = ""
 
-    def __init__(self, program: str, directory: Path) -> None:
-        self._program, self._directory = program, directory
-        ports = free_ports(2 * _NODES)
-        self._urls = [f"http://127.0.0.1:{port}" for port in ports[:_NODES]]
-        for index, (port, peer) in enumerate(zip(ports[:_NODES], ports[_NODES:], strict=True)):
-            (directory / str(index)).mkdir(parents=True)
-            address = f"127.0.0.1:{port}"
-            settings = {
-                "storage": {"raft": {"path": str(directory / str(index)), "node_id": f"node-{index}"}},
-                "listener": {
-                    "tcp": {
-                        "address": address,
-                        "cluster_address": f"127.0.0.1:{peer}",
-                        "tls_disable": True,
-                    }
-                },
-                "api_addr": f"http://{address}",
-                "cluster_addr": f"https://127.0.0.1:{peer}",
-                "disable_mlock": True,
-            }
-            (directory / f"{index}.json").write_text(json.dumps(settings))
-        self._processes = [self._start(index) for index in range(_NODES)]
-        self._token = self._unseal_key = ""
+    def wait_for_voters(self) -> None:
+        """Wait until all nodes are voters. Until then, the leader commits a write without the others."""
 
-    def __enter__(self) -> Self:
-        try:
-            self._form()
-        except BaseException:
-            self.__exit__()
-            raise
-        return self
+        def all_vote() -> bool:
+            response = self._call(self._active_node(), "GET", "sys/storage/raft/configuration")
+            servers = response["data"]["config"]["servers"] if response else []
+            return sum(server["voter"] for server in servers) == _NODES
 
-    def __exit__(self, *_: object) -> None:
-        for process in self._processes:
-            process.kill()
-            process.wait()
+        wait_for(all_vote, "three voters")
 
     def lose_leaders(self, runs: int, say: Callable[[str], None]) -> dict[str, Any]:
         """Repeatedly kill the leader under load; return the impact on writers."""
+        self._post("sys/mounts/kv", {"type": "kv"})
+        self.wait_for_voters()
         gaps, waits, sealed = [], [], 0
         for run in range(runs):
             say(f"Vault loses its leader, {run + 1} of {runs}")
-            (leader,) = self._await(self._leaders, "leader")
+            leader = self._active_node()
             written, ended = Waits(), threading.Event()
             writer = threading.Thread(target=self._write, args=(written, ended))
             writer.start()
@@ -85,8 +59,8 @@ class VaultCluster:
             written.mark()
             self._processes[leader].kill()
             self._processes[leader].wait()
-            self._processes[leader] = self._start(leader)
-            _await_more(written)
+            self._start_node(leader)
+            _wait_for_write(written)
             time.sleep(LOAD_SECONDS)
             gaps.append(written.longest_ms())
             waits += written.waits_ms()
@@ -101,30 +75,51 @@ class VaultCluster:
             "sealed_after_restart": sealed,
         }
 
-    def _start(self, index: int) -> subprocess.Popen[bytes]:
-        command = [self._program, "server", f"-config={self._directory / f'{index}.json'}"]
-        with (self._directory / f"{index}.log").open("ab") as log:
-            return subprocess.Popen(command, stdout=log, stderr=log)
+    def _start(self) -> None:
+        ports = free_ports(2 * _NODES)
+        self._ports = list(ports[:_NODES])
+        key_file = self._directory / "vault-key.pem"
+        _write_certificate(self._ca_file, key_file)
+        for index, (port, peer) in enumerate(zip(self._ports, ports[_NODES:], strict=True)):
+            (self._directory / str(index)).mkdir()
+            listener = {
+                "address": f"127.0.0.1:{port}",
+                "cluster_address": f"127.0.0.1:{peer}",
+                "tls_cert_file": str(self._ca_file),
+                "tls_key_file": str(key_file),
+            }
+            settings = {
+                "storage": {"raft": {"path": str(self._directory / str(index)), "node_id": f"node-{index}"}},
+                "listener": {"tcp": listener},
+                "api_addr": f"https://127.0.0.1:{port}",
+                "cluster_addr": f"https://127.0.0.1:{peer}",
+                "disable_mlock": True,
+            }
+            (self._directory / f"{index}.json").write_text(json.dumps(settings))
+            self._start_node(index)
+        self._form()
+
+    def _start_node(self, index: int) -> None:
+        self._launch(index, f"-config={self._directory / f'{index}.json'}")
 
     def _form(self) -> None:
         """Join the three nodes into one cluster."""
         for index in range(_NODES):
             self._seal_status(index)
-        made = self._call(0, "PUT", "sys/init", {"secret_shares": 1, "secret_threshold": 1})
-        assert made
-        self._unseal_key, self._token = made["keys_base64"][0], made["root_token"]
+        created = self._call(0, "PUT", "sys/init", {"secret_shares": 1, "secret_threshold": 1})
+        if not created:
+            raise RuntimeError("Vault could not be initialized")
+        self._unseal_key, self._token = created["keys_base64"][0], created["root_token"]
         self._unseal(0)
-        self._await(self._leaders, "leader")
+        leader = {
+            "leader_api_addr": f"https://127.0.0.1:{self._ports[self._active_node()]}",
+            "leader_ca_cert": self._ca_file.read_text(),
+        }
         for index in range(1, _NODES):
-            self._call(index, "POST", "sys/storage/raft/join", {"leader_api_addr": self._urls[0]})
+            self._call(index, "POST", "sys/storage/raft/join", leader)
+            self._call(index, "PUT", "sys/unseal", {"key": self._unseal_key})
+        for index in range(1, _NODES):
             self._unseal(index)
-        self._await(lambda: self._call(0, "POST", "sys/mounts/kv", {"type": "kv"}) is not None, "engine")
-        self._await(self._all_vote, "three nodes that vote")
-
-    def _all_vote(self) -> bool:
-        """Return whether all nodes are voters; a new node becomes one after it has kept up for a while."""
-        told = self._call(0, "GET", "sys/storage/raft/configuration") or {"data": {"config": {"servers": []}}}
-        return sum(one["voter"] for one in told["data"]["config"]["servers"]) == _NODES
 
     def _unseal(self, index: int) -> None:
         def unsealed() -> bool:
@@ -132,7 +127,7 @@ class VaultCluster:
             status = self._status(index)
             return bool(status) and not status["sealed"]
 
-        self._await(unsealed, "unsealed node")
+        wait_for(unsealed, "unsealed node")
 
     def _write(self, written: Waits, ended: threading.Event) -> None:
         number = 0
@@ -141,59 +136,44 @@ class VaultCluster:
             text = {"value": str(began)}
             while self._call(number % _NODES, "POST", "kv/written", text, _WRITE_SECONDS) is None:
                 number += 1
-                if ended.wait(_PAUSE_SECONDS):
+                if ended.wait(POLL_SECONDS):
                     return
             written.success(began)
 
     def _status(self, index: int) -> dict[str, Any]:
         return self._call(index, "GET", "sys/seal-status") or {}
 
-    def _leaders(self) -> list[int]:
-        """Return the leader as a list of one node, or an empty list during an election."""
-        said = [self._call(index, "GET", "sys/leader") or {} for index in range(_NODES)]
-        return [index for index, one in enumerate(said) if one.get("is_self")][:1]
+    def _active_node(self) -> int:
+        def leaders() -> list[int]:
+            responses = [self._call(index, "GET", "sys/leader") or {} for index in range(_NODES)]
+            return [index for index, response in enumerate(responses) if response.get("is_self")]
 
-    def _seal_status(self, index: int) -> Any:
-        return self._await(lambda: self._status(index), "node")
+        return wait_for(leaders, "leader")[0]
 
-    def _await(self, look: Callable[[], Any], what: str) -> Any:
-        """Poll until ``look`` returns a true value, and return that value."""
-        until = time.monotonic() + _WAIT_SECONDS
-        while not (found := look()):
-            if time.monotonic() > until:
-                raise RuntimeError(f"no {what} of Vault's within {_WAIT_SECONDS:.0f} s")
-            time.sleep(_PAUSE_SECONDS)
-        return found
-
-    def _call(
-        self,
-        index: int,
-        method: str,
-        path: str,
-        content: dict[str, Any] | None = None,
-        seconds: float = _CALL_SECONDS,
-    ) -> dict[str, Any] | None:
-        """Return the response's JSON, or None if there is no response or it is an error."""
-        request = urllib.request.Request(  # noqa: S310
-            f"{self._urls[index]}/v1/{path}",
-            None if content is None else json.dumps(content).encode(),
-            {"X-Vault-Token": self._token},
-            method=method,
-        )
-        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        try:
-            with opener.open(request, timeout=seconds) as answer:
-                content = answer.read()
-        except OSError:
-            return None
-        told: dict[str, Any] = json.loads(content) if content else {}
-        return told
+    def _seal_status(self, index: int) -> dict[str, Any]:
+        return wait_for(lambda: self._status(index), "responding node")
 
 
-def _await_more(written: Waits) -> None:
-    """Wait for the next success."""
-    count, until = len(written.waits_ms()), time.monotonic() + _WAIT_SECONDS
-    while len(written.waits_ms()) == count:
-        if time.monotonic() > until:
-            raise RuntimeError("Vault takes no write any more")
-        time.sleep(_PAUSE_SECONDS)
+def _wait_for_write(written: Waits) -> None:
+    """Wait for the next successful write."""
+    count = len(written.waits_ms())
+    wait_for(lambda: len(written.waits_ms()) > count, "successful write")
+
+
+def _write_certificate(certificate_file: Path, key_file: Path) -> None:
+    """Write a self-signed certificate for 127.0.0.1, and its key."""
+    key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
+    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "benchmark")])
+    address = x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address("127.0.0.1"))])
+    certificate = (
+        x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number())
+        .not_valid_before(now - timedelta(minutes=1))
+        .not_valid_after(now + timedelta(days=1))
+        .add_extension(address, critical=False)
+        .sign(key, hashes.SHA256())
+    )
+    pem = serialization.Encoding.PEM
+    certificate_file.write_bytes(certificate.public_bytes(pem))
+    key_file.write_bytes(
+        key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    )
