@@ -77,6 +77,7 @@ PLANS = {
         rate=100,
         seed=8,
     ),
+    "idle": Plan(seconds=60, every_seconds=1, rate=100, seed=9, idle_seconds=15),
     "disks": Plan(
         ("keys", "writes", "cryptography"),
         ("lost-disk", "flipped-octets", "failing-writes"),
@@ -124,6 +125,9 @@ def test_the_pool_keeps_its_promises(name: str, full: bool, seed: int, tmp_path:
     assert result.verdict is Verdict.VALID, "\n".join([*result.reasons, f"report: {tmp_path}"])
     assert result.faults  # on a busy machine, recovering from one fault may take most of the time
     assert result.operations > 100
+    if plan.idle_seconds:
+        assert result.periods_asleep
+        assert result.details["writes"]["reads_after_idle"]
 
 
 @pytest.mark.full

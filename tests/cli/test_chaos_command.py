@@ -43,6 +43,7 @@ def chaos(*arguments: str, cwd: Path) -> subprocess.CompletedProcess[str]:
         (("--faults", "kill-partition,none"), "unknown fault 'none'"),
         (("--time", "0"), "seconds must be greater than 0"),
         (("--rate", "nan"), "rate must be greater than 0"),
+        (("--idle", "5"), "idle_seconds must be 0 or from 12 to 3600"),
         (("--workload", "program"), "must be given together"),
         (("--output", "there"), "there already exists"),
         (("--judge", "there/text"), "not a history"),

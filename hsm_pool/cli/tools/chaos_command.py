@@ -68,6 +68,13 @@ def _names(given: tuple[str, ...]) -> tuple[str, ...]:
 @click.option("--time", "seconds", type=float, default=60.0, show_default=True, help="Seconds under load.")
 @click.option("--every", type=float, default=3.0, show_default=True, help="Seconds between two faults.")
 @click.option("--rate", type=float, default=150.0, show_default=True, help="Operations a second.")
+@click.option(
+    "--idle",
+    type=float,
+    default=0.0,
+    metavar="SECONDS",
+    help="Alternate the load with pauses of 1 to 3 times this length (at least 12), so the pool sleeps.",
+)
 @click.option("--seed", type=int, default=None, help="Random seed, to reproduce a run.")
 @click.option(
     "--data-dir",
@@ -94,6 +101,7 @@ def chaos(
     seconds: float,
     every: float,
     rate: float,
+    idle: float,
     seed: int | None,
     data_dir: Path | None,
     hosts: bool,
@@ -123,7 +131,7 @@ def chaos(
     clients += ("program",) if program and "program" not in clients else ()
     named = () if wanted == ("none",) else wanted
     try:
-        plan = Plan(clients, named, seconds, every, rate, run_seed, program, hosts)
+        plan = Plan(clients, named, seconds, every, rate, run_seed, program, hosts, idle)
         if hosts:
             _become_root()
         result = _run(plan, data_dir, output, as_json=as_json)

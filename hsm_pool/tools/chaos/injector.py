@@ -5,7 +5,8 @@ from __future__ import annotations
 import random
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Final
 
 from hsm_pool.tools.chaos.faults.fault import Fault
@@ -21,7 +22,7 @@ class FaultInjector:
 
     Args:
         pool: The target pool. It must recover after each fault.
-        faults: The faults to choose from, at least one.
+        faults: The faults to choose from. Injecting requires at least one.
         seed: The random seed for the order, targets and timing.
         stop: Ends the current fault early.
         healing: Set between the end of a fault and the pool's recovery.
@@ -63,19 +64,37 @@ class FaultInjector:
         Raises:
             RecoveryTimeout: The pool did not recover in time.
         """
+        with self.active() as record:
+            pass
+        self.wait_for_recovery(record)
+        return record
+
+    @contextmanager
+    def active(self) -> Iterator[FaultRecord]:
+        """Inject the next fault and run the block. Then revert the fault, after its random duration."""
         fault = self._next()
         began = self._now()
         active = fault.inject(self._pool, self._rng)
         record = FaultRecord(fault.name, active.victims, began)
         self.injected.append(record)
-        if active.revert:
-            self._stop.wait(self._rng.uniform(*_DURATION_SECONDS))
-            active.revert()
+        try:
+            yield record
+            if active.revert:
+                self._stop.wait(self._rng.uniform(*_DURATION_SECONDS))
+        finally:
+            if active.revert:
+                active.revert()
         record.ended = self._now()
+
+    def wait_for_recovery(self, record: FaultRecord) -> None:
+        """Wait for the pool to recover from a fault that has ended.
+
+        Raises:
+            RecoveryTimeout: The pool did not recover in time.
+        """
         self._healing.set()
         try:
             self._pool.wait_until_healthy()
         finally:
             self._healing.clear()
         record.recovered = self._now()
-        return record

@@ -71,11 +71,26 @@ class Observations:
         self._succeeded: Counter[Kind] = Counter()
         self._last: dict[Kind, float] = {}
         self._gaps: dict[Kind, list[tuple[float, float]]] = defaultdict(list)
+        self._paused_at: float | None = None
+        self._paused_seconds: set[int] = set()
         self._lock = threading.Lock()
 
     def now(self) -> float:
         """Return the seconds since the run began."""
         return time.monotonic() - self.began
+
+    def pause(self) -> None:
+        """Record that the load pauses. The time until :meth:`resume` is neither a gap nor unavailable."""
+        with self._lock:
+            self._paused_at = self.now()
+
+    def resume(self) -> None:
+        """Record that the load continues, if it was paused."""
+        with self._lock:
+            if self._paused_at is not None:
+                self._paused_seconds.update(range(int(self._paused_at), int(self.now()) + 1))
+                self._last = dict.fromkeys(self._last, time.monotonic())
+                self._paused_at = None
 
     def observe(self, kind: Kind, operate: Callable[[], T], count: int = 1) -> T:
         """Run an operation and record its latency, or record and re-raise its error.
@@ -108,7 +123,7 @@ class Observations:
             second = self.seconds[kind][int(ended - self.began)]
             second.milliseconds.extend([1000 * (ended - started)] * count)
             last = self._last.get(kind, ended)
-            if ended - last > _GAP_SECONDS:
+            if ended - last > _GAP_SECONDS and self._paused_at is None:
                 self._gaps[kind].append((last - self.began, ended - self.began))
             self._last[kind] = ended
 
@@ -125,7 +140,7 @@ class Observations:
     def availability(self, kind: Kind) -> dict[int, bool]:
         """Map each second of the load to whether an operation of this kind succeeded in that second.
 
-        The map starts at the first success.
+        The map starts at the first success, and omits pauses of the load.
 
         The result is empty for a user's program, since one run of it can take any length of time.
         """
@@ -134,7 +149,8 @@ class Observations:
         with self._lock:
             good = {second for second, seen in self.seconds[kind].items() if seen.milliseconds}
         last = int(min(max(good, default=-1), self.load_ended))
-        return {second: second in good for second in range(min(good, default=0), last + 1)}
+        loaded = range(min(good, default=0), last + 1)
+        return {second: second in good for second in loaded if second not in self._paused_seconds}
 
     def latencies_ms(self, kind: Kind) -> list[float]:
         """Return how long all operations of a kind took, sorted."""

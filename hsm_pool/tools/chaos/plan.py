@@ -13,6 +13,9 @@ from hsm_pool.tools.chaos.workloads import WORKLOADS
 
 SECONDS_MAX: Final = 7 * 24 * 3600.0
 RATE_MAX: Final = 10_000.0
+IDLE_SECONDS_MIN: Final = 12.0
+"""A pool sleeps 10 s after the last request."""
+IDLE_SECONDS_MAX: Final = 3600.0
 
 DEFAULT_WORKLOADS: Final = ("keys", "writes", "changes", "cryptography")
 DEFAULT_FAULTS: Final = (
@@ -50,6 +53,7 @@ class Plan:
         program: The command line that the ``program`` workload runs.
         hosts: Whether a new pool runs on three simulated hosts. Requires root (a user namespace is enough)
             and a process that has not used gRPC yet.
+        idle_seconds: If not 0, idle periods of 1 to 3 times this length alternate with faults under load.
 
     Raises:
         PlanRefused: A name is unknown or a number is out of range.
@@ -63,6 +67,7 @@ class Plan:
     seed: int = field(default_factory=lambda: random.SystemRandom().randrange(2**31))
     program: str = ""
     hosts: bool = False
+    idle_seconds: float = 0.0
 
     def __post_init__(self) -> None:
         _check_names("workload", self.workloads, WORKLOADS)
@@ -79,6 +84,9 @@ class Plan:
         ):
             if not 0 < value <= maximum:
                 raise PlanRefused(f"{name} must be greater than 0 and at most {maximum:.0f}, got {value:g}")
+        if self.idle_seconds and not IDLE_SECONDS_MIN <= self.idle_seconds <= IDLE_SECONDS_MAX:
+            allowed = f"{IDLE_SECONDS_MIN:.0f} to {IDLE_SECONDS_MAX:.0f}"
+            raise PlanRefused(f"idle_seconds must be 0 or from {allowed}, got {self.idle_seconds:g}")
 
     def named_faults(self) -> tuple[str, ...]:
         """Return the selected fault names, with ``all`` expanded."""
@@ -91,6 +99,7 @@ class Plan:
         names += ["--program", self.program] if self.program else []
         names += ["--hosts"] if self.hosts else []
         numbers = [f"--time={self.seconds:g}", f"--every={self.every_seconds:g}", f"--rate={self.rate:g}"]
+        numbers += [f"--idle={self.idle_seconds:g}"] if self.idle_seconds else []
         return shlex.join(["mhsm", "chaos", *names, *numbers, f"--seed={self.seed}"])
 
 

@@ -9,7 +9,7 @@ from importlib import resources
 from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.tools.chaos.result import FaultRecord, Result
+from hsm_pool.tools.chaos.result import FaultRecord, IdleRecord, Result
 from hsm_pool.tools.chaos.timeline import timeline
 
 PAGE: Final = "report.html"
@@ -25,6 +25,7 @@ svg { display: block; width: 100%; min-width: 46rem }
 svg text { fill: var(--muted); font-size: 11px }
 svg .label { fill: var(--text); font-weight: 600 }
 svg .band { fill: var(--warn); opacity: 0.16 }
+svg .idle { fill: var(--muted); opacity: 0.16 }
 svg .outage { fill: var(--bad) }
 svg .grid { stroke: var(--line) }
 svg polyline { fill: none; stroke: var(--tone, var(--text)); stroke-width: 1.5; stroke-linejoin: round }
@@ -40,6 +41,7 @@ def write(result: Result, directory: Path) -> list[str]:
         **result.as_document(),
         "start_seconds": round(result.start_seconds, 2),
         "struck": [_fault_document(fault) for fault in result.faults],
+        "idle": [_idle_document(period) for period in result.idle_periods],
         "samples": _samples(result),
     }
     with (directory / DOCUMENT).open("x", encoding="utf-8") as file:
@@ -56,6 +58,16 @@ def _fault_document(fault: FaultRecord) -> dict[str, Any]:
         "began_seconds": round(fault.began, 2),
         "ended_seconds": round(fault.ended, 2),
         "whole_seconds": round(fault.recovered, 2),
+    }
+
+
+def _idle_document(period: IdleRecord) -> dict[str, Any]:
+    return {
+        "began_seconds": round(period.began, 2),
+        "ended_seconds": round(period.ended, 2),
+        "asleep": period.asleep,
+        "fault": period.fault.name if period.fault else None,
+        "fault_timing": period.timing,
     }
 
 
@@ -90,6 +102,7 @@ def page(result: Result) -> str:
             "until the pool has recovered.",
         ),
         _fault_table(result),
+        _idle_table(result),
         _latency_table(document),
         _card("Repeat this run", f'<div class="body"><pre>{escape(document["replay"])}</pre></div>'),
     ]
@@ -149,6 +162,18 @@ def _latency_table(document: dict[str, Any]) -> str:
     )
     headings = ["Kind", "Count", "Median", "p99", "Longest", "Longest gap", "Available"]
     return _card("Operations", _table(headings, rows, 1), note)
+
+
+def _idle_table(result: Result) -> str:
+    rows = [
+        [period.summary, *(f"{result.start_seconds + at:.1f}" for at in (period.began, period.ended))]
+        for period in result.idle_periods
+    ]
+    note = (
+        "Idle periods are gray in the timeline. The pool is not polled during them, so its recovery from "
+        "their faults is seen only afterwards."
+    )
+    return _card("Idle periods", _table(["Period", "Began", "Ended"], rows, 1), note) if rows else ""
 
 
 def _fault_table(result: Result) -> str:

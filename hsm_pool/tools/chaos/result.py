@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Literal
 
 from hsm_pool.tools.chaos.checkers.linearizability import Verdict
 from hsm_pool.tools.chaos.observations import Observations, percentile
 from hsm_pool.tools.chaos.plan import Plan
+
+Timing = Literal["before", "during", "end"]
+"""When a fault begins, relative to an idle period."""
 
 
 @dataclass(slots=True)
@@ -21,6 +24,29 @@ class FaultRecord:
     """When the fault was reverted. The pool may recover later."""
     recovered: float = 0.0
     """When all partitions were serving again."""
+
+
+@dataclass(slots=True)
+class IdleRecord:
+    """One idle period. Times are in seconds since the start of the run."""
+
+    began: float
+    ended: float = 0.0
+    """When the workers continued."""
+    asleep: bool | None = None
+    """Whether all partitions were seen asleep at the same time; None if their metrics cannot be read."""
+    timing: Timing | None = None
+    fault: FaultRecord | None = None
+
+    @property
+    def summary(self) -> str:
+        """The length of the period, whether the pool slept, and the fault."""
+        sleep = {True: "the pool slept", False: "the pool did not sleep", None: "sleep is not observable"}
+        text = f"idle for {self.ended - self.began:.1f} s, {sleep[self.asleep]}"
+        if not self.fault:
+            return text
+        when = "at the end" if self.timing == "end" else f"{self.timing} the pause"
+        return f"{text}; {self.fault.name}, {self.fault.victims}, {when}"
 
 
 @dataclass(slots=True)
@@ -55,12 +81,19 @@ class Result:
     files: list[str] = field(default_factory=list)
     start_seconds: float = 0.0
     """When the observations began, on the clock of the progress messages. Creating a pool comes first."""
+    idle_periods: list[IdleRecord] = field(default_factory=list)
+
+    @property
+    def periods_asleep(self) -> int:
+        """The number of idle periods in which all partitions were seen asleep."""
+        return sum(period.asleep is True for period in self.idle_periods)
 
     @property
     def counted(self) -> str:
         """A summary of the operation and fault counts."""
         what = "runs of the program" if self.plan.workloads == ("program",) else "operations"
-        return f"{self.operations:,} {what}, {len(self.faults)} faults"
+        idle = f", {len(self.idle_periods)} idle periods ({self.periods_asleep} asleep)"
+        return f"{self.operations:,} {what}, {len(self.faults)} faults{idle if self.idle_periods else ''}"
 
     def as_document(self) -> dict[str, Any]:
         """Return the summary that ``--json`` prints as its last line."""
@@ -70,6 +103,8 @@ class Result:
             "verdict": self.verdict.value,
             "operations": self.operations,
             "faults": len(self.faults),
+            "idle_periods": len(self.idle_periods),
+            "idle_periods_asleep": self.periods_asleep,
             "acknowledged_writes_lost": self.findings.get("lost write", 0),
             "stale_operations": self.findings.get("stale operation", 0),
             "wrong_answers": self.findings.get("wrong answer", 0),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import random
 import tempfile
@@ -19,6 +20,8 @@ from hsm_pool.tools.chaos import own_disk
 from hsm_pool.tools.chaos.checkers.linearizability import Verdict
 from hsm_pool.tools.chaos.faults import FAULTS
 from hsm_pool.tools.chaos.faults.fault import Fault
+from hsm_pool.tools.chaos.gate import Gate
+from hsm_pool.tools.chaos.idle import IdlePeriods, LoadNotPaused
 from hsm_pool.tools.chaos.injector import FaultInjector
 from hsm_pool.tools.chaos.invariants import Invariants
 from hsm_pool.tools.chaos.moved_clock import CLOCK_DIRECTORY, moved_clock
@@ -122,6 +125,10 @@ class _Run:
         )
         self._workloads = [WORKLOADS[name](self._context) for name in plan.workloads]
         self._recorded = [workload for workload in self._workloads if isinstance(workload, RecordedWorkload)]
+        self._gate = Gate()
+        self._idle = IdlePeriods(
+            plan, self._gate, self._observations, self._stop, pool.is_asleep, self._send_first_requests
+        )
         self._injected: list[FaultRecord] = []
         self._skipped: dict[str, str] = {}
         self._worker_errors: list[str] = []
@@ -138,7 +145,7 @@ class _Run:
             invariants = Invariants(self._pool, self._findings)
             for workload in self._workloads:
                 workload.prepare()
-            with Watch(self._pool, self._observations, self._findings) as watch:
+            with Watch(self._pool, self._observations, self._findings, self._gate) as watch:
                 self._under_load(faults)
                 if not self._is_left_broken:
                     self._finish(invariants)
@@ -160,6 +167,7 @@ class _Run:
             details,
             self._skipped,
             files,
+            idle_periods=self._idle.records,
         )
 
     def _write_histories(self, directory: Path) -> list[str]:
@@ -174,6 +182,8 @@ class _Run:
         undecided = [workload.verdicts[Verdict.UNKNOWN] for workload in self._recorded]
         if any(undecided):
             self._inconclusive.append(f"{sum(undecided)} histories took too long to check")
+        if self._plan.idle_seconds and all(period.asleep is False for period in self._idle.records):
+            self._inconclusive.append("the pool did not sleep in any idle period")
         if self._findings.counts:
             return Verdict.INVALID
         return Verdict.UNKNOWN if self._worker_errors or self._inconclusive else Verdict.VALID
@@ -206,7 +216,7 @@ class _Run:
             self._inject_faults(faults)
         except RecoveryTimeout as error:
             self._record_recovery_timeout(error)
-        except _TooLittleLoad as error:
+        except (_TooLittleLoad, LoadNotPaused) as error:
             self._inconclusive.append(str(error))
         except RuntimeError as error:  # still report what was observed so far
             self._inconclusive.append(f"a fault could not be reverted: {error}")
@@ -226,7 +236,8 @@ class _Run:
         due = time.monotonic()
         while not self._stop.is_set():
             try:
-                workload.step(number, rng)
+                with self._gate.admit():
+                    workload.step(number, rng)
             except MHSMError as error:
                 if is_rejection(error):
                     self._findings.add("unexpected refusal", f"{workload.name}: {error!r}")
@@ -244,17 +255,27 @@ class _Run:
         seen = self._observations
         until = time.monotonic() + self._plan.seconds
         self._wait_for_load(0)
+        injector = FaultInjector(
+            self._pool, faults, self._plan.seed, self._stop, self._context.healing, seen.now
+        )
+        self._injected = injector.injected
+        events: list[Callable[[], None]] = []
+        if self._plan.idle_seconds:
+            events.append(lambda: self._say(self._idle.run(injector if faults else None).summary))
         if faults:
-            injector = FaultInjector(
-                self._pool, faults, self._plan.seed, self._stop, self._context.healing, seen.now
-            )
-            self._injected = injector.injected
-            enough = _LOAD_MIN
-            while not injector.wait(self._plan.every_seconds) and time.monotonic() < until:
-                self._wait_for_load(enough)
-                self._report_fault(injector.inject())
-                enough = seen.count() + _LOAD_MIN
+            events.append(lambda: self._report_fault(injector.inject()))
+        enough = _LOAD_MIN
+        for event in itertools.cycle(events):
+            if injector.wait(self._plan.every_seconds) or time.monotonic() >= until:
+                break
+            self._wait_for_load(enough)
+            event()
+            enough = seen.count() + _LOAD_MIN
         self._stop.wait(until - time.monotonic())
+
+    def _send_first_requests(self, rng: random.Random) -> None:
+        for workload in self._workloads:
+            workload.after_idle(rng)
 
     def _wait_for_load(self, enough: int) -> None:
         """Wait until ``enough`` operations have succeeded. Skipped if only a user's program provides load."""

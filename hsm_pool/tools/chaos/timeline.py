@@ -38,6 +38,7 @@ def timeline(result: Result) -> str:
     bottom = serving + _SERVING_LANE + 6
     drawn = [
         f'<svg viewBox="0 0 {_WIDTH} {bottom + 20}" role="img" aria-label="timeline">',
+        *_idle_periods(result, x, bottom),
         *_faults(result, x, seconds, bottom),
         *_latency_lane(result, x, latency),
         *_availability_lane(result, x, available),
@@ -51,6 +52,14 @@ def timeline(result: Result) -> str:
         for at in range(math.ceil(start / step) * step, int(start + seconds) + 1, step)
     )
     return "".join([*drawn, "</svg>"])
+
+
+def _idle_periods(result: Result, x: Scale, bottom: int) -> list[str]:
+    return [
+        f'<rect class="idle" x="{x(period.began)}" y="{_ROW}" height="{bottom - _ROW}" '
+        f'width="{x(period.ended) - x(period.began):.1f}"><title>{escape(period.summary)}</title></rect>'
+        for period in result.idle_periods
+    ]
 
 
 def _faults(result: Result, x: Scale, seconds: float, bottom: int) -> list[str]:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import http.client
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -37,6 +39,8 @@ _POLL_SECONDS: Final = 0.05
 RECOVERY_SECONDS: Final = 120.0
 """How long the pool may take to recover fully. The limit allows for slow machines."""
 _ATTEMPTS_MAX: Final = 5
+_METRICS_BYTES_MAX: Final = 16 * 1024 * 1024
+_STANDBY: Final = re.compile(r"^mhsm_standby 1(\.0)?$", re.MULTILINE)
 
 
 class RecoveryTimeout(TimeoutError):
@@ -165,6 +169,20 @@ class PoolUnderTest:
                 return [None] * len(PARTITIONS)
             return [status_of(client, index) for index, client in enumerate(clients)]
 
+    def is_asleep(self) -> bool | None:
+        """Return whether all partitions sleep, or None if the pool runs on other machines.
+
+        This reads the metrics, which does not wake a partition.
+        """
+        try:
+            entries = self.connection.partitions
+            endpoints = [e.metrics_endpoint for e in entries if e.is_here and e.metrics_endpoint]
+            if len(endpoints) < len(PARTITIONS):
+                return None
+            return all(_STANDBY.search(_metrics(endpoint)) for endpoint in endpoints)
+        except (NoConnection, OSError, http.client.HTTPException):
+            return False
+
     def wait_until_healthy(self, seconds: float = RECOVERY_SECONDS) -> float:
         """Wait until all processes run, the store has a leader and all partitions serve.
 
@@ -237,6 +255,12 @@ def status_of(client: Pool, index: int) -> pool_pb2.GetPartitionStatusResponse |
 def serves(status: pool_pb2.GetPartitionStatusResponse | None) -> bool:
     """Return whether a partition is in the SERVING state and holds the lease that lets it serve reads."""
     return bool(status and status.fresh and status.state == enclave_pb2.PARTITION_STATE_SERVING)
+
+
+def _metrics(endpoint: str) -> str:
+    with contextlib.closing(http.client.HTTPConnection(endpoint, timeout=_STATUS_SECONDS)) as connection:
+        connection.request("GET", "/metrics")
+        return connection.getresponse().read(_METRICS_BYTES_MAX).decode(errors="replace")
 
 
 def processes_of(connection: Connection) -> Iterator[tuple[str, int | None]]:

@@ -12,6 +12,7 @@ from typing import Final, Self
 from hsm_pool.client.connection import NoConnection
 from hsm_pool.client.pool import Pool
 from hsm_pool.tools.chaos.checkers.chain import ChainWatch
+from hsm_pool.tools.chaos.gate import Gate
 from hsm_pool.tools.chaos.observations import Findings, Observations
 from hsm_pool.tools.chaos.result import Sample
 from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest, serves, status_of
@@ -23,9 +24,15 @@ _MIB: Final = 1024 * 1024
 
 
 class Watch:
-    """Polls each partition from its own thread, so that an unresponsive one does not delay the others."""
+    """Polls each partition from its own thread, so that an unresponsive one does not delay the others.
 
-    def __init__(self, pool: PoolUnderTest, observations: Observations, findings: Findings) -> None:
+    Status requests wake a pool, so they pause while ``gate`` is closed.
+    """
+
+    def __init__(
+        self, pool: PoolUnderTest, observations: Observations, findings: Findings, gate: Gate
+    ) -> None:
+        self._gate = gate
         self.samples: list[Sample] = []
         self._pool, self._observations, self._findings = pool, observations, findings
         self._chain, self._lock = ChainWatch(), threading.Lock()
@@ -49,7 +56,8 @@ class Watch:
     def _poll(self, index: int) -> None:
         with self._pool.client("administrator", partition=index, timeout_seconds=_STATUS_SECONDS) as client:
             while not self._stop.wait(_POLL_SECONDS):
-                self._record_status(index, client)
+                with self._gate.admit():
+                    self._record_status(index, client)
 
     def _record_status(self, index: int, client: Pool) -> None:
         status = status_of(client, index)

@@ -61,6 +61,9 @@ class Workload:
         """Perform one unit of work."""
         raise NotImplementedError
 
+    def after_idle(self, rng: random.Random, /) -> None:
+        """Send the first requests after an idle period. The workers are still paused."""
+
     def retry_until_resolved(self, send: Callable[[str], T], request_id: str = "") -> T | None:
         """Retry a change with the same request ID until its outcome is known.
 

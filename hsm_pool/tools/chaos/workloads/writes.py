@@ -121,6 +121,7 @@ class Writes(Workload):
         self._writers = [Writer(number) for number in range(self.workers)]
         self._clients: list[Pool] = []
         self._outcomes: Counter[str] = Counter()
+        self._reads_after_idle = 0
         self.created: deque[str] = deque(maxlen=_REMEMBERED)
         """Ids of the newest keys whose creation was acknowledged."""
         self.refused: tuple[deque[Refused], ...] = tuple(deque(maxlen=_REMEMBERED) for _ in PARTITIONS)
@@ -146,7 +147,33 @@ class Writes(Workload):
         if choice < 0.43:
             self._get_missing_key(rng)
             return
-        write = writer.next(rng, self._prefix)
+        self._write(writer, writer.next(rng, self._prefix), client)
+
+    def after_idle(self, rng: random.Random) -> None:
+        """Write through one partition while the others sleep, then read the key from those others."""
+        writer = self._writers[0]
+        clients = rng.sample(self._clients, len(self._clients))
+        for client in clients:  # a fault may have affected the first
+            write = writer.next(rng, self._prefix)
+            while write.verb == "purge":  # it leaves no state to compare
+                write = writer.next(rng, self._prefix)
+            if self._write(writer, write, client):
+                for other in clients:
+                    if other is not client:
+                        self._read_after_idle(writer, write.key_id, other)
+                return
+
+    def _read_after_idle(self, writer: Writer, key_id: str, client: Pool) -> None:
+        try:
+            self._check_key(writer, key_id, client)
+        except MHSMError as error:
+            if is_rejection(error):
+                self.context.findings.add("unexpected refusal", f"{key_id} could not be read: {error!r}")
+        else:
+            self._reads_after_idle += 1
+
+    def _write(self, writer: Writer, write: Write, client: Pool) -> bool:
+        """Send a new write, and return whether it was acknowledged."""
         try:
             public_key = self.context.observations.observe("write", lambda: write.send(client))
         except MHSMError as error:
@@ -154,8 +181,9 @@ class Writes(Workload):
                 self.context.findings.add("unexpected refusal", f"{write} is valid but failed: {error!r}")
             elif not error.definite:
                 writer.unresolved.append(write)
-        else:
-            self._acknowledge(writer, write, public_key)
+            return False
+        self._acknowledge(writer, write, public_key)
+        return True
 
     def _acknowledge(self, writer: Writer, write: Write, public_key: bytes) -> None:
         writer.acknowledged(write, public_key)
@@ -231,5 +259,9 @@ class Writes(Workload):
             client.close()
 
     def report(self) -> dict[str, object]:
-        """Return the number of acknowledged writes for each type of operation."""
-        return {"acknowledged": dict(self._outcomes), "keys_compared": len(self.expected())}
+        """Return the number of acknowledged writes for each type of operation, and of comparisons."""
+        return {
+            "acknowledged": dict(self._outcomes),
+            "keys_compared": len(self.expected()),
+            "reads_after_idle": self._reads_after_idle,
+        }

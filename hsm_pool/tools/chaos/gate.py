@@ -1,0 +1,46 @@
+"""A gate that pauses all threads that send requests to the pool."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+
+class Gate:
+    """Admits threads while it is open, which it is at first. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._changed = threading.Condition()
+        self._is_open = True
+        self._admitted = 0
+
+    @contextmanager
+    def admit(self) -> Iterator[None]:
+        """Wait until the gate is open, then run the block. Whoever closes the gate must open it again."""
+        with self._changed:
+            self._changed.wait_for(lambda: self._is_open)
+            self._admitted += 1
+        try:
+            yield
+        finally:
+            with self._changed:
+                self._admitted -= 1
+                if not self._is_open:
+                    self._changed.notify_all()
+
+    def close(self) -> None:
+        """Admit no more threads. Those that were admitted continue."""
+        with self._changed:
+            self._is_open = False
+
+    def wait_until_empty(self, seconds: float) -> bool:
+        """Wait until all admitted threads have left the closed gate, and return whether they did in time."""
+        with self._changed:
+            return self._changed.wait_for(lambda: not self._admitted, seconds)
+
+    def open(self) -> None:
+        """Admit threads again."""
+        with self._changed:
+            self._is_open = True
+            self._changed.notify_all()
