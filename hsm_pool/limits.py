@@ -163,6 +163,15 @@ REQUESTS_READ_MAX: Final = 64
 STREAMS_MAX: Final = 8
 """Open streams of one partition; each keeps a thread of its server."""
 
+CALL_STREAMS_MAX: Final = 32
+"""Open StreamCalls streams of one partition, counted separately; three quarters of them for one principal."""
+
+STREAMED_CALLS_MAX: Final = 32
+"""Calls in one StreamCalls message."""
+
+STREAMED_CALL_BYTES_MAX: Final = 8 * 1024
+"""Bytes of the request of one such call."""
+
 CONTROL_STREAMS_MAX: Final = 4
 """Open streams of one partition that need no role: reflection."""
 

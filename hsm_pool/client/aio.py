@@ -11,7 +11,8 @@ from typing import Any, Self, TypeVar, Unpack
 
 import grpc
 
-from hsm_pool.client import channels, stubs
+from hsm_pool.client import channels, streamed_calls, stubs
+from hsm_pool.client.async_call_stream import AsyncCallStream
 from hsm_pool.client.async_methods import AsyncMethods
 from hsm_pool.client.calls import (
     ATTEMPT_SECONDS,
@@ -41,11 +42,14 @@ class AsyncPool(AsyncMethods):
         token: str | None = None,
         partition: int | None = None,
         timeout_seconds: float | None = None,
+        streaming: bool = True,
     ) -> None:
         self.connection = connection
         self._pinned = partition
         self._timeout_seconds = timeout_seconds
         self._channels = channels.open_channels(connection, client, token, grpc.aio.secure_channel)
+        self._streaming = streaming and not streamed_calls.is_traced()
+        self._streams = [AsyncCallStream() for _ in self._channels]
         self._balancer = Balancer(len(self._channels))
         self.retry_counts = self._balancer.counts
         """Counters of overload responses and hedged requests since the client was created."""
@@ -66,6 +70,8 @@ class AsyncPool(AsyncMethods):
         self._closed = True
         for check in self._checks:
             check.cancel()
+        for stream in self._streams:
+            await stream.close()
         for channel in self._channels:
             await channel.close()
 
@@ -141,6 +147,18 @@ class AsyncPool(AsyncMethods):
             await asyncio.sleep(LEASE_PAUSE_SECONDS)
 
     async def _once(self, call: Call[T], index: int, seconds: float) -> T:
+        if self._closed or not (self._streaming and streamed_calls.is_streamable(call)):
+            return await self._unary(call, index, seconds)
+        stream, deadline = self._streams[index], time.monotonic() + seconds
+        response = await stream.send(call, deadline)
+        if response is not None:
+            return call.parse(response)
+        result = await self._unary(call, index, deadline - time.monotonic())
+        if not self._closed:
+            stream.record_unary_success(lambda: self._stub(call.stub, index).StreamCalls())
+        return result
+
+    async def _unary(self, call: Call[T], index: int, seconds: float) -> T:
         method = getattr(self._stub(call.stub, index), call.method)
         try:
             response = await method(call.request, timeout=seconds)

@@ -8,6 +8,7 @@ from hsm_pool.common.rpc_errors import (
     PoolUnreachable,
     SignatureInvalid,
     from_rpc,
+    from_status,
     rebuild,
 )
 
@@ -19,5 +20,6 @@ __all__ = [
     "PoolUnreachable",
     "SignatureInvalid",
     "from_rpc",
+    "from_status",
     "rebuild",
 ]

@@ -144,3 +144,4 @@ class PoolOptions(TypedDict, total=False):
     token: str | None
     partition: int | None
     timeout_seconds: float | None
+    streaming: bool

@@ -12,7 +12,8 @@ from typing import Any, Self, TypeVar, Unpack
 
 import grpc
 
-from hsm_pool.client import channels, stubs
+from hsm_pool.client import channels, streamed_calls, stubs
+from hsm_pool.client.call_stream import CallStream
 from hsm_pool.client.calls import (
     ATTEMPT_SECONDS,
     CALL_SECONDS,
@@ -43,6 +44,7 @@ class Pool(Methods):
         token: A bearer token to use in place of a client certificate.
         partition: Use only this partition, without retries (for tests and operators).
         timeout_seconds: The timeout of each call including retries; None selects a default per call type.
+        streaming: Whether frequent single cryptographic operations may share a stream.
     """
 
     def __init__(
@@ -53,12 +55,15 @@ class Pool(Methods):
         token: str | None = None,
         partition: int | None = None,
         timeout_seconds: float | None = None,
+        streaming: bool = True,
     ) -> None:
         self.connection = connection
         self._pinned = partition
         self._timeout_seconds = timeout_seconds
         self._channels = channels.open_channels(connection, client, token, grpc.secure_channel)
         self._stubs: dict[tuple[Any, int], Any] = {}
+        self._streaming = streaming and not streamed_calls.is_traced()
+        self._streams = [CallStream() for _ in self._channels]
         self._balancer = Balancer(len(self._channels))
         self.retry_counts = self._balancer.counts
         """Counters of overload responses and hedged requests since the client was created."""
@@ -153,11 +158,26 @@ class Pool(Methods):
             time.sleep(LEASE_PAUSE_SECONDS)
 
     def _once(self, call: Call[T], index: int, seconds: float) -> T:
+        if self._closed or not (self._streaming and streamed_calls.is_streamable(call)):
+            return self._unary(call, index, seconds)
+        stream, deadline = self._streams[index], time.monotonic() + seconds
+        if stream.is_inherited():
+            stream = self._streams[index] = CallStream()
+        response = stream.send(call, deadline)
+        if response is not None:
+            return call.parse(response)
+        result = self._unary(call, index, deadline - time.monotonic())
+        stream.record_unary_success(
+            lambda requests: self._start(self._stub(call.stub, index).StreamCalls, requests)
+        )
+        return result
+
+    def _unary(self, call: Call[T], index: int, seconds: float) -> T:
         method = getattr(self._stub(call.stub, index), call.method)
         return self._receive(call, lambda: self._start(method, call.request, timeout=seconds))
 
     def _begin(self, call: Call[Any], ask: Ask, end: Callable[[int], None]) -> Any:
-        """Start an RPC without blocking. This uses twice the CPU time of a blocking RPC (:meth:`_once`)."""
+        """Start an RPC without blocking. This uses twice the CPU time of a blocking RPC (:meth:`_unary`)."""
         method = getattr(self._stub(call.stub, ask.index), call.method)
         pending = self._start(method.future, call.request, timeout=ask.seconds)
         pending.add_done_callback(lambda _: end(ask.index))

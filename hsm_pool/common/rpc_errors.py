@@ -75,20 +75,30 @@ _NOT_SENT = ("failed to connect", "connection refused", "handshake", "name resol
 
 def from_rpc(error: grpc.RpcError) -> MHSMError:
     """Convert a gRPC error to a typed error, with enum values renamed to the client's Azure names."""
+    status = _status(error)
+    typed = None if status is None else _typed(status)
+    return typed or _from_code(error.code(), (error.details() or "").lower())
+
+
+def from_status(status: status_pb2.Status) -> MHSMError:
+    """Like :func:`from_rpc`, for a status that arrived inside a message."""
+    code = next((code for code in grpc.StatusCode if code.value[0] == status.code), grpc.StatusCode.UNKNOWN)
+    return _typed(status) or _from_code(code, status.message.lower())
+
+
+def _typed(status: status_pb2.Status) -> MHSMError | None:
+    """Return the error that a status names in its ErrorInfo, or None if the reason is missing or unknown."""
     from google.rpc import error_details_pb2
 
-    status = _status(error)
-    if status is not None:
-        info = error_details_pb2.ErrorInfo()
-        for detail in status.details:
-            if detail.Unpack(info) and info.domain == DOMAIN and info.reason in BY_REASON:
-                rebuilt = rebuild(info.reason, with_azure_names(status.message), _metadata(info.metadata))
-                return (
-                    rebuilt.retry_after(_retry_seconds(status))
-                    if isinstance(rebuilt, Overloaded)
-                    else rebuilt
-                )
-    code, details = error.code(), (error.details() or "").lower()
+    info = error_details_pb2.ErrorInfo()
+    for detail in status.details:
+        if detail.Unpack(info) and info.domain == DOMAIN and info.reason in BY_REASON:
+            rebuilt = rebuild(info.reason, with_azure_names(status.message), _metadata(info.metadata))
+            return rebuilt.retry_after(_retry_seconds(status)) if isinstance(rebuilt, Overloaded) else rebuilt
+    return None
+
+
+def _from_code(code: grpc.StatusCode, details: str) -> MHSMError:
     if code is grpc.StatusCode.UNAVAILABLE:
         if any(word in details for word in _NOT_SENT):
             return PoolUnreachable("the partition could not be reached; nothing was sent")

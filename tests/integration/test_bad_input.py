@@ -198,7 +198,7 @@ def check_error(error: Any, expected: type[MHSMError]) -> None:
 
 def raw(channel: grpc.Channel, method: str, octets: bytes) -> object:
     """Call a method with exactly these bytes."""
-    if method.endswith("/StreamOperations"):
+    if method.endswith(("/StreamOperations", "/StreamCalls")):
         return list(channel.stream_stream(method)(iter([octets]), timeout=60))
     return channel.unary_unary(method)(octets, timeout=60)
 

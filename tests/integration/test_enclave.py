@@ -112,7 +112,7 @@ def test_a_drained_partition_refuses_every_call_of_the_data_plane(pool: RunningP
         client.create_key("calls", key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P256)
     described = [m.name for s in ("KeyService",) for m in keys_pb2.DESCRIPTOR.services_by_name[s].methods]
     described += [m.name for m in crypto_pb2.DESCRIPTOR.services_by_name["CryptoService"].methods]
-    assert set(DATA_PLANE_CALLS) == set(described) - {"StreamOperations"}
+    assert set(DATA_PLANE_CALLS) == set(described) - {"StreamOperations", "StreamCalls"}
     fabric.drain_now(2)
     before = changes(pool.status(0))
     with pool.client(partition=2) as drained:

@@ -63,11 +63,16 @@ CEREMONIES = "/mhsm.security_domain.v1.SecurityDomainService/"
 AUDIT = "/mhsm.audit.v1.AuditService/"
 OTHER_PLANES = {"mhsm.enclave.v1.EnclaveService", "mhsm.node.v1.NodeService", "mhsm.peer.v1.PeerService"}
 """Not served to clients: test_authorization.py tries every identity on them."""
-METHODS_OF_CLIENTS = [*METHODS, STREAM, *sorted(FREE)]
+STREAM_CALLS = "/mhsm.crypto.v1.CryptoService/StreamCalls"
+METHODS_OF_CLIENTS = [*METHODS, STREAM, STREAM_CALLS, *sorted(FREE)]
 ROLES = list(GUIDS)
 SIGN_MESSAGE = crypto_pb2.StreamOperationsRequest(
     sign=crypto_pb2.SignRequest(name="keys/none", algorithm="ES256", digests=[DIGEST])
 ).SerializeToString()
+SIGN_CALL = crypto_pb2.StreamedCall(
+    method="Sign",
+    request=crypto_pb2.StreamOperationsRequest.FromString(SIGN_MESSAGE).sign.SerializeToString(),
+)
 SCOPED_KEY = "mine"
 UNCONFIRMED = "UNCONFIRMED"
 """The security domain was downloaded over REST, and its download not polled yet."""
@@ -101,6 +106,13 @@ def _answer(channel: grpc.Channel, method: str, request: bytes) -> str:
             (octets,) = stream(iter([request]), timeout=60)
             response = crypto_pb2.StreamOperationsResponse.FromString(octets)
             reason = reason_of(response.error)
+        elif method == STREAM_CALLS:
+            message = crypto_pb2.StreamCallsRequest(calls=[SIGN_CALL]).SerializeToString()
+            (data,) = channel.stream_stream(method)(iter([message]), timeout=60)
+            (result,) = crypto_pb2.StreamCallsResponse.FromString(data).results
+            if result.deferred:
+                return _answer(channel, "/mhsm.crypto.v1.CryptoService/Sign", SIGN_CALL.request)
+            reason = reason_of(result.error)
         elif method == WATCH:
             next(channel.unary_stream(method)(request, timeout=60))
             return "permitted"
@@ -137,6 +149,7 @@ def of_role(role: str | None, method: str) -> str:
 def expected(state: str, who: str, method: str) -> str:
     """Return the expected result for a caller in a state of the pool."""
     role = {"administrator": "Administrator", "nobody": None}.get(who, who)
+    method = STREAM if method == STREAM_CALLS else method  # both are sent a request to sign
     if method in FREE:
         return "permitted"
     if state == UNCONFIRMED:

@@ -267,7 +267,7 @@ NAMING_VAULTS: list[MethodDescriptor] = [
     for file in (keys_pb2, crypto_pb2, secrets_pb2, certificates_pb2)
     for service in file.DESCRIPTOR.services_by_name.values()
     for method in service.methods
-    if method.name not in {"GetRandomBytes", "StreamOperations"}
+    if method.name not in {"GetRandomBytes", "StreamOperations", "StreamCalls"}
 ]
 """All methods except GetRandomBytes, which vaults lack; stream operations are tested separately."""
 

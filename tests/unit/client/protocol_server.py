@@ -118,6 +118,8 @@ class Partition:
 
     def __init__(self, credentials: grpc.ServerCredentials) -> None:
         self.script: Script = answer
+        self.stream_script: Callable[[Any, grpc.ServicerContext], Any] | None = None
+        """Returns the response to a StreamCalls message; None acts as a release without that method."""
         self.calls: list[tuple[str, Any]] = []
         self.release = threading.Event()
         self.entered = threading.Event()
@@ -139,6 +141,7 @@ class Partition:
                 setattr(scripted, method, self._handler(method))
             if servicer is crypto_pb2_grpc.CryptoServiceServicer:
                 scripted.StreamOperations = self._stream
+                scripted.StreamCalls = self._stream_calls
             add(scripted, self._server)
         self.port = self._server.add_secure_port("127.0.0.1:0", credentials)
         self._server.start()
@@ -156,6 +159,13 @@ class Partition:
         self.calls.append(("StreamOperations", None))
         for request in requests:
             yield crypto_pb2.StreamOperationsResponse(correlation_id=request.correlation_id)
+
+    def _stream_calls(self, requests: Iterator[Any], context: grpc.ServicerContext) -> Iterator[Any]:
+        for request in requests:
+            self.calls.append(("StreamCalls", request))
+            if self.stream_script is None:
+                context.abort(grpc.StatusCode.UNIMPLEMENTED, "Method not found!")
+            yield self.stream_script(request, context) if request.calls else crypto_pb2.StreamCallsResponse()
 
     def hang(self, method: str, _: Any, __: grpc.ServicerContext) -> None:
         """A script that blocks every call except the health check until released."""
@@ -245,6 +255,7 @@ class Servers:
         """Forget all calls and scripts."""
         for partition in self.partitions:
             partition.script = answer
+            partition.stream_script = None
             partition.calls.clear()
             partition.release.clear()
             partition.entered.clear()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import cache, wraps
-from inspect import isgeneratorfunction
+from inspect import isfunction, isgeneratorfunction
 from typing import Any, Final, TypeVar
 
 from google.protobuf.descriptor import Descriptor
@@ -36,7 +36,7 @@ _FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
 def contract_errors(service: S) -> S:
     """Wrap a service's unary methods so that their errors use the .proto files' field and enum names."""
     for name, method in list(vars(service).items()):
-        if name[0].isupper() and not isgeneratorfunction(method):
+        if name[0].isupper() and isfunction(method) and not isgeneratorfunction(method):
             setattr(service, name, _translating(method))
     return service
 

@@ -40,6 +40,9 @@ _UsesKey = (
 class CryptoService:
     """Cryptographic operations."""
 
+    StreamCalls = None
+    """Served by :mod:`~hsm_pool.partition.api.grpc.call_streams`, but registration looks the name up."""
+
     def __init__(self, crypto: Crypto, secure_wraps: SecureWraps, translate: Translate) -> None:
         self._crypto = crypto
         self._secure_wraps = secure_wraps

@@ -14,6 +14,7 @@ from typing import Any
 
 import grpc
 
+from hsm_pool.partition.api.grpc.call_streams import STREAM_CALLS, CallStreams
 from hsm_pool.partition.api.grpc.errors import final_status
 from hsm_pool.partition.api.grpc.injected_faults import check_delivery, resource_of
 from hsm_pool.partition.api.grpc.requests import RequestReader, parse_request
@@ -87,6 +88,7 @@ class PipelineInterceptor(grpc.ServerInterceptor):
         rate_limit: Gets the caller and the method before the pipeline does, and raises to reject the call.
         bare_errors: Whether errors carry only their status code.
         faults: Applies injected faults; None except on the client listeners of a testing pool.
+        call_streams: Serves StreamCalls; None except on the client listeners.
     """
 
     def __init__(
@@ -100,6 +102,7 @@ class PipelineInterceptor(grpc.ServerInterceptor):
         rate_limit: Callable[[Caller, str], None] | None = None,
         bare_errors: bool = False,
         faults: FaultInjector | None = None,
+        call_streams: CallStreams | None = None,
     ) -> None:
         self._pipeline = pipeline
         self._identify = identify
@@ -110,6 +113,8 @@ class PipelineInterceptor(grpc.ServerInterceptor):
         self._bare_errors = bare_errors
         self._faults = faults
         self._wrapped: dict[str, Any] = {}
+        if call_streams:
+            self._wrapped[STREAM_CALLS] = call_streams.handler(identify, reader.watch)
 
     def intercept_service(self, continuation: Any, handler_call_details: Any) -> Any:
         """Return a method's handler wrapped in the request pipeline. The wrapper is cached per method."""

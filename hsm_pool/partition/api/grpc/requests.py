@@ -37,8 +37,8 @@ class RequestReader:
         seconds_max: float = limits.REQUEST_READ_SECONDS_MAX,
     ) -> None:
         self._quotas = Quotas(slots, slots_per_principal)
-        self._watch = CallWatch(seconds_max)
-        self.close = self._watch.close
+        self.watch = CallWatch(seconds_max)
+        self.close = self.watch.close
 
     def read(self, principal: str, messages: Iterator[bytes], context: grpc.ServicerContext) -> bytes:
         """Read and return the call's serialized request.
@@ -52,7 +52,7 @@ class RequestReader:
             raise Overloaded("too many open calls have not sent their requests yet").retry_after(
                 limits.RETRY_SECONDS_MAX
             )
-        watched = self._watch.begin(context)
+        watched = self.watch.begin(context)
         try:
             return next(messages)
         except StopIteration:
@@ -61,7 +61,7 @@ class RequestReader:
         except grpc.RpcError:
             pass
         finally:
-            self._watch.end(watched)
+            self.watch.end(watched)
             self._quotas.release(principal, 1)
         raise RequestLost("the request message was not received: the client timed out or disconnected")
 

@@ -22,6 +22,7 @@ from hsm_pool.partition.api.grpc import reflection
 from hsm_pool.partition.api.grpc.audit_service import AuditService
 from hsm_pool.partition.api.grpc.backlog import Backlog
 from hsm_pool.partition.api.grpc.backup_service import BackupService
+from hsm_pool.partition.api.grpc.call_streams import CallStreams
 from hsm_pool.partition.api.grpc.certificate_service import CertificateService
 from hsm_pool.partition.api.grpc.compat_service import CompatService
 from hsm_pool.partition.api.grpc.crypto_service import CryptoService
@@ -109,6 +110,7 @@ _FABRIC_OPTIONS = (
 )
 _STOP_SECONDS = 1.0
 _CLIENT_READS = (limits.REQUESTS_READ_MAX, limits.REQUESTS_READ_MAX * 3 // 4)
+_CLIENT_THREADS = THREADS + limits.CALL_STREAMS_MAX
 _INNER_THREADS = 8
 _INNER_READS = (6, 2)
 """Limits on concurrent request reads: (total, per principal). Two threads stay free for other work."""
@@ -137,6 +139,8 @@ class PlaneServers:
         self._watches: list[RequestReader | UnreadResponses] = []
         self.health_watchers = HealthWatchers(services.pool_status.is_healthy)
         health = HealthService(services.pool_status, self.health_watchers)
+        crypto = CryptoService(services.crypto, services.secure_wraps, services.translate)
+        self._call_streams = CallStreams(services, crypto, observer)
 
         def interceptor(
             identify: Callable[[grpc.ServicerContext], Caller],
@@ -148,10 +152,18 @@ class PlaneServers:
             self._watches += (reader, responses)
             return PipelineInterceptor(pipeline, identify, observer, reader, responses, **options)
 
+        def client_interceptor(identify: Callable[[grpc.ServicerContext], Caller]) -> PipelineInterceptor:
+            return interceptor(
+                identify,
+                _CLIENT_READS,
+                services.pipeline,
+                faults=services.fault_injector,
+                call_streams=self._call_streams,
+            )
+
         def client_plane(server: grpc.Server) -> None:
             index, backups = settings.index, services.backups
             keys = KeyService(services.keys, services.key_creation, services.key_releases, backups)
-            crypto = CryptoService(services.crypto, services.secure_wraps, services.translate)
             ceremony = SecurityDomainService(index, services.security_domain)
             keys_pb2_grpc.add_KeyServiceServicer_to_server(_servicer(keys), server)
             backup_pb2_grpc.add_BackupServiceServicer_to_server(
@@ -202,9 +214,9 @@ class PlaneServers:
             _server(
                 settings.client_endpoint,
                 settings.client_plane,
-                interceptor(certificates, _CLIENT_READS, services.pipeline, faults=services.fault_injector),
+                client_interceptor(certificates),
                 client_plane,
-                backlog=Backlog(THREADS, limits.CLIENT_CALLS_MAX),
+                backlog=Backlog(_CLIENT_THREADS, limits.CLIENT_CALLS_MAX),
                 options=_CLIENT_OPTIONS,
             ),
             _server(settings.peer_endpoint, settings.peer_plane, interceptor(certificates), peer_plane),
@@ -230,14 +242,9 @@ class PlaneServers:
                 _server(
                     tokens.endpoint,
                     settings.client_plane,
-                    interceptor(
-                        TokenIdentities(BearerAuthenticator(verifier)),
-                        _CLIENT_READS,
-                        services.pipeline,
-                        faults=services.fault_injector,
-                    ),
+                    client_interceptor(TokenIdentities(BearerAuthenticator(verifier))),
                     client_plane,
-                    backlog=Backlog(THREADS, limits.CLIENT_CALLS_MAX),
+                    backlog=Backlog(_CLIENT_THREADS, limits.CLIENT_CALLS_MAX),
                     filters=(WatchNeedsToken(),),
                     options=_CLIENT_OPTIONS,
                     client_certificates=False,
@@ -254,6 +261,7 @@ class PlaneServers:
     def close(self) -> None:
         """Stop listening and wait a limited time for calls in progress."""
         self.health_watchers.close()
+        self._call_streams.close()
         stopped = [server.stop(_STOP_SECONDS) for server in self._servers]
         for event in stopped:
             event.wait(2 * _STOP_SECONDS)

@@ -149,6 +149,7 @@ _ROWS: tuple[Rule, ...] = (
         _crypto("SecureUnwrapKey", _A.KEYS_UNWRAP),
         replace(_crypto("GetRandomBytes", _A.RANDOM), scoped=False),
         _crypto("StreamOperations", *ACTION_OF_OPERATION.values()),
+        _crypto("StreamCalls", *ACTION_OF_OPERATION.values()),
     ),
     *_of(
         "mhsm.roles.v1.RoleService",

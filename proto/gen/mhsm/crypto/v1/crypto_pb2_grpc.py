@@ -95,6 +95,11 @@ class CryptoServiceStub:
                 request_serializer=mhsm_dot_crypto_dot_v1_dot_crypto__pb2.StreamOperationsRequest.SerializeToString,
                 response_deserializer=mhsm_dot_crypto_dot_v1_dot_crypto__pb2.StreamOperationsResponse.FromString,
                 _registered_method=True)
+        self.StreamCalls = channel.stream_stream(
+                '/mhsm.crypto.v1.CryptoService/StreamCalls',
+                request_serializer=mhsm_dot_crypto_dot_v1_dot_crypto__pb2.StreamCallsRequest.SerializeToString,
+                response_deserializer=mhsm_dot_crypto_dot_v1_dot_crypto__pb2.StreamCallsResponse.FromString,
+                _registered_method=True)
 
 
 class CryptoServiceServicer:
@@ -192,6 +197,15 @@ class CryptoServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def StreamCalls(self, request_iterator, context):
+        """Carries small unary calls of this service without gRPC's per-call setup. Each call is authorized, audited
+        and measured as its own method. Every request gets one response, in order; an empty request shows whether
+        the stream was accepted. The partition cancels a stream that has been idle for 10 seconds.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_CryptoServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -254,6 +268,11 @@ def add_CryptoServiceServicer_to_server(servicer, server):
                     servicer.StreamOperations,
                     request_deserializer=mhsm_dot_crypto_dot_v1_dot_crypto__pb2.StreamOperationsRequest.FromString,
                     response_serializer=mhsm_dot_crypto_dot_v1_dot_crypto__pb2.StreamOperationsResponse.SerializeToString,
+            ),
+            'StreamCalls': grpc.stream_stream_rpc_method_handler(
+                    servicer.StreamCalls,
+                    request_deserializer=mhsm_dot_crypto_dot_v1_dot_crypto__pb2.StreamCallsRequest.FromString,
+                    response_serializer=mhsm_dot_crypto_dot_v1_dot_crypto__pb2.StreamCallsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -581,6 +600,33 @@ class CryptoService:
             '/mhsm.crypto.v1.CryptoService/StreamOperations',
             mhsm_dot_crypto_dot_v1_dot_crypto__pb2.StreamOperationsRequest.SerializeToString,
             mhsm_dot_crypto_dot_v1_dot_crypto__pb2.StreamOperationsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def StreamCalls(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_stream(
+            request_iterator,
+            target,
+            '/mhsm.crypto.v1.CryptoService/StreamCalls',
+            mhsm_dot_crypto_dot_v1_dot_crypto__pb2.StreamCallsRequest.SerializeToString,
+            mhsm_dot_crypto_dot_v1_dot_crypto__pb2.StreamCallsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -71,6 +71,11 @@ class CryptoServiceStub:
     """Processes any number of batches on one stream and responds in order. A rejected batch gets an error
     status, and the stream stays open.
     """
+    StreamCalls: _grpc.StreamStreamMultiCallable[_crypto_pb2.StreamCallsRequest, _crypto_pb2.StreamCallsResponse]
+    """Carries small unary calls of this service without gRPC's per-call setup. Each call is authorized, audited
+    and measured as its own method. Every request gets one response, in order; an empty request shows whether
+    the stream was accepted. The partition cancels a stream that has been idle for 10 seconds.
+    """
 
 @_typing.type_check_only
 class CryptoServiceAsyncStub(CryptoServiceStub):
@@ -111,6 +116,11 @@ class CryptoServiceAsyncStub(CryptoServiceStub):
     StreamOperations: _aio.StreamStreamMultiCallable[_crypto_pb2.StreamOperationsRequest, _crypto_pb2.StreamOperationsResponse]  # type: ignore[assignment]
     """Processes any number of batches on one stream and responds in order. A rejected batch gets an error
     status, and the stream stays open.
+    """
+    StreamCalls: _aio.StreamStreamMultiCallable[_crypto_pb2.StreamCallsRequest, _crypto_pb2.StreamCallsResponse]  # type: ignore[assignment]
+    """Carries small unary calls of this service without gRPC's per-call setup. Each call is authorized, audited
+    and measured as its own method. Every request gets one response, in order; an empty request shows whether
+    the stream was accepted. The partition cancels a stream that has been idle for 10 seconds.
     """
 
 class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -221,6 +231,17 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_abc.Iterator[_crypto_pb2.StreamOperationsResponse], _abc.AsyncIterator[_crypto_pb2.StreamOperationsResponse]]:
         """Processes any number of batches on one stream and responds in order. A rejected batch gets an error
         status, and the stream stays open.
+        """
+
+    @_abc_1.abstractmethod
+    def StreamCalls(
+        self,
+        request_iterator: _MaybeAsyncIterator[_crypto_pb2.StreamCallsRequest],
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_crypto_pb2.StreamCallsResponse], _abc.AsyncIterator[_crypto_pb2.StreamCallsResponse]]:
+        """Carries small unary calls of this service without gRPC's per-call setup. Each call is authorized, audited
+        and measured as its own method. Every request gets one response, in order; an empty request shows whether
+        the stream was accepted. The partition cancels a stream that has been idle for 10 seconds.
         """
 
 def add_CryptoServiceServicer_to_server(servicer: CryptoServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -1,0 +1,91 @@
+"""The asyncio client's stream to one partition; see :mod:`hsm_pool.client.streamed_calls`."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import grpc
+
+from hsm_pool.client import streamed_calls
+from hsm_pool.client.calls import Call
+from hsm_pool.client.errors import CallIndefinite, from_rpc
+from hsm_pool.client.streamed_calls import OpeningPolicy, PendingCall, StreamState
+from mhsm.crypto.v1 import crypto_pb2
+
+
+class AsyncCallStream:
+    """Opens a stream to a partition while it is useful, and sends calls over it. For one event loop."""
+
+    def __init__(self) -> None:
+        self._changed = asyncio.Event()
+        self._policy = OpeningPolicy()
+        self._state = StreamState()
+        self._task: asyncio.Task[None] | None = None
+
+    async def close(self) -> None:
+        """End the stream. Calls in flight raise CallIndefinite."""
+        if self._task:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+
+    async def send(self, call: Call[Any], deadline: float) -> Any:
+        """Send a call and return its response message, or None if it must be sent as a unary call.
+
+        Raises:
+            MHSMError: The call failed or timed out.
+        """
+        ended, state = asyncio.Event(), self._state
+        pending = PendingCall(call, deadline, ended.set)
+        if not state.offer(pending):
+            return None
+        self._changed.set()
+        try:
+            async with asyncio.timeout(deadline - time.monotonic()):
+                await ended.wait()
+        except TimeoutError:
+            raise streamed_calls.timed_out() from None
+        finally:
+            state.withdraw(pending)
+        return pending.response()
+
+    def record_unary_success(self, start: Callable[[], Any]) -> None:
+        """Count a call that a stream could have carried. If a stream should open, ``start`` its RPC."""
+        state = self._policy.record_unary_success(time.monotonic())
+        if state:
+            self._state, self._task = state, asyncio.create_task(self._exchange(state, start))
+
+    async def _exchange(self, state: StreamState, start: Callable[[], Any]) -> None:
+        """Send the stream's requests and read the response to each, until the stream ends or is idle."""
+        rpc, message = start(), crypto_pb2.StreamCallsRequest()
+        try:
+            while True:
+                with suppress(asyncio.InvalidStateError):  # the stream has ended, and read() tells why
+                    await rpc.write(message)
+                response = await rpc.read()
+                if not isinstance(response, crypto_pb2.StreamCallsResponse):
+                    return
+                state.deliver(response)
+                if not await self._wait_for_calls(state) or rpc.done():
+                    return
+                message = state.next_message(time.monotonic())
+        except grpc.RpcError as error:
+            state.end(partial(from_rpc, error))
+        finally:
+            state.end(lambda: CallIndefinite("the stream was closed; the outcome is not known"))
+            rpc.cancel()
+
+    async def _wait_for_calls(self, state: StreamState) -> bool:
+        """Return False if the stream has been idle. A late timer counts: the partition may have ended it."""
+        try:
+            async with asyncio.timeout(streamed_calls.IDLE_SECONDS):
+                while not state.waiting:
+                    self._changed.clear()
+                    await self._changed.wait()
+        except TimeoutError:
+            return False
+        return True

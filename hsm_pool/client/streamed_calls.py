@@ -1,0 +1,167 @@
+"""Decides which calls use a StreamCalls stream, and tracks them. Does no I/O, so both clients share it.
+
+Most of a unary call's cost is gRPC's per-call setup. A client that keeps sending small cryptographic
+operations to a partition therefore opens a stream in the background, and uses it once the partition has
+accepted it. A stream has one message in flight; calls that arrive meanwhile share the next message. Every
+call that a stream does not take or that the partition defers is sent as a unary call.
+"""
+
+from __future__ import annotations
+
+import math
+import sys
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from hsm_pool import limits
+from hsm_pool.client.calls import Call
+from hsm_pool.client.errors import CallIndefinite, from_status
+from hsm_pool.errors import MHSMError
+from mhsm.crypto.v1 import crypto_pb2
+
+IDLE_SECONDS: Final = 1.0
+"""How long a stream stays open without calls."""
+CALLS_BEFORE_OPENING: Final = 4
+"""Successful unary calls to a partition, without an idle period between them, after which a stream opens."""
+REOPEN_SECONDS: Final = 10.0
+"""The pause before the next attempt if a partition did not accept a stream."""
+_WAITING_MAX: Final = 8 * limits.STREAMED_CALLS_MAX
+
+_METHODS: Final[dict[str, tuple[str, Callable[[bytes], Any]]]] = {
+    "Sign": ("digests", crypto_pb2.SignResponse.FromString),
+    "Verify": ("items", crypto_pb2.VerifyResponse.FromString),
+    "Encrypt": ("items", crypto_pb2.EncryptResponse.FromString),
+    "EncryptWithIv": ("items", crypto_pb2.EncryptWithIvResponse.FromString),
+    "Decrypt": ("items", crypto_pb2.DecryptResponse.FromString),
+    "DecryptWithIv": ("items", crypto_pb2.DecryptWithIvResponse.FromString),
+    "WrapKey": ("keys", crypto_pb2.WrapKeyResponse.FromString),
+    "UnwrapKey": ("wrapped_keys", crypto_pb2.UnwrapKeyResponse.FromString),
+}
+"""The request's batch field and the response parser of each method that a stream can carry."""
+_PRIVATE: Final = frozenset({"Sign", "Decrypt", "UnwrapKey"})
+_SLOW: Final = ("RS", "PS", "ML-")
+"""Prefixes of the algorithms whose private-key operations a partition always defers."""
+
+
+def is_traced() -> bool:
+    """Return whether OpenTelemetry's gRPC instrumentation is loaded, which needs one RPC per call."""
+    return "opentelemetry.instrumentation.grpc" in sys.modules
+
+
+def is_streamable(call: Call[Any]) -> bool:
+    """Return whether a call is a single cryptographic operation that is small and fast."""
+    method, request = _METHODS.get(call.method), call.request
+    return (
+        method is not None
+        and len(getattr(request, method[0])) == 1
+        and not (call.method in _PRIVATE and request.algorithm.startswith(_SLOW))
+        and request.ByteSize() <= limits.STREAMED_CALL_BYTES_MAX
+    )
+
+
+@dataclass(slots=True, eq=False)
+class PendingCall:
+    """One attempt of a call on a stream."""
+
+    call: Call[Any]
+    deadline: float
+    """In monotonic seconds."""
+    wake: Callable[[], object]
+    """Called once, when the attempt has ended."""
+    outcome: crypto_pb2.StreamedResult | MHSMError | None = field(default=None, repr=False)
+    """The partition's result or the error that broke the stream; None if the call was not sent."""
+
+    def response(self) -> Any:
+        """Return the response message of an attempt that has ended, or None if a unary call is needed.
+
+        Raises:
+            MHSMError: The attempt failed.
+        """
+        outcome = self.outcome
+        if isinstance(outcome, MHSMError):
+            raise outcome
+        if outcome is None or outcome.deferred:
+            return None
+        if outcome.HasField("error"):
+            raise from_status(outcome.error)
+        return _METHODS[self.call.method][1](outcome.response)
+
+
+def timed_out() -> CallIndefinite:
+    """Return the error of an attempt that got no result in time, which is that of a unary call."""
+    return CallIndefinite("no response (deadline_exceeded); the outcome is not known")
+
+
+class StreamState:
+    """The calls of one stream, from its first message until it ends. Not thread-safe."""
+
+    def __init__(self) -> None:
+        self.accepted = False
+        """Whether the partition has responded to the first message, which is empty."""
+        self.ended = False
+        self.waiting: list[PendingCall] = []
+        self._sent: list[PendingCall] = []
+
+    def offer(self, pending: PendingCall) -> bool:
+        """Queue a call for the next message, or return False if the stream cannot take it."""
+        if not self.accepted or self.ended or len(self.waiting) >= _WAITING_MAX:
+            return False
+        self.waiting.append(pending)
+        return True
+
+    def withdraw(self, pending: PendingCall) -> None:
+        """Keep a call from being sent, because its caller has stopped waiting."""
+        if pending in self.waiting:
+            self.waiting.remove(pending)
+
+    def next_message(self, now: float) -> crypto_pb2.StreamCallsRequest:
+        """Return a message with the waiting calls."""
+        self._sent = self.waiting[: limits.STREAMED_CALLS_MAX]
+        del self.waiting[: limits.STREAMED_CALLS_MAX]
+        message = crypto_pb2.StreamCallsRequest()
+        for pending in self._sent:
+            message.calls.add(
+                method=pending.call.method,
+                request=pending.call.request.SerializeToString(),
+                timeout_ms=max(1, int(min(pending.deadline - now, limits.CRYPTO_SECONDS_MAX) * 1000)),
+            )
+        return message
+
+    def deliver(self, response: crypto_pb2.StreamCallsResponse) -> None:
+        """End the calls of the last message with their results."""
+        self.accepted = True
+        sent, self._sent = self._sent, []
+        for pending, result in zip(sent, response.results, strict=False):
+            pending.outcome = result
+            pending.wake()
+
+    def end(self, error: Callable[[], MHSMError] | None = None) -> None:
+        """End the stream. Each call in flight fails with a new ``error()``; the others become unary calls."""
+        self.ended = True
+        for pending in self._sent:
+            pending.outcome = error() if error else None
+        for pending in (*self._sent, *self.waiting):
+            pending.wake()
+        self._sent, self.waiting = [], []
+
+
+class OpeningPolicy:
+    """Decides when to open a stream to one partition. Not thread-safe."""
+
+    def __init__(self) -> None:
+        self._state: StreamState | None = None
+        self._opened_at = self._called_at = -math.inf
+        self._calls = 0
+
+    def record_unary_success(self, now: float) -> StreamState | None:
+        """Count a call that a stream could have carried. Return a new stream's state if one should open."""
+        last = self._state
+        if last and not (last.ended and (last.accepted or now - self._opened_at >= REOPEN_SECONDS)):
+            return None
+        self._calls = self._calls + 1 if now - self._called_at < IDLE_SECONDS else 1
+        self._called_at = now
+        if self._calls < CALLS_BEFORE_OPENING:
+            return None
+        self._state, self._opened_at, self._calls = StreamState(), now, 0
+        return self._state

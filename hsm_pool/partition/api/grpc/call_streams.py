@@ -1,0 +1,210 @@
+"""Serves StreamCalls, which carries many unary calls on one stream to avoid gRPC's per-call setup.
+
+A message waits for one slot in the admission queue. Its calls then go through the pipeline one by one, each
+as its own unary method. A call that is slow or has to wait is deferred: it has had no effect, and the client
+sends it as a unary call. It therefore never delays the other calls of the stream.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final, NoReturn
+
+import grpc
+
+from hsm_pool import limits
+from hsm_pool.errors import InvalidField, MHSMError, Overloaded, PayloadTooLarge
+from hsm_pool.partition.api.grpc.call_watch import CallWatch
+from hsm_pool.partition.api.grpc.crypto_service import CryptoService
+from hsm_pool.partition.api.grpc.errors import error_status, final_status
+from hsm_pool.partition.api.grpc.injected_faults import resource_of
+from hsm_pool.partition.api.grpc.quotas import Quotas
+from hsm_pool.partition.api.grpc.requests import parse_request
+from hsm_pool.partition.audit.record import caller_address
+from hsm_pool.partition.deadline import Deadline, WouldBlock, boot_time
+from hsm_pool.partition.observability.calls import CallObserver, Observation
+from hsm_pool.partition.services.pipeline.authorization import Caller
+from hsm_pool.partition.services.pipeline.call import Call
+from hsm_pool.partition.services.pipeline.operations import Load
+from hsm_pool.partition.services.pipeline.pipeline import IncomingRequest, RequestFailed
+from hsm_pool.partition.services.registry import Services
+from mhsm.crypto.v1 import crypto_pb2
+
+_SERVICE: Final = "/mhsm.crypto.v1.CryptoService/"
+STREAM_CALLS: Final = f"{_SERVICE}StreamCalls"
+_CARRIED: Final = (
+    "Sign",
+    "Verify",
+    "Encrypt",
+    "EncryptWithIv",
+    "Decrypt",
+    "DecryptWithIv",
+    "WrapKey",
+    "UnwrapKey",
+)
+_MESSAGE_BYTES_MAX: Final = limits.STREAMED_CALLS_MAX * (limits.STREAMED_CALL_BYTES_MAX + 64)
+"""The extra bytes are for a call's method, timeout and field headers."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Method:
+    """A unary method that a stream can carry."""
+
+    name: str
+    parse: Callable[[bytes], Any]
+    handle: Callable[[Any, Call], Any]
+
+
+class CallStreams:
+    """The StreamCalls streams of a partition, on all of its client listeners. Thread-safe."""
+
+    def __init__(self, services: Services, crypto: CryptoService, observer: CallObserver) -> None:
+        self._queues = services.queues
+        self._pipeline = services.internal_pipeline  # does not queue: the whole message holds a slot
+        self._faults = services.fault_injector
+        self._observer = observer
+        self._methods = {
+            name: _Method(
+                _SERVICE + name, getattr(crypto_pb2, f"{name}Request").FromString, getattr(crypto, name)
+            )
+            for name in _CARRIED
+        }
+        self._quotas = Quotas(limits.CALL_STREAMS_MAX, limits.CALL_STREAMS_MAX * 3 // 4)
+        self._lock = threading.Lock()
+        self._open: set[grpc.ServicerContext] = set()
+
+    def handler(self, identify: Callable[[grpc.ServicerContext], Caller], watch: CallWatch) -> Any:
+        """Return the method handler for one listener.
+
+        Args:
+            identify: Authenticates the caller.
+            watch: Cancels a stream whose client neither reads a response nor sends a request in time.
+        """
+        serialize = crypto_pb2.StreamCallsResponse.SerializeToString
+        return grpc.stream_stream_rpc_method_handler(partial(self._serve, identify, watch), None, serialize)
+
+    def close(self) -> None:
+        """Cancel the open streams, which would otherwise delay the shutdown of their listeners."""
+        with self._lock:
+            for context in self._open:
+                context.cancel()
+
+    def _serve(
+        self,
+        identify: Callable[[grpc.ServicerContext], Caller],
+        watch: CallWatch,
+        messages: Iterator[bytes],
+        context: grpc.ServicerContext,
+    ) -> Iterator[crypto_pb2.StreamCallsResponse]:
+        watched = watch.begin(context)
+        try:
+            caller, address = identify(context), caller_address(context.peer())
+            opening = IncomingRequest(
+                caller, STREAM_CALLS, address, Deadline.after(limits.CRYPTO_SECONDS_MAX)
+            )
+            with self._pipeline.open_stream(opening), self._counted(caller.uri, context):
+                for data in messages:
+                    watch.end(watched)
+                    if caller.expires_at is not None:
+                        caller = identify(context)  # a token can expire, or its signing key be withdrawn
+                    response = self._run_message(caller, address, data)
+                    watched = watch.begin(context)
+                    yield response
+        except grpc.RpcError:
+            pass  # the stream was cancelled between messages
+        except Exception as error:  # noqa: BLE001 - all errors become statuses here
+            failure = self._pipeline.to_failure(error, STREAM_CALLS).error
+            observed = self._observer.begin(STREAM_CALLS, context.invocation_metadata)
+            observed.code = failure.code
+            self._observer.end(observed)
+            context.abort_with_status(final_status(failure))
+        finally:
+            watch.end(watched)
+
+    @contextmanager
+    def _counted(self, principal: str, context: grpc.ServicerContext) -> Iterator[None]:
+        """Count an open stream. The number is limited because each occupies a thread."""
+        if not self._quotas.take(principal, 1):
+            raise Overloaded("too many streams are open at this partition; send unary calls").retry_after(
+                limits.RETRY_SECONDS_MAX
+            )
+        with self._lock:
+            self._open.add(context)
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._open.remove(context)
+            self._quotas.release(principal, 1)
+
+    def _run_message(self, caller: Caller, address: str, data: bytes) -> crypto_pb2.StreamCallsResponse:
+        """Run the calls of one message, and write their audit records (guarantee G7, audit)."""
+        now, calls = boot_time(), self._parse(data)
+        response = crypto_pb2.StreamCallsResponse()
+        if not calls:
+            return response
+        # The stream's metadata is not passed on: its trace context does not belong to any of the calls.
+        observations = [self._observer.begin(method.name, tuple) for method, _, _ in calls]
+        finished: list[Observation] = []
+        audit_batch: list[bytes] = []
+        with ExitStack() as stack:
+            run: Callable[[_Method, bytes, Call], Any] = self._run_call
+            latest = Deadline(now + max(seconds for _, _, seconds in calls))
+            try:
+                stack.enter_context(self._queues.slot(caller.uri, Load.OPERATION, latest))
+            except Overloaded as error:
+                run = partial(_reject, error)
+            for (method, request, seconds), observed in zip(calls, observations, strict=True):
+                incoming = IncomingRequest(caller, method.name, address, Deadline(now + seconds, inline=True))
+                try:
+                    handler = partial(run, method, request)
+                    result = self._pipeline.execute(incoming, handler, audit_batch=audit_batch)
+                except WouldBlock:
+                    response.results.add(deferred=True)
+                    continue
+                except RequestFailed as failure:
+                    observed.code = failure.error.code
+                    response.results.add(error=error_status(failure.error))
+                else:
+                    response.results.add(response=result.SerializeToString())
+                finished.append(observed)
+        self._pipeline.flush(audit_batch)
+        for observed in finished:
+            self._observer.end(observed)
+        return response
+
+    def _parse(self, data: bytes) -> list[tuple[_Method, bytes, float]]:
+        """Return the method, the serialized request and the timeout in seconds of each call in a message."""
+        if len(data) > _MESSAGE_BYTES_MAX:
+            raise PayloadTooLarge(f"a message must be at most {_MESSAGE_BYTES_MAX} bytes, got {len(data)}")
+        calls = parse_request(data, crypto_pb2.StreamCallsRequest.FromString).calls
+        if len(calls) > limits.STREAMED_CALLS_MAX:
+            text = f"a message must have at most {limits.STREAMED_CALLS_MAX} calls, got {len(calls)}"
+            raise PayloadTooLarge(text, field="calls")
+        try:
+            return [
+                (
+                    self._methods[call.method],
+                    call.request,
+                    call.timeout_ms / 1000 or limits.CRYPTO_SECONDS_MAX,
+                )
+                for call in calls
+            ]
+        except KeyError:
+            raise InvalidField(f"method must be one of {', '.join(_CARRIED)}", field="method") from None
+
+    def _run_call(self, method: _Method, data: bytes, call: Call) -> Any:
+        if len(data) > limits.STREAMED_CALL_BYTES_MAX or not call.deadline.remaining():
+            raise WouldBlock
+        request = parse_request(data, method.parse)
+        if self._faults:
+            self._faults.inject(call, partial(resource_of, request))  # defers a call that a fault selects
+        return method.handle(request, call)
+
+
+def _reject(error: MHSMError, *_: object) -> NoReturn:
+    raise error
