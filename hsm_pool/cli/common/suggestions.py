@@ -53,6 +53,17 @@ def with_pool_options(next_steps: str) -> str:
     return "\n".join(_with_pool_options(line).replace("\n", escape("\n")) for line in lines)
 
 
+def given_data_directory() -> str:
+    """Return " --data-dir PATH" if the current command line has that option, else "".
+
+    :func:`with_pool_options` imports a suggested command to find its options, unless they are there already.
+    """
+    context = click.get_current_context(silent=True)
+    if not context or context.get_parameter_source("data_dir") is not ParameterSource.COMMANDLINE:
+        return ""
+    return f" --data-dir {shlex.quote(str(context.params['data_dir']))}"
+
+
 def _escape_newlines_of_arguments(next_steps: str) -> str:
     """Escape newlines in arguments that a hint quotes, such as file names, so they cannot add a hint."""
     context = click.get_current_context(silent=True)

@@ -12,13 +12,14 @@ import click
 from hsm_pool.cli.common.exit_codes import FAILED, UNREACHABLE, fail
 from hsm_pool.cli.common.options import data_directory_option, json_option
 from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.suggestions import given_data_directory
 from hsm_pool.client.connection import NoConnection, load_running
 from hsm_pool.client.data_directory import DirectoryRefused, local_nodes, pool_settings
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.supervision.process_facts import signal_own, supervisor_process_id
 
 _DOWN_SECONDS = 40.0
-_POLL_SECONDS = 0.02
+_POLL_SECONDS = 0.01
 
 
 @click.command()
@@ -44,7 +45,7 @@ def down(data_dir: Path, as_json: bool) -> None:
         {"was_running": process_id is not None, "data_directory": str(directory)},
         as_json=as_json,
         text=f"{what} is stopped" if process_id is not None else f"{what} was not running",
-        next_steps="mhsm up",
+        next_steps=f"mhsm up{given_data_directory()}",
     )
 
 

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.suggestions import given_data_directory
 from hsm_pool.cli.pool import pool_start
 from hsm_pool.cli.security_domain.ceremony_progress import download_command
 from hsm_pool.client.connection import load_connection
@@ -39,12 +40,13 @@ def report_started(
         if entry.rest_endpoint
     ]
     metrics = [f"http://{entry.metrics_endpoint}/metrics" for entry in here]
+    option = given_data_directory()
     next_steps = {
         "PROVISIONED": f"mhsm officers create --output-dir officers\n{download_command(_OFFICERS, 2)}",
         "LOCKED": UNLOCK,
-    }.get(names[0], "mhsm status")
+    }.get(names[0], f"mhsm status{option}")
     if connection.rest and "SERVING" in names and created:
-        next_steps += "\nmhsm run -- COMMAND\nmhsm env"
+        next_steps += f"\nmhsm run{option} -- COMMAND\nmhsm env{option}"
     one_of_three = len(here) < len(connection.partitions)
     if one_of_three:
         next_steps = _machine_hints(names[0], start.awaited)

@@ -22,8 +22,8 @@ from hsm_pool.partition.store.sealing import PoolKeys, Tampered
 from hsm_pool.partition.store.state_file import StateDirectory
 
 _POLL_SECONDS = 0.3
-_NEW_POOL_POLL_SECONDS = 0.03
-_NEW_POOL_POLLS = 100
+_NEW_POOL_POLL_SECONDS = 0.04
+_NEW_POOL_POLLS = 50
 """How many polls use the short interval: ``mhsm up --activate`` activates a pool as soon as it starts."""
 _HEALING_SECONDS = 2.0
 """How long to retry an unresponsive peer before reporting LOCKED. Retries continue after that."""
