@@ -33,6 +33,8 @@ _SYNC_SECONDS = 0.05
 _NOTE = b'"operationName":"NoteCheckpoint"'
 _RETRY_SECONDS = 0.25
 """Interval between retries after a write failure."""
+_UNHASHED_MAX = 128
+"""Records are added to the Merkle tree in groups, which costs much less than adding one per request."""
 
 
 T = TypeVar("T")
@@ -77,6 +79,9 @@ class AuditLog:
         self._stopping = threading.Event()
         self._dirty = threading.Event()
         self._old: list[int] = []
+        self._size = 0
+        self._unhashed: list[bytes] = []
+        """The newest records. They are in the file, but not in the tree yet."""
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._open()
         self._thread = threading.Thread(target=self._run, name="audit-sync", daemon=True)
@@ -107,7 +112,7 @@ class AuditLog:
     @property
     def size(self) -> int:
         """The number of records in the log."""
-        return self._tree.size
+        return self._size
 
     def check(self) -> None:
         """Check that an operation can be audited before it starts.
@@ -126,7 +131,7 @@ class AuditLog:
         """
         with self._lock:
             self._append(records)
-            self.noteworthy_size = self._tree.size
+            self.noteworthy_size = self._size
 
     def append_mutations(self, sequence: int, records: Sequence[bytes]) -> None:
         """Append the audit records of a committed transaction. Idempotent.
@@ -150,17 +155,15 @@ class AuditLog:
             self.sequence = sequence
             # Committing a checkpoint to the store is a mutation too. It must not trigger another one.
             if not all(_NOTE in record for record in records):
-                self.noteworthy_size = self._tree.size
+                self.noteworthy_size = self._size
 
     def _append(self, records: Sequence[bytes], sequence: int = 0) -> None:
         if not self._failure:
             try:
-                self._write(b"".join(record + b"\n" for record in records))
+                self._write(records)
             except OSError as error:
                 self._fail(os.strerror(error.errno or errno.EIO))
             else:
-                for record in records:
-                    self._tree.append(leaf_hash(record))
                 # Set before rotating, because the next file's header contains it.
                 self.sequence = max(self.sequence, sequence)
                 if not self._dirty.is_set():
@@ -172,8 +175,9 @@ class AuditLog:
             raise AuditUnavailable(f"the audit log cannot be written: {self._failure}")
         self.lost += len(records)
 
-    def _write(self, data: bytes) -> None:
-        """Write all of the data or none of it."""
+    def _write(self, records: Sequence[bytes]) -> None:
+        """Add all of the records to the log or none of them."""
+        data = b"\n".join([*records, b""])
         written = os.write(self._file, data)
         if written != len(data):
             # Remove the partial record. A short write reports no error, so assume a full disk.
@@ -183,6 +187,17 @@ class AuditLog:
                 self._fail("a partially written record could not be removed", broken=True)
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         self._offset += written
+        self._size += len(records)
+        self._unhashed += records
+        if len(self._unhashed) >= _UNHASHED_MAX:
+            self._current_tree()
+
+    def _current_tree(self) -> Tree:
+        """Return the tree, after adding the newest records to it. The caller must hold the lock."""
+        for record in self._unhashed:
+            self._tree.append(leaf_hash(record))
+        self._unhashed.clear()
+        return self._tree
 
     def _fail(self, reason: str, *, broken: bool = False) -> None:
         if self._broken:
@@ -215,15 +230,15 @@ class AuditLog:
             self._tree.append(leaf_hash(record))
             self._offset += len(record) + 1
             self.sequence = max(self.sequence, files.sequence_of(record)[0])
-        self.file = path
+        self.file, self._size = path, self._tree.size
         self._file = os.open(path, os.O_WRONLY | os.O_APPEND)
         os.ftruncate(self._file, self._offset)
         # A killed process may have left unsynced records. Sync now, so that a checkpoint can cover them.
         self._dirty.set()
 
     def _begin_file(self) -> None:
-        header = Header(self.log_id, self._tree.size, self._tree.frontier(), self.sequence).line()
-        path = self.directory / files.records_name(self._tree.size)
+        header = Header(self.log_id, self._size, self._current_tree().frontier(), self.sequence).line()
+        path = self.directory / files.records_name(self._size)
         # Create the file atomically, because a file without its header cannot be hashed.
         temporary = path.with_suffix(".new")
         descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND, 0o600)
@@ -286,11 +301,10 @@ class AuditLog:
             reason, self._failure = self._failure, ""
             resumed = own_record("AuditLogResume", self._identity, self._partition, lostRecords=self.lost)
             try:
-                self._write(resumed + b"\n")
+                self._write([resumed])
             except OSError:
                 self._failure = reason
                 return
-            self._tree.append(leaf_hash(resumed))
             self._dirty.set()
         _log.info("audit log can be written again", lost=self.lost)
 
@@ -299,7 +313,7 @@ class AuditLog:
         self._dirty.clear()
         with self._lock:
             old, self._old = self._old, []
-            current, size = self._file, self._tree.size
+            current, size = self._file, self._size
         try:
             for descriptor in (*old, current):
                 os.fdatasync(descriptor)
@@ -328,7 +342,7 @@ class AuditLog:
             Forgotten: The hashes for that size are no longer in memory.
         """
         with self._lock:
-            return self._tree.root(size)
+            return self._current_tree().root(size)
 
     def consistency_proof(self, old_size: int, size: int) -> tuple[bytes, ...]:
         """Return the consistency proof between two log sizes.
@@ -357,9 +371,9 @@ class AuditLog:
     def _proof(self, index: int, prove: Callable[[Tree], T]) -> T:
         with self._lock:
             try:
-                return prove(self._tree)
+                return prove(self._current_tree())
             except Forgotten:
-                size = self._tree.size
+                size = self._size
         # Older proofs are computed from the files, which takes seconds per million records.
         try:
             return prove(self._read_tree(index, size))

@@ -56,6 +56,18 @@ def test_reopened_log_continues_where_it_stopped(tmp_path: Path) -> None:
         again.append(_record())
 
 
+def test_the_tree_covers_every_record_whenever_it_is_read(tmp_path: Path) -> None:
+    """Records are hashed in groups, but neither the size nor a root may lag behind."""
+    log = AuditLog(tmp_path, IDENTITY, 0)
+    for count in (1, 300, 2):
+        for _ in range(count):
+            log.append(_record())
+        assert len(log._unhashed) < 128
+        records = _records(tmp_path)
+        assert (log.size, log.root_of(log.size)) == (len(records), _root(records))
+    log.close()
+
+
 def test_files_rotate_and_old_proofs_are_read_from_them(tmp_path: Path) -> None:
     log = AuditLog(tmp_path, IDENTITY, 0, file_bytes=2_000)
     for _ in range(50):
