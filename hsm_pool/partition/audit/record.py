@@ -9,7 +9,7 @@ from __future__ import annotations
 import itertools
 import os
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import lru_cache
@@ -137,44 +137,36 @@ class Operation:
         """
         # A committed operation succeeded, even if its caller timed out just before.
         code, reason = ("OK", "") if sequence else (self.code, self.reason)
-        properties = self._properties()
-        status = http_status(code, reason, in_vault=bool(self.object_id and self.object_id.vault))
-        if self.fault:
-            properties.update(injectedFault=self.fault.fault_id, injectedEffect=self.fault.effect)
-            status = self.fault.status or status
+        more = self._more_properties()
         if sequence:
-            properties["sequence"] = sequence
-            properties["transactionRecords"] = transaction_records
-        fields: dict[str, Any] = {
-            "category": "AuditEvent",
-            "correlationId": self.correlation_id,
-            "durationMs": (time.monotonic_ns() - self.started_ns) // 1_000_000,
-            "httpStatusCode": status,
-            "identity": self.identity,
-            "operationName": self.name,
-            "properties": properties,
-            "resultSignature": code,
-            "resultType": "Success" if code == "OK" else "Failed",
-            "time": timestamp(self.time_ms),
-        }
-        if self.address:
-            fields["callerIpAddress"] = self.address
-        if reason:
-            fields["resultDescription"] = reason
-        return orjson.dumps(fields, option=orjson.OPT_SORT_KEYS)
+            more.update(sequence=sequence, transactionRecords=transaction_records)
+        # Only a successful request has values that are all validated, and so of a limited size.
+        serialize = _serialize if more or code != "OK" else _serialize_cached
+        before, between = serialize(
+            self.name,
+            self.identity,
+            self.address,
+            self.partition,
+            self.object_id,
+            self.key_version,
+            self.algorithm,
+            self.items,
+            code,
+            reason,
+            self.fault.status if self.fault else 0,
+            more or None,
+        )
+        duration_ms = (time.monotonic_ns() - self.started_ns) // 1_000_000
+        return (
+            f'{before},"correlationId":"{self.correlation_id}","durationMs":{duration_ms},'
+            f'{between},"time":"{timestamp(self.time_ms)}"}}'
+        ).encode()
 
-    def _properties(self) -> dict[str, Any]:
-        properties: dict[str, Any] = {"partition": self.partition}
-        if self.object_id:
-            properties["keyName"] = str(self.object_id)
-        if self.key_version:
-            properties["keyVersion"] = self.key_version
+    def _more_properties(self) -> dict[str, Any]:
+        """Return the properties that cryptographic operations and reads do not have."""
+        properties: dict[str, Any] = {}
         if self.vault:
             properties["vault"] = self.vault
-        if self.algorithm:
-            properties["algorithm"] = self.algorithm
-        if self.items:
-            properties["items"] = self.items
         if self.officer:
             properties["officer"] = self.officer
         if self.role:
@@ -187,7 +179,54 @@ class Operation:
             properties.update(self.details)
         if self.kept_from:
             properties["keptFrom"] = [boundary.document() for boundary in self.kept_from]
+        if self.fault:
+            properties.update(injectedFault=self.fault.fault_id, injectedEffect=self.fault.effect)
         return properties
+
+
+def _serialize(
+    name: str,
+    identity: str,
+    address: str,
+    partition: int,
+    object_id: ObjectId | None,
+    key_version: str,
+    algorithm: str,
+    items: int,
+    code: str,
+    reason: str,
+    injected_status: int,
+    more: Mapping[str, Any] | None,
+) -> tuple[str, str]:
+    """Return the JSON text that the records of repeated requests have in common.
+
+    Fields are sorted by name. The first part precedes ``correlationId``, and the second part goes between
+    ``durationMs`` and ``time``.
+    """
+    first = {"callerIpAddress": address} if address else {}
+    first["category"] = "AuditEvent"
+    named = {
+        "keyName": str(object_id or ""),
+        "keyVersion": key_version,
+        "algorithm": algorithm,
+        "items": items,
+    }
+    properties = {key: value for key, value in named.items() if value}
+    status = http_status(code, reason, in_vault=bool(object_id and object_id.vault))
+    second = {
+        "httpStatusCode": injected_status or status,
+        "identity": identity,
+        "operationName": name,
+        "properties": {"partition": partition, **properties, **(more or {})},
+        "resultSignature": code,
+        "resultType": "Success" if code == "OK" else "Failed",
+    }
+    if reason:
+        second["resultDescription"] = reason
+    return orjson.dumps(first)[:-1].decode(), orjson.dumps(second, option=orjson.OPT_SORT_KEYS)[1:-1].decode()
+
+
+_serialize_cached: Final[Callable[..., tuple[str, str]]] = lru_cache(maxsize=256)(_serialize)
 
 
 def own_record(name: str, identity: str, partition: int, **properties: str | int) -> bytes:
@@ -209,8 +248,7 @@ def own_record(name: str, identity: str, partition: int, **properties: str | int
 
 def timestamp(time_ms: int) -> str:
     """Return Unix milliseconds as ISO 8601 in UTC."""
-    seconds, milliseconds = divmod(time_ms, 1000)
-    return f"{_second(seconds)}.{milliseconds:03d}Z"
+    return f"{_second(time_ms // 1000)}.{time_ms % 1000:03d}Z"
 
 
 @lru_cache(maxsize=8)
