@@ -26,12 +26,11 @@ from hsm_pool.common.http_requests import split_target
 from hsm_pool.partition.api.http.messages import RESET_CONNECTION, HttpRequest, HttpResponse, error_body
 from hsm_pool.partition.deadline import boot_time
 
-_STORED_HEADERS: Final = frozenset({b"authorization", b"host", b"traceparent"})
-_FRAMING_HEADERS: Final = frozenset({b"content-length", b"transfer-encoding"})
-_HEADER_NAME_LENGTHS: Final = frozenset(
-    map(len, (*_STORED_HEADERS, *_FRAMING_HEADERS, b"content-type", b"expect"))
-)
-"""The name lengths of all headers that are examined, used to skip other headers quickly."""
+_UNIQUE_HEADERS: Final = frozenset({"authorization", "host", "traceparent"})
+_STORED_HEADERS: Final = {
+    name.encode("ascii"): name
+    for name in (*_UNIQUE_HEADERS, "content-length", "content-type", "expect", "transfer-encoding")
+}
 _HOST_LENGTH_MAX: Final = 260
 """A DNS name and a port. Host values are cache keys, even before authentication."""
 _FIXED: Final = (
@@ -41,10 +40,11 @@ _FIXED: Final = (
 )
 _JSON: Final = "Content-Type: application/json; charset=utf-8\r\n"
 _NO_CONTENT: Final = 204
+_UNAVAILABLE: Final = 503
 _HEADS: Final = {
     status.value: (
         f"HTTP/1.1 {status.value} {status.phrase}\r\n{_FIXED}{'' if status == _NO_CONTENT else _JSON}"
-    ).encode("ascii")
+    )
     for status in HTTPStatus
 }
 """The status line and fixed headers for each status code."""
@@ -105,8 +105,6 @@ class Connection(asyncio.Protocol):
         self._headers: dict[str, str] = {}
         self._body = bytearray()
         self._target = b""
-        self._framing: list[tuple[bytes, bytes]] = []
-        """The Content-Length and Transfer-Encoding headers."""
         self.until = math.inf
         """The boot-clock time at which the connection is closed unless there is activity."""
 
@@ -140,7 +138,7 @@ class Connection(asyncio.Protocol):
                 # The parser buffers an incomplete line without limit, so count it here.
                 lines = data.rfind(b"\n") + 1
                 self._line_bytes = len(data) - lines + (0 if lines else self._line_bytes)
-                self._count(0)
+                self._check_head_size(self._line_bytes)
         except _Rejected as refused:
             self._reject(refused.status)
         except httptools.HttpParserCallbackError as error:
@@ -176,8 +174,8 @@ class Connection(asyncio.Protocol):
         """Reset the per-request state and start the request timeout."""
         self._reading = self._in_head = True
         self._past_head = False
-        self._headers, self._target, self._head_bytes, self._line_bytes = {}, b"", 0, 0
-        self._framing = []
+        self._headers, self._target = {}, b""
+        self._head_bytes = self._line_bytes = 0
         if not self._busy:
             self.until = boot_time() + limits.REST_REQUEST_SECONDS
 
@@ -187,32 +185,30 @@ class Connection(asyncio.Protocol):
 
     def on_header(self, name: bytes, value: bytes) -> None:
         """Count a header against the size limit and store it if it is needed."""
-        self._line_bytes = 0
-        self._count(len(name) + len(value))
-        if self._past_head or len(name) not in _HEADER_NAME_LENGTHS:
-            return  # ignore trailers and unused headers
-        name = name.lower()
-        if name in _STORED_HEADERS:
-            header = name.decode("ascii")
+        self._head_bytes += len(name) + len(value)
+        if self._past_head:  # trailers are ignored
+            self._check_head_size(0)
+        elif header := _STORED_HEADERS.get(name.lower()):
+            text = value.decode("latin-1").rstrip(" \t")
             if header in self._headers:
-                raise _Rejected(400)
-            self._headers[header] = value.decode("latin-1").rstrip(" \t")
-        elif name in _FRAMING_HEADERS:
-            if value.isdigit() and int(value) > limits.REST_BODY_BYTES_MAX:
-                raise _Rejected(413)
-            self._framing.append((name, value))
-        elif name == b"content-type":
-            self._headers["content-type"] = value.decode("latin-1")
-        elif name == b"expect" and value.lower() == b"100-continue":
-            self._headers["expect"] = ""
+                if header in _UNIQUE_HEADERS:
+                    raise _Rejected(400)
+                text = f"{self._headers[header]}, {text}"  # RFC 9110, 5.3
+            self._headers[header] = text
 
     def on_headers_complete(self) -> None:
-        """Require a Host header, and send 100 Continue if the client expects it."""
+        """Check the size limits and the Host header, and send 100 Continue if the client expects it."""
         self._in_head, self._past_head = False, True
-        self._count(len(self._target))
-        if "host" not in self._headers and self._parser.get_http_version() == "1.1":
+        self._head_bytes += len(self._target)
+        self._check_head_size(0)
+        headers = self._headers
+        # The parser has validated the number.
+        if "content-length" in headers and int(headers["content-length"]) > limits.REST_BODY_BYTES_MAX:
+            raise _Rejected(413)
+        if "host" not in headers and self._parser.get_http_version() == "1.1":
             raise _Rejected(400)
-        if self._headers.pop("expect", None) is not None and not self._busy and not self._requests:
+        expects = "expect" in headers and "100-continue" in headers.pop("expect").lower()
+        if expects and not self._busy and not self._requests:
             self._transport.write(_CONTINUE)
 
     def on_chunk_header(self) -> None:
@@ -233,21 +229,24 @@ class Connection(asyncio.Protocol):
 
     def on_message_complete(self) -> None:
         """Queue the complete request for dispatch."""
-        if self._parser.should_upgrade():
+        parser, headers = self._parser, self._headers
+        if parser.should_upgrade():
             return  # the parser skipped the body: see _ignore_upgrade
         self._reading = self._in_head = False
-        method = self._parser.get_method().decode("ascii")
+        method = parser.get_method().decode()
         target = self._target.decode("latin-1")
         if target[0] != "/":
             authority, target = split_target(target)
             if authority:
-                self._headers["host"] = authority  # RFC 9112, 3.2.2
-        if len(self._headers.get("host", "")) > _HOST_LENGTH_MAX:
+                headers["host"] = authority  # RFC 9112, 3.2.2
+        if len(headers.get("host", "")) > _HOST_LENGTH_MAX:
             raise _Rejected(400)
-        missing_length = method == "POST" and not self._framing
-        request = HttpRequest(method, target, self._headers, bytes(self._body), self._address, missing_length)
+        missing_length = (
+            "content-length" not in headers and method == "POST" and "transfer-encoding" not in headers
+        )
+        request = HttpRequest(method, target, headers, bytes(self._body), self._address, missing_length)
         self._drop_body()
-        self._requests.append((request, self._parser.should_keep_alive()))
+        self._requests.append((request, parser.should_keep_alive()))
 
     # -- responses -------------------------------------------------------------------------
 
@@ -292,7 +291,7 @@ class Connection(asyncio.Protocol):
     def _send(self, response: HttpResponse) -> None:
         request, keep_alive = self._requests.popleft()
         # Close after a 503, so that the client's next connection may reach a healthy partition.
-        keep_alive = keep_alive and response.status != HTTPStatus.SERVICE_UNAVAILABLE
+        keep_alive = keep_alive and response.status != _UNAVAILABLE
         if self._paused:
             self._resume()
         self._mark_idle()
@@ -319,7 +318,6 @@ class Connection(asyncio.Protocol):
             if method == b"CONNECT":
                 raise _Rejected(400)
             headers = [(name.encode(), value.encode("latin-1")) for name, value in self._headers.items()]
-            headers += self._framing
             if not self._parser.should_keep_alive():
                 headers.append((b"connection", b"close"))
             lines = b"".join(b"%b: %b\r\n" % header for header in headers)
@@ -347,9 +345,8 @@ class Connection(asyncio.Protocol):
         self._ended = True
         self.until = boot_time() + limits.REST_REQUEST_SECONDS
 
-    def _count(self, size: int) -> None:
-        self._head_bytes += size
-        if self._head_bytes + self._line_bytes > limits.REST_HEADER_BYTES_MAX:
+    def _check_head_size(self, incomplete_bytes: int) -> None:
+        if self._head_bytes + incomplete_bytes > limits.REST_HEADER_BYTES_MAX:
             raise _Rejected(431)
 
     def _mark_idle(self) -> None:
@@ -365,18 +362,18 @@ class Connection(asyncio.Protocol):
 
 
 @lru_cache(maxsize=1)
-def _date_header(seconds: int) -> bytes:
+def _date_header(seconds: int) -> str:
     """Return the Date header line (RFC 9110, 6.6.1), formatted once per second."""
-    return f"Date: {formatdate(seconds, usegmt=True)}\r\n".encode("ascii")
+    return f"Date: {formatdate(seconds, usegmt=True)}\r\n"
 
 
 def _serialize(response: HttpResponse, *, keep_alive: bool, head_only: bool = False) -> bytes:
     """Serialize a response to its HTTP/1.1 wire format."""
     status, headers, body = response
-    lines = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
+    lines = "" if keep_alive else "Connection: close\r\n"
+    for name, value in headers.items():
+        lines += f"{name}: {value}\r\n"
     if status != _NO_CONTENT:
-        lines = f"{lines}Content-Length: {len(body)}\r\n"
-    if not keep_alive:
-        lines += "Connection: close\r\n"
-    head = _HEADS[status] + _date_header(int(time.time())) + lines.encode("ascii") + b"\r\n"
+        lines += f"Content-Length: {len(body)}\r\n"
+    head = f"{_HEADS[status]}{_date_header(int(time.time()))}{lines}\r\n".encode("ascii")
     return head if head_only else head + body

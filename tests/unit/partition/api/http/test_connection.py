@@ -76,7 +76,8 @@ def test_an_upgrade_offer_keeps_the_body_and_the_next_request(framed: bytes, pie
         connection.data_received(data[start : start + piece_bytes])
     for _ in range(3):
         connection.respond(HttpResponse(200, {}))
-    put = HttpRequest("PUT", "/a", {"host": "h", "authorization": "t"}, b"ok", "127.0.0.1")
+    name, value = framed.decode().lower().partition("\r")[0].split(": ")
+    put = HttpRequest("PUT", "/a", {"host": "h", "authorization": "t", name: value}, b"ok", "127.0.0.1")
     assert wire.taken == [put, put, HttpRequest("GET", "/b", {"host": "h"}, b"", "127.0.0.1")]
 
 
@@ -110,6 +111,28 @@ def test_an_invalid_head_is_rejected(head: str) -> None:
     wire = Wire()
     connected(wire).data_received(f"{head}\r\n\r\n".encode())
     assert (wire.taken, wire.written[:12]) == ([], b"HTTP/1.1 400")
+
+
+@pytest.mark.parametrize(
+    "head",
+    [
+        b"GET / HTTP/1.1\r\nHost: h\r\n",
+        b"PUT / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n",
+    ],
+    ids=["headers", "trailers"],
+)
+@pytest.mark.parametrize("end", [b"", b"\r\n"], ids=["incomplete", "complete"])
+def test_too_many_header_bytes_in_one_read_are_rejected(head: bytes, end: bytes) -> None:
+    wire = Wire()
+    connected(wire).data_received(head + b"a: b\r\n" * limits.REST_HEADER_BYTES_MAX + end)
+    assert (wire.taken, wire.written[:12]) == ([], b"HTTP/1.1 431")
+
+
+def test_repeated_headers_are_combined() -> None:
+    wire = Wire()
+    codings = b"Transfer-Encoding: gzip\r\nTransfer-Encoding: chunked\r\n"
+    connected(wire).data_received(b"PUT / HTTP/1.1\r\nHost: h\r\n" + codings + b"\r\n0\r\n\r\n")
+    assert [request.headers["transfer-encoding"] for request in wire.taken] == ["gzip, chunked"]
 
 
 def test_one_eviction_makes_room_for_many_small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
