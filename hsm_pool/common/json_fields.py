@@ -12,7 +12,7 @@ T = TypeVar("T")
 
 _STRINGS_MAX: Final = 1000
 """Maximum number of items that ``bounded_strings`` accepts."""
-_TO_STANDARD = str.maketrans("-_", "+/")
+_TO_STANDARD = bytes.maketrans(b"-_", b"+/")
 """Translates base64url to standard base64."""
 _TYPES: dict[type, str] = {
     str: "a string",
@@ -59,7 +59,9 @@ class JsonFields:
 
     def string(self, name: str) -> str:
         """Return a string field, or "" if it is absent."""
-        found = self.find(name, str) or ""
+        found = self.value.get(name)
+        if not isinstance(found, str):
+            return self.find(name, str) or ""
         if not found.isascii():
             try:
                 found.encode()
@@ -77,8 +79,8 @@ class JsonFields:
 
     def base64url(self, name: str) -> bytes:
         """Decode a base64url field, with or without padding. Return b"" if it is absent."""
-        text = self.string(name).rstrip("=")
-        padded = text + "=" * (-len(text) % 4)
+        text = self.string(name).encode().rstrip(b"=")
+        padded = text + b"=" * (-len(text) % 4)
         try:
             return binascii.a2b_base64(padded.translate(_TO_STANDARD), strict_mode=True)
         except (binascii.Error, ValueError):

@@ -25,6 +25,8 @@ def load_json(data: bytes, parse: Callable[[bytes], Any], field: str) -> Any:
     Raises:
         InvalidField: The document exceeds a limit. Errors from ``parse`` pass through.
     """
+    if len(data) <= 2 * DEPTH_MAX:  # too short to exceed a limit
+        return parse(data)
     # Upper bounds, since these characters can also occur in strings; no accepted string is that long.
     containers, commas = data.count(b"[") + data.count(b"{"), data.count(b",")
     if containers + commas > VALUES_MAX:

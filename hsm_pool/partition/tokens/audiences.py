@@ -7,11 +7,11 @@ tokens, for requests to that service. Any other configured audience is compared 
 
 from __future__ import annotations
 
-from enum import Enum
+from enum import StrEnum
 from typing import Final
 
 
-class Service(Enum):
+class Service(StrEnum):
     """An Azure service; the value is the resource URL in its WWW-Authenticate challenge."""
 
     MANAGED_HSM = "https://managedhsm.azure.net"

@@ -10,8 +10,7 @@ import hashlib
 import sys
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from joserfc import jwt
 from joserfc.errors import JoseError
@@ -33,8 +32,7 @@ _CACHED_MAX = 1_024
 _REGISTRY = JWSRegistry(algorithms=list(ALGORITHMS), strict_check_header=False)
 
 
-@dataclass(frozen=True, slots=True)
-class Bearer:
+class Bearer(NamedTuple):
     """A token's caller. ``principals`` holds the object ID (or application ID), then the group IDs."""
 
     principals: tuple[str, ...]
@@ -125,7 +123,8 @@ class TokenVerifier:
 
 def _digest(token: str) -> bytes:
     # A token grants access to the pool, so only its hash is cached.
-    return hashlib.sha256(token.encode("utf-8", "surrogatepass")).digest()
+    # BLAKE2 is built into Python, which saves the setup of an OpenSSL context for each request.
+    return hashlib.blake2b(token.encode("utf-8", "surrogatepass")).digest()
 
 
 def verified_claims(token: str, keys: IssuerKeys, issuer: str, now: float) -> dict[str, Any]:

@@ -51,60 +51,71 @@ class CryptoRoutes:
 
     def _sign(self, request: RestCall) -> Response:
         body = request.fields()
-        outcome = self._crypto.sign(request.call, _use(request, body), [body.base64url("value")])
-        return _result_response(request, body, outcome.version, outcome.results[0])
+        use = _use(request, body)
+        outcome = self._crypto.sign(request.call, use, [body.base64url("value")])
+        return _result_response(request, use, outcome.version, outcome.results[0])
 
     def _verify(self, request: RestCall) -> Response:
         body = request.fields()
         item = body.base64url("digest"), body.base64url("value")
-        outcome = self._crypto.verify(request.call, _use(request, body), [item])
+        use = _use(request, body)
+        outcome = self._crypto.verify(request.call, use, [item])
         if request.call.vault:
             return Response({"value": outcome.results[0]})
-        return Response({**_document(request, body, outcome.version, ""), "value": outcome.results[0]})
+        return Response({**_document(request, use, outcome.version, ""), "value": outcome.results[0]})
 
     def _encrypt(self, request: RestCall) -> Response:
         body = request.fields(restrictions.ENCRYPTION)
         item = Plaintext(body.base64url("value"), _additional_data(body), body.base64url("iv"))
-        outcome = self._crypto.encrypt(request.call, _use(request, body), [item])
+        use = _use(request, body)
+        outcome = self._crypto.encrypt(request.call, use, [item])
         (encrypted,) = outcome.results
+        document = _document(request, use, outcome.version, documents.encode_bytes(encrypted.ciphertext))
         more = {
             "iv": encrypted.initialization_vector,
             "tag": encrypted.authentication_tag,
             "aad": item.additional_data,
         }
-        return _result_response(request, body, outcome.version, encrypted.ciphertext, **more)
+        return Response(
+            document | {name: documents.encode_bytes(data) for name, data in more.items() if data}
+        )
 
     def _decrypt(self, request: RestCall) -> Response:
         body = request.fields(restrictions.ENCRYPTION)
         data = EncryptedData(body.base64url("value"), body.base64url("iv"), body.base64url("tag"))
         item = Ciphertext(data, _additional_data(body))
-        outcome = self._crypto.decrypt(request.call, _use(request, body), [item])
-        return _result_response(request, body, outcome.version, outcome.results[0])
+        use = _use(request, body)
+        outcome = self._crypto.decrypt(request.call, use, [item])
+        return _result_response(request, use, outcome.version, outcome.results[0])
 
     def _wrap_key(self, request: RestCall) -> Response:
         body = request.fields(restrictions.ENCRYPTION)
         _reject_additional_data(body)
-        outcome = self._crypto.wrap_key(request.call, _use(request, body), [body.base64url("value")])
-        return _result_response(request, body, outcome.version, outcome.results[0])
+        use = _use(request, body)
+        outcome = self._crypto.wrap_key(request.call, use, [body.base64url("value")])
+        return _result_response(request, use, outcome.version, outcome.results[0])
 
     def _unwrap_key(self, request: RestCall) -> Response:
         body = request.fields(restrictions.ENCRYPTION)
         _reject_additional_data(body)
-        outcome = self._crypto.unwrap_key(request.call, _use(request, body), [body.base64url("value")])
-        return _result_response(request, body, outcome.version, outcome.results[0])
+        use = _use(request, body)
+        outcome = self._crypto.unwrap_key(request.call, use, [body.base64url("value")])
+        return _result_response(request, use, outcome.version, outcome.results[0])
 
     def _secure_wrap_key(self, request: RestCall) -> Response:
         body = request.fields()
-        version, wrapped = self._secure_wraps.wrap(request.call, _use(request, body))
-        return _result_response(request, body, version, wrapped)
+        use = _use(request, body)
+        version, wrapped = self._secure_wraps.wrap(request.call, use)
+        return _result_response(request, use, version, wrapped)
 
     def _secure_unwrap_key(self, request: RestCall) -> Response:
         body = request.fields()
         dialect = Dialect(request.api_version, lambda version: documents.key_url(request, version))
+        use = _use(request, body)
         version, signed = self._secure_wraps.unwrap(
-            request.call, _use(request, body), body.base64url("value"), body.string("target"), dialect
+            request.call, use, body.base64url("value"), body.string("target"), dialect
         )
-        return Response(_document(request, body, version, signed))
+        return Response(_document(request, use, version, signed))
 
     def _random_bytes(self, request: RestCall) -> Response:
         data = self._crypto.random_bytes(request.call, request.fields().number("count"))
@@ -137,15 +148,9 @@ def _use(request: RestCall, body: JsonFields) -> Use:
     return Use(request.key(), body.string("alg"))
 
 
-def _result_response(
-    request: RestCall, body: JsonFields, version: ObjectVersion, value: bytes, **more: bytes
-) -> Response:
-    document = _document(request, body, version, documents.encode_bytes(value))
-    for name, data in more.items():
-        if data:
-            document[name] = documents.encode_bytes(data)
-    return Response(document)
+def _result_response(request: RestCall, use: Use, version: ObjectVersion, value: bytes) -> Response:
+    return Response(_document(request, use, version, documents.encode_bytes(value)))
 
 
-def _document(request: RestCall, body: JsonFields, version: ObjectVersion, value: str) -> dict[str, str]:
-    return {"alg": body.string("alg"), "kid": documents.key_url(request, version), "value": value}
+def _document(request: RestCall, use: Use, version: ObjectVersion, value: str) -> dict[str, str]:
+    return {"alg": use.algorithm, "kid": documents.key_url(request, version), "value": value}

@@ -195,4 +195,7 @@ def _json_response(
     value: Mapping[str, Any] | None, status: int, headers: Mapping[str, str], correlation_id: str
 ) -> HttpResponse:
     body = b"" if value is None else orjson.dumps(value)
-    return HttpResponse(status, {"x-ms-request-id": correlation_id, **headers}, body)
+    all_headers = {"x-ms-request-id": correlation_id}
+    if headers:
+        all_headers.update(headers)
+    return HttpResponse(status, all_headers, body)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
-from enum import Enum
+from enum import StrEnum
 from typing import Final
 
 from hsm_pool import limits
@@ -18,7 +18,7 @@ from hsm_pool.partition.core.access.roles import ACTION_OF_OPERATION, Action, Da
 from hsm_pool.partition.core.access.vault_access import VaultAction
 
 
-class Kind(Enum):
+class Kind(StrEnum):
     """Kinds of callers."""
 
     CLIENT = "client/*"
@@ -27,7 +27,7 @@ class Kind(Enum):
     NODE_AGENT = "node/*"
 
 
-class Load(Enum):
+class Load(StrEnum):
     """The kind of work that a call mainly does. Each has its own admission queue and metric label value."""
 
     CONTROL = "control"

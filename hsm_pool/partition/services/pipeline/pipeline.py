@@ -196,15 +196,17 @@ class RequestPipeline:
     def _new_record(self, request: IncomingRequest, rule: Rule | None) -> Operation:
         caller = request.caller
         name = rule.audit_name if rule else operations.audit_name(request.method)
-        return Operation(
-            name, caller.uri, request.address, partition=self._partition, groups_omitted=caller.groups_omitted
-        )
+        record = Operation(name, caller.uri, request.address, self._partition)
+        record.groups_omitted = caller.groups_omitted
+        return record
 
     def _authorize(self, request: IncomingRequest, rule: Rule | None, record: Operation) -> Call:
         if rule is None or not rule.polled:
             self._audit_log.check()
         rule = authorize(request.caller, request.method)
-        return Call(request.caller, rule, record, request.deadline, vault=request.vault)
+        call = Call(request.caller, rule, record, request.deadline)
+        call.vault = request.vault
+        return call
 
     def _run_queued(self, call: Call, handler: Callable[[Call], R], body: UnreadBody | None) -> R:
         principal, rule, deadline, queues = call.identity.uri, call.rule, call.deadline, self._queues
