@@ -30,13 +30,16 @@ from fabric_controller.own_files import open_own_file
 from fabric_controller.planner import Act, Done, Halt, plan
 from fabric_controller.report import work_document
 from fabric_controller.settings import FabricSettings
-from fabric_controller.work import Issuer
+from fabric_controller.work import Issuer, Work
 
 POLL_SECONDS: Final = 1.0
 """Interval between polling rounds when idle."""
 
 WORK_SECONDS: Final = 0.25
 """Interval between polling rounds while a goal is in progress."""
+
+REWRITE_SECONDS: Final = 5.0
+"""Age at which an unchanged status file is rewritten, to show that the controller is alive."""
 
 SILENCE_SECONDS: Final = 20.0
 """Age of the status file after which the controller is considered dead. One round can take 13 s."""
@@ -129,7 +132,7 @@ def is_alive(data_directory: Path) -> bool:
 def write_atomically(path: Path, document: dict[str, Any]) -> None:
     """Atomically replace a file with a JSON document, with mode 0600.
 
-    The file is not synced to disk, because the next polling round rewrites it.
+    The file is not synced to disk, because it is soon rewritten.
 
     Raises:
         OSError: The old file is untouched and no part of the new one is left.
@@ -180,6 +183,38 @@ def make_logger() -> Any:
     )
 
 
+class StatusFile:
+    """Writes status.json when its content changes or it is REWRITE_SECONDS old. Not thread-safe."""
+
+    def __init__(self, settings: FabricSettings, logger: Any) -> None:
+        self._path = Path(settings.data_directory) / STATUS_FILE
+        self._pool_id = settings.pool_id
+        self._logger = logger
+        self._written: tuple[PoolSnapshot, dict[str, Any]] | None = None
+        self._rewrite_at = 0.0
+        self._failure: str | None = None
+
+    def update(self, snapshot: PoolSnapshot, work: Work, now: float) -> None:
+        """Publish a polling round's result. A write failure is logged once and retried in the next round.
+
+        ``now`` is the time on the monotonic clock.
+        """
+        content = snapshot, work_document(snapshot, work, time.time_ns() // 1_000_000)
+        if content == self._written and now < self._rewrite_at and not self._failure:
+            return
+        failure = None
+        try:
+            document = status_document(self._pool_id, *content)
+            controller = {"process_id": os.getpid(), "user_id": os.geteuid(), "hardening": in_force()}
+            write_atomically(self._path, {**document, "controller": controller})
+            self._written, self._rewrite_at = content, now + REWRITE_SECONDS
+        except OSError as error:
+            failure = errno.errorcode.get(error.errno or 0, "UNKNOWN")
+        if failure != self._failure:
+            self._logger.warning("status_file", failure=failure)
+            self._failure = failure
+
+
 def take_step(
     journal: Journal, client: EnclaveClient, snapshot: PoolSnapshot, counter: int, logger: Any
 ) -> bool:
@@ -223,15 +258,12 @@ def run(
 
     The current polling round finishes first, which takes at most one RPC timeout.
 
-    A failure to write the status file is logged once and retried in the next round.
-
     Raises:
         JournalDamaged: The journal was corrupted or edited.
         OSError: The journal cannot be written. No command is sent without a journal entry.
     """
-    path = Path(settings.data_directory) / STATUS_FILE
+    status_file = StatusFile(settings, logger)
     snapshot = initial_snapshot(settings.indexes)
-    write_failure: str | None = None
     while not stop.is_set():
         counter = journal.refresh().counter
         snapshot, changes = observe(snapshot, client.get_status_of_all())
@@ -244,17 +276,7 @@ def run(
                 after=change.after,
             )
         work = journal.refresh()
-        failure = None
-        try:
-            work_status = work_document(snapshot, work, time.time_ns() // 1_000_000)
-            document = status_document(settings.pool_id, snapshot, work_status)
-            controller = {"process_id": os.getpid(), "user_id": os.geteuid(), "hardening": in_force()}
-            write_atomically(path, {**document, "controller": controller})
-        except OSError as error:
-            failure = errno.errorcode.get(error.errno or 0, "UNKNOWN")
-        if failure != write_failure:
-            logger.warning("status_file", failure=failure)
-            write_failure = failure
+        status_file.update(snapshot, work, time.monotonic())
         if work.goal is not None:
             try:
                 take_step(journal, client, snapshot, counter, logger)

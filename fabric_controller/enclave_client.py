@@ -9,8 +9,9 @@ retained.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Mapping
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Final, Self
 
@@ -102,7 +103,7 @@ class EnclaveClient:
         }
         # Use blocking calls in our own threads rather than gRPC futures. gRPC runs those on a daemon thread,
         # which can be killed at interpreter exit while holding a lock that shutdown needs.
-        self._threads = ThreadPoolExecutor(2 * len(self._channels))
+        self._threads = ThreadPoolExecutor(len(self._channels))
 
     def __enter__(self) -> Self:
         return self
@@ -119,21 +120,25 @@ class EnclaveClient:
     def get_status_of_all(self) -> dict[int, Observation]:
         """Poll all partitions concurrently, within one deadline. Errors are returned as Failure values."""
         # All calls are started before the first is waited for: three silent partitions cost 2 s, not 6.
-        calls = {
-            index: self._threads.submit(_reply, stub.GetStatus, enclave_pb2.GetStatusRequest(), CALL_SECONDS)
-            for index, stub in self._stubs.items()
-        }
-        checks = {
-            index: self._threads.submit(_reply, stub.Check, health_pb2.HealthCheckRequest(), CALL_SECONDS)
-            for index, stub in self._health_stubs.items()
-        }
-        observations: dict[int, Observation] = {}
-        for index, call in calls.items():
-            try:
-                observations[index] = self._status(call.result(), healthy=_is_healthy(checks[index]))
-            except EnclaveError as error:
-                observations[index] = Failure(error.code)
-        return observations
+        return dict(zip(self._stubs, self._threads.map(self._observe, self._stubs), strict=True))
+
+    def _observe(self, index: int) -> Observation:
+        deadline = time.monotonic() + CALL_SECONDS
+        try:
+            reply = _reply(self._stubs[index].GetStatus, enclave_pb2.GetStatusRequest(), CALL_SECONDS)
+            healthy = reply.healthy if reply.HasField("healthy") else self._check_health(index, deadline)
+            return self._status(reply, healthy=healthy)
+        except EnclaveError as error:
+            return Failure(error.code)
+
+    def _check_health(self, index: int, deadline: float) -> bool:
+        """Return the result of a gRPC health check, for older firmware whose status does not include it."""
+        request = health_pb2.HealthCheckRequest()
+        try:
+            reply = _reply(self._health_stubs[index].Check, request, deadline - time.monotonic())
+        except EnclaveError:
+            return False
+        return bool(reply.status == health_pb2.HealthCheckResponse.SERVING)
 
     def command(
         self, verb: Verb, index: int, counter: int, expires_ms: int, argument: int | None = None
@@ -195,13 +200,6 @@ class EnclaveClient:
             healthy,
             reply.firmware_version,
         )
-
-
-def _is_healthy(check: Future[Any]) -> bool:
-    try:
-        return bool(check.result().status == health_pb2.HealthCheckResponse.SERVING)
-    except EnclaveError:
-        return False
 
 
 def _reply(method: Callable[..., Any], request: Any, seconds: float) -> Any:

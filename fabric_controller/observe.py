@@ -37,7 +37,7 @@ class Status:
     incarnation: int = 0
     housekeeper: bool = False
     healthy: bool = True
-    """The result of the gRPC health check in the same round."""
+    """Whether the partition passes gRPC health checks."""
     firmware_version: int = 0
     """The running firmware version, or 0 for the originally installed firmware."""
 

@@ -6,15 +6,24 @@ import json
 import os
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 from typing import cast
 
 import pytest
 
-from fabric_controller.controller import make_logger, read_status_file, running_controller, take_step
+from fabric_controller.controller import (
+    REWRITE_SECONDS,
+    StatusFile,
+    make_logger,
+    read_status_file,
+    running_controller,
+    take_step,
+)
 from fabric_controller.enclave_client import EnclaveClient, EnclaveError
 from fabric_controller.journal import Journal
-from fabric_controller.observe import State, Status, initial_snapshot, observe
-from fabric_controller.work import RollOut, goal_entry
+from fabric_controller.observe import Failure, PoolSnapshot, State, Status, initial_snapshot, observe
+from fabric_controller.settings import FabricSettings
+from fabric_controller.work import RollOut, Work, goal_entry
 
 
 class Unreachable:
@@ -39,6 +48,27 @@ def test_the_controller_observes_again_after_an_operator_command(tmp_path: Path)
         assert journal.refresh().drained == {1}
         assert take_step(journal, client, picture, 5, make_logger())
         assert [entry["by"] for entry in journal.history()[1:] if "by" in entry] == ["operator", "controller"]
+
+
+def test_the_status_file_is_written_only_after_a_change_or_when_it_is_old(tmp_path: Path) -> None:
+    directory = tmp_path / "state"
+    settings = cast(FabricSettings, SimpleNamespace(data_directory=str(directory), pool_id="pool"))
+    status_file = StatusFile(settings, make_logger())
+    serving = observe(initial_snapshot([0]), {0: Status(State.SERVING, True, 1, 1, 1)})[0]
+    failed = observe(serving, {0: Failure("UNAVAILABLE")})[0]
+
+    def is_written(snapshot: PoolSnapshot, now: float) -> bool:
+        (directory / "status.json").unlink(missing_ok=True)
+        status_file.update(snapshot, Work(), now)
+        return bool(read_status_file(directory))
+
+    assert not is_written(serving, 0)
+    directory.mkdir()
+    assert is_written(serving, 1), "a failed write is retried"
+    assert not is_written(serving, 2)
+    assert is_written(failed, 3)
+    assert not is_written(failed, 2 + REWRITE_SECONDS)
+    assert is_written(failed, 3 + REWRITE_SECONDS)
 
 
 def test_a_status_file_that_is_not_a_regular_file_is_ignored(tmp_path: Path) -> None:

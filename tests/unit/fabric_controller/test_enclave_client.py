@@ -252,11 +252,21 @@ def test_g5_partition_error_text_is_discarded(partitions: Partitions, tmp_path: 
 def test_a_partition_serves_only_when_its_health_says_so(
     health: bytes, partitions: Partitions, tmp_path: Path
 ) -> None:
-    """Status and gRPC health must agree; whatever is not SERVING is not healthy."""
+    """Older firmware reports its health only to a gRPC health check; only SERVING is healthy."""
     partitions.health = health
     observed = _observe(partitions, [partitions.start(_answer(_status_bytes()))], tmp_path)
     assert observed == {0: replace(GOOD, healthy=False)}
     assert not observe(initial_snapshot([0]), observed)[0].partitions[0].serving
+
+
+@pytest.mark.parametrize("healthy", [False, True])
+def test_health_in_the_status_replaces_the_health_check(
+    healthy: bool, partitions: Partitions, tmp_path: Path
+) -> None:
+    partitions.health = b"\x08\x02" if healthy else b"\x08\x01"  # the opposite
+    reply = _status_bytes() + enclave_pb2.GetStatusResponse(healthy=healthy).SerializeToString()
+    observed = _observe(partitions, [partitions.start(_answer(reply))], tmp_path)
+    assert observed == {0: replace(GOOD, healthy=healthy)}
 
 
 def test_partitions_are_polled_concurrently(partitions: Partitions, tmp_path: Path) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Protocol
 
 from hsm_pool.partition.runtime.status import PartitionState
@@ -21,8 +22,9 @@ class _Command(Protocol):
 class EnclaveService:
     """The gRPC service that the fabric controller calls. Its fields are only numbers, enums and booleans."""
 
-    def __init__(self, commands: Commands) -> None:
+    def __init__(self, commands: Commands, is_healthy: Callable[[], bool]) -> None:
         self._commands = commands
+        self._is_healthy = is_healthy
 
     def GetStatus(  # noqa: N802, D102
         self,
@@ -39,6 +41,7 @@ class EnclaveService:
             serving_count=view.serving_count,
             housekeeper=view.housekeeper,
             replaced=view.replaced,
+            healthy=self._is_healthy(),
         )
 
     def Drain(self, request: enclave_pb2.DrainRequest, call: Call) -> enclave_pb2.DrainResponse:  # noqa: N802, D102

@@ -202,7 +202,7 @@ class PlaneServers:
         def fabric_plane(server: grpc.Server) -> None:
             counter = CommandCounter(Path(settings.data_directory))
             commands = Commands(partition, counter, self.health_watchers.announce_drain)
-            enclave = EnclaveService(commands)
+            enclave = EnclaveService(commands, services.pool_status.is_healthy)
             enclave_pb2_grpc.add_EnclaveServiceServicer_to_server(_servicer(enclave), server)
             # The controller may call only Check; the pipeline rejects and audits Watch and List.
             health_pb2_grpc.add_HealthServicer_to_server(health, server)

@@ -46,7 +46,7 @@ def replica_of(index: int, incarnation: int) -> Replica:
     return replica
 
 
-def service_of(replica: Replica, directory: Path) -> EnclaveService:
+def service_of(replica: Replica, directory: Path, *, healthy: bool = False) -> EnclaveService:
     """Return the enclave service of a partition that is drained and holds no lease."""
 
     def decide_without_a_lease(*_: object) -> bytes:
@@ -64,7 +64,8 @@ def service_of(replica: Replica, directory: Path) -> EnclaveService:
         state=PartitionState.DRAINED,
         state_directory=SimpleNamespace(incarnation=replica.incarnation),
     )
-    return EnclaveService(Commands(cast("Partition", cast("Any", partition)), CommandCounter(directory)))
+    commands = Commands(cast("Partition", cast("Any", partition)), CommandCounter(directory))
+    return EnclaveService(commands, lambda: healthy)
 
 
 def resume(service: EnclaveService) -> None:
@@ -87,6 +88,13 @@ def test_a_replacement_has_ended_when_the_new_partition_was_seen(
 ) -> None:
     pool = PoolRecord(admissions={2: Admission(1, ADMITTED, 77, ready=True)})
     assert half_replaced(pool, seen) == expected
+
+
+@pytest.mark.parametrize("healthy", [False, True])
+def test_the_status_always_includes_the_health(tmp_path: Path, healthy: bool) -> None:
+    """Without the field, the controller makes a second call in every polling round."""
+    response = status(service_of(replica_of(2, 3), tmp_path, healthy=healthy))
+    assert (response.HasField("healthy"), response.healthy) == (True, healthy)
 
 
 def test_replaced_partition_rejects_resume_definitely_without_a_lease(tmp_path: Path) -> None:

@@ -103,6 +103,7 @@ class GetStatusResponse(_message.Message):
     HOUSEKEEPER_FIELD_NUMBER: _builtins.int
     FIRMWARE_VERSION_FIELD_NUMBER: _builtins.int
     REPLACED_FIELD_NUMBER: _builtins.int
+    HEALTHY_FIELD_NUMBER: _builtins.int
     state: Global___PartitionState.ValueType
     """State."""
     fresh: _builtins.bool
@@ -119,6 +120,8 @@ class GetStatusResponse(_message.Message):
     """The running firmware version, 0 to 1,000,000; 0 means the originally installed code."""
     replaced: _builtins.bool
     """Whether this partition was replaced by a new one. A replaced partition cannot be resumed."""
+    healthy: _builtins.bool
+    """Whether a gRPC health check would return SERVING. Older firmware does not set this field."""
     def __init__(
         self,
         *,
@@ -130,12 +133,15 @@ class GetStatusResponse(_message.Message):
         housekeeper: _builtins.bool = ...,
         firmware_version: _builtins.int = ...,
         replaced: _builtins.bool = ...,
+        healthy: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_healthy", b"_healthy", "healthy", b"healthy"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_sequence", b"applied_sequence", "firmware_version", b"firmware_version", "fresh", b"fresh", "housekeeper", b"housekeeper", "incarnation", b"incarnation", "replaced", b"replaced", "serving_count", b"serving_count", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_healthy", b"_healthy", "applied_sequence", b"applied_sequence", "firmware_version", b"firmware_version", "fresh", b"fresh", "healthy", b"healthy", "housekeeper", b"housekeeper", "incarnation", b"incarnation", "replaced", b"replaced", "serving_count", b"serving_count", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__healthy: _TypeAlias = _typing.Literal["healthy"]  # noqa: Y015
+    _WhichOneofArgType__healthy: _TypeAlias = _typing.Literal["_healthy", b"_healthy"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__healthy) -> _WhichOneofReturnType__healthy | None: ...
 
 Global___GetStatusResponse: _TypeAlias = GetStatusResponse  # noqa: Y015
 
