@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from hsm_pool import limits
 from hsm_pool.common.etcd_versions import Version
 from hsm_pool.common.settings import StoreMemberSettings
 from hsm_pool.node.etcd.store_member import command, command_of
@@ -77,6 +78,16 @@ def test_corruption_checks_use_the_flags_of_each_version(
     assert given >= checks
     assert not given & others
     assert set(command_of(member, version, joining=False, comparing=False)) == given - INITIAL
+
+
+@pytest.mark.parametrize(
+    ("quota_bytes", "deferred"), [(limits.STORE_QUOTA_BYTES, True), (limits.STORE_QUOTA_BYTES_MIN, False)]
+)
+def test_only_a_large_store_defers_updates_of_its_database_file(
+    member: StoreMemberSettings, quota_bytes: int, deferred: bool
+) -> None:
+    given = command_of(replace(member, quota_bytes=quota_bytes), (3, 4, 0), joining=False, comparing=False)
+    assert any(flag.startswith("--backend-batch-interval=") for flag in given) == deferred
 
 
 def test_cipher_suites_have_names_that_old_builds_know(member: StoreMemberSettings) -> None:
