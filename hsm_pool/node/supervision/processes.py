@@ -218,10 +218,11 @@ class Child:
         """
         if self.log_directory is None or not self.started_at:
             return
-        log, *older = self._logs(self.log_directory)
         try:
-            if log.lstat().st_size < _LOG_BYTES_MAX:
+            # The supervisor checks each child four times a second, and pathlib costs more than the check.
+            if os.lstat(f"{self.log_directory}/{self.name}.log").st_size < _LOG_BYTES_MAX:
                 return
+            log, *older = self._logs(self.log_directory)
             with os.fdopen(open_own_file(log, os.O_RDWR), "rb+") as written:
                 try:
                     _rotate(older)

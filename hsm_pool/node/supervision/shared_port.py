@@ -81,7 +81,7 @@ class SharedPort:
             return
         self._polled_at = now
         for index, listener in enumerate(self._sockets):
-            if state_of(process_ids[index]) not in _PAUSED_OR_GONE or not _connections_wait(listener):
+            if not _connections_wait(listener) or state_of(process_ids[index]) not in _PAUSED_OR_GONE:
                 self._waited[index] = 0
                 continue
             self._waited[index] += 1
