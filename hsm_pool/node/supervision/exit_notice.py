@@ -5,7 +5,7 @@ from __future__ import annotations
 import fcntl
 import os
 import threading
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 
 from hsm_pool.common.settings import NodeSettings
@@ -63,5 +63,6 @@ class ExitNotices:
     def _notify(self, endpoint: str, exited: int) -> None:
         request = node_pb2.NotifyExitRequest(incarnation=exited)
         # Best effort: without the notice, peers wait for the lease to run out.
-        with closing(NodeClient(endpoint, self._context)) as client, suppress(CallFailed):
+        client = NodeClient(endpoint, self._context)
+        with suppress(CallFailed):
             client.call("NotifyExit", request, node_pb2.NotifyExitResponse, _CALL_SECONDS)

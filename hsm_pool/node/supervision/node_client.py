@@ -1,9 +1,9 @@
 """A node agent's client for the NodeService of another partition: unary gRPC calls over mutual TLS.
 
 An agent makes only two small calls. This client replaces grpcio, whose import, threads and timers would be a
-large part of an agent's start time, memory and idle CPU. It implements the part of HTTP/2 (RFC 9113) that one
-call at a time needs. Response headers are not decoded: a call has succeeded if it returned a message, because
-a partition sends none with an error.
+large part of an agent's start time, memory and idle CPU. It implements the part of HTTP/2 (RFC 9113) that a
+single call needs. Response headers are not decoded: a call has succeeded if it returned a message, because a
+partition sends none with an error.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import socket
 import ssl
 import struct
 import time
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from google.protobuf.message import DecodeError, Message
@@ -31,8 +32,9 @@ _MESSAGE_PREFIX: Final = struct.Struct(">BI")
 """Whether the message is compressed, and its length."""
 _BYTES_MAX: Final = 16_384
 """The limit for a frame and for a response; HTTP/2's default frame size."""
-_CALLS_MAX: Final = 1000
-"""Calls per connection. Their messages fit in the initial flow control window, so it is never updated."""
+_STREAM: Final = 1
+_CONNECT_SECONDS: Final = 2.0
+"""The limit for opening a connection, which cannot be interrupted."""
 
 
 class CallFailed(Exception):
@@ -53,12 +55,17 @@ def tls_context(identity: Identity) -> ssl.SSLContext:
 
 
 class NodeClient:
-    """Calls one partition over a connection that it opens on demand. Not thread-safe; close it after use."""
+    """Calls one partition. Only :meth:`interrupt` may be called from another thread.
+
+    Each call has its own connection. Nothing would read an idle connection, and a stopping partition waits
+    until its clients acknowledge the shutdown.
+    """
 
     def __init__(self, endpoint: str, context: ssl.SSLContext) -> None:
         self._endpoint = endpoint
         self._context = context
         self._connection: _Connection | None = None
+        self._interrupted = False
 
     def call(self, method: str, request: Message, response_type: type[Response], seconds: float) -> Response:
         """Call an idempotent method of NodeService and return its response.
@@ -82,28 +89,24 @@ class NodeClient:
                 raise CallFailed("the partition returned no message")
             return response_type.FromString(message)
         except (OSError, DecodeError) as error:
-            self.close()
             raise CallFailed(str(error)) from None
 
-    def close(self) -> None:
-        """Close the connection. A later call opens a new one."""
-        if self._connection:
-            self._connection.close()
-            self._connection = None
+    def interrupt(self) -> None:
+        """Make the call in progress, and all later calls, fail."""
+        self._interrupted = True
+        if connection := self._connection:
+            connection.shut_down()
 
     def _exchange(self, headers: dict[str, str], message: bytes, deadline: float) -> bytes:
-        if self._connection and self._connection.calls < _CALLS_MAX:
-            try:
-                return self._connection.exchange(headers, message, deadline)
-            except (ConnectionError, ssl.SSLError):
-                pass  # the partition has restarted, or has closed the idle connection
-        self.close()
-        self._connection = _Connection(self._endpoint, self._context, deadline)
-        return self._connection.exchange(headers, message, deadline)
+        connect_deadline = min(deadline, time.monotonic() + _CONNECT_SECONDS)
+        with closing(_Connection(self._endpoint, self._context, connect_deadline)) as self._connection:
+            if self._interrupted:
+                raise ConnectionError("the call was interrupted")
+            return self._connection.exchange(headers, message, deadline)
 
 
 class _Connection:
-    """An HTTP/2 connection with at most one open stream. It is unusable after an OSError."""
+    """An HTTP/2 connection for one call."""
 
     def __init__(self, endpoint: str, context: ssl.SSLContext, deadline: float) -> None:
         host, _, port = endpoint.rpartition(":")
@@ -112,21 +115,24 @@ class _Connection:
             plain.settimeout(_remaining_seconds(deadline))
             self._socket = context.wrap_socket(plain, server_hostname=host)
         self._received = b""
-        self.calls = 0
 
     def close(self) -> None:
         self._socket.close()
 
+    def shut_down(self) -> None:
+        # SSLSocket.shutdown would discard the TLS state while another thread uses it.
+        with suppress(OSError):  # already closed
+            socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
+
     def exchange(self, headers: dict[str, str], message: bytes, deadline: float) -> bytes:
-        """Send a request on a new stream and return the response's body."""
-        stream = 2 * self.calls + 1
+        """Send a request and return the response's body."""
         self._send(
-            (b"" if self.calls else _PREFACE + _frame(_SETTINGS, 0, 0, b""))
-            + _frame(_HEADERS, _END_HEADERS, stream, _header_block(headers))
-            + _frame(_DATA, _END_STREAM, stream, _MESSAGE_PREFIX.pack(0, len(message)) + message),
+            _PREFACE
+            + _frame(_SETTINGS, 0, 0, b"")
+            + _frame(_HEADERS, _END_HEADERS, _STREAM, _header_block(headers))
+            + _frame(_DATA, _END_STREAM, _STREAM, _MESSAGE_PREFIX.pack(0, len(message)) + message),
             deadline,
         )
-        self.calls += 1
         body = b""
         while True:
             length, kind, flags, received_on = _FRAME_HEADER.unpack(self._read(_FRAME_HEADER.size, deadline))
@@ -135,9 +141,9 @@ class _Connection:
             payload = self._read(int.from_bytes(length), deadline)
             if kind in {_SETTINGS, _PING} and not flags & _ACK:
                 self._send(_frame(kind, _ACK, 0, payload if kind == _PING else b""), deadline)
-            elif kind == _GOAWAY or (kind == _RST_STREAM and received_on == stream):
+            elif kind == _GOAWAY or (kind == _RST_STREAM and received_on == _STREAM):
                 raise ConnectionError("the partition aborted the call")
-            elif kind in {_DATA, _HEADERS} and received_on == stream:
+            elif kind in {_DATA, _HEADERS} and received_on == _STREAM:
                 body += payload if kind == _DATA else b""
                 if flags & _END_STREAM:
                     return body

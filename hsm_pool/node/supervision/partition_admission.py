@@ -1,7 +1,7 @@
 """Restarts a node with empty data directories after the pool has approved replacing its partition.
 
-The agent polls the other partitions to learn of such an approval, called an admission; it trusts them for
-nothing else. It records an admission before acting on it, so that it can resume after kill -9. The old
+The agent long-polls the other partitions to learn of such an approval, called an admission; it trusts them
+for nothing else. It records an admission before acting on it, so that it can resume after kill -9. The old
 directories are renamed and left next to the new ones for diagnosis. The two most recent generations are
 retained.
 """
@@ -34,8 +34,11 @@ _RETAINED_GENERATIONS = 2
 
 The limit keeps an untrusted fabric controller from filling the disk (guarantee G5, blind controller).
 """
-_POLL_SECONDS = 1.0
-_CALL_SECONDS = 1.0
+_PAUSE_SECONDS = 1.0
+"""The pause between two calls. Older firmware responds without waiting."""
+_WAIT_SECONDS = 30
+"""How long a partition may hold a call while it has no new admission to report."""
+_CALL_SECONDS = _WAIT_SECONDS + 2.0
 _FILE = "admission.json"
 
 
@@ -114,7 +117,7 @@ def _write(settings: NodeSettings, admission: Admission) -> None:
 
 
 class AdmissionWatch:
-    """Polls the other partitions in a background thread for an approval to replace this node's partition.
+    """Waits for an approval to replace this node's partition, with one thread for each other partition.
 
     ``reader`` becomes readable when one arrives.
     """
@@ -122,38 +125,45 @@ class AdmissionWatch:
     def __init__(self, settings: NodeSettings, known: int) -> None:
         context = tls_context(settings.identity)
         self._clients = [NodeClient(endpoint, context) for endpoint in settings.peer_node_endpoints]
-        self._known = known
+        self._taken = known
         self._stopping = threading.Event()
         self.reader, self._writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
-        self._thread = threading.Thread(target=self._run, name="admission", daemon=True)
-        self._thread.start()
+        self._threads = [
+            threading.Thread(target=self._run, args=(client, known), name="admission", daemon=True)
+            for client in self._clients
+        ]
+        for thread in self._threads:
+            thread.start()
 
     def take(self) -> Admission | None:
-        """Return the newest approval to replace this partition received since the last call, or None."""
+        """Return the newest approval to replace this partition, or None if it was already returned."""
         try:
             data = os.read(self.reader, 4096)
         except BlockingIOError:
             return None
-        number, lowest = map(int, data.split(b"\n")[-2].split())
+        number, lowest = max(tuple(map(int, line.split())) for line in data.split(b"\n")[:-1])
+        if number <= self._taken:  # each partition reports it
+            return None
+        self._taken = number
         return Admission(number, lowest, done=False)
 
     def close(self) -> None:
-        """Stop the thread, waiting for any call in progress to finish or time out."""
+        """Interrupt the calls in progress and stop the threads."""
         self._stopping.set()
-        self._thread.join()
+        for client in self._clients:
+            client.interrupt()
+        for thread in self._threads:
+            thread.join()
         os.close(self.reader)
         os.close(self._writer)
 
-    def _run(self) -> None:
-        request = node_pb2.GetAdmissionRequest()
-        while not self._stopping.wait(_POLL_SECONDS):
-            for client in self._clients:
-                try:
-                    reply = client.call("GetAdmission", request, node_pb2.GetAdmissionResponse, _CALL_SECONDS)
-                except CallFailed:
-                    continue
-                if reply.number > self._known:
-                    self._known = reply.number
-                    os.write(self._writer, f"{reply.number} {reply.incarnation}\n".encode())
-        for client in self._clients:
-            client.close()
+    def _run(self, client: NodeClient, known: int) -> None:
+        while not self._stopping.wait(_PAUSE_SECONDS):
+            request = node_pb2.GetAdmissionRequest(known_number=known, wait_seconds=_WAIT_SECONDS)
+            try:
+                reply = client.call("GetAdmission", request, node_pb2.GetAdmissionResponse, _CALL_SECONDS)
+            except CallFailed:
+                continue
+            if reply.number > known:
+                known = reply.number
+                os.write(self._writer, f"{reply.number} {reply.incarnation}\n".encode())

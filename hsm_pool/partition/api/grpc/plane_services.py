@@ -17,10 +17,12 @@ from hsm_pool.partition.api.grpc.errors import final_status
 from hsm_pool.partition.api.grpc.health_watchers import HealthWatchers, Watcher
 from hsm_pool.partition.api.grpc.interceptor import GrpcCall
 from hsm_pool.partition.attestation.evidence import certificate_key
+from hsm_pool.partition.core.model import Admission
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.firmware.running import running
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
+from hsm_pool.partition.services.admin.admission_waits import AdmissionWaits
 from hsm_pool.partition.services.admin.pool import PoolStatus
 from hsm_pool.partition.services.compat.compatibility import Compatibility
 from mhsm.enclave.v1 import enclave_pb2
@@ -177,6 +179,11 @@ class NodeService:
 
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
+        self._waits = AdmissionWaits(self._ready_admission)
+
+    def close(self) -> None:
+        """Respond to the calls that wait for an admission."""
+        self._waits.close()
 
     def NotifyExit(  # noqa: N802, D102
         self,
@@ -191,19 +198,23 @@ class NodeService:
 
     def GetAdmission(  # noqa: N802, D102
         self,
-        request: node_pb2.GetAdmissionRequest,  # noqa: ARG002
+        request: node_pb2.GetAdmissionRequest,
         call: GrpcCall,
     ) -> node_pb2.GetAdmissionResponse:
         index = call.caller.index
-        serving = self._partition.holding_keys()
-        admission = (
-            serving.replica.snapshot.state.pool().admissions.get(index)
-            if serving and index is not None
-            else None
-        )
-        if admission is None or not admission.ready:
+        if index is None:
+            return node_pb2.GetAdmissionResponse()
+        admission = self._waits.wait(index, request.known_number, request.wait_seconds)
+        if admission is None:
             return node_pb2.GetAdmissionResponse()
         return node_pb2.GetAdmissionResponse(number=admission.number, incarnation=admission.incarnation)
+
+    def _ready_admission(self, index: int) -> Admission | None:
+        serving = self._partition.holding_keys()
+        admission = serving.replica.snapshot.state.pool().admissions.get(index) if serving else None
+        if admission is None or not admission.ready:
+            return None
+        return admission
 
 
 def _health(healthy: bool) -> health_pb2.HealthCheckResponse:

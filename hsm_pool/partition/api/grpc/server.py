@@ -138,6 +138,7 @@ class PlaneServers:
         self._frequency = CallFrequency(settings.index, log)
         self._watches: list[RequestReader | UnreadResponses] = []
         self.health_watchers = HealthWatchers(services.pool_status.is_healthy)
+        self._node_service = NodeService(partition)
         health = HealthService(services.pool_status, self.health_watchers)
         crypto = CryptoService(services.crypto, services.secure_wraps, services.translate)
         self._call_streams = CallStreams(services, crypto, observer)
@@ -208,7 +209,7 @@ class PlaneServers:
             health_pb2_grpc.add_HealthServicer_to_server(health, server)
 
         def node_plane(server: grpc.Server) -> None:
-            node_pb2_grpc.add_NodeServiceServicer_to_server(_servicer(NodeService(partition)), server)
+            node_pb2_grpc.add_NodeServiceServicer_to_server(_servicer(self._node_service), server)
 
         self._servers = [
             _server(
@@ -262,6 +263,7 @@ class PlaneServers:
         """Stop listening and wait a limited time for calls in progress."""
         self.health_watchers.close()
         self._call_streams.close()
+        self._node_service.close()
         stopped = [server.stop(_STOP_SECONDS) for server in self._servers]
         for event in stopped:
             event.wait(2 * _STOP_SECONDS)

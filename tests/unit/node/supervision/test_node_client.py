@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 import subprocess
 import sys
@@ -18,9 +19,10 @@ import pytest
 from hsm_pool.common import settings
 from hsm_pool.common.settings import Identity, NodeSettings, PartitionSettings
 from hsm_pool.node.provisioning.layout import NewPool, provision
-from hsm_pool.node.supervision import node_client
+from hsm_pool.node.supervision import node_client, partition_admission
 from hsm_pool.node.supervision.node_client import CallFailed, NodeClient, tls_context
-from mhsm.node.v1.node_pb2 import GetAdmissionResponse
+from hsm_pool.node.supervision.partition_admission import Admission, AdmissionWatch
+from mhsm.node.v1.node_pb2 import GetAdmissionRequest, GetAdmissionResponse
 
 SECONDS_MAX = 20.0
 LARGEST = GetAdmissionResponse(number=2**64 - 1, incarnation=2**64 - 1)
@@ -32,12 +34,14 @@ class Server:
     def __init__(self, partition: PartitionSettings) -> None:
         self.endpoint = partition.node_endpoint
         self.connections: set[str] = set()
+        self.hanging = threading.Event()
         self._identity = partition.node_plane
         self.start()
 
     def start(self) -> None:
         methods = {
             "Echo": self._echo,
+            "GetAdmission": self._get_admission,
             "Fail": lambda _, context: context.abort(grpc.StatusCode.UNAVAILABLE, "starting"),
             "Hang": self._hang,
             "Large": lambda *_: b"\x08\x01" * 10_000,
@@ -59,8 +63,15 @@ class Server:
         self.connections.add(context.peer())
         return request
 
-    @staticmethod
-    def _hang(_: bytes, context: grpc.ServicerContext) -> bytes:
+    def _get_admission(self, request: bytes, context: grpc.ServicerContext) -> bytes:
+        """Report admission 1, and hold the calls of an agent that knows it."""
+        parsed = GetAdmissionRequest.FromString(request)
+        if parsed.known_number == 1 and parsed.wait_seconds:
+            self._hang(request, context)
+        return GetAdmissionResponse(number=1, incarnation=7).SerializeToString()
+
+    def _hang(self, _: bytes, context: grpc.ServicerContext) -> bytes:
+        self.hanging.set()
         ended = threading.Event()
         if context.add_callback(ended.set):
             ended.wait(SECONDS_MAX)
@@ -87,9 +98,8 @@ def server(nodes: Path) -> Iterator[Server]:
 
 
 @pytest.fixture
-def client(server: Server, agent: Identity) -> Iterator[NodeClient]:
-    with closing(NodeClient(server.endpoint, tls_context(agent))) as opened:
-        yield opened
+def client(server: Server, agent: Identity) -> NodeClient:
+    return NodeClient(server.endpoint, tls_context(agent))
 
 
 def echoes(client: NodeClient, message: GetAdmissionResponse = LARGEST) -> bool:
@@ -105,12 +115,9 @@ def test_an_empty_message_is_a_response(client: NodeClient) -> None:
     assert echoes(client, GetAdmissionResponse())
 
 
-def test_a_connection_is_reused_until_its_call_limit(client: NodeClient, server: Server) -> None:
-    """The largest messages must not exhaust the flow control window before that."""
-    assert all(echoes(client) for _ in range(node_client._CALLS_MAX))
-    assert len(server.connections) == 1
+def test_no_connection_delays_a_graceful_stop_after_a_call(client: NodeClient, server: Server) -> None:
     assert echoes(client)
-    assert len(server.connections) == 2
+    assert server._server.stop(2 * SECONDS_MAX).wait(SECONDS_MAX / 2)
 
 
 @pytest.mark.parametrize("method", ["Fail", "Large", "Malformed", "Missing", "Hang"])
@@ -128,6 +135,29 @@ def test_the_first_call_after_a_server_restart_succeeds(client: NodeClient, serv
     assert echoes(client)
 
 
+def test_an_interrupted_call_fails_as_do_later_calls(client: NodeClient, server: Server) -> None:
+    with ThreadPoolExecutor(1) as threads:
+        call = threads.submit(client.call, "Hang", LARGEST, GetAdmissionResponse, SECONDS_MAX)
+        assert server.hanging.wait(SECONDS_MAX)
+        client.interrupt()
+        with pytest.raises(CallFailed):
+            call.result(SECONDS_MAX / 2)
+    with pytest.raises(CallFailed, match="interrupted"):
+        echoes(client)
+
+
+def test_the_admission_watch_reports_an_admission_once_and_waits_for_the_next(
+    server: Server, nodes: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(partition_admission, "_PAUSE_SECONDS", 0.01)
+    node = replace(settings.load(NodeSettings, nodes / "0/node.json"), peer_node_endpoints=(server.endpoint,))
+    with closing(AdmissionWatch(node, 0)) as watch:
+        assert server.hanging.wait(SECONDS_MAX)
+        assert watch.take() == Admission(1, 7, done=False)
+        os.write(watch._writer, b"1 7\n")  # as the other partition's thread does
+        assert watch.take() is None
+
+
 def test_a_server_that_never_responds_times_out(agent: Identity) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         client = NodeClient(f"127.0.0.1:{silent.getsockname()[1]}", tls_context(agent))
@@ -143,9 +173,12 @@ def test_a_server_of_another_ca_is_rejected(server: Server, agent: Identity, nod
 
 
 @pytest.mark.parametrize("length", [126, 127, 128, 254, 255, 260])
-def test_long_header_values_are_encoded_correctly(client: NodeClient, server: Server, length: int) -> None:
+def test_long_header_values_are_encoded_correctly(
+    client: NodeClient, length: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The authority can be a host name of up to 253 characters."""
+    encode = node_client._header_block
+    monkeypatch.setattr(
+        node_client, "_header_block", lambda headers: encode(headers | {":authority": "a" * length})
+    )
     assert echoes(client)
-    client._endpoint = "a" * length  # only the header uses it while the connection is open
-    assert echoes(client)
-    assert len(server.connections) == 1

@@ -105,7 +105,7 @@ class Commands:
     def __init__(self, directory: Path) -> None:
         self.partition = Partition()
         commands = controller.Commands(self.partition, CommandCounter(directory))  # type: ignore[arg-type]
-        self.service = EnclaveService(commands)
+        self.service = EnclaveService(commands, lambda: True)
         self._counter = time.time_ns() // 1_000_000
 
     def send(self, verb: str, **fields: int) -> Any:
