@@ -7,6 +7,7 @@ time. Labels come from closed sets (methods, codes and kinds) and never contain 
 
 from __future__ import annotations
 
+import socket
 import threading
 import time
 from bisect import bisect_left
@@ -41,7 +42,6 @@ _AVAILABILITY_SECONDS = 60.0
 """The aggregation interval of the availability metric: Azure's time grain, PT1M."""
 _CONNECTION_SECONDS = 2.0
 """The timeout for one scrape connection. It is short because scrapes are served one at a time."""
-_STOP_POLL_SECONDS = 0.2
 
 _log = structlog.get_logger()
 
@@ -300,15 +300,20 @@ class MetricsListener:
                 "metrics are disabled: the listener failed to start", endpoint=endpoint, errno=error.errno
             )
             return
-        self._thread = threading.Thread(
-            target=self._server.serve_forever, args=(_STOP_POLL_SECONDS,), name="metrics", daemon=True
-        )
+        self._stopping = threading.Event()
+        self._thread = threading.Thread(target=self._run, args=(self._server,), name="metrics", daemon=True)
         self._thread.start()
 
     def close(self) -> None:
         """Stop listening and join the thread."""
         if self._server is None:
             return
-        self._server.shutdown()
+        self._stopping.set()
+        self._server.socket.shutdown(socket.SHUT_RDWR)  # wakes the thread
         self._thread.join()
         self._server.server_close()
+
+    def _run(self, server: _Server) -> None:
+        # Unlike serve_forever, this does not wake up periodically.
+        while not self._stopping.is_set():
+            server.handle_request()
