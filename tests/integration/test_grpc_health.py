@@ -19,7 +19,7 @@ from hsm_pool.errors import InvalidField, KeyNotUsable
 from hsm_pool.partition.services.pipeline import call as call_module
 from hsm_pool.partition.services.pipeline.admission import THREADS
 from mhsm.keys.v1 import keys_pb2, keys_pb2_grpc
-from tests.support.fabric_access import Fabric
+from tests.support.fabric_access import in_process_fabric
 from tests.support.rest_client import token_of
 from tests.support.running_pool import until
 from tests.support.stock_grpc import (
@@ -56,10 +56,7 @@ def server_tls(pool):
 
 @pytest.fixture
 def fabric(api_pool):
-    files = {"ca_file": "-trusted.crt", "key_file": ".key", "certificate_file": ".crt"}
-    controller = {kind: api_pool.directory / f"fabric/controller{end}" for kind, end in files.items()}
-    connection = SimpleNamespace(fabric_controller=controller, partitions=api_pool.connection.partitions)
-    made = Fabric(SimpleNamespace(connection=connection))
+    made = in_process_fabric(api_pool)
     yield made
     for index in range(3):
         made.resume(index)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import urllib.request
+from contextlib import closing
 
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
@@ -10,12 +11,11 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from hsm_pool import limits
 from hsm_pool.errors import KeyNotFound
 from hsm_pool.node import readiness
-from tests.integration.test_grpc_health import fabric
+from tests.support.fabric_access import in_process_fabric
 from tests.support.rest_client import RestClient
 from tests.support.running_pool import until
 from tests.support.stock_grpc import SECONDS, partition_channel
 
-__all__ = ["fabric"]
 pytestmark = pytest.mark.slow
 
 
@@ -35,7 +35,7 @@ def asleep(pool):
     return [server.partition.serving().replica.asleep for server in pool.servers]
 
 
-def test_probes_report_a_sleeping_partition_as_serving_and_do_not_wake_it(api_pool, fall_asleep, fabric):
+def test_probes_report_a_sleeping_partition_as_serving_and_do_not_wake_it(api_pool, fall_asleep):
     server = api_pool.servers[1]
     fall_asleep()
     with partition_channel(api_pool, 1) as channel:
@@ -44,7 +44,8 @@ def test_probes_report_a_sleeping_partition_as_serving_and_do_not_wake_it(api_po
         f"http://{api_pool.connection.partitions[1].metrics_endpoint}/metrics"
     ) as page:
         metrics = page.read().decode()
-    view = fabric.status(1)
+    with closing(in_process_fabric(api_pool)) as fabric:
+        view = fabric.status(1)
     assert health.status == health_pb2.HealthCheckResponse.SERVING
     assert "\nmhsm_lease_remaining_seconds 0.0\n" in metrics
     assert readiness.problem_in(metrics) == ""

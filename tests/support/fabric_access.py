@@ -10,6 +10,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import grpc
@@ -112,6 +113,14 @@ class Fabric:
         """Close the channels."""
         for channel in self.channels:
             channel.close()
+
+
+def in_process_fabric(pool: Any) -> Fabric:
+    """Return access to an in-process pool, whose connection file does not name the controller's files."""
+    files = {"ca_file": "-trusted.crt", "key_file": ".key", "certificate_file": ".crt"}
+    controller = {kind: pool.directory / f"fabric/controller{end}" for kind, end in files.items()}
+    connection = SimpleNamespace(fabric_controller=controller, partitions=pool.connection.partitions)
+    return Fabric(SimpleNamespace(connection=connection))
 
 
 def assert_bare(error: grpc.RpcError) -> None:

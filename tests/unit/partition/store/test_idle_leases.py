@@ -8,9 +8,12 @@ import pytest
 
 from hsm_pool import errors, limits
 from hsm_pool.partition.deadline import Deadline, WouldBlock
-from tests.unit.partition.store.test_floor import EVERYBODY, Store, clock, drains
+from tests.support.renewing_replicas import EVERYBODY, Store, drains, frozen_boot_clock
 
-__all__ = ["clock"]
+
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> list[float]:
+    return frozen_boot_clock(monkeypatch)
 
 
 class IdleStore(Store):
