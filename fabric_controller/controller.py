@@ -25,6 +25,7 @@ from fabric_controller.enclave_client import EnclaveClient, EnclaveError
 from fabric_controller.hardening import harden, in_force
 from fabric_controller.issuing import issue
 from fabric_controller.journal import Journal, JournalLocked
+from fabric_controller.json_log import JsonLog
 from fabric_controller.observe import PoolSnapshot, as_document, initial_snapshot, observe
 from fabric_controller.own_files import open_own_file
 from fabric_controller.planner import Act, Done, Halt, plan
@@ -169,24 +170,10 @@ def lock_data_directory(data_directory: Path) -> Iterator[None]:
         os.close(descriptor)
 
 
-def make_logger() -> Any:
-    """Return a logger that writes JSON lines to standard error."""
-    import structlog  # slow, and the operator's commands import this module too
-
-    return structlog.wrap_logger(
-        structlog.WriteLogger(sys.stderr),
-        processors=[
-            structlog.processors.add_log_level,
-            structlog.processors.TimeStamper(fmt="iso", utc=True),
-            structlog.processors.JSONRenderer(),
-        ],
-    )
-
-
 class StatusFile:
     """Writes status.json when its content changes or it is REWRITE_SECONDS old. Not thread-safe."""
 
-    def __init__(self, settings: FabricSettings, logger: Any) -> None:
+    def __init__(self, settings: FabricSettings, logger: JsonLog) -> None:
         self._path = Path(settings.data_directory) / STATUS_FILE
         self._pool_id = settings.pool_id
         self._logger = logger
@@ -216,7 +203,7 @@ class StatusFile:
 
 
 def take_step(
-    journal: Journal, client: EnclaveClient, snapshot: PoolSnapshot, counter: int, logger: Any
+    journal: Journal, client: EnclaveClient, snapshot: PoolSnapshot, counter: int, logger: JsonLog
 ) -> bool:
     """Take the next step of the current restart, patch or replacement; return whether one was taken.
 
@@ -252,7 +239,7 @@ def run(
     client: EnclaveClient,
     journal: Journal,
     stop: threading.Event,
-    logger: Any,
+    logger: JsonLog,
 ) -> None:
     """Poll the partitions and carry out the requested maintenance until ``stop`` is set.
 
@@ -299,7 +286,7 @@ def serve(settings: FabricSettings) -> None:
         # Not stop.set() here: the handler interrupts stop.wait(), which may hold the lock that set() takes.
         threading.Thread(target=stop.set, daemon=True).start()
 
-    logger = make_logger()
+    logger = JsonLog(sys.stderr)
     data_directory = Path(settings.data_directory)
     data_directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     harden(settings)

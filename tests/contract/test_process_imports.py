@@ -11,6 +11,7 @@ _NO_SERVER_NEEDS = {"azure", "fsspec", "greenlet", "jinja2", "opentelemetry", "r
 _UNWANTED = {
     "hsm_pool.partition.__main__": {"click", "hsm_pool.partition.api.payment.server"},
     "hsm_pool.partition.ceremony.child": {"asyncio", "grpc", "ssl", "structlog"},
+    "fabric_controller.controller": {"cryptography", "structlog"},
     "hsm_pool.identity.issuer": {"asyncio", "google.protobuf", "grpc", "importlib.abc"},
     "hsm_pool.cloud.gateway": {"cryptography", "google.protobuf", "grpc", "importlib.abc"},
 }

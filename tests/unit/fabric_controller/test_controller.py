@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import os
 from contextlib import closing
@@ -14,13 +15,13 @@ import pytest
 from fabric_controller.controller import (
     REWRITE_SECONDS,
     StatusFile,
-    make_logger,
     read_status_file,
     running_controller,
     take_step,
 )
 from fabric_controller.enclave_client import EnclaveClient, EnclaveError
 from fabric_controller.journal import Journal
+from fabric_controller.json_log import JsonLog
 from fabric_controller.observe import Failure, PoolSnapshot, State, Status, initial_snapshot, observe
 from fabric_controller.settings import FabricSettings
 from fabric_controller.work import RollOut, Work, goal_entry
@@ -44,16 +45,16 @@ def test_the_controller_observes_again_after_an_operator_command(tmp_path: Path)
             journal.append(
                 {"kind": "command", "counter": 5, "verb": "DRAIN", "partition": 1, "by": "operator"}
             )
-        assert not take_step(journal, client, picture, 4, make_logger())
+        assert not take_step(journal, client, picture, 4, JsonLog(io.StringIO()))
         assert journal.refresh().drained == {1}
-        assert take_step(journal, client, picture, 5, make_logger())
+        assert take_step(journal, client, picture, 5, JsonLog(io.StringIO()))
         assert [entry["by"] for entry in journal.history()[1:] if "by" in entry] == ["operator", "controller"]
 
 
 def test_the_status_file_is_written_only_after_a_change_or_when_it_is_old(tmp_path: Path) -> None:
     directory = tmp_path / "state"
     settings = cast(FabricSettings, SimpleNamespace(data_directory=str(directory), pool_id="pool"))
-    status_file = StatusFile(settings, make_logger())
+    status_file = StatusFile(settings, JsonLog(io.StringIO()))
     serving = observe(initial_snapshot([0]), {0: Status(State.SERVING, True, 1, 1, 1)})[0]
     failed = observe(serving, {0: Failure("UNAVAILABLE")})[0]
 
