@@ -47,6 +47,8 @@ _CHANNEL_OPTIONS: Final = (
     ("grpc.enable_retries", 0),
     ("grpc.enable_http_proxy", 0),
     ("grpc.service_config_disable_resolution", 1),
+    # Responses are tiny. Estimating the bandwidth would add a ping to every poll.
+    ("grpc.http2.bdp_probe", 0),
     # A restarted partition is seen within about one round.
     ("grpc.initial_reconnect_backoff_ms", 100),
     # This also bounds how long a TLS handshake may take: not too short for a busy machine.

@@ -107,6 +107,7 @@ _FABRIC_OPTIONS = (
     ("grpc.max_receive_message_length", 4096),
     ("grpc.max_metadata_size", 4096),
     ("grpc.absolute_max_metadata_size", 4096),
+    ("grpc.http2.bdp_probe", 0),  # estimating the bandwidth would add a ping to every poll
 )
 _STOP_SECONDS = 1.0
 _CLIENT_READS = (limits.REQUESTS_READ_MAX, limits.REQUESTS_READ_MAX * 3 // 4)
