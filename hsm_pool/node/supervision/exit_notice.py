@@ -8,8 +8,9 @@ import threading
 from contextlib import suppress
 from pathlib import Path
 
+from hsm_pool.common.grpc_connection import tls_context
 from hsm_pool.common.settings import NodeSettings
-from hsm_pool.node.supervision.node_client import CallFailed, NodeClient, tls_context
+from hsm_pool.node.supervision.node_client import CallFailed, NodeClient
 from mhsm.node.v1 import node_pb2
 
 _CALL_SECONDS = 1.0

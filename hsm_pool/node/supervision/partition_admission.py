@@ -19,11 +19,12 @@ from pathlib import Path
 import structlog
 
 from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.grpc_connection import tls_context
 from hsm_pool.common.settings import NodeSettings
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.node.supervision import ownership
 from hsm_pool.node.supervision.exit_notice import incarnation
-from hsm_pool.node.supervision.node_client import CallFailed, NodeClient, tls_context
+from hsm_pool.node.supervision.node_client import CallFailed, NodeClient
 from hsm_pool.node.supervision.ownership import NodeUsers
 from hsm_pool.partition.firmware.slots import Slots
 from mhsm.node.v1 import node_pb2

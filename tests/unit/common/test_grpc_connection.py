@@ -137,6 +137,13 @@ def test_a_truncated_header_block_has_no_error_code() -> None:
     assert {grpc_headers.error_code(block[:end]) for end in range(len(block))} == {"UNKNOWN"}
 
 
+def test_long_header_values_are_encoded_correctly(connection: GrpcConnection) -> None:
+    """The authority can be a host name of up to 253 characters."""
+    for length in (126, 127, 128, 254, 255, 260):
+        connection._endpoint = "a" * length
+        assert connection.call(ECHO, b"request", later()) == b"request"
+
+
 def test_an_oversized_response_is_rejected(connection: GrpcConnection) -> None:
     with pytest.raises(ConnectionError, match="oversized"):
         connection.call(ECHO, bytes(BYTES_MAX + 1), later())

@@ -17,10 +17,11 @@ import grpc
 import pytest
 
 from hsm_pool.common import settings
+from hsm_pool.common.grpc_connection import tls_context
 from hsm_pool.common.settings import Identity, NodeSettings, PartitionSettings
 from hsm_pool.node.provisioning.layout import NewPool, provision
-from hsm_pool.node.supervision import node_client, partition_admission
-from hsm_pool.node.supervision.node_client import CallFailed, NodeClient, tls_context
+from hsm_pool.node.supervision import partition_admission
+from hsm_pool.node.supervision.node_client import CallFailed, NodeClient
 from hsm_pool.node.supervision.partition_admission import Admission, AdmissionWatch
 from mhsm.node.v1.node_pb2 import GetAdmissionRequest, GetAdmissionResponse
 
@@ -170,15 +171,3 @@ def test_a_server_of_another_ca_is_rejected(server: Server, agent: Identity, nod
     with pytest.raises(CallFailed, match="CERTIFICATE_VERIFY_FAILED"):
         echoes(NodeClient(server.endpoint, context))
     assert not server.connections
-
-
-@pytest.mark.parametrize("length", [126, 127, 128, 254, 255, 260])
-def test_long_header_values_are_encoded_correctly(
-    client: NodeClient, length: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The authority can be a host name of up to 253 characters."""
-    encode = node_client._header_block
-    monkeypatch.setattr(
-        node_client, "_header_block", lambda headers: encode(headers | {":authority": "a" * length})
-    )
-    assert echoes(client)
