@@ -28,6 +28,13 @@ _CONFIGURATION = (
     "/etc/resolv.conf",
     "/etc/ssl/openssl.cnf",
 )
+_TRIAL = """
+import ctypes, glob, importlib.util, fabric_controller
+for directory in importlib.util.find_spec("grpc").submodule_search_locations:
+    for library in glob.glob("*/*.so", root_dir=directory):
+        ctypes.CDLL(f"{directory}/{library}")
+"""
+"""Checks that the controller's code and gRPC's native libraries load. Importing gRPC takes much longer."""
 _TRIAL_SECONDS = 20.0
 _REDIRECT_INFO = 'exec "$@" 3>&1 1>&2'
 """Redirects standard output to bubblewrap's info descriptor, and the controller's output to its log."""
@@ -47,7 +54,7 @@ def wrap_in_sandbox(command: Sequence[str], data_directory: Path, run_as: RunAs 
     if program is None:
         raise NoSandbox("bwrap is not installed")
     prefix = [program, *_options(data_directory)]
-    _probe([*prefix, "--", sys.executable, "-c", "import fabric_controller, grpc"], run_as)
+    _probe([*prefix, "--", sys.executable, "-c", _TRIAL], run_as)
     return ["sh", "-c", _REDIRECT_INFO, "sh", *prefix, "--info-fd", "3", "--", *command]
 
 
