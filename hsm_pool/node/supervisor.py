@@ -16,6 +16,7 @@ import os
 import selectors
 import sys
 import time
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -42,13 +43,14 @@ from hsm_pool.node.etcd import etcd_binary
 from hsm_pool.node.provisioning import ports, server_certificates
 from hsm_pool.node.provisioning.grpc_settings import grpc_settings
 from hsm_pool.node.provisioning.machines import Machines, remote_entry
-from hsm_pool.node.supervision import ownership
+from hsm_pool.node.supervision import forked_start, ownership
 from hsm_pool.node.supervision import users as users_module
 from hsm_pool.node.supervision.bind_mounts import PathNotReachable, refresh_mounts
 from hsm_pool.node.supervision.local_cloud import LocalCloud
 from hsm_pool.node.supervision.processes import Child, RunAs, SignalPipe, next_wait_seconds
 from hsm_pool.node.supervision.sandbox import NoSandbox, wrap_in_sandbox
 from hsm_pool.node.supervision.shared_port import CHECK_SECONDS, SharedPort
+from hsm_pool.node.supervision.start_order import StartOrder
 from hsm_pool.node.supervision.users import NotSeparated, Users
 from hsm_pool.pkcs11 import pins
 
@@ -148,26 +150,11 @@ class Supervisor:
         # On three machines each partition has its own address, so no port is shared.
         rest_port = ports.rest_port(directory) if ports.has_shared_port(directory) else None
         self._shared_port = SharedPort(rest_port, cloud.bound_address) if rest_port else None
-        agents_options = []
-        if users:
-            agents_options = [
-                "--partition-user",
-                str(users.partition),
-                "--store-user",
-                str(users.store_member),
-            ]
         self._reports = [_EMPTY_REPORT] * len(self._indexes)
         self._agents = [
             Child(
                 f"node-agent-{index}",
-                [
-                    sys.executable,
-                    "-m",
-                    "hsm_pool.node",
-                    "--settings",
-                    str(self._node(index) / "node.json"),
-                    *agents_options,
-                ],
+                self._agent_command([index]),
                 self._node(index) / "logs",
                 _BACKOFF_SECONDS,
                 pipe_output=True,
@@ -176,6 +163,7 @@ class Supervisor:
             )
             for index in self._indexes
         ]
+        self._start_order = StartOrder()
         self._controller: Child | None = None
         self._not_sandboxed = ""
         self._controller_process_id: int | None = None
@@ -196,6 +184,15 @@ class Supervisor:
         self._buffers: dict[int, bytes] = {}
         self._signals = SignalPipe()
         self._selector = selectors.DefaultSelector()
+
+    def _agent_command(self, indexes: list[int]) -> list[str]:
+        """Return the command line of one node's agent, or of the launcher that forks several."""
+        command = [sys.executable, "-m", "hsm_pool.node"]
+        for index in indexes:
+            command += ["--settings", str(self._node(index) / "node.json")]
+        if users := self._users:
+            command += ["--partition-user", str(users.partition), "--store-user", str(users.store_member)]
+        return command
 
     def _separate(self) -> tuple[Users | None, str]:
         """Return the users for the processes, or None and the reason why all run as the current user."""
@@ -245,9 +242,24 @@ class Supervisor:
 
     def start(self) -> None:
         """Start every child but the controller, and meanwhile test the controller's sandbox."""
+        together = self._agents if len(self._agents) > 1 else []
         for child in self._children():
-            self._start(child)
+            if child not in together:
+                self._start(child)
+        if together:
+            self._fork_agents()
         self._controller, self._not_sandboxed = self._create_controller()
+
+    def _fork_agents(self) -> None:
+        forked_start.start_together(self._agents, self._agent_command(self._indexes))
+        for agent in self._agents:
+            self._follow(agent)
+        has_members = self._partitions[0].store.member_peer_urls
+        self._start_order = StartOrder(
+            (self._node(index) / "store" if has_members else None, partial(forked_start.release, agent))
+            for index, agent in zip(self._indexes, self._agents, strict=True)
+        )
+        self._start_order.poll()
 
     def run(self) -> None:
         """Start the controller and supervise all children until SIGTERM; then stop them."""
@@ -270,7 +282,8 @@ class Supervisor:
                 if child.due():
                     self._start(child)
                     changed = True
-            longest = CHECK_SECONDS if self._shared_port else _LOOP_SECONDS
+            self._start_order.poll()
+            longest = self._start_order.wait_seconds(CHECK_SECONDS if self._shared_port else _LOOP_SECONDS)
             for key, _ in self._selector.select(next_wait_seconds(children, longest)):
                 if key.fd == self._signals.reader:
                     self._signals.drain()
@@ -336,6 +349,8 @@ class Supervisor:
             data = os.read(descriptor, _LINE_BYTES_MAX)
         except BlockingIOError:
             return False
+        except ConnectionResetError:  # a forked agent exited before it read its release
+            data = b""
         if not data:
             self._selector.unregister(descriptor)
             return False

@@ -56,11 +56,14 @@ def has_joined(settings: NodeSettings) -> bool:
 
     A joining member takes the id that the cluster's member list has for its address at that moment.
     """
-    if settings.store_member is None:
-        return True
+    return settings.store_member is None or has_log(Path(settings.store_member.data_directory))
+
+
+def has_log(data_directory: Path) -> bool:
+    """Return whether an etcd member's data directory has a write-ahead log."""
     # etcd renames the directory into place with the log in it; another user may own it.
     try:
-        return (Path(settings.store_member.data_directory) / "member" / "wal").is_dir()
+        return (data_directory / "member" / "wal").is_dir()
     except PermissionError:  # the agent has no access before the member's first start
         return False
 

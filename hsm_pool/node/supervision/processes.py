@@ -13,6 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import pairwise
 from pathlib import Path
+from typing import IO, Protocol
 
 import structlog
 
@@ -86,6 +87,29 @@ def with_parent_death_signal(command: Sequence[str], run_as: RunAs | None = None
     return ["setpriv", "--pdeathsig", "KILL", *(run_as.options() if run_as else ()), "--", *command]
 
 
+class Process(Protocol):
+    """The part of ``subprocess.Popen`` that supervision uses."""
+
+    pid: int
+    stdout: IO[bytes] | None
+    returncode: int | None
+
+    def poll(self) -> int | None:
+        """Return the exit code, or None if the process is running."""
+
+    def wait(self, timeout: float | None = None) -> int:
+        """Return the exit code, or raise ``subprocess.TimeoutExpired``."""
+
+    def send_signal(self, number: int, /) -> None:
+        """Send a signal, unless the process has exited."""
+
+    def terminate(self) -> None:
+        """Send SIGTERM."""
+
+    def kill(self) -> None:
+        """Send SIGKILL."""
+
+
 @dataclass(slots=True)
 class Child:
     """A child process that is restarted when it exits. Not thread-safe; driven by one loop.
@@ -109,7 +133,7 @@ class Child:
     run_as: RunAs | None = None
     rest_socket: int | None = None
     descriptors: tuple[int, ...] = ()
-    process: subprocess.Popen[bytes] | None = None
+    process: Process | None = None
     started_at: float = 0.0
     failures: int = 0
     """The number of consecutive exits that came soon after a start."""
@@ -132,8 +156,12 @@ class Child:
             _log.warning("cannot start process", name=self.name, reason=error.strerror, file=error.filename)
             self._schedule_restart()
 
+    def adopt(self, process: Process) -> None:
+        """Supervise a process that was just started in another way."""
+        self.process, self.started_at, self.start_at = process, time.monotonic(), None
+
     def _start(self) -> None:
-        output = self._open_log()
+        output = self.open_log()
         environment = minimal_environment()
         inherited: tuple[int, ...] = ()
         if self.rest_socket is not None:
@@ -198,7 +226,8 @@ class Child:
         self.kill()
         self.process = None
 
-    def _open_log(self) -> int | None:
+    def open_log(self) -> int | None:
+        """Rotate the logs and return a descriptor of a new one; None if there is no log directory."""
         if self.log_directory is None:
             return None
         logs = self._logs(self.log_directory)

@@ -14,6 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from hsm_pool.node.supervision.processes import Child
+from hsm_pool.node.supervision.start_order import StartOrder
 from hsm_pool.node.supervisor import Supervisor, parse_agent_report
 
 
@@ -91,6 +92,7 @@ def test_partial_output_of_a_child_that_exits_between_polls_is_discarded(tmp_pat
             "_controller_process_id": 4711,
             "_buffers": {said.fileno(): b'{"child-pid": 4711}'},
             "_shared_port": None,
+            "_start_order": StartOrder(),
             "_signals": Signals(),
             "_selector": selectors.DefaultSelector(),
             "_write_connection": lambda: True,

@@ -1,0 +1,52 @@
+"""Lets the node agents of a new pool start one after another.
+
+Before a new etcd member responds to its peers, it asks them whether it was already bootstrapped. Members that
+start together wait for each other, for a second per peer. So each agent waits until the previous node's
+member has its write-ahead log, which etcd creates after that check.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Final
+
+from hsm_pool.node.etcd import store_member
+
+_POLL_SECONDS: Final = 0.01
+_WAIT_SECONDS_MAX: Final = 2.0
+"""A longer wait would cost more than it saves. The previous member may also fail to start."""
+
+
+class StartOrder:
+    """The agents that are still waiting. Not thread-safe; the supervisor's loop calls :meth:`poll`.
+
+    Args:
+        nodes: For each node, its member's data directory (None if it has no member) and a function that lets
+            its agent continue.
+    """
+
+    def __init__(self, nodes: Iterable[tuple[Path | None, Callable[[], None]]] = ()) -> None:
+        self._waiting = deque(nodes)
+        self._previous: Path | None = None
+        self._deadline = 0.0
+
+    def poll(self) -> None:
+        """Release the agents whose turn it is."""
+        while self._waiting:
+            directory, release = self._waiting[0]
+            if _is_new(directory) and _is_new(self._previous) and time.monotonic() < self._deadline:
+                return
+            self._waiting.popleft()
+            release()
+            self._previous, self._deadline = directory, time.monotonic() + _WAIT_SECONDS_MAX
+
+    def wait_seconds(self, longest_seconds: float) -> float:
+        """Return how long the supervisor may wait before it calls :meth:`poll` again."""
+        return _POLL_SECONDS if self._waiting else longest_seconds
+
+
+def _is_new(directory: Path | None) -> bool:
+    return directory is not None and not store_member.has_log(directory)
