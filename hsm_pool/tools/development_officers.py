@@ -9,7 +9,7 @@ from __future__ import annotations
 import fcntl
 import os
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
@@ -40,12 +40,17 @@ def has_domain(data_directory: Path) -> bool:
     return (data_directory / DIRECTORY / _DOMAIN_FILE).is_file()
 
 
-def activate(data_directory: Path, generated: new_officers.NewOfficers | None = None) -> None:
+def activate(
+    data_directory: Path,
+    generated: new_officers.NewOfficers | None = None,
+    await_others: Callable[[], object] = lambda: None,
+) -> None:
     """Create the development officers if they do not exist, and use them to activate the pool.
 
     Args:
         data_directory: The pool's data directory.
         generated: Keys whose generation the caller has already started.
+        await_others: Waits until the other partitions have started. The ceremony needs only partition 0.
 
     Raises:
         MHSMError: The pool rejected the activation.
@@ -68,6 +73,9 @@ def activate(data_directory: Path, generated: new_officers.NewOfficers | None = 
         started = pool.download_security_domain(certificates, _REQUIRED)
         write_atomically(directory / _DOMAIN_FILE, started.security_domain_file)
         _submit(pool, started, directory, _OFFICERS, new_keys)
+    await_others()
+    # A new client, because the first one would delay reconnecting to a partition that was still starting.
+    with Pool.connect(data_directory, "administrator") as pool:
         _await_serving(pool)
 
 

@@ -137,11 +137,14 @@ class PoolStart:
             process.wait()
         return True
 
-    def await_ready(self) -> list[PartitionState.ValueType]:
+    def await_ready(self, *, first_only: bool = False) -> list[PartitionState.ValueType]:
         """Wait, with a timeout, until every partition on this machine has reached a stable state.
 
         In a three-machine pool, the first machine cannot become ready alone. The method then returns without
         waiting and lists the other machines in :attr:`awaited`.
+
+        Args:
+            first_only: Wait only for the first partition, and return only its state.
 
         Raises:
             NotStarted: The wait timed out, or a process failed to start.
@@ -154,7 +157,7 @@ class PoolStart:
                 self._check_not_attached()
                 waits_for = "the processes are being started"
                 if connection := self._connection():
-                    states, waits_for, awaited = readiness.check(connection)
+                    states, waits_for, awaited = readiness.check(connection, first_only=first_only)
                     if states is not None:
                         self.awaited = list(awaited)
                         return states

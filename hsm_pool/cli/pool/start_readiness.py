@@ -51,8 +51,8 @@ class Readiness:
         while self._clients:
             self._clients.popitem()[1].close()
 
-    def check(self, connection: Connection) -> Progress:
-        """Return the partitions' states if all are ready, or else the reason for waiting."""
+    def check(self, connection: Connection, *, first_only: bool) -> Progress:
+        """Return the partitions' states if all (or the first) are ready, or else the reason for waiting."""
         states: list[PartitionState.ValueType] = []
         for entry in filter(lambda entry: entry.is_here, connection.partitions):
             if not entry.process_ids.get("partition"):
@@ -63,6 +63,8 @@ class Readiness:
                     return Progress([state], awaited_machines=awaited)
                 return Progress(None, f"partition {entry.index}: {what}")
             states.append(state)
+            if first_only:
+                return Progress(states)
         locked = enclave_pb2.PARTITION_STATE_LOCKED
         if locked in states and len({*states, *self._states_elsewhere(connection)} - {None}) > 1:
             # One partition may unseal or heal a moment later than the first: then it is not locked.

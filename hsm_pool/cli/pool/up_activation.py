@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -10,6 +11,7 @@ from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.pool import up_report
 from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.errors import MHSMError
+from hsm_pool.limits import PARTITIONS
 from hsm_pool.tools import development_officers
 from mhsm.enclave.v1 import enclave_pb2
 
@@ -19,9 +21,24 @@ if TYPE_CHECKING:
 
 
 def serve_with_own_officers(
-    directory: Path, states: list[PartitionState.ValueType], generated: NewOfficers | None, *, as_json: bool
+    directory: Path,
+    states: list[PartitionState.ValueType],
+    generated: NewOfficers | None,
+    await_all: Callable[[], list[PartitionState.ValueType]],
+    *,
+    as_json: bool,
 ) -> list[PartitionState.ValueType]:
-    """Activate or unlock the pool with generated officer keys, and return the partitions' new states."""
+    """Activate or unlock the pool with generated officer keys, and return the partitions' new states.
+
+    Args:
+        directory: The pool's data directory.
+        states: The states of all partitions, or only that of partition 0 if the others may still be starting.
+        generated: Officer keys whose generation has already started.
+        await_all: Waits until all partitions have started, and returns their states.
+        as_json: Whether to omit progress messages.
+    """
+    if len(states) < PARTITIONS and states != [enclave_pb2.PARTITION_STATE_PROVISIONED]:
+        states = await_all()
     is_new = set(states) == {enclave_pb2.PARTITION_STATE_PROVISIONED}
     if not is_new and enclave_pb2.PARTITION_STATE_LOCKED not in states:
         return states
@@ -31,7 +48,7 @@ def serve_with_own_officers(
         echo(f"{'activating' if is_new else 'unlocking'} the pool with generated officers", err=True)
     try:
         if is_new:
-            development_officers.activate(directory, generated)
+            development_officers.activate(directory, generated, await_all)
         else:
             development_officers.unlock(directory)
     except MHSMError as error:
@@ -39,4 +56,4 @@ def serve_with_own_officers(
     if is_new:
         keys = directory / development_officers.DIRECTORY
         echo(f"anyone who can read {keys} can unlock the pool: do not store important keys in it", err=True)
-    return [enclave_pb2.PARTITION_STATE_SERVING] * len(states)
+    return [enclave_pb2.PARTITION_STATE_SERVING] * PARTITIONS

@@ -5,7 +5,6 @@ Nothing else runs until this command has started the supervisor, so it imports g
 
 from __future__ import annotations
 
-import importlib
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -95,13 +94,13 @@ def up(context: click.Context, /, data_dir: Path, as_json: bool, activate: bool,
         if foreground:
             stack.enter_context(up_foreground.attached(directory, start))
         with nullcontext() if start.joined else starting.marked(directory):
-            needed_next = "hsm_pool.cli.pool.up_activation" if activate else "hsm_pool.cli.pool.up_report"
-            states = _start(start, needed_next, as_json=as_json)
             if activate:
-                from hsm_pool.cli.pool import up_activation
-
-                states = up_activation.serve_with_own_officers(directory, states, generated, as_json=as_json)
+                states = _start_and_activate(directory, start, generated, as_json=as_json)
                 _prepare_payment(directory)
+            else:
+                with _starting(start, as_json=as_json):
+                    start.begin()
+                    states = start.await_ready()
             if gateway := load_connection(directory).gateway:
                 up_cloud.await_hosted_pools(directory, gateway.hsm_name)
             if seed:
@@ -217,17 +216,35 @@ def _changed_rest_port(directory: Path, wanted: int | None) -> int | None:
     return wanted
 
 
-def _start(start: pool_start.PoolStart, needed_next: str, *, as_json: bool) -> list[PartitionState.ValueType]:
-    """Start the pool's processes and wait for them. Return the partition states.
+def _start_and_activate(
+    directory: Path, start: pool_start.PoolStart, generated: NewOfficers | None, *, as_json: bool
+) -> list[PartitionState.ValueType]:
+    """Start the pool, activate or unlock it, and return the partition states.
 
-    The module ``needed_next`` is imported meanwhile. After a permanent failure or an interruption, the
-    processes that this command started are stopped.
+    A new pool's activation begins as soon as its first partition is ready.
+    """
+    with _starting(start, as_json=as_json):
+        start.begin()
+        from hsm_pool.cli.pool import up_activation  # slow, so it is imported while the supervisor starts
+
+        states = start.await_ready(first_only=generated is not None and not start.joined)
+
+    def await_all() -> list[PartitionState.ValueType]:
+        with _starting(start, as_json=as_json):
+            return start.await_ready()
+
+    return up_activation.serve_with_own_officers(directory, states, generated, await_all, as_json=as_json)
+
+
+@contextmanager
+def _starting(start: pool_start.PoolStart, *, as_json: bool) -> Iterator[None]:
+    """Show the progress of a block that starts or waits for the pool, and report its failure.
+
+    After a permanent failure or an interruption, the processes that this command started are stopped.
     """
     with _progress(as_json=as_json) as start.on_progress:
         try:
-            start.begin()
-            importlib.import_module(needed_next)
-            return start.await_ready()
+            yield
         except KeyboardInterrupt:
             if start.attached:
                 raise
