@@ -533,7 +533,7 @@ def test_a_vault_is_managed_through_azure_resource_manager(pool: RunningPool) ->
 
         def answered() -> Reply | None:
             ca_file, authorization = pool.connection.client_ca_file, client.authorization
-            reply = send(client.port, ca_file, method, target + query, octets, authorization)
+            reply = send(client.port, ca_file, method, target + query, octets, authorization, reuse=True)
             return None if reply.status == 503 else reply  # the partition has no lease at the moment
 
         reply = until(answered, 60, f"an answer to {method} {target}")

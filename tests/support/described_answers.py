@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+from collections.abc import Callable
 from functools import cache
 from typing import Any, cast
 
@@ -32,8 +34,7 @@ def check_answer(method: str, target: str, status: int, value: Any) -> None:
         answer = refusal if "$ref" in answers[str(status)] else answers[str(status)]
     assert ("content" in answer) == (value is not None), value
     if value is not None:
-        schema = answer["content"]["application/json"]["schema"]
-        _validate({**schema, "components": document["components"]}, value)
+        _validator(json.dumps(answer["content"]["application/json"]["schema"]))(value)
 
 
 @cache
@@ -41,9 +42,11 @@ def _described() -> tuple[Router[Any], dict[str, Any]]:
     return Router(all_routes(cast("Services", StubServices()))), openapi_document()
 
 
-def _validate(schema: dict[str, Any], value: Any) -> None:
+@cache
+def _validator(schema: str) -> Callable[[Any], None]:
     try:
         import jsonschema_rs
     except ImportError:
-        return
-    jsonschema_rs.validate(schema, value)
+        return lambda _: None
+    components = _described()[1]["components"]
+    return jsonschema_rs.validator_for({**json.loads(schema), "components": components}).validate

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import atexit
 import base64
 import contextlib
+import copy
 import hashlib
 import http
 import http.client
 import json
+import select
 import ssl
+import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -25,6 +29,10 @@ UPLOAD = "/securitydomain/upload"
 IN_PROGRESS = "InProgress"
 SUCCESS = "Success"
 _SECONDS = 60.0
+_REUSE_SECONDS = 30.0
+"""Well below the server's idle timeout, so that it does not close a connection that is about to be used."""
+_idle: dict[tuple[int, str], tuple[float, http.client.HTTPSConnection]] = {}
+"""At most one idle connection per port and CA file, with the time of its last use."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,18 +56,51 @@ def send(
     path: str,
     body: bytes | None = None,
     headers: dict[str, str] | None = None,
+    *,
+    reuse: bool = False,
 ) -> Reply:
-    """Send one request to localhost; the response's header names are in lower case."""
-    context = ssl.create_default_context(cafile=ca_file)
-    connection = http.client.HTTPSConnection("localhost", port, timeout=_SECONDS, context=context)
+    """Send one request to localhost; the response's header names are in lower case.
+
+    With ``reuse``, requests share a connection, because a TLS handshake takes ten times as long as a request.
+    """
+    connection = _take_idle(port, ca_file) if reuse else None
+    if connection is None:
+        context = ssl.create_default_context(cafile=ca_file)
+        connection = http.client.HTTPSConnection("localhost", port, timeout=_SECONDS, context=context)
+    kept = False
     try:
         connection.request(method, path, body, headers or {})
         answer = connection.getresponse()
         content = answer.read()
         names = {name.lower(): value for name, value in answer.getheaders()}
+        if reuse and not answer.will_close:
+            entry = time.monotonic(), connection
+            kept = _idle.setdefault((port, ca_file), entry) is entry
         return Reply(answer.status, names, json.loads(content) if content else None)
     finally:
+        if not kept:
+            connection.close()
+
+
+def _take_idle(port: int, ca_file: str) -> http.client.HTTPSConnection | None:
+    """Return the idle connection to a port, unless its server has closed it. Thread-safe."""
+    _close_idle(_REUSE_SECONDS)
+    _, connection = _idle.pop((port, ca_file), (0.0, None))
+    if connection is None:
+        return None
+    closed = select.poll()
+    closed.register(connection.sock, select.POLLIN)
+    if closed.poll(0):
         connection.close()
+        return None
+    return connection
+
+
+@atexit.register
+def _close_idle(seconds: float = 0.0) -> None:
+    for key, (used_at, _) in _idle.copy().items():
+        if time.monotonic() - used_at >= seconds and (entry := _idle.pop(key, None)):
+            entry[1].close()
 
 
 def token_of(pool: RunningPool, name: str) -> dict[str, Any]:
@@ -77,7 +118,7 @@ class RestClient:
     """Calls one partition with a token from the development issuer."""
 
     def __init__(self, pool: RunningPool, partition: int = 0, name: str = "administrator") -> None:
-        self._pool = pool
+        self._pool, self._ca_file = pool, pool.connection.client_ca_file
         made = token_of(pool, name)
         self._token, self.principal = made["access_token"], made["oid"]
         self.partition = partition
@@ -96,9 +137,8 @@ class RestClient:
 
     def at(self, partition: int) -> RestClient:
         """Return the same caller at another partition."""
-        other = RestClient.__new__(RestClient)
-        other._pool, other._token, other.partition = self._pool, self._token, partition
-        other.principal = self.principal
+        other = copy.copy(self)
+        other.partition = partition
         return other
 
     def call(
@@ -125,7 +165,7 @@ class RestClient:
         octets = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
         query = f"{'&' if '?' in path else '?'}api-version={version}" if version else ""
         given = {**self.authorization, **headers}
-        reply = send(self.port, self._pool.connection.client_ca_file, method, path + query, octets, given)
+        reply = send(self.port, self._ca_file, method, path + query, octets, given, reuse=True)
         if "Host" not in headers:  # vaults are not in the document
             check_answer(method, path, reply.status, reply.value)
         return reply
