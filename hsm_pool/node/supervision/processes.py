@@ -57,8 +57,13 @@ def is_running(process_id: int) -> bool:
 def minimal_environment() -> dict[str, str]:
     """Return the minimal set of environment variables that a child process needs."""
     inherited = ("PATH", "HOME", "LANG", "PYTHONPATH", "GOMAXPROCS", "GOGC")
-    # Otherwise glibc retains freed memory separately for each of a partition's many threads.
-    return {"MALLOC_ARENA_MAX": "2"} | {name: os.environ[name] for name in inherited if name in os.environ}
+    defaults = {
+        # Otherwise glibc retains freed memory separately for each of a partition's many threads.
+        "MALLOC_ARENA_MAX": "2",
+        # By default, etcd lets its heap double between garbage collections.
+        "GOGC": "50",
+    }
+    return defaults | {name: os.environ[name] for name in inherited if name in os.environ}
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from hsm_pool.node.provisioning.layout import NewPool, provision
-from hsm_pool.node.supervision.processes import Child, is_running, next_wait_seconds
+from hsm_pool.node.supervision.processes import Child, is_running, minimal_environment, next_wait_seconds
 from tests.support.running_pool import until
 from tests.unit.node.supervision.running_agent import (
     SECONDS_MAX,
@@ -288,6 +288,13 @@ def test_a_child_gets_no_secret_of_the_environment_no_input_and_no_open_files(
     assert "'PATH'" in line
     # Standard input, output, error and the listing itself.
     assert line.endswith(" / True ['0', '1', '2', '3']")
+
+
+def test_etcd_collects_garbage_more_often_unless_gogc_is_set(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("GOGC", raising=False)
+    assert minimal_environment()["GOGC"] == "50"
+    monkeypatch.setenv("GOGC", "200")
+    assert minimal_environment()["GOGC"] == "200"
 
 
 def test_five_owner_only_logs_are_retained_one_per_start(make_child: MakeChild, tmp_path: Path) -> None:
