@@ -11,7 +11,9 @@ requests for the managed identity endpoint, whose own port other machines cannot
 
 from __future__ import annotations
 
-from hsm_pool.common import fast_imports  # isort: split
+from hsm_pool.common import fast_imports, light_structlog  # noqa: F401
+
+# isort: split
 
 import argparse
 import asyncio

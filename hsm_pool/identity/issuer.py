@@ -12,7 +12,9 @@ With ``--cloud`` the same port also serves the APIs of :mod:`hsm_pool.cloud.api`
 
 from __future__ import annotations
 
-from hsm_pool.common import fast_imports  # isort: split
+from hsm_pool.common import fast_imports, light_structlog  # noqa: F401
+
+# isort: split
 
 import argparse
 import base64

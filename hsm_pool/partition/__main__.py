@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from hsm_pool.common import fast_imports  # isort: split
+from hsm_pool.common import fast_imports, light_structlog  # noqa: F401
+
+# isort: split
 
 import argparse
 import os

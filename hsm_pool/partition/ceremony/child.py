@@ -8,6 +8,8 @@ command completes or its partition exits (end of input), so the secrets do not o
 
 from __future__ import annotations
 
+from hsm_pool.common import fast_imports  # isort: split
+
 import sys
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
@@ -40,6 +42,8 @@ from security_domain.submission import (
     VERIFICATION,
     officers_digest,
 )
+
+fast_imports.finish_imports()
 
 _CLOCK_ERROR = timedelta(minutes=5)
 _TRANSFER_KEY_VALIDITY = timedelta(hours=2)
