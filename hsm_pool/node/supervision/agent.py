@@ -19,7 +19,7 @@ import structlog
 
 from hsm_pool.common.settings import REST_SOCKET, NodeSettings
 from hsm_pool.errors import FirmwareRefused
-from hsm_pool.node.etcd import store_member
+from hsm_pool.node.etcd import store_member, timer_slack
 from hsm_pool.node.etcd.store_disk import StoreDisk
 from hsm_pool.node.supervision import ownership
 from hsm_pool.node.supervision import partition_admission as admission
@@ -218,7 +218,8 @@ def _start_store(settings: NodeSettings, member: Child, disk: StoreDisk, users: 
     # A member that lost its data stays down until the partition is replaced.
     if disk.may_start():
         member.command = store_member.command(settings.store_member, joining=disk.joining)
-        member.start()
+        with timer_slack.for_new_processes():
+            member.start()
 
 
 def _prepare_partition(settings: NodeSettings, users: NodeUsers | None) -> None:

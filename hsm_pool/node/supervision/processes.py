@@ -62,6 +62,8 @@ def minimal_environment() -> dict[str, str]:
         "MALLOC_ARENA_MAX": "2",
         # By default, etcd lets its heap double between garbage collections.
         "GOGC": "50",
+        # With more, each of etcd's timers and messages also wakes a second thread that finds no work.
+        "GOMAXPROCS": "1",
     }
     return defaults | {name: os.environ[name] for name in inherited if name in os.environ}
 

@@ -290,11 +290,14 @@ def test_a_child_gets_no_secret_of_the_environment_no_input_and_no_open_files(
     assert line.endswith(" / True ['0', '1', '2', '3']")
 
 
-def test_etcd_collects_garbage_more_often_unless_gogc_is_set(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delenv("GOGC", raising=False)
-    assert minimal_environment()["GOGC"] == "50"
-    monkeypatch.setenv("GOGC", "200")
-    assert minimal_environment()["GOGC"] == "200"
+@pytest.mark.parametrize(("name", "default"), [("GOGC", "50"), ("GOMAXPROCS", "1")])
+def test_the_go_settings_of_etcd_have_defaults_that_can_be_overridden(
+    name: str, default: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv(name, raising=False)
+    assert minimal_environment()[name] == default
+    monkeypatch.setenv(name, "200")
+    assert minimal_environment()[name] == "200"
 
 
 def test_five_owner_only_logs_are_retained_one_per_start(make_child: MakeChild, tmp_path: Path) -> None:
