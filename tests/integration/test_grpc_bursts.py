@@ -64,6 +64,26 @@ def serving(handle, backlog, options=()):
         server.stop(None).wait()
 
 
+def test_a_listener_reuses_the_thread_that_became_idle_last():
+    backlog, releases = Backlog(2, 8), [threading.Event(), threading.Event()]
+    calls = [
+        backlog.submit(lambda event=event: event.wait(SECONDS) and threading.get_ident())
+        for event in releases
+    ]
+    for count, event in enumerate(releases, 1):
+        event.set()
+        until(lambda count=count: len(backlog._idle) == count, SECONDS, "an idle thread")
+    assert backlog.submit(threading.get_ident).result(SECONDS) == calls[1].result() != calls[0].result()
+
+
+def test_an_idle_thread_exits_and_is_replaced():
+    backlog = Backlog(1, 8, idle_seconds=0.01)
+    thread = backlog.submit(threading.current_thread).result(SECONDS)
+    thread.join(SECONDS)
+    assert not thread.is_alive()
+    assert isinstance(backlog.submit(int, "x").exception(SECONDS), ValueError)
+
+
 def test_calls_beyond_the_bound_of_a_listener_are_overloaded_while_all_threads_are_busy():
     release, ended = threading.Event(), threading.Semaphore(0)
     with serving(lambda *_: release.wait(SECONDS) and b"", Backlog(1, 3)) as method:

@@ -5,9 +5,12 @@ grpcio's own bound, ``maximum_concurrent_rpcs``, rejects calls without an error 
 
 from __future__ import annotations
 
+import queue
 import threading
+from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
 from typing import Any
 
 import grpc
@@ -16,18 +19,25 @@ from hsm_pool import limits
 from hsm_pool.errors import Overloaded
 from hsm_pool.partition.api.grpc.errors import final_status
 
+_Inbox = queue.SimpleQueue[Callable[[], None]]
+"""Holds the next call of one worker thread."""
+
 
 class Backlog(ThreadPoolExecutor, grpc.ServerInterceptor):
     """A gRPC server's executor and first interceptor, which limits the number of unfinished calls.
 
-    Calls beyond the limit are rejected with the error reason OVERLOADED.
+    Calls beyond the limit are rejected with the error reason OVERLOADED. A call goes to the thread that
+    became idle last, whose memory is most likely still in the processor's cache; the base class would
+    rotate through all threads. A thread exits after ``idle_seconds`` without a call.
     """
 
-    def __init__(self, threads: int, calls_max: int) -> None:
-        super().__init__(threads, thread_name_prefix="call")
-        self._calls_max = calls_max
-        self._calls = 0
-        self._calls_lock = threading.Lock()
+    def __init__(self, threads: int, calls_max: int, idle_seconds: float = 60.0) -> None:
+        super().__init__(threads)  # gRPC requires this base class, but its threads are never started
+        self._workers_max, self._calls_max, self._idle_seconds = threads, calls_max, idle_seconds
+        self._lock = threading.Lock()
+        self._workers = self._calls = 0
+        self._idle: list[_Inbox] = []
+        self._waiting: deque[Callable[[], None]] = deque()
 
     def intercept_service(self, continuation: Any, handler_call_details: Any) -> Any:
         """Return the method's handler, or one that rejects the call if the backlog is full.
@@ -38,15 +48,49 @@ class Backlog(ThreadPoolExecutor, grpc.ServerInterceptor):
 
     def submit(self, function: Callable[..., Any], /, *arguments: Any, **named: Any) -> Future[Any]:
         """Run a call, and count it until its handler has returned."""
-        future = super().submit(function, *arguments, **named)
-        with self._calls_lock:
+        future: Future[Any] = Future()
+        task = partial(_run, future, function, arguments, named)
+        with self._lock:
+            if self._idle:
+                self._idle.pop().put(task)
+            elif self._workers < self._workers_max:
+                inbox: _Inbox = queue.SimpleQueue()
+                inbox.put(task)
+                threading.Thread(target=self._work, args=(inbox,), name="call", daemon=True).start()
+                self._workers += 1
+            else:
+                self._waiting.append(task)
             self._calls += 1
-        future.add_done_callback(self._ended)
         return future
 
-    def _ended(self, _: Future[Any]) -> None:
-        with self._calls_lock:
-            self._calls -= 1
+    def _work(self, inbox: _Inbox) -> None:
+        while True:
+            try:
+                task = inbox.get(timeout=self._idle_seconds)
+            except queue.Empty:
+                with self._lock:
+                    if inbox.empty():
+                        self._idle.remove(inbox)
+                        self._workers -= 1
+                        return
+                continue
+            task()
+            del task  # frees the gRPC call
+            with self._lock:
+                self._calls -= 1
+                if self._waiting:
+                    inbox.put(self._waiting.popleft())
+                else:
+                    self._idle.append(inbox)
+
+
+def _run(future: Future[Any], function: Callable[..., Any], arguments: Any, named: Any) -> None:
+    try:
+        result = function(*arguments, **named)
+    except Exception as error:  # noqa: BLE001 - the future carries it
+        future.set_exception(error)
+    else:
+        future.set_result(result)
 
 
 class _Inline(ThreadPoolExecutor):
