@@ -152,6 +152,7 @@ class AsyncPool(AsyncMethods):
         stream, deadline = self._streams[index], time.monotonic() + seconds
         response = await stream.send(call, deadline)
         if response is not None:
+            self._balancer.stay(index)
             return call.parse(response)
         result = await self._unary(call, index, deadline - time.monotonic())
         if not self._closed:

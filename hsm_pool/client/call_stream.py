@@ -5,7 +5,9 @@ from __future__ import annotations
 import os
 import threading
 import time
+import weakref
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -17,21 +19,21 @@ from hsm_pool.client.errors import PoolClosed, from_rpc
 from hsm_pool.client.streamed_calls import OpeningPolicy, PendingCall, StreamState
 from mhsm.crypto.v1 import crypto_pb2
 
+_Start = Callable[[Iterator[crypto_pb2.StreamCallsRequest]], Any]
+_STOP_SECONDS = 0.5
+"""How long a fork waits for each step of ending a stream."""
+
+_opening = threading.Lock()
+"""Guards ``_exchanges`` and the opening policies. It is also held during a fork."""
+_exchanges: weakref.WeakSet[_Exchange] = weakref.WeakSet()
+
 
 class CallStream:
     """Opens a stream to a partition while it is useful, and sends calls over it. Thread-safe."""
 
     def __init__(self) -> None:
-        self._process_id = os.getpid()
-        self._lock = threading.Lock()
-        self._changed = threading.Condition(self._lock)
         self._policy = OpeningPolicy()
-        self._state = StreamState()
-        self._rpc: Any = None
-
-    def is_inherited(self) -> bool:
-        """Return whether this is a copy in a forked process, which has none of the stream's threads."""
-        return self._process_id != os.getpid()
+        self._exchange: _Exchange | None = None
 
     def send(self, call: Call[Any], deadline: float) -> Any:
         """Send a call and return its response message, or None if it must be sent as a unary call.
@@ -39,40 +41,61 @@ class CallStream:
         Raises:
             MHSMError: The call failed or timed out.
         """
+        return self._exchange.send(call, deadline) if self._exchange else None
+
+    def record_unary_success(self, start: _Start) -> None:
+        """Count a call that a stream could have carried. If a stream should open, ``start`` its RPC."""
+        with _opening:
+            state = self._policy.record_unary_success(time.monotonic())
+            if state:
+                with suppress(PoolClosed):
+                    self._exchange = _Exchange(state, start)
+                    _exchanges.add(self._exchange)
+
+
+class _Exchange:
+    """One StreamCalls RPC, which runs on gRPC's daemon threads until it ends or is idle. Thread-safe."""
+
+    def __init__(self, state: StreamState, start: _Start) -> None:
+        self._state = state
+        self._lock = threading.Lock()
+        self._changed = threading.Condition(self._lock)
+        self._threads: list[threading.Thread] = []
+        self._done = threading.Event()
+        with self._lock:
+            self._rpc = start(self._messages())
+        self._rpc.add_done_callback(partial(self._end, threading.current_thread()))
+
+    def send(self, call: Call[Any], deadline: float) -> Any:
         ended = threading.Lock()  # cheaper than an Event
         ended.acquire()
         pending = PendingCall(call, deadline, ended.release)
         with self._lock:
-            state = self._state
-            if not state.offer(pending):
+            if not self._state.offer(pending):
                 return None
             self._changed.notify()
         if not ended.acquire(timeout=min(max(0.0, deadline - time.monotonic()), threading.TIMEOUT_MAX)):
             with self._lock:
-                state.withdraw(pending)
+                self._state.withdraw(pending)
             raise streamed_calls.timed_out()
         return pending.response()
 
-    def record_unary_success(self, start: Callable[[Iterator[Any]], Any]) -> None:
-        """Count a call that a stream could have carried. If a stream should open, ``start`` its RPC."""
+    def stop(self) -> None:
+        """Let the calls in flight finish, end the RPC, and wait for gRPC's threads to exit."""
         with self._lock:
-            state = self._policy.record_unary_success(time.monotonic())
-            if state is None:
-                return
-            try:
-                rpc = start(self._exchange(state))
-            except PoolClosed:
-                return
-            self._state, self._rpc = state, rpc
-        rpc.add_done_callback(lambda _: self._end(state, rpc))
+            self._state.stop()
+            self._changed.notify()
+        if not self._done.wait(_STOP_SECONDS):
+            self._rpc.cancel()
+            self._done.wait(_STOP_SECONDS)
+        for thread in self._threads:
+            thread.join(_STOP_SECONDS)
 
-    def _exchange(self, state: StreamState) -> Iterator[crypto_pb2.StreamCallsRequest]:
-        """Yield the stream's requests and read the response to each, until the stream ends or is idle.
-
-        gRPC iterates on a daemon thread of its own. Reading there too saves a thread and a hand-over.
-        """
+    def _messages(self) -> Iterator[crypto_pb2.StreamCallsRequest]:
+        """Yield the requests, and read the response to each. Reading here saves a thread and a hand-over."""
+        self._threads.append(threading.current_thread())
         with self._lock:
-            rpc = self._rpc
+            state, rpc = self._state, self._rpc
         message = crypto_pb2.StreamCallsRequest()
         while True:
             yield message
@@ -84,12 +107,30 @@ class CallStream:
                 state.deliver(response)
                 self._changed.wait_for(lambda: state.waiting or state.ended, streamed_calls.IDLE_SECONDS)
                 if not state.waiting:
-                    state.end()
+                    state.stop()
                     return
                 message = state.next_message(time.monotonic())
 
-    def _end(self, state: StreamState, rpc: Any) -> None:
-        error = rpc.exception()
+    def _end(self, opener: threading.Thread, _: object) -> None:
+        """Handle the end of the RPC, on the channel's thread, or on ``opener`` if it had already ended."""
+        error = self._rpc.exception()
         with self._lock:
-            state.end(partial(from_rpc, error) if error else None)
-            self._changed.notify_all()
+            self._state.end(partial(from_rpc, error) if error else None)
+            self._changed.notify()
+        if threading.current_thread() is not opener:
+            self._threads.append(threading.current_thread())
+        self._done.set()
+
+
+def _stop_before_fork() -> None:
+    """End all streams. gRPC is unusable in a child that was forked while a thread was inside gRPC."""
+    _opening.acquire()
+    while _exchanges:
+        with suppress(KeyError):  # the last one was collected meanwhile
+            _exchanges.pop().stop()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(
+        before=_stop_before_fork, after_in_parent=_opening.release, after_in_child=_opening.release
+    )

@@ -52,6 +52,11 @@ class Balancer:
         self.hedging = HedgingPolicy()
         self.counts = RetryCounts()
 
+    def stay(self, index: int) -> None:
+        """Record a successful streamed call; see :meth:`Rotation.stay`."""
+        with self.lock:
+            self.rotation.stay(index)
+
     def is_healthy(self, index: int) -> None:
         """Record a successful health check."""
         with self.lock:

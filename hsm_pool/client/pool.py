@@ -161,10 +161,9 @@ class Pool(Methods):
         if self._closed or not (self._streaming and streamed_calls.is_streamable(call)):
             return self._unary(call, index, seconds)
         stream, deadline = self._streams[index], time.monotonic() + seconds
-        if stream.is_inherited():
-            stream = self._streams[index] = CallStream()
         response = stream.send(call, deadline)
         if response is not None:
+            self._balancer.stay(index)
             return call.parse(response)
         result = self._unary(call, index, deadline - time.monotonic())
         stream.record_unary_success(

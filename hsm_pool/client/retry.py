@@ -18,6 +18,8 @@ _FIRST_BACKOFF_SECONDS = 0.01
 _LAST_BACKOFF_SECONDS = 0.5
 _RETRY_ROUNDS_MAX = 4
 """Maximum multiplier of the delay that the server requests in RetryInfo."""
+STAYS_MAX = 15
+"""How many streamed calls in a row may follow the previous one to its partition."""
 UNHEALTHY_SECONDS = 1.0
 """Health check interval for an unresponsive partition, which is tried last until it serves again."""
 
@@ -37,6 +39,7 @@ class Rotation:
 
     count: int
     _next: int = 0
+    _stays: int = 0
     _check_at: dict[int, float] = field(default_factory=dict)
 
     def choose(self, tried: Collection[int], *, mutation: bool = False) -> int:
@@ -53,6 +56,16 @@ class Rotation:
         if not mutation:
             self._next = (index + 1) % self.count
         return index
+
+    def stay(self, index: int) -> None:
+        """Send the next call to the partition that has just completed one, up to STAYS_MAX times in a row.
+
+        That partition's data is still in the processor's cache. Concurrent calls still spread, because
+        :meth:`choose` advances.
+        """
+        self._stays = (self._stays + 1) % (STAYS_MAX + 1)
+        if self._stays:
+            self._next = index
 
     def check_due(self, now: float) -> int | None:
         """Return an unhealthy partition whose health check is due, or None."""

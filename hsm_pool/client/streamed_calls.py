@@ -136,14 +136,20 @@ class StreamState:
             pending.outcome = result
             pending.wake()
 
-    def end(self, error: Callable[[], MHSMError] | None = None) -> None:
-        """End the stream. Each call in flight fails with a new ``error()``; the others become unary calls."""
+    def stop(self) -> None:
+        """Send no more messages. The waiting calls become unary calls."""
         self.ended = True
-        for pending in self._sent:
-            pending.outcome = error() if error else None
-        for pending in (*self._sent, *self.waiting):
+        waiting, self.waiting = self.waiting, []
+        for pending in waiting:
             pending.wake()
-        self._sent, self.waiting = [], []
+
+    def end(self, error: Callable[[], MHSMError] | None) -> None:
+        """Like :meth:`stop`, and fail each call in flight with a new ``error()``."""
+        self.stop()
+        sent, self._sent = self._sent, []
+        for pending in sent:
+            pending.outcome = error() if error else None
+            pending.wake()
 
 
 class OpeningPolicy:

@@ -1,4 +1,4 @@
-"""Mutants of the client's handling of slow partitions."""
+"""Mutants of the client's handling of slow partitions, and of the streams that it opens."""
 
 from __future__ import annotations
 
@@ -23,5 +23,13 @@ MUTANTS: tuple[Mutant, ...] = (
         "        self._credit -= 1.0\n",
         "",
         ("tests/unit/client/test_late_answers.py::test_a_healthy_pool_gets_few_hedged_calls",),
+    ),
+    Mutant(
+        "streamed calls get their results without audit records",
+        "G7",
+        "hsm_pool/partition/api/grpc/call_streams.py",
+        "        self._pipeline.flush(audit_batch)\n",
+        "",
+        ("tests/integration/test_call_streams.py::test_calls_have_their_own_outcome_record_and_metric",),
     ),
 )

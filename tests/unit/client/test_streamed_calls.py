@@ -18,6 +18,7 @@ from hsm_pool.client import calls, hedging, streamed_calls
 from hsm_pool.client.aio import AsyncPool
 from hsm_pool.client.errors import CallIndefinite, PoolClosed
 from hsm_pool.client.pool import Pool
+from hsm_pool.client.retry import STAYS_MAX, Rotation
 from hsm_pool.client.streamed_calls import CALLS_BEFORE_OPENING, REOPEN_SECONDS, OpeningPolicy
 from hsm_pool.errors import KeyNotFound, Overloaded, PartitionDrained
 from hsm_pool.partition.api.grpc.errors import error_status
@@ -58,7 +59,7 @@ def hang(partition: Partition) -> None:
 
 def open_streams(sign: Callable[[], bytes]) -> None:
     """Sign until every partition has received a call on its stream."""
-    until(lambda: UNARY not in [sign() for _ in range(3 * CALLS_BEFORE_OPENING)], 60, "open streams")
+    until(lambda: UNARY not in [sign() for _ in range(3 * (STAYS_MAX + 1))], 60, "open streams")
 
 
 @pytest.fixture(autouse=True)
@@ -136,14 +137,14 @@ def test_errors_are_typed(streaming: Open, first: Partition) -> None:
 def test_a_call_fails_over_from_a_drained_partition(streaming: Open, first: Partition) -> None:
     call = streaming()
     first.stream_script = always(error=error_status(make(PartitionDrained)))
-    assert {call("sign", *SIGN) for _ in range(3)} == {b"digest"}
+    assert {call("sign", *SIGN) for _ in range(3 * (STAYS_MAX + 1))} == {b"digest"}
 
 
 def test_a_late_call_is_hedged(streaming: Open, first: Partition, monkeypatch: pytest.MonkeyPatch) -> None:
     call = streaming()
     hang(first)
     monkeypatch.setattr(hedging, "LEAST_SECONDS", 0.1)
-    assert {call("sign", *SIGN) for _ in range(3)} == {b"digest"}
+    assert {call("sign", *SIGN) for _ in range(3 * (STAYS_MAX + 1))} == {b"digest"}
     assert first.entered.wait(60)
 
 
@@ -197,7 +198,9 @@ def test_concurrent_threads_share_messages(servers: Servers, first: Partition) -
         threads.submit(pool.sign, *SIGN)
         assert first.entered.wait(60)
         signatures = threads.map(lambda digest: pool.sign("keys/a", "ES256", digest), digests)
-        until(lambda: len(pool._streams[0]._state.waiting) == len(digests), 60, "queued calls")
+        exchange = pool._streams[0]._exchange
+        assert exchange
+        until(lambda: len(exchange._state.waiting) == len(digests), 60, "queued calls")
         first.release.set()
         assert list(signatures) == digests
     assert [len(m.calls) for m in first.requests("StreamCalls")[-2:]] == [limits.STREAMED_CALLS_MAX, 3]
@@ -233,28 +236,44 @@ def test_tasks_share_messages_and_close_ends_them(servers: Servers, first: Parti
     asyncio.run(run())
 
 
-def test_a_forked_process_does_not_use_its_parents_stream(
-    servers: Servers, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    with Pool(servers.connection, partition=0) as pool:
-        open_streams(lambda: pool.sign(*SIGN))
-        monkeypatch.setattr(pool._streams[0], "_process_id", 0)
-        assert pool.sign(*SIGN) == UNARY
-        open_streams(lambda: pool.sign(*SIGN))
+PROGRAM = """
+import os, sys, threading
+from hsm_pool.client import pool, streamed_calls
+
+def stream():
+    client = pool.Pool.connect(sys.argv[1], partition=0)
+    while client.sign("keys/a", "ES256", b"digest") != b"digest":
+        pass
+    return client
+
+streamed_calls.IDLE_SECONDS = 600
+client = stream()
+if os.fork() == 0:
+    stream()
+    os._exit(0)
+assert os.wait()[1] == 0
+assert threading.active_count() == 1
+assert client.sign("keys/a", "ES256", b"digest") == bytes(64)
+client = stream()
+"""
 
 
-def test_an_open_stream_does_not_delay_process_exit(servers: Servers) -> None:
+def test_a_process_with_an_open_stream_can_fork_and_exit(servers: Servers) -> None:
     servers.write_connection_file()
-    program = (
-        "import sys\n"
-        "from hsm_pool.client import pool, streamed_calls\n"
-        "streamed_calls.IDLE_SECONDS = 600\n"
-        "client = pool.Pool.connect(sys.argv[1], partition=0)\n"
-        "while client.sign('keys/a', 'ES256', b'digest') != b'digest': pass\n"
-    )
-    command = [sys.executable, "-c", program, str(servers.directory)]
+    command = [sys.executable, "-c", PROGRAM, str(servers.directory)]
     result = subprocess.run(command, capture_output=True, timeout=60, check=False)
-    assert (result.returncode, result.stderr) == (0, b"")
+    assert result.returncode == 0, result.stderr
+
+
+def test_sequential_calls_stay_with_a_partition_for_a_limited_time(streaming: Open, servers: Servers) -> None:
+    call = streaming()
+    before = servers.count("StreamCalls")
+    for _ in range(3 * (STAYS_MAX + 1)):
+        call("sign", *SIGN)
+    assert servers.count("StreamCalls") == [count + STAYS_MAX + 1 for count in before]
+    rotation = Rotation(3)
+    rotation.stay(rotation.choose(()))
+    assert [rotation.choose(()) for _ in range(3)] == [0, 1, 2], "concurrent calls spread"
 
 
 def test_opening_needs_frequent_calls_and_pauses_after_a_rejection(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -268,6 +287,6 @@ def test_opening_needs_frequent_calls_and_pauses_after_a_rejection(monkeypatch: 
     rejected = burst(100)
     assert rejected
     assert not burst(100), "one stream at a time"
-    rejected.end()
+    rejected.stop()
     assert not burst(100 + REOPEN_SECONDS - 2)
     assert burst(100 + REOPEN_SECONDS)
