@@ -16,6 +16,7 @@ import fcntl
 import json
 import os
 import selectors
+import signal
 import sys
 import time
 from functools import partial
@@ -61,6 +62,7 @@ fast_imports.finish_imports()
 _BACKOFF_SECONDS = (0.1, 5.0)
 _STOP_SECONDS = 15.0
 _LOOP_SECONDS = 5.0
+_CONTROLLER_DELAY_SECONDS_MAX = 5.0
 _LOCK_SECONDS = 1.0
 _LOCK_POLL_SECONDS = 0.02
 _LINE_BYTES_MAX = 64 * 1024
@@ -251,6 +253,19 @@ class Supervisor:
         if together:
             self._fork_agents()
         self._controller, self._not_sandboxed = self._create_controller()
+
+    def delay_controller(self) -> None:
+        """Start the controller only on SIGUSR1 or after a timeout. Call it before :meth:`run`."""
+        controller = self._controller
+        if controller is None:
+            return
+
+        def make_due(*_: object) -> None:
+            if not controller.started_at:
+                controller.start_at = time.monotonic()
+
+        controller.start_at = time.monotonic() + _CONTROLLER_DELAY_SECONDS_MAX
+        signal.signal(signal.SIGUSR1, make_due)  # the signal also wakes the loop
 
     def _fork_agents(self) -> None:
         forked_start.start_together(self._agents, self._agent_command(self._indexes))
@@ -534,7 +549,9 @@ def main() -> int:
     """Run the supervisor, or exit if the pool already has one."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--data-dir", type=Path, required=True)
-    directory = parser.parse_args().data_dir.absolute()
+    parser.add_argument("--delay-controller", action="store_true", help="Start the controller on SIGUSR1.")
+    arguments = parser.parse_args()
+    directory = arguments.data_dir.absolute()
     try:
         _lock(directory)
         logs.configure()
@@ -545,6 +562,8 @@ def main() -> int:
         sys.exit(f"supervisor: {error.filename or directory}: {error.strerror}")
     except (ValueError, DirectoryRefused) as error:
         sys.exit(f"supervisor: {error}")
+    if arguments.delay_controller:
+        supervisor.delay_controller()
     supervisor.run()
     return 0
 

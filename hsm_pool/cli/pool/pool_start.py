@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -17,6 +18,7 @@ from hsm_pool.client.command_failures import STILL_STARTING
 from hsm_pool.client.connection import NoConnection, load_connection
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.node.provisioning import ports
+from hsm_pool.node.supervision import partition_states
 from hsm_pool.node.supervision.process_facts import supervisor_process_id
 from hsm_pool.tools.interruption import defer_signals
 
@@ -33,6 +35,7 @@ _EARLY_SECONDS = 5.0
 _PORT_SECONDS = 5.0
 """How long to wait for another process to release a port."""
 _END_SECONDS = 40.0
+_CONTROLLER_SECONDS = 10.0
 _SERVING_MIN = 2
 """Number of partitions that a usable pool needs."""
 _MEBIBYTE = 1024 * 1024
@@ -65,12 +68,19 @@ class PoolStart:
         directory: The pool's data directory.
         on_progress: Called repeatedly with a description of the current wait.
         attached: Whether the pool must be started by this process, and end with it.
+        delay_controller: Whether the fabric controller starts only with :meth:`starting_controller`.
     """
 
     def __init__(
-        self, directory: Path, on_progress: Callable[[str], None] = lambda _: None, *, attached: bool = False
+        self,
+        directory: Path,
+        on_progress: Callable[[str], None] = lambda _: None,
+        *,
+        attached: bool = False,
+        delay_controller: bool = False,
     ) -> None:
         self.attached = attached
+        self._delay_controller = delay_controller
         self._directory = directory
         self.on_progress = on_progress
         self._process: subprocess.Popen[bytes] | None = None
@@ -100,6 +110,8 @@ class PoolStart:
                 self._log_size = os.fstat(log).st_size
                 module = "hsm_pool.node.supervisor"
                 command = [sys.executable, "-m", module, "--data-dir", str(self._directory)]
+                if self._delay_controller:
+                    command.append("--delay-controller")
                 if self.attached:
                     from hsm_pool.node.supervision import processes  # slow to import
 
@@ -171,6 +183,22 @@ class PoolStart:
             hopeless=False,
             reason=STILL_STARTING,
         )
+
+    @contextmanager
+    def starting_controller(self) -> Iterator[None]:
+        """Start a new pool's delayed controller before the block, and wait for it afterwards.
+
+        Enter the block once a partition is ready. A timeout is not an error: the pool serves without it.
+        """
+        supervisor = self._process if self._delay_controller else None
+        if supervisor:
+            supervisor.send_signal(signal.SIGUSR1)
+        yield
+        deadline = time.monotonic() + _CONTROLLER_SECONDS
+        while supervisor and time.monotonic() < deadline:
+            if partition_states.last_observed(self._directory / "fabric"):
+                return
+            time.sleep(_EARLY_POLL_SECONDS)
 
     def _await_ports(self) -> None:
         endpoints = ports.endpoints_in(self._directory)

@@ -90,7 +90,7 @@ def up(context: click.Context, /, data_dir: Path, as_json: bool, activate: bool,
         if activate and _is_one_machine_of_three(directory):
             fail("--activate is for a pool on one machine", "mhsm help machines")
         _check_admission_policy(directory)
-        start = pool_start.PoolStart(directory, attached=foreground)
+        start = pool_start.PoolStart(directory, attached=foreground, delay_controller=generated is not None)
         if foreground:
             stack.enter_context(up_foreground.attached(directory, start))
         with nullcontext() if start.joined else starting.marked(directory):
@@ -221,7 +221,8 @@ def _start_and_activate(
 ) -> list[PartitionState.ValueType]:
     """Start the pool, activate or unlock it, and return the partition states.
 
-    A new pool's activation begins as soon as its first partition is ready.
+    A new pool's activation begins as soon as its first partition is ready. It runs one step at a time, so the
+    fabric controller starts during it instead of competing with the partitions.
     """
     with _starting(start, as_json=as_json):
         start.begin()
@@ -233,7 +234,8 @@ def _start_and_activate(
         with _starting(start, as_json=as_json):
             return start.await_ready()
 
-    return up_activation.serve_with_own_officers(directory, states, generated, await_all, as_json=as_json)
+    with start.starting_controller():
+        return up_activation.serve_with_own_officers(directory, states, generated, await_all, as_json=as_json)
 
 
 @contextmanager

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import fcntl
 import os
+import signal
 import socket
 import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -19,6 +21,7 @@ from hsm_pool.cli.pool.pool_start import NotStarted, PoolStart
 from hsm_pool.node.provisioning import layout
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.provisioning.ports import endpoints_in
+from hsm_pool.node.supervision import partition_states
 
 NEW = NewPool(attended=False, recoverable_days=7, etcd_binary="/etcd")
 _SUPERVISOR = """
@@ -163,3 +166,26 @@ def test_down_does_not_wait_for_the_supervisor_that_comes_next(tmp_path: Path) -
             finally:
                 first.kill()
                 next_steps.kill()
+
+
+@pytest.mark.parametrize("delayed", [True, False])
+def test_a_delayed_controller_is_started_and_awaited(
+    directory: Path, monkeypatch: pytest.MonkeyPatch, delayed: bool
+) -> None:
+    """A supervisor that does not expect the signal would be killed by it."""
+    commands: list[list[str]] = []
+    signals: list[int] = []
+    observations = [[], ["SERVING"] * 3]
+
+    def supervisor(command: list[str], **_: Any) -> SimpleNamespace:
+        commands.append(command)
+        return SimpleNamespace(send_signal=signals.append)
+
+    monkeypatch.setattr(subprocess, "Popen", supervisor)
+    monkeypatch.setattr(partition_states, "last_observed", lambda _: observations.pop(0))
+    start = PoolStart(directory, delay_controller=delayed)
+    start.begin()
+    assert ("--delay-controller" in commands[0]) == delayed
+    with start.starting_controller():
+        assert signals == ([signal.SIGUSR1] if delayed else [])
+    assert len(observations) == (0 if delayed else 2)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import selectors
+import signal
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -101,3 +102,20 @@ def test_partial_output_of_a_child_that_exits_between_polls_is_discarded(tmp_pat
     os.close(writer)
     assert child.process is None
     assert (supervisor._controller_process_id, supervisor._buffers) == (None, {})
+
+
+def test_a_delayed_controller_is_due_after_the_signal_and_only_once() -> None:
+    supervisor = Supervisor.__new__(Supervisor)
+    controller = supervisor._controller = Child("fabric-controller", ["true"], None, (60.0, 60.0))
+    before = signal.getsignal(signal.SIGUSR1)
+    try:
+        supervisor.delay_controller()
+        assert not controller.due()
+        signal.raise_signal(signal.SIGUSR1)
+        assert controller.due()
+        controller.start()
+        signal.raise_signal(signal.SIGUSR1)
+        assert not controller.due()
+    finally:
+        signal.signal(signal.SIGUSR1, before)
+        controller.kill()
