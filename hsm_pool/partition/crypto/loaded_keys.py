@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 
@@ -88,29 +87,28 @@ def load(key_type: KeyType, material: SecretBytes) -> LoadedKey:
 
 
 class LoadedKeyCache:
-    """An LRU cache of parsed keys. Thread-safe."""
+    """A cache of parsed keys that evicts the oldest first, so that a hit needs no lock. Thread-safe."""
 
     def __init__(self, capacity: int) -> None:
         self._capacity = capacity
-        self._keys: OrderedDict[Hashable, LoadedKey] = OrderedDict()
+        self._keys: dict[Hashable, LoadedKey] = {}
         self._lock = threading.Lock()
         self._invalidations = 0
         """Counts invalidations. A key that was being parsed during one is not cached."""
 
     def get(self, token: Hashable, load_material: Callable[[], tuple[KeyType, SecretBytes]]) -> LoadedKey:
         """Return the cached key for ``token``. On a miss, call ``load_material`` and parse the result."""
+        key = self._keys.get(token)
+        if key is not None:
+            return key
         with self._lock:
-            key = self._keys.get(token)
-            if key is not None:
-                self._keys.move_to_end(token)
-                return key
             invalidations = self._invalidations
         key = load(*load_material())
         with self._lock:
             if self._invalidations == invalidations:
                 self._keys[token] = key
                 while len(self._keys) > self._capacity:
-                    self._keys.popitem(last=False)
+                    del self._keys[next(iter(self._keys))]
         return key
 
     def discard(self, token: Hashable) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from typing import Generic, NamedTuple, Protocol, TypeVar
+from typing import Generic, Protocol, TypeVar
 
 from hsm_pool import limits
 from hsm_pool.common import algorithms
@@ -48,7 +48,8 @@ class Batch(Protocol[I_co]):
         """Yield the items in request order."""
 
 
-class Use(NamedTuple):
+@dataclass(slots=True)
+class Use:
     """The key and algorithm for a batch of operations."""
 
     key: KeyReference
@@ -56,7 +57,8 @@ class Use(NamedTuple):
     """The algorithm's Azure name, such as RS256."""
 
 
-class Done(NamedTuple, Generic[O]):
+@dataclass(slots=True)
+class Done(Generic[O]):
     """The results of a batch, in the order of its items."""
 
     version: ObjectVersion
