@@ -33,9 +33,9 @@ class TwoIssuers:
         settings = replace(configured.settings, issuer=azure_hosts.token_issuer(cloud.tenant_id))
         self._cloud = TokenVerifier(settings, IssuerKeys(cloud.token_keys_file, ""), now, any_audience=True)
 
-    def known(self, token: str, service: Service | None = None) -> Bearer | None:
-        """Return the caller's identity if the token was verified before and is still valid, else None."""
-        return self._configured.known(token, service) or self._cloud.known(token, service)
+    def known(self, digest: bytes, service: Service | None = None) -> Bearer | None:
+        """Return the caller's identity if the token with this digest was verified and is still valid."""
+        return self._configured.known(digest, service) or self._cloud.known(digest, service)
 
     def verify(self, token: str, service: Service | None = None) -> Bearer:
         """Verify a token and return the caller's identity.

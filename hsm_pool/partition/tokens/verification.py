@@ -68,9 +68,9 @@ class TokenVerifier:
         self._now = now
         self._cache: dict[tuple[bytes, Service | None], tuple[float, Bearer]] = {}
 
-    def known(self, token: str, service: Service | None = None) -> Bearer | None:
-        """Return the cached caller for a verified token, or None if the token must be verified (again)."""
-        cached = self._cache.get((_digest(token), service))
+    def known(self, digest: bytes, service: Service | None = None) -> Bearer | None:
+        """Return the cached caller for a :func:`token_digest`, or None if the token must be verified."""
+        cached = self._cache.get((digest, service))
         if cached is None or cached[1].expires_at <= self._now():
             return None
         return cached[1] if (cached[0], True) == self._keys.age() else None
@@ -109,7 +109,7 @@ class TokenVerifier:
         if self._keys.age() == (fetched_at, True):  # otherwise the keys changed during verification
             if len(self._cache) >= _CACHED_MAX:
                 self._cache.clear()
-            self._cache[_digest(token), service] = (fetched_at, bearer)
+            self._cache[token_digest(token), service] = (fetched_at, bearer)
         return bearer
 
     def _check_audience(self, claims: dict[str, Any], service: Service | None) -> None:
@@ -121,10 +121,9 @@ class TokenVerifier:
             raise Unauthenticated(f"the token is for another audience; expected {expected}")
 
 
-def _digest(token: str) -> bytes:
-    # A token grants access to the pool, so only its hash is cached.
-    # BLAKE2 is built into Python, which saves the setup of an OpenSSL context for each request.
-    return hashlib.blake2b(token.encode("utf-8", "surrogatepass")).digest()
+def token_digest(token: str) -> bytes:
+    """Return a token's cache key. A token grants access to the pool, so only its hash is cached."""
+    return hashlib.sha256(token.encode("utf-8", "surrogatepass")).digest()
 
 
 def verified_claims(token: str, keys: IssuerKeys, issuer: str, now: float) -> dict[str, Any]:

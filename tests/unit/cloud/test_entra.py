@@ -20,7 +20,7 @@ from hsm_pool.errors import Unauthenticated
 from hsm_pool.identity.issuer_files import new_key
 from hsm_pool.partition.tokens.issuer_keys import IssuerKeys
 from hsm_pool.partition.tokens.trusted_issuers import TwoIssuers
-from hsm_pool.partition.tokens.verification import TokenVerifier
+from hsm_pool.partition.tokens.verification import TokenVerifier, token_digest
 from security_domain.encoding import decode
 
 POOL_ID = uuid.uuid4().hex
@@ -122,9 +122,13 @@ def test_a_partition_accepts_its_tenants_access_tokens_only(tmp_path):
         configured, CloudIdentity(PRINCIPALS.tenant_id, "hsm", str(file), ""), lambda: clock[0]
     )
     token = PRINCIPALS.access_token("alice", VAULT).value
-    assert verifier.known(token) is None
+    assert verifier.known(token_digest(token)) is None
     verifier.verify(token)  # fetches the keys; a result is cached only if they did not change meanwhile
-    assert verifier.verify(token).principals == verifier.known(token).principals == (ALICE["client_id"],)
+    assert (
+        verifier.verify(token).principals
+        == verifier.known(token_digest(token)).principals
+        == (ALICE["client_id"],)
+    )
     assert verifier.verify(PRINCIPALS.access_token("alice", "https://another.example").value).principals
     other_key = Principals(POOL_ID, new_key(), b"", "").access_token("alice", VAULT).value
     other_tenant = Principals(uuid.uuid4().hex, KEY, b"", "").access_token("alice", VAULT).value
@@ -132,7 +136,7 @@ def test_a_partition_accepts_its_tenants_access_tokens_only(tmp_path):
         with pytest.raises(Unauthenticated):
             verifier.verify(rejected)
     clock[0] += 3700
-    assert verifier.known(token) is None
+    assert verifier.known(token_digest(token)) is None
     with pytest.raises(Unauthenticated):
         verifier.verify(token)
 

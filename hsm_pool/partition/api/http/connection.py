@@ -105,6 +105,7 @@ class Connection(asyncio.Protocol):
         self._headers: dict[str, str] = {}
         self._body = bytearray()
         self._target = b""
+        self._last_token: dict[str, bytes] = {}
         self.until = math.inf
         """The boot-clock time at which the connection is closed unless there is activity."""
 
@@ -244,7 +245,9 @@ class Connection(asyncio.Protocol):
         missing_length = (
             "content-length" not in headers and method == "POST" and "transfer-encoding" not in headers
         )
-        request = HttpRequest(method, target, headers, bytes(self._body), self._address, missing_length)
+        request = HttpRequest(
+            method, target, headers, bytes(self._body), self._address, missing_length, self._last_token
+        )
         self._drop_body()
         self._requests.append((request, parser.should_keep_alive()))
 

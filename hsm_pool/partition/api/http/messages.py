@@ -27,6 +27,8 @@ class HttpRequest(NamedTuple):
     """The client's IP address."""
     missing_length: bool = False
     """Whether this is a POST with neither Content-Length nor Transfer-Encoding."""
+    last_token: dict[str, bytes] | None = None
+    """The authenticator's cache for this request's connection, which handles one request at a time."""
 
     @property
     def parts(self) -> Sequence[str]:

@@ -97,7 +97,9 @@ class RestDispatcher:
             deadline = _ALONE if alone else _INLINE
         observed = None
         try:
-            caller = self._authenticator.identify(authorization, deadline, service_for(vault))
+            caller = self._authenticator.identify(
+                authorization, deadline, service_for(vault), request.last_token
+            )
             try:
                 route, names = self._find(request, in_vault=bool(vault))
             except NoSuchPath:

@@ -11,7 +11,7 @@ from hsm_pool.partition.services.pipeline.authorization import Caller
 from hsm_pool.partition.services.pipeline.operations import Kind
 from hsm_pool.partition.tokens.audiences import Service
 from hsm_pool.partition.tokens.trusted_issuers import TwoIssuers
-from hsm_pool.partition.tokens.verification import Bearer, TokenVerifier
+from hsm_pool.partition.tokens.verification import Bearer, TokenVerifier, token_digest
 
 _SCHEME = "bearer "
 _NO_DEADLINE = Deadline(math.inf)
@@ -24,7 +24,11 @@ class BearerAuthenticator:
         self._verifier = verifier
 
     def identify(
-        self, authorization: str, deadline: Deadline = _NO_DEADLINE, service: Service | None = None
+        self,
+        authorization: str,
+        deadline: Deadline = _NO_DEADLINE,
+        service: Service | None = None,
+        last_token: dict[str, bytes] | None = None,
     ) -> Caller:
         """Verify the bearer token in an Authorization header and return its caller.
 
@@ -32,18 +36,30 @@ class BearerAuthenticator:
             authorization: The value of the Authorization header.
             deadline: The call's deadline. Verifying a token that is not cached may block.
             service: The service that the request addresses, if that is known.
+            last_token: The connection's previous header and its token's digest, so that a repeated token is
+                not hashed again. Its validity is still checked for each request.
 
         Raises:
             Unauthenticated: The header has no bearer token, or the token is invalid.
         """
-        if authorization[: len(_SCHEME)].lower() != _SCHEME:
-            raise Unauthenticated("the authorization scheme must be Bearer")
-        token = authorization[len(_SCHEME) :].strip(" ")  # RFC 6750, 2.1: one or more spaces
-        known = self._verifier.known(token, service)
+        # Unlike a string comparison, a dictionary lookup takes no longer for a partly matching token.
+        digest = last_token.get(authorization) if last_token else None
+        if digest is None:
+            digest = token_digest(_token(authorization))
+            if last_token is not None:
+                last_token.clear()
+                last_token[authorization] = digest
+        known = self._verifier.known(digest, service)
         if known is None:
             deadline.may_block()
-            known = self._verifier.verify(token, service)
+            known = self._verifier.verify(_token(authorization), service)
         return _caller(known)
+
+
+def _token(authorization: str) -> str:
+    if authorization[: len(_SCHEME)].lower() != _SCHEME:
+        raise Unauthenticated("the authorization scheme must be Bearer")
+    return authorization[len(_SCHEME) :].strip(" ")  # RFC 6750, 2.1: one or more spaces
 
 
 @lru_cache(maxsize=1_024)

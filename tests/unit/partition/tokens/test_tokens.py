@@ -30,11 +30,12 @@ from hsm_pool.partition.core.access.roles import DeniedByAccessPolicy
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.services.pipeline import call
 from hsm_pool.partition.services.pipeline.authorization import Caller
+from hsm_pool.partition.services.pipeline.bearer_tokens import BearerAuthenticator
 from hsm_pool.partition.services.pipeline.operations import OPERATIONS, Kind
 from hsm_pool.partition.tokens import group_overage
 from hsm_pool.partition.tokens.audiences import Service
 from hsm_pool.partition.tokens.issuer_keys import IssuerKeys
-from hsm_pool.partition.tokens.verification import TokenVerifier
+from hsm_pool.partition.tokens.verification import TokenVerifier, token_digest
 from security_domain.encoding import encode
 from tests.unit.node.provisioning.whole_settings import IDENTITY
 
@@ -285,9 +286,9 @@ def test_a_cached_vault_token_does_not_open_the_hsm(tmp_path: Path) -> None:
     verifier, token = verifier_for(HSM[0], tmp_path), signed(aud=VAULT[0])
     for _ in range(2):  # the first call also loads the keys, and caches nothing
         verifier.verify(token, Service.VAULT)
-    assert verifier.known(token, Service.VAULT)
-    assert verifier.known(token, Service.MANAGED_HSM) is None
-    assert verifier.known(token) is None
+    assert verifier.known(token_digest(token), Service.VAULT)
+    assert verifier.known(token_digest(token), Service.MANAGED_HSM) is None
+    assert verifier.known(token_digest(token)) is None
 
 
 @pytest.mark.parametrize(
@@ -472,16 +473,37 @@ def test_a_token_is_verified_again_when_the_keys_may_have_changed(place: Place) 
     """G3: a verified token is cached until the keys are refetched or are due to be."""
     token = signed()
     place.verifier.verify(token)
-    assert place.verifier.known(token) is None, "the keys were fetched meanwhile"
+    assert place.verifier.known(token_digest(token)) is None, "the keys were fetched meanwhile"
     bearer = place.verifier.verify(token)
-    assert place.verifier.known(token) == bearer
-    assert place.verifier.known(signed(oid=GROUP)) is None
+    assert place.verifier.known(token_digest(token)) == bearer
+    assert place.verifier.known(token_digest(signed(oid=GROUP))) is None
     place.clock.seconds += limits.TOKEN_KEYS_RENEWAL_SECONDS + 1
-    assert place.verifier.known(token) is None
+    assert place.verifier.known(token_digest(token)) is None
     place.publish(EC)
     place.verifier.verify(signed(EC, "ES256"))
-    assert place.verifier.known(token) is None
+    assert place.verifier.known(token_digest(token)) is None
     place.refusal(token)
+
+
+def test_a_connection_does_not_extend_or_share_a_token(place: Place) -> None:
+    """G3: a connection caches only the digest of its last token, and a proxy may use it for many callers."""
+    authenticator, last_token = BearerAuthenticator(place.verifier), dict[str, bytes]()
+
+    def principal(token: str) -> str:
+        return authenticator.identify(f"Bearer {token}", last_token=last_token).principals[0]
+
+    first, second = signed(), signed(oid=GROUP)
+    for token, expected in [(first, OID)] * 3 + [(second, GROUP), (first, OID)]:
+        assert principal(token) == expected
+        assert last_token == {f"Bearer {token}": token_digest(token)}
+    for invalid in (first[:-8], first[:-8]):
+        with pytest.raises(Unauthenticated):
+            principal(invalid)
+    assert principal(first) == OID
+    place.publish(EC)
+    place.clock.seconds += limits.TOKEN_KEYS_RENEWAL_SECONDS + 1
+    with pytest.raises(Unauthenticated):
+        principal(first)
 
 
 def test_cached_token_expires(place: Place) -> None:
@@ -493,9 +515,9 @@ def test_cached_token_expires(place: Place) -> None:
     verifier.verify(token)
     bearer = verifier.verify(token)
     moment[0] = bearer.expires_at - 1
-    assert verifier.known(token) == bearer
+    assert verifier.known(token_digest(token)) == bearer
     moment[0] = bearer.expires_at
-    assert verifier.known(token) is None
+    assert verifier.known(token_digest(token)) is None
 
 
 def test_the_development_client_gets_a_token_for_its_secret() -> None:

@@ -77,8 +77,10 @@ def test_an_upgrade_offer_keeps_the_body_and_the_next_request(framed: bytes, pie
     for _ in range(3):
         connection.respond(HttpResponse(200, {}))
     name, value = framed.decode().lower().partition("\r")[0].split(": ")
-    put = HttpRequest("PUT", "/a", {"host": "h", "authorization": "t", name: value}, b"ok", "127.0.0.1")
-    assert wire.taken == [put, put, HttpRequest("GET", "/b", {"host": "h"}, b"", "127.0.0.1")]
+    put = HttpRequest(
+        "PUT", "/a", {"host": "h", "authorization": "t", name: value}, b"ok", "127.0.0.1", False, {}
+    )
+    assert wire.taken == [put, put, HttpRequest("GET", "/b", {"host": "h"}, b"", "127.0.0.1", False, {})]
 
 
 @pytest.mark.parametrize(
@@ -126,6 +128,16 @@ def test_too_many_header_bytes_in_one_read_are_rejected(head: bytes, end: bytes)
     wire = Wire()
     connected(wire).data_received(head + b"a: b\r\n" * limits.REST_HEADER_BYTES_MAX + end)
     assert (wire.taken, wire.written[:12]) == ([], b"HTTP/1.1 431")
+
+
+def test_each_connection_has_its_own_token_cache() -> None:
+    wire = Wire()
+    for connection in (connected(wire), connected(wire)):
+        for _ in range(2):
+            connection.data_received(b"GET / HTTP/1.1\r\nHost: h\r\n\r\n")
+            connection.respond(HttpResponse(200, {}))
+    first, same, other, _ = (request.last_token for request in wire.taken)
+    assert first is same is not other
 
 
 def test_repeated_headers_are_combined() -> None:
