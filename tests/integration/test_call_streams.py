@@ -137,7 +137,7 @@ def test_calls_have_their_own_outcome_record_and_metric(
     codes = ["INVALID_ARGUMENT", "NOT_FOUND", "OK"]
     records = sorted(signatures_audited(pool)[-3:], key=lambda record: record["resultSignature"])
     assert [record["resultSignature"] for record in records] == codes
-    assert len({record["correlationId"] for record in records}) == 3
+    assert len({record["correlationId"] for record in (unary, *records)}) == 4
     varying = dict.fromkeys(("time", "durationMs", "correlationId"))
     assert records[-1] | varying == unary | varying
     assert sorted(code for method, code in observed if method.endswith("/Sign")) == codes
