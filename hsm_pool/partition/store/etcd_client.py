@@ -3,27 +3,20 @@
 It trusts etcd for two things only: a committed transaction stays committed, and one
 watch delivers every revision in order. It never uses etcd leases, progress
 notifications or reads to decide anything (see docs/store.md).
-
-Transactions and the watch are part of every write, so they use connections that the calling thread reads
-itself. All other calls use grpcio.
 """
 
 from __future__ import annotations
 
-import ssl
 import threading
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 import grpc
-from google.protobuf.message import DecodeError
 
 from hsm_pool import limits
 from hsm_pool.common import inner_channels
-from hsm_pool.common.grpc_connection import StatusError, tls_context
 from hsm_pool.common.settings import StoreSettings
-from hsm_pool.partition.store.member_connections import MemberConnections
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
 
 CALL_SECONDS = 1.0
@@ -50,14 +43,6 @@ _PAGE_RECORDS = 500
 _GROUP_OPERATIONS = 40
 """Operations per nested transaction. etcd's default limit of 128 applies to three levels combined."""
 
-MESSAGE_BYTES_MAX = 64 * 1024 * 1024
-"""The size limit for one response."""
-
-_PING_SECONDS = 10.0
-"""How long a watch may be silent before its connection is tested. etcd allows a ping every 5 s."""
-
-_TXN, _WATCH = "/etcdserverpb.KV/Txn", "/etcdserverpb.Watch/Watch"
-_CALL_ERRORS = (StatusError, OSError, DecodeError)
 _DELETE = rpc_pb2.Event.DELETE
 
 CHANNEL_OPTIONS = (
@@ -72,7 +57,7 @@ CHANNEL_OPTIONS = (
     ("grpc.initial_reconnect_backoff_ms", 50),
     ("grpc.max_reconnect_backoff_ms", 300),
     ("grpc.use_local_subchannel_pool", 1),
-    ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
+    ("grpc.max_receive_message_length", 64 * 1024 * 1024),
 )
 
 
@@ -135,9 +120,9 @@ class MemberStatus:
 @dataclass(slots=True)
 class _Endpoint:
     address: str
-    connections: MemberConnections
     channel: grpc.Channel
     kv: rpc_pb2_grpc.KVStub
+    watch: rpc_pb2_grpc.WatchStub
     maintenance: rpc_pb2_grpc.MaintenanceStub
     cluster: rpc_pb2_grpc.ClusterStub
     avoid_until: float = float("-inf")
@@ -149,20 +134,19 @@ class EtcdClient:
 
     def __init__(self, settings: StoreSettings) -> None:
         credentials = inner_channels.credentials(settings.identity)
-        context = tls_context(settings.identity)
         self._prefix = settings.prefix
-        self._endpoints = [self._open(address, credentials, context) for address in settings.endpoints]
+        self._endpoints = [self._open(address, credentials) for address in settings.endpoints]
         self._lock = threading.Lock()
         self._watched = self._endpoints[0]
 
     @staticmethod
-    def _open(address: str, credentials: grpc.ChannelCredentials, context: ssl.SSLContext) -> _Endpoint:
+    def _open(address: str, credentials: grpc.ChannelCredentials) -> _Endpoint:
         channel = inner_channels.open_channel(address, credentials, CHANNEL_OPTIONS)
         return _Endpoint(
             address,
-            MemberConnections(address, context, MESSAGE_BYTES_MAX),
             channel,
             rpc_pb2_grpc.KVStub(channel),
+            rpc_pb2_grpc.WatchStub(channel),
             rpc_pb2_grpc.MaintenanceStub(channel),
             rpc_pb2_grpc.ClusterStub(channel),
         )
@@ -180,7 +164,6 @@ class EtcdClient:
     def close(self) -> None:
         """Close all channels. Calls in progress fail."""
         for endpoint in self._endpoints:
-            endpoint.connections.close()
             endpoint.channel.close()
 
     def transact(
@@ -224,17 +207,14 @@ class EtcdClient:
         request.success.extend(grouped(operations))
         if read_key is not None:
             request.success.add(request_range=rpc_pb2.RangeRequest(key=self._key(read_key)))
-        endpoint, deadline = self._best(), time.monotonic() + CALL_SECONDS
+        endpoint = self._best()
         try:
-            with endpoint.connections.borrow(deadline) as connection:
-                message = connection.call(_TXN, request.SerializeToString(), deadline)
-            response = rpc_pb2.TxnResponse.FromString(message)
-        except _CALL_ERRORS as error:
-            cause = _cause(error)
-            if cause == "INVALID_ARGUMENT":  # etcd rejects before it proposes
-                raise Refused(cause) from None
+            response = endpoint.kv.Txn(request, timeout=CALL_SECONDS)
+        except grpc.RpcError as error:
+            if error.code() == grpc.StatusCode.INVALID_ARGUMENT:  # etcd rejects before it proposes
+                raise Refused(_code(error)) from None
             self._failed(endpoint)
-            raise Ambiguous(cause) from None
+            raise Ambiguous(_code(error)) from None
         endpoint.failures = 0
         if not response.succeeded:
             return Conflict()
@@ -304,36 +284,41 @@ class EtcdClient:
         """
         endpoint = self._watched = self._best()
         revisions = _Revisions(len(self._prefix))
-        request = rpc_pb2.WatchRequest(
-            create_request=rpc_pb2.WatchCreateRequest(
-                key=self._key(""),
-                range_end=_after_prefix(self._key("")),
-                start_revision=start_revision,
-                # Otherwise a lagging watcher gets 1,000 revisions in one message of unbounded size.
-                fragment=True,
+        requests = _OneRequest(
+            rpc_pb2.WatchRequest(
+                create_request=rpc_pb2.WatchCreateRequest(
+                    key=self._key(""),
+                    range_end=_after_prefix(self._key("")),
+                    start_revision=start_revision,
+                    # Otherwise a lagging watcher gets 1,000 revisions in one message of unbounded size.
+                    fragment=True,
+                )
             )
-        ).SerializeToString()
+        )
+        call = endpoint.watch.Watch(iter(requests))
+        watcher = threading.Thread(
+            target=lambda: (stop.wait(), call.cancel()), name="watch-cancel", daemon=True
+        )
+        watcher.start()
         try:
-            with endpoint.connections.borrow(time.monotonic() + CALL_SECONDS) as connection:
-                cancel = endpoint.connections.interrupt_after
-                threading.Thread(
-                    target=cancel, args=(stop, connection), name="watch-cancel", daemon=True
-                ).start()
-                for message in connection.stream(_WATCH, request, _PING_SECONDS, CALL_SECONDS):
-                    response = rpc_pb2.WatchResponse.FromString(message)
-                    if response.compact_revision:
-                        raise Compacted
-                    if response.canceled:
-                        raise Ambiguous("the watch was cancelled")
-                    if response.created:
-                        yield None
-                    yield from revisions.take(response)
-        except _CALL_ERRORS as error:
+            for response in call:
+                if response.compact_revision:
+                    raise Compacted
+                if response.canceled:
+                    raise Ambiguous("the watch was cancelled")
+                if response.created:
+                    yield None
+                yield from revisions.take(response)
+        except grpc.RpcError as error:
             if not stop.is_set():
                 self._failed(endpoint)
-            raise Ambiguous(_cause(error)) from None
+            raise Ambiguous(_code(error)) from None
         finally:
+            requests.end()
+            call.cancel()
             stop.set()
+            watcher.join()
+        raise Ambiguous("the watch ended")
 
     def compact(self, revision: int) -> None:
         """Discard the history before a revision, and wait until its space is freed.
@@ -537,6 +522,21 @@ class _Revisions:
             self._changes = []
 
 
+class _OneRequest:
+    """A request stream of one message that stays open until it is ended."""
+
+    def __init__(self, request: rpc_pb2.WatchRequest) -> None:
+        self._request = request
+        self._ended = threading.Event()
+
+    def __iter__(self) -> Iterator[rpc_pb2.WatchRequest]:
+        yield self._request
+        self._ended.wait()
+
+    def end(self) -> None:
+        self._ended.set()
+
+
 def _member_status(response: rpc_pb2.StatusResponse) -> MemberStatus:
     full, corrupt = (
         any(rpc_pb2.AlarmType.Name(alarm) in text for text in response.errors)
@@ -552,13 +552,6 @@ def _text(key: bytes) -> str:
 
 def _after_prefix(prefix: bytes) -> bytes:
     return prefix[:-1] + bytes([prefix[-1] + 1])
-
-
-def _cause(error: Exception) -> str:
-    """Return the name of the gRPC status code that describes a failed transaction or watch."""
-    if isinstance(error, StatusError):
-        return error.code
-    return "DEADLINE_EXCEEDED" if isinstance(error, TimeoutError) else "UNAVAILABLE"
 
 
 def _code(error: grpc.RpcError) -> str:

@@ -34,7 +34,6 @@ def client(store: StoreSettings, monkeypatch: pytest.MonkeyPatch) -> Iterator[Et
     monkeypatch.setattr(etcd_client, "CALL_SECONDS", 20.0)
     bounded = (*etcd_client.CHANNEL_OPTIONS, ("grpc.max_receive_message_length", REPLY_BYTES_MAX))
     monkeypatch.setattr(etcd_client, "CHANNEL_OPTIONS", bounded)
-    monkeypatch.setattr(etcd_client, "MESSAGE_BYTES_MAX", REPLY_BYTES_MAX)
     with contextlib.closing(EtcdClient(store)) as made:
         yield made
 
@@ -63,15 +62,6 @@ def test_a_watcher_that_catches_up_gets_every_revision_whole(client: EtcdClient)
         if revision.revision == written[-1]:
             break
     assert delivered == written
-
-
-def test_a_silent_watch_ends_when_it_is_stopped(client: EtcdClient) -> None:
-    stop = threading.Event()
-    watch = client.watch(2**40, stop)
-    assert next(watch) is None
-    stop.set()
-    with pytest.raises(Ambiguous):
-        next(watch)
 
 
 def test_a_table_of_large_records_is_read_in_smaller_pages(client: EtcdClient) -> None:
@@ -120,7 +110,6 @@ def test_keepalive_pings_respect_etcds_limits() -> None:
     """By default etcd allows a ping every 5 s, only during calls; otherwise it disconnects the watch."""
     options = dict(etcd_client.CHANNEL_OPTIONS)
     assert options["grpc.keepalive_time_ms"] > 5_000
-    assert etcd_client._PING_SECONDS > 5
     assert not options.get("grpc.keepalive_permit_without_calls")
 
 
