@@ -12,7 +12,7 @@ _UNWANTED = {
     "hsm_pool.partition.__main__": {"click", "hsm_pool.partition.api.payment.server"},
     "hsm_pool.partition.ceremony.child": {"asyncio", "grpc", "ssl", "structlog"},
     "fabric_controller.controller": {"cryptography", "structlog"},
-    "hsm_pool.node.__main__": {"asyncio", "cryptography", "grpc"},
+    "hsm_pool.node.__main__": {"cryptography"},
     "hsm_pool.node.supervisor": {"asyncio", "grpc"},
     "hsm_pool.identity.issuer": {"asyncio", "google.protobuf", "grpc", "importlib.abc"},
     "hsm_pool.cloud.gateway": {"cryptography", "google.protobuf", "grpc", "importlib.abc"},

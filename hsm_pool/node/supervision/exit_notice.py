@@ -5,13 +5,13 @@ from __future__ import annotations
 import fcntl
 import os
 import threading
-from contextlib import suppress
 from pathlib import Path
 
-from hsm_pool.common.grpc_connection import tls_context
+import grpc
+
+from hsm_pool.common import inner_channels
 from hsm_pool.common.settings import NodeSettings
-from hsm_pool.node.supervision.node_client import CallFailed, NodeClient
-from mhsm.node.v1 import node_pb2
+from mhsm.node.v1 import node_pb2, node_pb2_grpc
 
 _CALL_SECONDS = 1.0
 
@@ -42,7 +42,7 @@ class ExitNotices:
 
     def __init__(self, settings: NodeSettings) -> None:
         self._endpoints = settings.peer_node_endpoints
-        self._context = tls_context(settings.identity)
+        self._credentials = inner_channels.credentials(settings.identity)
         self._threads: list[threading.Thread] = []
 
     def send(self, exited: int) -> None:
@@ -62,8 +62,9 @@ class ExitNotices:
             thread.join()
 
     def _notify(self, endpoint: str, exited: int) -> None:
-        request = node_pb2.NotifyExitRequest(incarnation=exited)
-        # Best effort: without the notice, peers wait for the lease to run out.
-        client = NodeClient(endpoint, self._context)
-        with suppress(CallFailed):
-            client.call("NotifyExit", request, node_pb2.NotifyExitResponse, _CALL_SECONDS)
+        try:
+            with inner_channels.open_channel(endpoint, self._credentials) as channel:
+                stub = node_pb2_grpc.NodeServiceStub(channel)
+                stub.NotifyExit(node_pb2.NotifyExitRequest(incarnation=exited), timeout=_CALL_SECONDS)
+        except grpc.RpcError:
+            return  # best effort: without the notice, peers wait for the lease to run out

@@ -16,18 +16,18 @@ import threading
 from dataclasses import dataclass
 from pathlib import Path
 
+import grpc
 import structlog
 
+from hsm_pool.common import inner_channels
 from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.grpc_connection import tls_context
 from hsm_pool.common.settings import NodeSettings
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.node.supervision import ownership
 from hsm_pool.node.supervision.exit_notice import incarnation
-from hsm_pool.node.supervision.node_client import CallFailed, NodeClient
 from hsm_pool.node.supervision.ownership import NodeUsers
 from hsm_pool.partition.firmware.slots import Slots
-from mhsm.node.v1 import node_pb2
+from mhsm.node.v1 import node_pb2, node_pb2_grpc
 
 _log = structlog.get_logger()
 _RETAINED_GENERATIONS = 2
@@ -40,6 +40,11 @@ _PAUSE_SECONDS = 1.0
 _WAIT_SECONDS = 30
 """How long a partition may hold a call while it has no new admission to report."""
 _CALL_SECONDS = _WAIT_SECONDS + 2.0
+_OPTIONS = (
+    ("grpc.max_reconnect_backoff_ms", 1_000),
+    ("grpc.use_local_subchannel_pool", 1),
+    ("grpc.http2.bdp_probe", 0),
+)
 _FILE = "admission.json"
 
 
@@ -124,14 +129,17 @@ class AdmissionWatch:
     """
 
     def __init__(self, settings: NodeSettings, known: int) -> None:
-        context = tls_context(settings.identity)
-        self._clients = [NodeClient(endpoint, context) for endpoint in settings.peer_node_endpoints]
+        credentials = inner_channels.credentials(settings.identity)
+        self._channels = [
+            inner_channels.open_channel(endpoint, credentials, _OPTIONS)
+            for endpoint in settings.peer_node_endpoints
+        ]
         self._taken = known
         self._stopping = threading.Event()
         self.reader, self._writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         self._threads = [
-            threading.Thread(target=self._run, args=(client, known), name="admission", daemon=True)
-            for client in self._clients
+            threading.Thread(target=self._run, args=(stub, known), name="admission", daemon=True)
+            for stub in map(node_pb2_grpc.NodeServiceStub, self._channels)
         ]
         for thread in self._threads:
             thread.start()
@@ -151,19 +159,20 @@ class AdmissionWatch:
     def close(self) -> None:
         """Interrupt the calls in progress and stop the threads."""
         self._stopping.set()
-        for client in self._clients:
-            client.interrupt()
+        for channel in self._channels:
+            channel.close()
         for thread in self._threads:
             thread.join()
         os.close(self.reader)
         os.close(self._writer)
 
-    def _run(self, client: NodeClient, known: int) -> None:
+    def _run(self, stub: node_pb2_grpc.NodeServiceStub, known: int) -> None:
         while not self._stopping.wait(_PAUSE_SECONDS):
             request = node_pb2.GetAdmissionRequest(known_number=known, wait_seconds=_WAIT_SECONDS)
             try:
-                reply = client.call("GetAdmission", request, node_pb2.GetAdmissionResponse, _CALL_SECONDS)
-            except CallFailed:
+                # A blocking call, because a future would start a thread that polls.
+                reply = stub.GetAdmission(request, timeout=_CALL_SECONDS)
+            except (grpc.RpcError, ValueError):  # ValueError: the channel has just been closed
                 continue
             if reply.number > known:
                 known = reply.number

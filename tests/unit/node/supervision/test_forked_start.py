@@ -69,6 +69,12 @@ def report(child: Child) -> Any:
     return json.loads(Lines(child.process.stdout.fileno()).next())
 
 
+def test_importing_the_agent_starts_no_thread() -> None:
+    """A fork would not inherit it. gRPC starts its threads with the first channel."""
+    program = "import os, sys, hsm_pool.node.__main__; sys.exit(len(os.listdir('/proc/self/task')) - 1)"
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=SECONDS_MAX)
+
+
 def test_each_fork_is_a_child_with_only_its_own_descriptors(children: list[Child], tmp_path: Path) -> None:
     forked_start.start_together(children, [sys.executable, "-c", LAUNCHER])
     for position, child in enumerate(children):
