@@ -113,7 +113,8 @@ class _Exchange:
 
     def _end(self, opener: threading.Thread, _: object) -> None:
         """Handle the end of the RPC, on the channel's thread, or on ``opener`` if it had already ended."""
-        error = self._rpc.exception()
+        # A cancelled RPC is its own error, and exception() would raise.
+        error = self._rpc if self._rpc.cancelled() else self._rpc.exception()
         with self._lock:
             self._state.end(partial(from_rpc, error) if error else None)
             self._changed.notify()

@@ -218,6 +218,17 @@ def test_close_ends_a_call_in_flight(servers: Servers, first: Partition) -> None
         pool.sign(*SIGN)
 
 
+def test_a_fork_ends_a_call_that_gets_no_response(servers: Servers, first: Partition) -> None:
+    with ThreadPoolExecutor(1) as threads, Pool(servers.connection, partition=0) as pool:
+        open_streams(lambda: pool.sign(*SIGN))
+        hang(first)
+        in_flight = threads.submit(pool.sign, *SIGN)
+        assert first.entered.wait(60)
+        pool._streams[0]._exchange.stop()  # as before a fork
+        with pytest.raises(CallIndefinite, match="cancelled"):
+            in_flight.result(10)
+
+
 def test_tasks_share_messages_and_close_ends_them(servers: Servers, first: Partition) -> None:
     async def run() -> None:
         async with AsyncPool(servers.connection, partition=0) as pool:
