@@ -107,9 +107,9 @@ def run(pool: InProcessPool, stream: Stream, *streamed: crypto_pb2.StreamedCall)
     return until(attempt, 60, "a call that is not deferred")
 
 
-def signatures_audited(pool: InProcessPool) -> list[dict[str, Any]]:
+def audited(pool: InProcessPool, operation: str = "KeySign") -> list[dict[str, Any]]:
     found = [json.loads(line) for _, line in query.records_from(pool.directory / "nodes/0/audit", 0)]
-    return [record for record in found if record["operationName"] == "KeySign"]
+    return [record for record in found if record["operationName"] == operation]
 
 
 def call_streams(pool: InProcessPool) -> CallStreams:
@@ -121,7 +121,7 @@ def test_calls_have_their_own_outcome_record_and_metric(
 ) -> None:
     with pool.client(partition=0) as client:
         client.sign("keys/ec", "ES256", DIGEST)
-    unary = signatures_audited(pool)[-1]
+    unary = audited(pool)[-1]
     observed: list[tuple[str, str]] = []
     monkeypatch.setattr(CallMetrics, "observe", lambda _, method, code, *__: observed.append((method, code)))
     outcomes = run(
@@ -135,7 +135,7 @@ def test_calls_have_their_own_outcome_record_and_metric(
     )
     assert outcomes == ["response", "deferred", "KEY_NOT_FOUND", "deferred", "INVALID_FIELD"]
     codes = ["INVALID_ARGUMENT", "NOT_FOUND", "OK"]
-    records = sorted(signatures_audited(pool)[-3:], key=lambda record: record["resultSignature"])
+    records = sorted(audited(pool)[-3:], key=lambda record: record["resultSignature"])
     assert [record["resultSignature"] for record in records] == codes
     assert len({record["correlationId"] for record in (unary, *records)}) == 4
     varying = dict.fromkeys(("time", "durationMs", "correlationId"))
@@ -221,7 +221,7 @@ def test_a_message_without_a_slot_is_rejected_and_audited(
     call = sign()
     call.timeout_ms = 2_000_000
     assert run(pool, open_stream(), call, call) == ["OVERLOADED"] * 2
-    assert [record["resultDescription"] for record in signatures_audited(pool)[-2:]] == ["OVERLOADED"] * 2
+    assert [record["resultDescription"] for record in audited(pool)[-2:]] == ["OVERLOADED"] * 2
 
 
 def test_no_result_is_sent_if_its_audit_record_is_not_written(
@@ -241,10 +241,14 @@ def test_no_result_is_sent_if_its_audit_record_is_not_written(
         ([sign(), crypto_pb2.StreamedCall(method="SecureUnwrapKey")], "INVALID_FIELD"),
     ],
 )
-def test_an_invalid_message_ends_the_stream(open_stream: Open, message: list[Any], reason: str) -> None:
+def test_an_invalid_message_ends_the_stream_and_is_audited(
+    pool: InProcessPool, open_stream: Open, message: list[Any], reason: str
+) -> None:
+    before = len(audited(pool, "StreamCalls"))
     with pytest.raises(MHSMError) as raised:
         open_stream().send(*message)
     assert raised.value.reason == reason
+    assert [record["resultDescription"] for record in audited(pool, "StreamCalls")[before:]] == [reason]
 
 
 def test_streams_are_limited_and_leave_room_for_other_calls(pool: InProcessPool, open_stream: Open) -> None:
@@ -254,6 +258,7 @@ def test_streams_are_limited_and_leave_room_for_other_calls(pool: InProcessPool,
     assert not any(stream.send() for stream in streams)
     with pytest.raises(Overloaded):
         open_stream().send()
+    assert audited(pool, "StreamCalls")[-1]["resultDescription"] == "OVERLOADED"
     with pool.client(partition=0) as client:
         assert all(client.sign("keys/ec", "ES256", DIGEST) for _ in range(10))
         assert len(list(client.stream([crypto_pb2.StreamOperationsRequest()]))) == 1

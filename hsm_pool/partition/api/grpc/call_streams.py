@@ -106,7 +106,11 @@ class CallStreams:
             opening = IncomingRequest(
                 caller, STREAM_CALLS, address, Deadline.after(limits.CRYPTO_SECONDS_MAX)
             )
-            with self._pipeline.open_stream(opening), self._counted(caller.uri, context):
+            with (
+                self._pipeline.open_stream(opening),
+                self._auditing_errors(opening),
+                self._counted(caller.uri, context),
+            ):
                 for data in messages:
                     watch.end(watched)
                     if caller.expires_at is not None:
@@ -124,6 +128,14 @@ class CallStreams:
             context.abort_with_status(final_status(failure))
         finally:
             watch.end(watched)
+
+    @contextmanager
+    def _auditing_errors(self, opening: IncomingRequest) -> Iterator[None]:
+        """Audit an error that ends the stream, such as an invalid message (guarantee G7, audit)."""
+        try:
+            yield
+        except MHSMError as error:
+            raise self._pipeline.reject(opening, error) from None
 
     @contextmanager
     def _counted(self, principal: str, context: grpc.ServicerContext) -> Iterator[None]:

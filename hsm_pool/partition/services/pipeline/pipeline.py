@@ -193,6 +193,11 @@ class RequestPipeline:
         """
         return error if isinstance(error, RequestFailed) else self._fail(error, method, None)
 
+    def reject(self, request: IncomingRequest, error: MHSMError) -> RequestFailed:
+        """Audit an error that ends an admitted stream, and return the failure to send."""
+        rule = operations.OPERATIONS.get(request.method)
+        return self._fail(error, request.method, self._new_record(request, rule))
+
     def _new_record(self, request: IncomingRequest, rule: Rule | None) -> Operation:
         caller = request.caller
         name = rule.audit_name if rule else operations.audit_name(request.method)
