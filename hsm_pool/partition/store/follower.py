@@ -193,7 +193,7 @@ class Follower:
             self._renew_now.clear()
             # No one waits for a surrendered or sleeping partition. It still renews occasionally, because that
             # is the only way to detect a stuck watch, which would hide that it was resumed.
-            silent = surrendered if replica.withdrawn else replica.asleep
+            silent = surrendered if replica.withdrawn else replica.may_stay_asleep()
             if not silent or boot_time() >= silent_until:
                 counter += 1
                 surrendered = self._renew_once(counter)

@@ -192,6 +192,11 @@ class Leases:
                 self.keep_awake()
             return self._idleness.asleep
 
+    def may_stay_asleep(self) -> bool:
+        """Return whether this partition sleeps, and no partition's next renewal is overdue."""
+        with self._condition:
+            return self._idleness.asleep and self._idleness.all_idle(boot_time())
+
     @property
     def asleep(self) -> bool:
         """Whether this partition has stopped renewing its lease because the pool is idle."""

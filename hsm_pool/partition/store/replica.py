@@ -156,6 +156,8 @@ class Replica(Applied):
         for _ in range(_ATTEMPTS_MAX):
             result = self.read(decide, deadline, cache_key)
             response = compute(result.value)
+            if self.asleep:  # the computation took longer than the pool waits before it sleeps
+                self.await_awake(deadline)
             if self.unchanged(result):
                 return response
         raise NotFresh(conflict_message)

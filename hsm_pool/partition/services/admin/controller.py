@@ -15,6 +15,7 @@ from dataclasses import dataclass
 
 import structlog
 
+from hsm_pool import limits
 from hsm_pool.errors import InvalidField, Overloaded, PartitionReplaced, PartitionStarting
 from hsm_pool.partition.core.commands import (
     ActivateFirmware,
@@ -24,6 +25,7 @@ from hsm_pool.partition.core.commands import (
     RestartPartition,
     ResumePartition,
 )
+from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.firmware.running import running
 from hsm_pool.partition.runtime.admissions import admit
 from hsm_pool.partition.runtime.command_counter import CommandCounter
@@ -177,6 +179,8 @@ class Commands:
             MHSMError: This partition does not hold the pool's keys, or is shutting down.
         """
         serving = self._partition.holding_keys()
+        if serving:  # a sleeping pool has not compared its clocks recently
+            serving.replica.await_awake(Deadline.after(limits.RENEWAL_SECONDS))
         # Do not use pool time: it stays ahead after a fast clock is corrected.
         agreed_ms = serving.replica.agreed_time_ms() if serving else None
         now_ms = time.time_ns() // 1_000_000 if agreed_ms is None else agreed_ms

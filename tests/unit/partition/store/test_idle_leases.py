@@ -91,6 +91,19 @@ def test_one_renewal_serves_the_first_read_and_wakes_the_others(
     assert sleeping.run(limits.IDLE_SECONDS + 1) == [True] * 3
 
 
+def test_a_long_computation_is_not_repeated(clock: list[float], monkeypatch: pytest.MonkeyPatch) -> None:
+    store = IdleStore(clock)
+    store.run(1)
+    partition, computed = store.partitions[0], []
+    monkeypatch.setattr(partition, "await_awake", lambda _: (partition.keep_awake(), store.renew(0)))
+
+    def compute(_: None) -> None:
+        computed.append(store.run(limits.IDLE_SECONDS + 1))
+
+    partition.respond(lambda _: None, compute, Deadline(clock[0]), "changed")
+    assert computed == [[True] * 3]
+
+
 def test_a_write_waits_for_a_second_partition(sleeping: IdleStore, clock: list[float]) -> None:
     """G6: otherwise no other partition would have saved the write when it is acknowledged."""
     partition = sleeping.partitions[0]
@@ -116,7 +129,10 @@ def test_a_partition_that_cannot_renew_stops_being_available(sleeping: IdleStore
 def test_an_overdue_renewal_wakes_the_pool(sleeping: IdleStore) -> None:
     assert sleeping.renew(0, 1, 2, after=limits.IDLE_RENEWAL_SECONDS) == [True] * 3
     assert sleeping.renew(0, 1, after=limits.IDLE_RENEWAL_SECONDS)[:2] == [True] * 2
-    assert sleeping.renew(0, 0, after=limits.IDLE_RENEWAL_SECONDS)[:2] == [False] * 2
+    assert sleeping.partitions[0].may_stay_asleep()
+    sleeping.renew(after=limits.LEASE_SECONDS)
+    assert not sleeping.partitions[0].may_stay_asleep()
+    assert sleeping.renew(0, 0)[:2] == [False] * 2
     for _ in range(int(2 * limits.IDLE_SECONDS)):
         assert sleeping.renew(0, 1, after=1.0)[:2] == [False] * 2
     assert sleeping.partitions[0].available() == {0, 1}
