@@ -11,8 +11,8 @@ from typing import Final
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 COUNT: Final = 3
-_RSA_BITS: Final = 2048
-"""The minimum for an officer. Larger keys take several times as long, and these are stored unencrypted."""
+_RSA_BITS: Final = 3072
+"""The size that ``mhsm officers create`` uses."""
 
 NewOfficers = list[Future[rsa.RSAPrivateKey]]
 """Each officer's key."""
