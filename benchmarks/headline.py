@@ -151,7 +151,7 @@ def _sign_measurements(
     digest = base64.b64encode(os.urandom(32)).decode()
     targets = {"pool": (rest.sign_request(pool, pool.connection.rest.url), pool.partition_cpu_seconds)}
     targets |= {name: (server.request(ES256, digest), server.cpu_seconds) for name, server in vaults.items()}
-    modes: dict[str, Mode] = {"client": "unary", "stub": "stub"}
+    modes: dict[str, Mode] = {"client": "client", "stub": "stub"}
     found: dict[tuple[str, str], _Measurement] = {}
     for count in _CALLERS:
         for name, (request, cpu_seconds) in targets.items():

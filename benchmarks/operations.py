@@ -22,8 +22,9 @@ from hsm_pool.common.inner_channels import DIRECT
 from mhsm.crypto.v1 import crypto_pb2, crypto_pb2_grpc
 from mhsm.keys.v1 import keys_pb2
 
-Mode = Literal["unary", "batch", "stream", "library", "stub"]
-"""``unary`` is one operation per call of the typed client, and ``stub`` the same with a generated stub."""
+Mode = Literal["unary", "batch", "stream", "library", "stub", "client"]
+"""``unary``, ``stub`` and ``client`` make one call per operation: with the typed client and streaming off,
+with a generated stub, and with the typed client's defaults."""
 MODES: tuple[Mode, ...] = ("unary", "batch", "stream")
 
 PLAINTEXT_BYTES = 1024
@@ -70,15 +71,16 @@ def create_keys(pool: Pool) -> None:
 
 def call_of(operation: Operation, mode: Mode, pool: Pool) -> Callable[[], int]:
     """Return a function that makes one call and returns how many operations it did."""
-    count = 1 if mode == "unary" else operation.batch_items
+    single = mode in {"unary", "client"}
+    count = 1 if single else operation.batch_items
     name = f"keys/{operation.key_id}"
     if operation.algorithm == "A256GCM":
         items = [(os.urandom(PLAINTEXT_BYTES), b"")] * count
-        if mode == "unary":
+        if single:
             return lambda: bool(pool.encrypt(name, operation.algorithm, items[0][0]))
         return lambda: len(pool.encrypt_batch(name, operation.algorithm, items))
     digests = [hashlib.sha256(str(number).encode()).digest() for number in range(count)]
-    if mode == "unary":
+    if single:
         return lambda: bool(pool.sign(name, operation.algorithm, digests[0]))
     return lambda: len(pool.sign_batch(name, operation.algorithm, digests))
 

@@ -67,6 +67,8 @@ class _Work:
         elif task.mode == "stub":
             self._call = stub_call(self._operation, stack.enter_context(stock_channel(pool.connection)))
         else:
+            if task.mode == "unary":
+                pool = stack.enter_context(Pool(pool.connection, streaming=False))
             self._call = call_of(self._operation, task.mode, pool)
 
     def run(self, seconds: float) -> int:
