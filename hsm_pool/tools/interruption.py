@@ -13,6 +13,14 @@ from typing import Any
 _SIGNALS = (signal.SIGINT, signal.SIGTERM, *([signal.SIGHUP] if hasattr(signal, "SIGHUP") else []))
 
 
+class _Interrupted(KeyboardInterrupt):
+    """A subclass, so that the command keeps its exit code.
+
+    If KeyboardInterrupt itself passes through ``exec``, as when an import defines a dataclass, CPython
+    treats it as unhandled and ends the process with SIGINT.
+    """
+
+
 @contextmanager
 def interruptible() -> Iterator[None]:
     """Raise KeyboardInterrupt on the first signal, and ignore later ones so that cleanup can finish."""
@@ -21,7 +29,7 @@ def interruptible() -> Iterator[None]:
     def interrupt(number: int, _: Any) -> None:
         received.append(number)
         if len(received) == 1:
-            raise KeyboardInterrupt
+            raise _Interrupted
 
     with _handled(interrupt):
         yield

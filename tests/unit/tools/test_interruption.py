@@ -61,3 +61,17 @@ def test_an_interrupted_ceremony_start_explains_how_to_cancel() -> None:
     assert "a ceremony may be in progress at partition 2" in told.value.message
     assert "mhsm security-domain cancel --partition 2\nor repeat it" in told.value.next_steps
     assert (told.value.exit_code, told.value.definite) == (130, False)
+
+
+def test_an_interruption_during_an_import_keeps_the_exit_code(tmp_path) -> None:
+    program = """
+import signal, sys
+from hsm_pool.tools.interruption import interruptible
+try:
+    with interruptible():
+        exec("signal.raise_signal(signal.SIGTERM)")
+except KeyboardInterrupt:
+    sys.exit(130)
+"""
+    (tmp_path / "program.py").write_text(program)
+    assert subprocess.run([sys.executable, "-m", "program"], cwd=tmp_path, check=False).returncode == 130
