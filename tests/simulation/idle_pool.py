@@ -68,6 +68,9 @@ class IdlePool(Pool):
         scheduler, draw = self.scheduler, self.scheduler.draw
         scheduler.until_pause = 1 << 60  # a stalled thread could exceed the client's timeout
         scheduler.sleep(4.0)
+        self._call(CHECKER, "cached", ("create", False), 0)
+        for partition in self.partitions:  # a cached decision must not outlive the lease
+            self._call(CHECKER, "cached", ("sign",), partition.index)
         self._until(self._asleep, "the pool does not fall asleep")
         revision = self.store.revision
         scheduler.sleep(6.0)
@@ -78,7 +81,6 @@ class IdlePool(Pool):
             self.say(f"kill partition {other.index} without notice")
             scheduler.after(0.0, other.kill)
             scheduler.sleep(0.001)
-        operation = draw.choice([("sign",), ("get",)])
-        if not self._call(CHECKER, self._key_ids[0], operation, called.index):
+        if not self._call(CHECKER, "cached", ("sign",), called.index):
             raise Failure("the first request after an idle period fails")
         super()._heal()
