@@ -16,7 +16,7 @@ from hsm_pool.client.errors import CallIndefinite, PoolUnreachable
 from hsm_pool.errors import AvailabilityError, CeremonyState, PartitionStarting
 from tests.support.fabric_access import mhsm_fabric
 from tests.support.kernel import needs_landlock, needs_mounts
-from tests.support.running_pool import ROOT, RunningPool, TestOfficer, until
+from tests.support.running_pool import ROOT, PoolSetupError, RunningPool, TestOfficer, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.full, needs_mounts, needs_landlock]
 _PACKAGES = ("hsm_pool", "security_domain", "mhsm", "fabric_controller")
@@ -69,8 +69,9 @@ def pool(tmp_path_factory: pytest.TempPathFactory, officers: list[TestOfficer]) 
     try:
         install(running.installation)
         # Its partitions cannot start a ceremony child any more; without keys they restart by themselves.
-        with pytest.raises(PartitionStarting, match="was reinstalled"):
+        with pytest.raises(PoolSetupError, match="was reinstalled") as raised:
             running.activate(officers[:3], 2)
+        assert isinstance(raised.value.__cause__, PartitionStarting)
         until(lambda: restarted(running, officers[:3]), 60, "a partition that was restarted")
         running.activate(officers[:3], 2)
         yield running
