@@ -250,7 +250,8 @@ def names_in(message: Descriptor) -> set[str]:
 @pytest.mark.parametrize(
     "method",
     default_cases(
-        [name for name in METHODS if fields_of(name).keys() - {"request_id"}],
+        # Every timestamp is a valid "since".
+        [name for name in METHODS if fields_of(name).keys() - {"request_id", "since"}],
         *("Verify", "WrapKey", "CreateVault", "CreateCertificate", "ImportCertificate", "MergeCertificate"),
     ),
 )

@@ -80,7 +80,7 @@ class StockClient(ExitStack):
         def attempt() -> list[Any]:
             try:
                 responses = list(call(iter([request]), timeout=60))
-                status = responses[0].error if described.server_streaming else None
+                status = getattr(responses[0], "error", None) if described.server_streaming else None
             except grpc.RpcError as error:
                 status = rpc_status.from_call(error)
                 assert status, error
