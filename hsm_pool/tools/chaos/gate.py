@@ -17,7 +17,7 @@ class Gate:
 
     @contextmanager
     def admit(self) -> Iterator[None]:
-        """Wait until the gate is open, then run the block. Whoever closes the gate must open it again."""
+        """Wait until the gate is open, then run the block. A caller that closes the gate must reopen it."""
         with self._changed:
             self._changed.wait_for(lambda: self._is_open)
             self._admitted += 1
