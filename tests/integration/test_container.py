@@ -19,6 +19,9 @@ from pathlib import Path
 from urllib.parse import quote, urlencode, urlsplit
 
 import pytest
+
+pytest.importorskip("azure.keyvault.secrets", reason="Azure's SDK is not installed (scripts/setup azure)")
+
 from azure.keyvault.secrets import SecretClient
 from testcontainers.core import container as testcontainers
 from testcontainers.core.config import testcontainers_config

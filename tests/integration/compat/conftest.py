@@ -4,20 +4,24 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from hsm_pool import limits
 from tests.in_process.pool import InProcessPool
-from tests.integration.compat.programs import Azure
 from tests.support.running_pool import TestOfficer
+
+if TYPE_CHECKING:
+    from tests.integration.compat.programs import Azure
 
 _NEVER_SECONDS = 3600.0
 
 
 @pytest.fixture(scope="module")
 def connected(make_api_pool: Callable[..., InProcessPool], officers: list[TestOfficer]) -> Iterator[Azure]:
+    from tests.integration.compat.programs import Azure  # needs Azure's SDK, which --quick does not install
+
     pool = make_api_pool(testing=True)
     pool.activate(officers, 2)
     resolve = socket.getaddrinfo

@@ -8,6 +8,9 @@ from datetime import UTC, datetime
 from typing import Any
 
 import pytest
+
+pytest.importorskip("azure.keyvault.secrets", reason="Azure's SDK is not installed (scripts/setup azure)")
+
 import requests
 from azure.core.exceptions import HttpResponseError, ResourceNotFoundError
 
