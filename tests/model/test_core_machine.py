@@ -49,7 +49,7 @@ from hsm_pool.partition.core.model import (
     version_name,
 )
 from hsm_pool.partition.core.objects import lifecycle, rotation
-from hsm_pool.partition.core.state import Overlay
+from hsm_pool.partition.core.state import Overlay, pool_record
 from tests.model.reference import Policy, ReferencePool, Refused, Version
 from tests.support.core_commands import oid
 from tests.support.states import MutableState
@@ -389,7 +389,7 @@ class CoreMachine(RuleBasedStateMachine):
                 assert isinstance(found, ObjectVersion)
                 assert as_reference(found) == version
                 assert found.sealed_material.nonce == version.version_id[:12].encode()
-        assert lifecycle.pool_record(view).drained == reference.drained
+        assert pool_record(view).drained == reference.drained
         assert len(reference.drained) <= 1, "G5: never are two partitions drained"
         if not view.changes:
             self._check_committed(everything)

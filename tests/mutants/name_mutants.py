@@ -37,7 +37,7 @@ MUTANTS = (
         "a read of a case variant of a key name does not wait for a pending purge",
         "G2",
         "hsm_pool/partition/core/cluster/freshness.py",
-        '    return ("key", folded(name[1])) if name[0] == "key" else name\n',
+        '    return ("key", name[1].lower()) if name[0] == "key" else name\n',
         "    return name\n",
         (f"{_NAMES}::test_pending_change_is_awaited_in_every_spelling",),
     ),

@@ -40,8 +40,8 @@ MUTANTS = (
         "a role on a vault applies to all vaults with that name prefix",
         "G8",
         _ROLES,
-        'f"{folded(wanted)}/".startswith(f"{folded(assigned)}/")',
-        "folded(wanted).startswith(folded(assigned))",
+        'f"{wanted.lower()}/".startswith(f"{assigned.lower()}/")',
+        "wanted.lower().startswith(assigned.lower())",
         (_TOLD,),
     ),
     Mutant(

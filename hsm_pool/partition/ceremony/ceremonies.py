@@ -103,16 +103,8 @@ class Ceremonies:
             attempt = self._attempts.live()
             if attempt and attempt.request_digest == digest:
                 return attempt.snapshot()
-            attempt_id = os.urandom(ATTEMPT_ID_BYTES)
-            create = ceremony_pb2.CreateCommand(
-                pool_id=self._partition.settings.pool_id,
-                generation=1,
-                officer_certificates_der=certificates_der,
-                required=required,
-                attempt_id=attempt_id,
-            )
-            request = ceremony_pb2.CeremonyRequest(create=create)
-            started = self._attempts.begin(Purpose.ACTIVATION, attempt_id, request)
+            pool_id = self._partition.settings.pool_id
+            started = self._create(Purpose.ACTIVATION, pool_id, 1, certificates_der, required)
             started.request_digest = digest
             return started.snapshot()
 
@@ -145,7 +137,7 @@ class Ceremonies:
                 )
             elif file:
                 file, azure_file = _split_by_format(file)
-            attempt = self._open(Purpose.RECOVERY, file, azure_file, sealed, give_keys=True)
+            attempt = self._open(Purpose.RECOVERY, file, azure_file, sealed)
             attempt.new_pool = status.state is PartitionState.PROVISIONED
             return attempt.snapshot()
 
@@ -198,16 +190,9 @@ class Ceremonies:
         with self._lock:
             header = epochs.active_header(self._partition)
             domain = container.parse(header.security_domain_file)
-            attempt_id = os.urandom(ATTEMPT_ID_BYTES)
-            create = ceremony_pb2.CreateCommand(
-                pool_id=domain.pool_id,
-                generation=domain.generation + 1,
-                officer_certificates_der=certificates_der,
-                required=required,
-                attempt_id=attempt_id,
+            attempt = self._create(
+                Purpose.NEW_GENERATION, domain.pool_id, domain.generation + 1, certificates_der, required
             )
-            request = ceremony_pb2.CeremonyRequest(create=create)
-            attempt = self._attempts.begin(Purpose.NEW_GENERATION, attempt_id, request)
             attempt.old_header_digest = pool_header.digest(header)
             return attempt.snapshot()
 
@@ -301,9 +286,6 @@ class Ceremonies:
                 self._attempts.end()
         return attempt.snapshot()
 
-    def _transfer_key_name(self) -> str:
-        return f"mhsm-{self._partition.settings.pool_id[:16]}"
-
     def cancel(self, attempt_id: bytes) -> None:
         """Abort the ceremony and discard its shares.
 
@@ -316,6 +298,19 @@ class Ceremonies:
 
     # -- starting ------------------------------------------------------------------------
 
+    def _create(
+        self, purpose: Purpose, pool_id: str, generation: int, certificates_der: list[bytes], required: int
+    ) -> Attempt:
+        attempt_id = os.urandom(ATTEMPT_ID_BYTES)
+        command = ceremony_pb2.CreateCommand(
+            pool_id=pool_id,
+            generation=generation,
+            officer_certificates_der=certificates_der,
+            required=required,
+            attempt_id=attempt_id,
+        )
+        return self._attempts.begin(purpose, attempt_id, ceremony_pb2.CeremonyRequest(create=command))
+
     def _open(
         self,
         purpose: Purpose,
@@ -323,21 +318,21 @@ class Ceremonies:
         azure_file: bytes,
         sealed: record_pb2.SealedEpoch,
         *,
-        give_keys: bool = False,
         new_officers: list[bytes] | None = None,
         new_required: int = 0,
     ) -> Attempt:
         attempt_id = os.urandom(ATTEMPT_ID_BYTES)
+        is_recovery = purpose is Purpose.RECOVERY
         command = ceremony_pb2.OpenCommand(
             security_domain_file=file,
             azure_security_domain_file=azure_file,
             attempt_id=attempt_id,
             sealed_pool_keys=sealed.sealed_pool_keys,
             epoch=sealed.epoch,
-            give_keys=give_keys,
+            give_keys=is_recovery,
             new_officer_certificates_der=new_officers or [],
             new_required=new_required,
-            transfer_key_name=self._transfer_key_name() if purpose is Purpose.RECOVERY else "",
+            transfer_key_name=f"mhsm-{self._partition.settings.pool_id[:16]}" if is_recovery else "",
         )
         return self._attempts.begin(purpose, attempt_id, ceremony_pb2.CeremonyRequest(open=command))
 

@@ -118,9 +118,7 @@ def rotate(
 
 def sealed(domain: SecurityDomainFile, keys: PoolKeys, epoch: int) -> record_pb2.SealedEpoch:
     """Encrypt the pool's keys to the security domain's recovery key with HPKE, with ``epoch`` as active."""
-    secret = record_pb2.PoolKeysSecret.FromString(keys.export().reveal())
-    secret.epoch = epoch
-    plaintext = secret.SerializeToString(deterministic=True)
+    plaintext = keys.at_epoch(epoch).export().reveal()
     return record_pb2.SealedEpoch(
         epoch=epoch,
         sealed_pool_keys=seal_pool_keys(

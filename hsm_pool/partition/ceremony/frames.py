@@ -40,6 +40,4 @@ def read_frame(stream: IO[bytes], kind: type[M]) -> M | None:
     body = stream.read(length)
     if len(body) < length:
         raise ValueError(f"the frame is truncated: expected {length} bytes, got {len(body)}")
-    message = kind()
-    message.ParseFromString(body)
-    return message
+    return kind.FromString(body)

@@ -6,8 +6,7 @@ import os
 import subprocess
 import sys
 import threading
-from types import TracebackType
-from typing import Self
+from contextlib import suppress
 
 from hsm_pool.errors import CeremonyState, InvalidField, MHSMError, ShareRefused
 from hsm_pool.partition.ceremony.frames import read_frame, write_frame
@@ -17,7 +16,7 @@ _RESPONSE_SECONDS = 60.0
 
 
 class CeremonyChild:
-    """A running ceremony child process. Use it as a context manager, or call :meth:`close`.
+    """A running ceremony child process. Call :meth:`close` when done.
 
     Not thread-safe: the ceremony lock serializes the commands of an attempt.
     """
@@ -35,11 +34,6 @@ class CeremonyChild:
         )
         self.answered = False
         """Whether the child has started and sent at least one response."""
-
-    @property
-    def process_id(self) -> int:
-        """Process id, for tests that kill it."""
-        return self._process.pid
 
     @property
     def alive(self) -> bool:
@@ -80,18 +74,8 @@ class CeremonyChild:
         self._process.wait()
         for stream in (self._process.stdin, self._process.stdout):
             if stream:
-                try:
+                with suppress(OSError):  # unflushed input of a dead child
                     stream.close()
-                except OSError:  # unflushed input of a dead child
-                    continue
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.close()
 
 
 def refused(refusal: ceremony_pb2.Refusal) -> MHSMError:

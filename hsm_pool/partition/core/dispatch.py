@@ -46,7 +46,7 @@ from hsm_pool.partition.core.model import (
     checkpoint_name,
 )
 from hsm_pool.partition.core.objects import lifecycle, vaults
-from hsm_pool.partition.core.state import Changes, View
+from hsm_pool.partition.core.state import Changes, View, pool_record
 from hsm_pool.partition.core.testing import baseline, clock, faults, reset
 
 
@@ -97,7 +97,7 @@ def apply(command: Command, view: View) -> Outcome:  # noqa: C901 - one case per
             changes = {PAYMENT: command.record}
         case UpdateSettings():
             allowed = command.key_management_through_arm
-            changes = {POOL: replace(lifecycle.pool_record(view), key_management_through_arm=allowed)}
+            changes = {POOL: replace(pool_record(view), key_management_through_arm=allowed)}
         case _:
             changes = membership.apply(command, view)
     return Outcome(EmptyReply(), changes)

@@ -593,11 +593,6 @@ def object_name(object_id: ObjectId) -> RecordName:
     return ("key", str(object_id))
 
 
-def folded(text: str) -> str:
-    """Return the lowercase form of a scope or record name part, for case-insensitive comparison."""
-    return text.lower()
-
-
 def version_name(object_id: ObjectId, version_id: str) -> RecordName:
     """Return the record name of an object version."""
     return ("version", str(object_id), version_id)
@@ -728,7 +723,9 @@ def _text_bytes(texts: tuple[str, ...]) -> int:
     return sum(len(text.encode()) + 4 for text in texts)
 
 
-def stored_bytes(record: Record) -> int:
-    """Estimate the space that a record takes in the store, including padding to a size bucket."""
+def stored_bytes(record: Record | None) -> int:
+    """Estimate the space that a record takes in the store, including padding to a size bucket; 0 for None."""
+    if record is None:
+        return 0
     size = bytes_about(record)
     return min(2 * size, size + 4096) + 200

@@ -18,13 +18,10 @@ from hsm_pool.partition.core.model import (
     AccessRecord,
     ObjectRecord,
     PoolRecord,
-    PrincipalRecord,
     Record,
     RecordName,
     RequestRecord,
-    RoleDefinitionRecord,
     StagedRecord,
-    VaultRecord,
     name_of,
     stored_bytes,
 )
@@ -210,7 +207,7 @@ class State:
         removed: list[ObjectId] = []
         for name, record in changes.items():
             before = self._records.get(name)
-            self._bytes[name[0]] += _bytes_of(record) - _bytes_of(before)
+            self._bytes[name[0]] += stored_bytes(record) - stored_bytes(before)
             either = record or before
             if isinstance(either, ObjectRecord):
                 if before is None or record is None:
@@ -314,7 +311,7 @@ class Overlay:
         """Return all principals that have role assignments, all custom role definitions and all vaults."""
         found = {name_of(record): record for record in self._base.access_records()}
         for name, record in self._changes.items():
-            if isinstance(record, PrincipalRecord | RoleDefinitionRecord | VaultRecord):
+            if isinstance(record, AccessRecord):
                 found[name] = record
             else:
                 found.pop(name, None)
@@ -325,7 +322,7 @@ class Overlay:
         for name, record in changes.items():
             before = self._changes[name] if name in self._changes else self._base.get(name)
             added = (record is not None) - (before is not None)
-            self._bytes[name[0]] += _bytes_of(record) - _bytes_of(before)
+            self._bytes[name[0]] += stored_bytes(record) - stored_bytes(before)
             self._counts[name[0]] += added
             if isinstance(changed := record or before, ObjectRecord):
                 self._key_counts[changed.object_id.vault] += added
@@ -333,5 +330,7 @@ class Overlay:
             self._changes[name] = record
 
 
-def _bytes_of(record: Record | None) -> int:
-    return stored_bytes(record) if record else 0
+def pool_record(view: View) -> PoolRecord:
+    """Return the record of pool-wide state, or its defaults if none is stored."""
+    record = view.get(POOL)
+    return record if isinstance(record, PoolRecord) else PoolRecord()

@@ -5,7 +5,7 @@
 2. That member is removed from the cluster, and a new one is added at the same address.
 3. A second mutation marks the admission as complete. Only then does the dead partition's node agent move
    its data directories aside and start empty. A member that returned with its old ID but without its data
-       would break etcd's guarantees.
+   would break etcd's guarantees.
 
 Every step is idempotent, so any partition can retry it after a crash.
 """

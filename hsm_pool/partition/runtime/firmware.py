@@ -30,7 +30,6 @@ from hsm_pool.partition.firmware.running import running
 from hsm_pool.partition.firmware.slots import Slots
 
 if TYPE_CHECKING:
-    from hsm_pool.partition.firmware.published_images import Published
     from hsm_pool.partition.firmware.update import FirmwareSource
 
 _log = structlog.get_logger()
@@ -108,7 +107,11 @@ class PartitionFirmware:
             _log.warning("firmware not staged", version=version, reason=error.message)
             raise
         with self._lock:
-            self._check_floor(published, floor)
+            security_version = published.manifest.security_version
+            if security_version < floor:
+                raise FirmwareRefused(
+                    f"security version {security_version} is below the pool's minimum, {floor}"
+                )
             slots.stage(content, published.manifest, published.measurement)
         _log.info("firmware staged", version=version)
 
@@ -258,13 +261,6 @@ class PartitionFirmware:
         if self._source is None or self._slots is None:
             raise FirmwareRefused("this pool has no firmware repository")
         return self._source, self._slots
-
-    @staticmethod
-    def _check_floor(published: Published, floor: int) -> None:
-        if published.manifest.security_version < floor:
-            raise FirmwareRefused(
-                f"security version {published.manifest.security_version} is below the pool's minimum, {floor}"
-            )
 
     def _policy(self) -> ReleasePolicy:
         """Build the attestation policy for peers.

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import threading
 
-from cryptography.hazmat.primitives import hpke, serialization
+from cryptography.hazmat.primitives import hpke
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
 
 from hsm_pool.common.secret import SecretBytes
@@ -29,10 +29,6 @@ _NONCES_MAX = 16
 
 class PeerSilent(Exception):
     """A peer did not report whether it has the pool's keys, or cannot provide them yet."""
-
-
-def _public_bytes(key: X25519PublicKey) -> bytes:
-    return key.public_bytes(serialization.Encoding.Raw, serialization.PublicFormat.Raw)
 
 
 class HealGiver:
@@ -116,7 +112,7 @@ class HealAttempt:
 
     def request(self, nonce: bytes) -> peer_pb2.HealRequest:
         """Build the request for the pool's keys, bound to the nonce that the peer issued."""
-        public_key = _public_bytes(self._key.public_key())
+        public_key = self._key.public_key().public_bytes_raw()
         self._transcript = (nonce, self._healing_nonce, public_key, self._own_tls_key)
         data = report_data("heal/request", *self._transcript)
         return peer_pb2.HealRequest(

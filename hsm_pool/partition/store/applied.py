@@ -35,14 +35,13 @@ class Applied(Leases):
         self.on_loaded: Callable[[PoolRecord], None] = lambda _: None
         """Called with the loaded pool record, before any loaded data is served."""
 
-    def add_keys(self, keys: PoolKeys) -> PoolKeys:
-        """Add pool keys to the keyring, publish a new snapshot with it, and return the keyring.
+    def add_keys(self, keys: PoolKeys) -> None:
+        """Add pool keys to the keyring, and publish a new snapshot with it.
 
         This does not change which key-encryption key is active. Only a committed transaction does that.
         """
         with self._condition:
             self._snapshot = replace(self._snapshot, keys=self.keys.merged(keys))
-            return self.keys
 
     def load(self, revision: int, values: Mapping[str, bytes], known: tuple[int, bytes] | None) -> None:
         """Replace the state with all of the pool's records (the table), read from etcd at one revision.

@@ -275,17 +275,6 @@ def decode(record_type: int, body: bytes) -> Record:  # noqa: C901 - one case pe
         return _decode_baseline(message.baseline)
     if which == "faults" and record_type == FAULTS:
         return decode_faults(message.faults)
-    if record_type in {EXTERNAL_KEY_MANAGER, EXTERNAL_ENDPOINTS}:
-        return _decode_external(record_type, message)
-    if which == "payment" and record_type == PAYMENT:
-        return _decode_payment(message.payment)
-    if which == "vault" and record_type == VAULT:
-        return decode_vault(message.vault)
-    raise ValueError("a record's body does not match its type")
-
-
-def _decode_external(record_type: int, message: record_pb2.Record) -> Record:
-    which = message.WhichOneof("record")
     if which == "external_key_manager" and record_type == EXTERNAL_KEY_MANAGER:
         manager = message.external_key_manager
         return ExternalKeyManagerRecord(
@@ -298,6 +287,10 @@ def _decode_external(record_type: int, message: record_pb2.Record) -> Record:
         )
     if which == "external_endpoints" and record_type == EXTERNAL_ENDPOINTS:
         return _decode_endpoints(message.external_endpoints)
+    if which == "payment" and record_type == PAYMENT:
+        return _decode_payment(message.payment)
+    if which == "vault" and record_type == VAULT:
+        return decode_vault(message.vault)
     raise ValueError("a record's body does not match its type")
 
 

@@ -356,7 +356,7 @@ class Committer:
                 continue
             # Each change costs one operation; the head and the log entry two more.
             room = limits.OPERATIONS_PER_TRANSACTION_MAX - 2 - len(overlay.changes)
-            size = sum(stored_bytes(record) for record in scratch.changes.values() if record)
+            size = sum(map(stored_bytes, scratch.changes.values()))
             if size > limits.TRANSACTION_BYTES_MAX:
                 refusal = PayloadTooLarge(
                     f"the change must fit into one transaction of {limits.TRANSACTION_BYTES_MAX} bytes, got "

@@ -70,13 +70,16 @@ class Follower:
 
     def close(self) -> None:
         """End the threads."""
+        self._signal_stop()
+        for thread in self._threads:
+            if thread is not threading.current_thread():
+                thread.join()
+
+    def _signal_stop(self) -> None:
         self._stopping.set()
         self._watch_stop.set()
         self._renew_now.set()
         self._loaded.set()
-        for thread in self._threads:
-            if thread is not threading.current_thread():
-                thread.join()
 
     def _confirm_applied(self) -> None:
         """Send a renewal at once, because the writer waits for it."""
@@ -88,10 +91,7 @@ class Follower:
             try:
                 target()
             except Tampered as error:
-                self._stopping.set()
-                self._watch_stop.set()
-                self._renew_now.set()
-                self._loaded.set()
+                self._signal_stop()
                 self._replica.stop()
                 _log.error("store tampered with", reason=str(error))
                 self._on_tampered(str(error))

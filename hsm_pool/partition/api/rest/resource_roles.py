@@ -27,7 +27,7 @@ from hsm_pool.partition.api.rest.role_routes import (
 )
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.commands import Reply, RoleAssignmentReply
-from hsm_pool.partition.core.model import RoleAssignment, folded
+from hsm_pool.partition.core.model import RoleAssignment
 from hsm_pool.partition.services.admin.roles import Roles, VaultAssignment
 from hsm_pool.partition.services.pipeline import values
 from hsm_pool.partition.services.pipeline.mutations import Request
@@ -136,7 +136,7 @@ def _reject_scope(_: RestCall) -> Response:
 
 
 def _contains(outer: str, inner: str) -> bool:
-    return f"{folded(inner)}/".startswith(f"{folded(outer)}/")
+    return f"{inner.lower()}/".startswith(f"{outer.lower()}/")
 
 
 def _url_scope(request: RestCall) -> str:

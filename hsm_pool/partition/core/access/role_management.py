@@ -130,6 +130,12 @@ def assignments(view: View) -> list[RoleAssignment]:
     return sorted(found, key=lambda assignment: (assignment.scope, assignment.name))
 
 
+def assignments_of(view: View, principal_id: str) -> tuple[RoleAssignment, ...]:
+    """Return the role assignments of one principal."""
+    record = view.get(principal_name(principal_id))
+    return record.assignments if isinstance(record, PrincipalRecord) else ()
+
+
 def assignment(view: View, scope: str, name: str) -> RoleAssignment:
     """Return a role assignment.
 
@@ -157,11 +163,9 @@ def initial(assigned: list[RoleAssignment]) -> Changes:
     return changes
 
 
-def _create_definition(
-    command: CreateRoleDefinition, view: View
-) -> tuple[RoleDefinitionReply, dict[RecordName, Record | None]]:
+def _create_definition(command: CreateRoleDefinition, view: View) -> tuple[RoleDefinitionReply, Changes]:
     record = command.definition
-    touched = _touched(view)
+    counter = counter_change(view)
     full_names = {role.role_name.casefold() for role in _BUILT_IN.values()}
     # The CLI accepts built-in names without "Managed HSM", so a custom role must not use those either.
     built_in_names = full_names | {name.removeprefix("managed hsm ") for name in full_names}
@@ -178,27 +182,23 @@ def _create_definition(
         raise LimitExceeded(
             f"the pool already has the maximum of {limits.ROLE_DEFINITIONS_MAX} custom role definitions"
         )
-    return RoleDefinitionReply(record), {role_definition_name(record.role_definition_id): record, **touched}
+    return RoleDefinitionReply(record), {role_definition_name(record.role_definition_id): record, **counter}
 
 
-def _delete_definition(
-    command: DeleteRoleDefinition, view: View
-) -> tuple[RoleDefinitionReply, dict[RecordName, Record | None]]:
+def _delete_definition(command: DeleteRoleDefinition, view: View) -> tuple[RoleDefinitionReply, Changes]:
     if command.role_definition_id in _BUILT_IN:
         raise InvalidField("a built-in role cannot be deleted", field="role_definition_id")
     record = definition(view, command.role_definition_id)
     return RoleDefinitionReply(record), {
         role_definition_name(command.role_definition_id): None,
-        **_touched(view),
+        **counter_change(view),
     }
 
 
-def _create_assignment(
-    command: CreateRoleAssignment, view: View
-) -> tuple[RoleAssignmentReply, dict[RecordName, Record | None]]:
+def _create_assignment(command: CreateRoleAssignment, view: View) -> tuple[RoleAssignmentReply, Changes]:
     new = command.assignment
     new = replace(new, scope=roles.stored_scope(view, new.scope))
-    touched = _touched(view)
+    counter = counter_change(view)
     definition(view, new.role_definition_id)
     _check_kind(view, new)
     existing = assignments(view)
@@ -215,10 +215,9 @@ def _create_assignment(
         _check_room(view, existing, new)
     if new.description or new.condition:
         _check_descriptions([new, *(other for other in existing if other != replaced)])
-    record = view.get(principal_name(new.principal_id))
-    before = record.assignments if isinstance(record, PrincipalRecord) else ()
+    before = assignments_of(view, new.principal_id)
     changed = PrincipalRecord(new.principal_id, (*(other for other in before if other != replaced), new))
-    return RoleAssignmentReply(new), {principal_name(new.principal_id): changed, **touched}
+    return RoleAssignmentReply(new), {principal_name(new.principal_id): changed, **counter}
 
 
 def _updated(stored: RoleAssignment, command: CreateRoleAssignment) -> RoleAssignment:
@@ -328,15 +327,11 @@ def _check_room(view: View, existing: list[RoleAssignment], new: RoleAssignment)
         raise LimitExceeded(f"{new.principal_id} already has the maximum of {of_principal} role assignments")
 
 
-def _delete_assignment(
-    command: DeleteRoleAssignment, view: View
-) -> tuple[RoleAssignmentReply, dict[RecordName, Record | None]]:
+def _delete_assignment(command: DeleteRoleAssignment, view: View) -> tuple[RoleAssignmentReply, Changes]:
     found = assignment(view, command.scope, command.name)
-    record = view.get(principal_name(found.principal_id))
-    before = record.assignments if isinstance(record, PrincipalRecord) else ()
-    left = tuple(other for other in before if other != found)
+    left = tuple(other for other in assignments_of(view, found.principal_id) if other != found)
     changed = PrincipalRecord(found.principal_id, left) if left else None
-    return RoleAssignmentReply(found), {principal_name(found.principal_id): changed, **_touched(view)}
+    return RoleAssignmentReply(found), {principal_name(found.principal_id): changed, **counter_change(view)}
 
 
 def without_scope(view: View, scope: str) -> Changes:
@@ -352,13 +347,12 @@ def without_scope(view: View, scope: str) -> Changes:
     for principal_id in sorted(
         {found.principal_id for found in assignments(view) if is_removed(found.scope)}
     ):
-        record = view.get(principal_name(principal_id))
-        before = record.assignments if isinstance(record, PrincipalRecord) else ()
-        left = tuple(other for other in before if not is_removed(other.scope))
+        left = tuple(other for other in assignments_of(view, principal_id) if not is_removed(other.scope))
         changes[principal_name(principal_id)] = PrincipalRecord(principal_id, left) if left else None
-    return {**changes, **_touched(view)} if changes else changes
+    return {**changes, **counter_change(view)} if changes else changes
 
 
-def _touched(view: View) -> dict[RecordName, Record | None]:
+def counter_change(view: View) -> Changes:
+    """Return the change that increments the ROLES record. Every RBAC change must include it."""
     record = view.get(ROLES)
     return {ROLES: RolesRecord(record.changes + 1 if isinstance(record, RolesRecord) else 1)}

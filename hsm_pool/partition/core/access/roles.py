@@ -27,7 +27,6 @@ from hsm_pool.partition.core.model import (
     PrincipalRecord,
     RoleDefinitionRecord,
     VaultRecord,
-    folded,
     principal_name,
     role_definition_name,
     vault_name,
@@ -474,7 +473,7 @@ def covers(view: View, assigned: str, wanted: str) -> bool:
     A vault role can be assigned for all vaults (at "/"), for one vault, or for one object in a vault.
     """
     if vault_of_scope(wanted):
-        return assigned == WHOLE_POOL or f"{folded(wanted)}/".startswith(f"{folded(assigned)}/")
+        return assigned == WHOLE_POOL or f"{wanted.lower()}/".startswith(f"{assigned.lower()}/")
     return assigned in _WHOLE_POOL_SCOPES or same_scope(view, assigned, wanted)
 
 
@@ -517,10 +516,6 @@ def actions_of(view: View, role_definition_id: str) -> frozenset[Action]:
     record = view.get(role_definition_name(role_definition_id))
     if not isinstance(record, RoleDefinitionRecord):
         return frozenset()
-    return _effective(record)
-
-
-def _effective(record: RoleDefinitionRecord) -> frozenset[DataAction]:
     # Unknown data actions, written by a later release, allow nothing.
     known = {action.value: action for action in DataAction}
     allowed = set(record.data_actions) - set(record.not_data_actions)

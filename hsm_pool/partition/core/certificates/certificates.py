@@ -30,7 +30,6 @@ from hsm_pool.partition.core.state import Changes, View
 IN_PROGRESS = "inProgress"
 COMPLETED = "completed"
 CANCELLED = "cancelled"
-FAILED = "failed"
 """Statuses of a certificate operation, as Azure spells them."""
 
 

@@ -60,6 +60,8 @@ _PAIR = re.compile(
         \s*+ (?P<end> [,;+] | $ )""",
     re.VERBOSE | re.DOTALL,
 )
+_ESCAPED = re.compile(rf'\\({_ESCAPABLE})|"(")')
+_AMBIGUOUS_BACKSLASH = re.compile(rf"\\(?={_ESCAPABLE}|$)")
 _NEEDS_QUOTES = re.compile(r'^\s|[\s\\]$|[,;+="<>#\n\r]|^$')
 
 
@@ -127,7 +129,7 @@ def _value(match: re.Match[str]) -> str:
     quoted = match["quoted"]
     value = _without_trailing_whitespace(match["bare"]) if quoted is None else quoted
     # Any other backslash is literal: Windows has no escapes, and has names such as DOMAIN\user.
-    return re.sub(rf'\\({_ESCAPABLE})|"(")', lambda found: found[1] or found[2], value)
+    return _ESCAPED.sub(lambda found: found[1] or found[2], value)
 
 
 def _without_trailing_whitespace(bare: str) -> str:
@@ -137,5 +139,5 @@ def _without_trailing_whitespace(bare: str) -> str:
 
 
 def _quoted(value: str) -> str:
-    escaped = re.sub(rf"\\(?={_ESCAPABLE}|$)", r"\\\\", value).replace('"', '""')
+    escaped = _AMBIGUOUS_BACKSLASH.sub(r"\\\\", value).replace('"', '""')
     return f'"{escaped}"' if _NEEDS_QUOTES.search(value) else escaped

@@ -15,7 +15,7 @@ from hsm_pool import limits
 from hsm_pool.errors import CeremonyState
 from hsm_pool.partition.core.commands import ActivateEpoch, HoldEpoch, ProposeEpoch, ReplaceSecurityDomain
 from hsm_pool.partition.core.model import POOL, PoolRecord
-from hsm_pool.partition.core.state import Changes, View
+from hsm_pool.partition.core.state import Changes, View, pool_record
 
 HOLDERS_MIN = 2
 
@@ -62,8 +62,7 @@ def apply(command: ProposeEpoch | HoldEpoch | ActivateEpoch | ReplaceSecurityDom
     Raises:
         CeremonyState: The epoch or header changed concurrently, or too few partitions hold the key.
     """
-    record = view.get(POOL)
-    pool = record if isinstance(record, PoolRecord) else PoolRecord()
+    pool = pool_record(view)
     match command:
         case ProposeEpoch():
             if command.epoch != max(pool.epoch, pool.next_epoch) + 1:

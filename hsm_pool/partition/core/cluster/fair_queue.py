@@ -11,6 +11,7 @@ however long its calls take. Times are seconds on any one monotonic clock. Not t
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import dataclass
 from enum import Enum, auto
 
@@ -201,9 +202,7 @@ class FairQueue:
         )
 
     def _newest_of_greediest(self, waiting: list[Ticket]) -> Ticket:
-        counts: dict[str, int] = {}
-        for entry in waiting:
-            counts[entry.principal] = counts.get(entry.principal, 0) + 1
+        counts = Counter(entry.principal for entry in waiting)
         most = max(counts.values())
         return next(entry for entry in reversed(waiting) if counts[entry.principal] == most)
 

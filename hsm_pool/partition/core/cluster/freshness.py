@@ -27,7 +27,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
 from hsm_pool import limits
-from hsm_pool.partition.core.model import RecordName, folded
+from hsm_pool.partition.core.model import RecordName
 
 WAIT_SECONDS = limits.LEASE_SECONDS * (1 + limits.CLOCK_RATE_ERROR) + limits.WAIT_MARGIN_SECONDS
 """How long a renewal that was observed can still give a lease to its sender."""
@@ -68,7 +68,7 @@ def _pending_name(name: RecordName) -> RecordName:
 
     Key names are case-insensitive, so creating "A" also changes the result of looking up "a".
     """
-    return ("key", folded(name[1])) if name[0] == "key" else name
+    return ("key", name[1].lower()) if name[0] == "key" else name
 
 
 class FreshnessTracker:
@@ -83,7 +83,6 @@ class FreshnessTracker:
         self._pending: dict[RecordName, int] = {}
         self._everything_until = 0
         self.stable_sequence = 0
-        self.applied_sequence = 0
 
     def peers(self) -> dict[int, PeerRenewal]:
         """Return the latest lease renewal of each other partition."""
@@ -140,7 +139,6 @@ class FreshnessTracker:
 
     def applied(self, sequence: int, names: tuple[RecordName, ...], now: float) -> None:
         """Record that a transaction was applied locally, and mark the records it changed as pending."""
-        self.applied_sequence = sequence
         names = tuple(map(_pending_name, names))
         self._queue.append(_Pending(sequence, names, self._holds()))
         for name in names:
@@ -152,7 +150,6 @@ class FreshnessTracker:
 
         Reads of every record then wait until no other partition can still serve an older state.
         """
-        self.applied_sequence = sequence
         self._queue.clear()
         self._pending.clear()
         self._everything_until = sequence

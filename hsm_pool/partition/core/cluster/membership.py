@@ -32,7 +32,7 @@ from hsm_pool.partition.core.commands import (
     ResumePartition,
 )
 from hsm_pool.partition.core.model import POOL, Admission, PoolRecord
-from hsm_pool.partition.core.state import Changes, View
+from hsm_pool.partition.core.state import Changes, View, pool_record
 
 INCARNATIONS_PER_ADMISSION = 2**20
 """The incarnations reserved for each admission: more than one data directory is ever restarted."""
@@ -118,8 +118,7 @@ def apply(command: MembershipCommand, view: View) -> Changes:
         PartitionReplaced: The partition to resume has been replaced.
         FirmwareRefused: The firmware is below the pool's security version.
     """
-    record = view.get(POOL)
-    pool = record if isinstance(record, PoolRecord) else PoolRecord()
+    pool = pool_record(view)
     match command:
         case DrainPartition():
             _check_floor(command, pool)

@@ -63,7 +63,6 @@ def apply(command: ChangeExternalKeyManager, view: View) -> tuple[ExternalKeyMan
         ExternalKeyManagerExists: The command creates a connection, but one already exists.
         ExternalKeyManagerMissing: The connection to replace or delete does not exist, or the new connection's
             private endpoint does not exist.
-        KeyChanged: A partial update was merged with a connection that has changed since.
     """
     if command.connection:
         external_endpoints.host_of(view, command.connection)
@@ -80,17 +79,17 @@ def apply(command: ChangeExternalKeyManager, view: View) -> tuple[ExternalKeyMan
     return ExternalKeyManagerReply(changed), {EXTERNAL_KEY_MANAGER: changed}
 
 
-def check_new(newest: ObjectVersion | None, external_key_id: str) -> None:
+def check_new(newest: ObjectVersion, external_key_id: str) -> None:
     """Check that a key would not have some versions in the external key manager and others in the pool.
 
     Args:
-        newest: The key's newest version, None for a new key.
+        newest: The key's newest version.
         external_key_id: The external id of the new version; "" if its material is stored in the pool.
 
     Raises:
         OperationNotPermitted: The new version is external and the key is not, or the reverse.
     """
-    if newest and bool(newest.key.external_key_id) != bool(external_key_id):
+    if bool(newest.key.external_key_id) != bool(external_key_id):
         place = "in the external key manager" if newest.key.external_key_id else "in the pool"
         raise OperationNotPermitted(
             f"key {newest.object_id} is stored {place}, so new versions must be stored there too"

@@ -49,13 +49,11 @@ from hsm_pool.partition.core.keys import (
     secure_wrap,
 )
 from hsm_pool.partition.core.model import (
-    POOL,
     KeyOrigin,
     KeyPayload,
     ObjectRecord,
     ObjectVersion,
     Payload,
-    PoolRecord,
     Record,
     RecordName,
     SecretPayload,
@@ -113,12 +111,6 @@ def _reply(view: View, key: ObjectRecord, version: ObjectVersion) -> VersionRepl
     if key.certificate:
         return CertificateReply(key, version, retention)
     return VersionReply(version, retention)
-
-
-def pool_record(view: View) -> PoolRecord:
-    """Return the record of pool-wide state, or its defaults if none is stored."""
-    record = view.get(POOL)
-    return record if isinstance(record, PoolRecord) else PoolRecord()
 
 
 def not_found(object_id: ObjectId, version_id: str = "") -> KeyNotFound:
@@ -300,10 +292,8 @@ def _updated_payload(command: UpdateKeyVersion, old: ObjectVersion) -> Payload:
 
 def _check_room(view: View, object_id: ObjectId, others: Sequence[str], changed: ObjectVersion) -> None:
     """Check that a key and all its versions fit in one transaction, which restoring the key requires."""
-    used = stored_bytes(changed)
-    for version_id in others:
-        record = view.get(version_name(object_id, version_id))
-        used += stored_bytes(record) if record else 0
+    versions = (view.get(version_name(object_id, version_id)) for version_id in others)
+    used = stored_bytes(changed) + sum(map(stored_bytes, versions))
     if used > limits.KEY_STORED_BYTES_MAX:
         raise LimitExceeded(
             f"{object_id.label} with its versions and tags would exceed the limit of "

@@ -6,9 +6,9 @@ from collections.abc import Iterable
 
 from hsm_pool import limits
 from hsm_pool.errors import LimitExceeded
-from hsm_pool.partition.core.model import POOL, PoolRecord, Record, stored_bytes
+from hsm_pool.partition.core.model import Record, stored_bytes
 from hsm_pool.partition.core.objects.ids import ObjectId
-from hsm_pool.partition.core.state import Changes, View
+from hsm_pool.partition.core.state import Changes, View, pool_record
 
 
 def check_keys(view: View, added: int = 1, vault: str = "") -> None:
@@ -23,21 +23,18 @@ def check_keys(view: View, added: int = 1, vault: str = "") -> None:
                 f"vault {vault} holds at most {limits.VAULT_OBJECTS_MAX} objects", limit="keys"
             )
         return
-    maximum = _pool(view).keys_max or limits.KEYS_MAX
+    maximum = pool_record(view).keys_max or limits.KEYS_MAX
     if view.key_count("") + added > maximum:
         raise LimitExceeded(
             f"the pool holds at most {maximum} keys, soft-deleted ones included", limit="keys"
         )
 
 
-def versions_per_key_max(view: View) -> int:
-    """Return the maximum number of versions of a Managed HSM key in this pool."""
-    return _pool(view).versions_per_key_max or limits.VERSIONS_PER_KEY_MAX
-
-
 def versions_max(view: View, object_id: ObjectId) -> int:
     """Return the maximum number of versions of a Managed HSM key or a vault object."""
-    return limits.VAULT_VERSIONS_MAX if object_id.vault else versions_per_key_max(view)
+    if object_id.vault:
+        return limits.VAULT_VERSIONS_MAX
+    return pool_record(view).versions_per_key_max or limits.VERSIONS_PER_KEY_MAX
 
 
 def check_versions(view: View, object_id: ObjectId, versions: int) -> None:
@@ -48,10 +45,9 @@ def check_versions(view: View, object_id: ObjectId, versions: int) -> None:
     """
     maximum = versions_max(view, object_id)
     if versions > maximum:
-        another = f"create another {object_id.kind.noun}"
         raise LimitExceeded(
             f"{object_id.label} can have at most {maximum} versions, and versions cannot be deleted: "
-            f"{another}",
+            f"create another {object_id.kind.noun}",
             limit="versions",
         )
 
@@ -105,10 +101,5 @@ def _exceeds_limit(view: View, changes: Changes, bytes_max: int, *kinds: str) ->
     for name, record in changes.items():
         before = view.get(name)
         if name[0] in kinds:
-            growth += (stored_bytes(record) if record else 0) - (stored_bytes(before) if before else 0)
+            growth += stored_bytes(record) - stored_bytes(before)
     return growth > 0 and view.bytes_held(*kinds) + growth > bytes_max
-
-
-def _pool(view: View) -> PoolRecord:
-    record = view.get(POOL)
-    return record if isinstance(record, PoolRecord) else PoolRecord()

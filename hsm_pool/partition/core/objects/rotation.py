@@ -10,7 +10,6 @@ Azure does not define the length of a month. Here a year is 365 days and a month
 
 from __future__ import annotations
 
-import json
 import re
 from dataclasses import dataclass
 from functools import lru_cache
@@ -19,7 +18,6 @@ from typing import Final
 from hsm_pool import limits
 from hsm_pool.errors import InvalidField, KeyChanged
 from hsm_pool.partition.core.certificates import certificate_policy
-from hsm_pool.partition.core.certificates.certificate_policy import CertificatePolicy
 from hsm_pool.partition.core.model import (
     RESTORE,
     ObjectRecord,
@@ -160,9 +158,7 @@ def renewal_due(key: ObjectRecord, newest: ObjectVersion, now_ms: int) -> bool:
     return due_ms is not None and now_ms >= due_ms
 
 
-@lru_cache(maxsize=1_024)
-def _policy(text: str) -> CertificatePolicy:
-    return certificate_policy.of_document(json.loads(text))
+_policy = lru_cache(maxsize=1_024)(certificate_policy.of_json)
 
 
 def purge_due(key: ObjectRecord, now_ms: int) -> bool:

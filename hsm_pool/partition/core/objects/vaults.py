@@ -31,9 +31,7 @@ from hsm_pool.partition.core.commands import (
     VaultReply,
 )
 from hsm_pool.partition.core.model import (
-    POOL,
     AccessPolicy,
-    PoolRecord,
     Record,
     RecordName,
     Retention,
@@ -41,7 +39,7 @@ from hsm_pool.partition.core.model import (
     vault_name,
 )
 from hsm_pool.partition.core.objects import rotation
-from hsm_pool.partition.core.state import Changes, Overlay, View
+from hsm_pool.partition.core.state import Changes, Overlay, View, pool_record
 
 VaultCommand = (
     CreateVault | UpdateVault | DeleteVault | RecoverDeletedVault | PurgeDeletedVault | AdvanceVaultPurge
@@ -119,10 +117,7 @@ def all_vaults(view: View) -> list[VaultRecord]:
 
 def retention_of(view: View, name: str) -> Retention:
     """Return the soft-delete settings of a vault, or of the Managed HSM if ``name`` is empty."""
-    if name:
-        return vault(view, name).retention
-    record = view.get(POOL)
-    return (record if isinstance(record, PoolRecord) else PoolRecord()).retention
+    return vault(view, name).retention if name else pool_record(view).retention
 
 
 def purge_due(found: VaultRecord, now_ms: int) -> bool:

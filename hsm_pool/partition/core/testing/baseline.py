@@ -30,7 +30,7 @@ from hsm_pool.partition.core.model import (
 )
 from hsm_pool.partition.core.objects import lifecycle, vaults
 from hsm_pool.partition.core.objects.ids import ObjectId
-from hsm_pool.partition.core.state import Changes, Overlay, State, View
+from hsm_pool.partition.core.state import Changes, Overlay, State, View, pool_record
 
 OBJECT: Final = "object"
 Grant = tuple[str, str]
@@ -137,7 +137,7 @@ def changes_for(view: View, item: Seeded) -> Changes:
         earlier = () if item.only_these else assignments_in(before)
         records = (_assignments(view, identifier, item.grants, earlier),)
     if records != before:
-        changes[name] = BaselineRecord(item.part, records, lifecycle.pool_record(view).clock_offset_ms)
+        changes[name] = BaselineRecord(item.part, records, pool_record(view).clock_offset_ms)
     return changes
 
 

@@ -8,9 +8,8 @@ from hsm_pool import limits
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.core.commands import AdvanceClock
 from hsm_pool.partition.core.model import POOL
-from hsm_pool.partition.core.objects import lifecycle
 from hsm_pool.partition.core.objects.rotation import DAY_MS
-from hsm_pool.partition.core.state import Changes, View
+from hsm_pool.partition.core.state import Changes, View, pool_record
 
 
 def advance(command: AdvanceClock, view: View) -> Changes:
@@ -19,7 +18,7 @@ def advance(command: AdvanceClock, view: View) -> Changes:
     Raises:
         InvalidField: The offset would exceed its limit.
     """
-    pool = lifecycle.pool_record(view)
+    pool = pool_record(view)
     offset_ms = pool.clock_offset_ms + command.duration_ms
     if offset_ms > limits.CLOCK_OFFSET_DAYS_MAX * DAY_MS:
         raise InvalidField(

@@ -20,12 +20,10 @@ from hsm_pool.partition.core.model import (
     EXTERNAL_KEY_MANAGER,
     FAULTS,
     POOL,
-    ROLES,
     PrincipalRecord,
     Record,
     RecordName,
     RoleAssignment,
-    RolesRecord,
     VaultRecord,
     name_of,
     object_name,
@@ -33,9 +31,9 @@ from hsm_pool.partition.core.model import (
     vault_name,
     version_name,
 )
-from hsm_pool.partition.core.objects import key_names, lifecycle
+from hsm_pool.partition.core.objects import key_names
 from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
-from hsm_pool.partition.core.state import Changes, Overlay, State, View
+from hsm_pool.partition.core.state import Changes, Overlay, State, View, pool_record
 from hsm_pool.partition.core.testing import baseline, faults
 
 _CONTROLS: Final = ("controls",)
@@ -86,8 +84,7 @@ def apply(command: ResetParts, view: View) -> Changes:
         for vault in sorted(removed & in_use):
             changed.put(role_management.without_scope(changed, roles.vault_scope(vault)))
     if any(name[0] in {"principal", "role-definition"} for name in changed.changes):
-        counter = view.get(ROLES)
-        changed.put({ROLES: RolesRecord(counter.changes + 1 if isinstance(counter, RolesRecord) else 1)})
+        changed.put(role_management.counter_change(view))
     return changed.changes
 
 
@@ -118,7 +115,7 @@ def _name_part(object_id: ObjectId) -> RecordName:
 
 
 def _controls(view: View, offset_ms: int) -> Changes:
-    pool = replace(lifecycle.pool_record(view), clock_offset_ms=offset_ms, key_management_through_arm=False)
+    pool = replace(pool_record(view), clock_offset_ms=offset_ms, key_management_through_arm=False)
     stored = faults.stored(view)
     return {POOL: pool, **({FAULTS: replace(stored, faults=())} if stored.faults else {})}
 
@@ -189,7 +186,7 @@ def _authorizing(view: View, principal_id: str, command: ResetParts) -> list[Rol
         return []
     return [
         item
-        for item in baseline.assignments_in([view.get(principal_name(principal_id))])
+        for item in role_management.assignments_of(view, principal_id)
         if roles.is_whole_pool(item.scope)
         and roles.DataAction.SETTINGS_WRITE in roles.actions_of(view, item.role_definition_id)
     ]

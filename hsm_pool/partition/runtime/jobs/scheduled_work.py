@@ -26,11 +26,11 @@ from hsm_pool.partition.core.model import (
     ObjectVersion,
     VaultRecord,
 )
-from hsm_pool.partition.core.objects import lifecycle, vaults
 from hsm_pool.partition.core.objects import rotation as core_rotation
+from hsm_pool.partition.core.objects import vaults
 from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.core.objects.rotation import DueAction, PurgeDue
-from hsm_pool.partition.core.state import State, View
+from hsm_pool.partition.core.state import State, View, pool_record
 from hsm_pool.partition.crypto.key_generation import KeyGenerator
 from hsm_pool.partition.deadline import Deadline, boot_time
 from hsm_pool.partition.pki import certificate_creation
@@ -241,7 +241,7 @@ class DueWork(PeriodicJob):
 
     def _transact(self, read: Callable[[View], T], prepare: Callable[[T], Mutation]) -> None:
         def read_unless_reset(view: View) -> T:
-            if self._clock_offset_ms and lifecycle.pool_record(view).clock_offset_ms < self._clock_offset_ms:
+            if self._clock_offset_ms and pool_record(view).clock_offset_ms < self._clock_offset_ms:
                 raise KeyChanged("a reset has moved the clock back")
             return read(view)
 

@@ -8,8 +8,7 @@ from typing import Final
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.commands import Reply, UpdateSettings
-from hsm_pool.partition.core.objects import lifecycle
-from hsm_pool.partition.core.state import View
+from hsm_pool.partition.core.state import View, pool_record
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.services.pipeline import mutations
 from hsm_pool.partition.services.pipeline.call import Call
@@ -36,7 +35,7 @@ class PoolSettings:
         """Return all settings."""
 
         def decide(view: View) -> bool:
-            return lifecycle.pool_record(view).key_management_through_arm
+            return pool_record(view).key_management_through_arm
 
         replica = self._partition.serving().replica
         found = replica.read(roles.permitted(call.access(), decide), call.deadline)

@@ -11,8 +11,7 @@ from hsm_pool.errors import InvalidField
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.keys import key_release
 from hsm_pool.partition.core.model import KeyReleasePolicy, ObjectVersion, Retention
-from hsm_pool.partition.core.objects import lifecycle
-from hsm_pool.partition.core.state import View
+from hsm_pool.partition.core.state import View, pool_record
 from hsm_pool.partition.crypto import key_transport
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.services.keys.release_payload import Dialect, encrypted_key, released_key
@@ -60,7 +59,7 @@ class KeyReleases:
         def decide(view: View) -> tuple[ObjectVersion, KeyReleasePolicy, Retention]:
             version = named_keys.active_version(call, view, key)
             policy = key_release.check_exportable(version)
-            return version, policy, lifecycle.pool_record(view).retention
+            return version, policy, pool_record(view).retention
 
         def released(decided: tuple[ObjectVersion, KeyReleasePolicy, Retention]) -> str:
             version, policy, retention = decided

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.commands import AdvanceClock
-from hsm_pool.partition.core.objects import lifecycle
+from hsm_pool.partition.core.state import pool_record
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.runtime.jobs.scheduled_work import DueWork
 from hsm_pool.partition.runtime.partition import Partition
@@ -37,7 +37,7 @@ class ObjectClock:
     def read(self, call: Call) -> ClockReading:
         """Return the clock's time and offset."""
         serving = self._partition.serving()
-        pool = serving.replica.read(roles.permitted(call.access(), lifecycle.pool_record), call.deadline)
+        pool = serving.replica.read(roles.permitted(call.access(), pool_record), call.deadline)
         offset_ms = pool.value.clock_offset_ms
         return ClockReading(serving.real_time_ms() + offset_ms, offset_ms)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import closing
 
 import pytest
 
@@ -41,7 +42,7 @@ def opened(
         sealed_pool_keys=sealed.sealed_pool_keys,
         epoch=1,
     )
-    with CeremonyChild() as child:
+    with closing(CeremonyChild()) as child:
         begun = child.ask(ceremony_pb2.CeremonyRequest(open=command)).begin
         purpose = RECOVERY if give_keys else VERIFICATION
         for officer in officers[:2]:
@@ -93,7 +94,7 @@ def test_restore_blob_cannot_replace_the_announced_file(
         give_keys=True,
         transfer_key_name="mhsm-new",
     )
-    with CeremonyChild() as child:
+    with closing(CeremonyChild()) as child:
         begun = child.ask(ceremony_pb2.CeremonyRequest(open=command)).begin
         submission = azure_submission.make_submission(
             document.parse(announced),

@@ -40,7 +40,7 @@ from hsm_pool.partition.core.model import (
     checkpoint_name,
 )
 from hsm_pool.partition.core.objects import lifecycle, pool_limits
-from hsm_pool.partition.core.state import Overlay
+from hsm_pool.partition.core.state import Overlay, pool_record
 from hsm_pool.partition.store import codec
 from tests.support.core_commands import create, oid, run
 from tests.support.states import MutableState
@@ -96,7 +96,7 @@ def test_configured_pool_limits_are_enforced() -> None:
     """The limits are stored in the chain, so all partitions agree on them. Soft-deleted keys count."""
     state = MutableState()
     state.apply({POOL: PoolRecord(keys_max=2, versions_per_key_max=2)})
-    assert codec.decode(*codec.encode(lifecycle.pool_record(state))) == lifecycle.pool_record(state)
+    assert codec.decode(*codec.encode(pool_record(state))) == pool_record(state)
     for number in range(2):
         run(state, create("a", number))
     for command in (create("a", 2), restored("b", 3)):
