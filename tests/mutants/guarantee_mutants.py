@@ -242,7 +242,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "a renewal of unknown age makes a partition count as serving",
         "G5",
         "hsm_pool/partition/store/leases.py",
-        "now + _lease_seconds(renewal) if of_now else 0.0",
+        "now + _lease_seconds(renewal) if from_watch else 0.0",
         "now + _lease_seconds(renewal)",
         (f"{_FLOOR}::test_a_renewal_of_an_unknown_time_does_not_count_for_the_floor",),
     ),
@@ -428,8 +428,8 @@ MUTANTS: tuple[Mutant, ...] = (
         "a rotation takes effect before its new shares are proved",
         "G4",
         "hsm_pool/partition/ceremony/child.py",
-        "            return self._share_out(recovery, result.officer)\n",
-        "            result = self._share_out(recovery, result.officer)\n"
+        "            return self._split_among_new_officers(recovery, result.officer)\n",
+        "            result = self._split_among_new_officers(recovery, result.officer)\n"
         "            result.complete = True\n"
         "            return result\n",
         (f"{_ROTATION}::test_new_shares_unlock_after_a_rotation_and_old_ones_do_not",),
@@ -721,7 +721,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "an implausible incarnation reported under an old epoch is accepted",
         "G5",
         "hsm_pool/partition/store/applied.py",
-        "                    if not membership.may_be_of(state.pool(), index, incarnation):\n                        incarnation = 0\n",
+        "                    if not membership.is_plausible_incarnation(state.pool(), index, incarnation):\n                        incarnation = 0\n",
         "",
         (
             "tests/unit/partition/store/test_revoked_epochs.py::test_dead_partitions_incarnation_is_known_after_a_new_epoch",

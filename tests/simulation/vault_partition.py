@@ -50,7 +50,7 @@ class _Omitted:
         return lambda *_, **__: None
 
 
-serving.DueWork = serving.StoreUpkeep = cast("Any", _Omitted)
+serving.DueWork = serving.StoreMaintenance = cast("Any", _Omitted)
 
 
 class VaultPartition(Partition):

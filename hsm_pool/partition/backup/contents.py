@@ -18,7 +18,7 @@ from hsm_pool.partition.core.model import (
     Restorable,
     RoleDefinitionRecord,
     VaultRecord,
-    bytes_about,
+    estimated_bytes,
 )
 from hsm_pool.partition.store import codec, lmk_record, vault_authority
 from hsm_pool.partition.store.sealing import PoolKeys, open_version, seal_material
@@ -45,7 +45,7 @@ class StoredKey:
     @property
     def size_about(self) -> int:
         """The approximate size in bytes."""
-        return sum(map(bytes_about, self.records))
+        return sum(map(estimated_bytes, self.records))
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +62,7 @@ class StoredAccess:
     @property
     def size_about(self) -> int:
         """The approximate size in bytes."""
-        return bytes_about(self.record)
+        return estimated_bytes(self.record)
 
 
 Stored = StoredKey | StoredAccess
@@ -90,11 +90,11 @@ def _pieces(stored: Stored) -> Iterable[Stored]:
     piece: list[ObjectVersion] = []
     size = 0
     for version in stored.versions:
-        if piece and size + bytes_about(version) > PART_BYTES:
+        if piece and size + estimated_bytes(version) > PART_BYTES:
             yield StoredKey(stored.key, tuple(piece), split=True)
             piece, size = [], 0
         piece.append(version)
-        size += bytes_about(version)
+        size += estimated_bytes(version)
     yield StoredKey(stored.key, tuple(piece), split=True)
 
 
@@ -104,11 +104,11 @@ def into_batches(everything: Iterable[Stored]) -> list[tuple[Restorable, ...]]:
     batch: list[Restorable] = []
     size = 0
     for record in (record for stored in everything for record in stored.records):
-        if batch and (len(batch) == BATCH_RECORDS or size + bytes_about(record) > BATCH_BYTES):
+        if batch and (len(batch) == BATCH_RECORDS or size + estimated_bytes(record) > BATCH_BYTES):
             batches.append(tuple(batch))
             batch, size = [], 0
         batch.append(record)
-        size += bytes_about(record)
+        size += estimated_bytes(record)
     # The last batch also writes the restore record, which may not fit next to a vault with many policies.
     return [*batches, tuple(batch), *([()] if size > BATCH_BYTES else [])]
 

@@ -41,7 +41,7 @@ def start_child(
     except BaseException as error:
         if child:
             child.close()
-        never_started = isinstance(error, OSError | CeremonyState) and not (child and child.answered)
+        never_started = isinstance(error, OSError | CeremonyState) and not (child and child.responded)
         if never_started and (replaced := confinement.replaced()):
             _log.warning(
                 "cannot start a ceremony child",

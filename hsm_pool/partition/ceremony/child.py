@@ -99,7 +99,7 @@ class _Ceremony:
                 begin.open.security_domain_file,
                 begin.open.azure_security_domain_file,
             )
-            purpose, detail = self._agreement()
+            purpose, detail = self._signed_purpose()
             attempt_id, exchange_key = begin.open.attempt_id, X25519PrivateKey.generate()
             if self.file:
                 self._recovery = Recovery(self.file, attempt_id, exchange_key, purpose=purpose, detail=detail)
@@ -113,7 +113,7 @@ class _Ceremony:
                 begin.open.transfer_key_name, now - _CLOCK_ERROR, now + _TRANSFER_KEY_VALIDITY
             )
 
-    def _agreement(self) -> tuple[str, bytes]:
+    def _signed_purpose(self) -> tuple[str, bytes]:
         """Return the ceremony purpose that officers must have signed, and a digest of any new officers."""
         if self.new_thumbprints:
             return SHARE_ROTATION, officers_digest(self.new_thumbprints, self._open.new_required)
@@ -161,7 +161,7 @@ class _Ceremony:
             return result
         recovery = self._opened_by(collector, result)
         if self._new_officers:
-            return self._share_out(recovery, result.officer)
+            return self._split_among_new_officers(recovery, result.officer)
         return self._completed(recovery, result)
 
     def upload(self, restore_blob: bytes) -> ceremony_pb2.SubmitResult:
@@ -204,7 +204,7 @@ class _Ceremony:
         recovery.accept(core)
         return recovery
 
-    def _share_out(self, opened: Recovery, officer: str) -> ceremony_pb2.SubmitResult:
+    def _split_among_new_officers(self, opened: Recovery, officer: str) -> ceremony_pb2.SubmitResult:
         """Split the secret among the new officers, once ``officer`` has completed the old quorum."""
         certificates, required = self._new_officers, self._open.new_required
         self.file, self._recovery = opened.next_phase(certificates, required)

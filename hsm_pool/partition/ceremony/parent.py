@@ -32,7 +32,7 @@ class CeremonyChild:
             env=environment,
             close_fds=True,
         )
-        self.answered = False
+        self.responded = False
         """Whether the child has started and sent at least one response."""
 
     @property
@@ -63,9 +63,9 @@ class CeremonyChild:
             raise CeremonyState(
                 "the ceremony child process exited before it responded; start the ceremony again"
             )
-        self.answered = True
+        self.responded = True
         if response.WhichOneof("result") == "refusal":
-            raise refused(response.refusal)
+            raise _to_error(response.refusal)
         return response
 
     def close(self) -> None:
@@ -78,7 +78,7 @@ class CeremonyChild:
                     stream.close()
 
 
-def refused(refusal: ceremony_pb2.Refusal) -> MHSMError:
+def _to_error(refusal: ceremony_pb2.Refusal) -> MHSMError:
     """Convert an error reported by the child into the matching exception."""
     if refusal.kind == "InvalidOfficers":
         return InvalidField(refusal.message, field="officer_certificates_der")

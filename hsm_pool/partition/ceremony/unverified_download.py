@@ -39,7 +39,7 @@ _WITHOUT_PROOFS = "download without proofs"
 """Used as the request ID in the request digest, because az does not send one."""
 
 
-class UnprovedDownload:
+class UnverifiedDownload:
     """Handles Azure-style security domain downloads, in which officers do not prove they hold their shares.
 
     Each partition has one instance. Thread-safe.

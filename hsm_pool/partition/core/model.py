@@ -69,7 +69,7 @@ class PendingCertificate:
     error: str = ""
 
     @property
-    def waits(self) -> bool:
+    def in_progress(self) -> bool:
         """Whether the operation is still in progress."""
         return self.status == "inProgress"
 
@@ -106,7 +106,7 @@ class ObjectRecord:
     def stored_version_ids(self) -> tuple[str, ...]:
         """The ids of all stored versions, including a certificate's pending version."""
         pending = self.certificate.pending if self.certificate else None
-        if pending is None or not pending.waits or pending.version_id in self.version_ids:
+        if pending is None or not pending.in_progress or pending.version_id in self.version_ids:
             return self.version_ids
         return (*self.version_ids, pending.version_id)
 
@@ -351,7 +351,7 @@ class PoolRecord:
     drained: frozenset[int] = field(default_factory=frozenset)
     header_digest: bytes = b""
     epoch: int = 1
-    """Epoch under which records are sealed."""
+    """The version of the key-encryption key that encrypts new records."""
     next_epoch: int = 0
     """The latest epoch that is proposed but not yet active; 0 for none."""
     holders: frozenset[int] = field(default_factory=frozenset)
@@ -439,7 +439,7 @@ class PaymentRecord:
     lmks: SealedMaterial
     """The local master keys, which backups contain."""
     activity: SealedMaterial
-    """Ceremonies and authorized activities, which they do not."""
+    """Ceremonies and authorized activities, which backups omit."""
 
 
 class RestorePhase(IntEnum):
@@ -661,7 +661,7 @@ def name_of(record: Record) -> RecordName:  # noqa: C901 - one case per record t
     return FAULTS if isinstance(record, FaultsRecord) else POOL
 
 
-def bytes_about(record: Record) -> int:  # noqa: C901 - one case per record type
+def estimated_bytes(record: Record) -> int:  # noqa: C901 - one case per record type
     """Estimate a record's serialized size in bytes. The estimate is at most slightly below the true size."""
     match record:
         case ObjectVersion():
@@ -694,9 +694,9 @@ def bytes_about(record: Record) -> int:  # noqa: C901 - one case per record type
             texts = (record.resource, record.contacts, *record.issuers.values(), *(record.addresses or ()))
             return 700 + permissions + 150 * len(record.issuers) + _text_bytes(texts)
         case StagedRecord():
-            return 50 + bytes_about(record.record)
+            return 50 + estimated_bytes(record.record)
         case BaselineRecord():
-            return 400 + sum(map(bytes_about, record.records))
+            return 400 + sum(map(estimated_bytes, record.records))
         case CheckpointRecord():
             return 100 + len(record.checkpoint.encode())
         case ExternalKeyManagerRecord():
@@ -727,5 +727,5 @@ def stored_bytes(record: Record | None) -> int:
     """Estimate the space that a record takes in the store, including padding to a size bucket; 0 for None."""
     if record is None:
         return 0
-    size = bytes_about(record)
+    size = estimated_bytes(record)
     return min(2 * size, size + 4096) + 200

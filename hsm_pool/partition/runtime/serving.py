@@ -14,7 +14,7 @@ from hsm_pool.partition.crypto.key_generation import KeyGenerator
 from hsm_pool.partition.crypto.loaded_keys import LoadedKey, LoadedKeyCache
 from hsm_pool.partition.runtime.jobs.housekeeping import Housekeeper, ReportFirmware
 from hsm_pool.partition.runtime.jobs.scheduled_work import DueWork
-from hsm_pool.partition.runtime.jobs.store_maintenance import StoreUpkeep
+from hsm_pool.partition.runtime.jobs.store_maintenance import StoreMaintenance
 from hsm_pool.partition.store.committer import Committer
 from hsm_pool.partition.store.etcd_client import EtcdClient
 from hsm_pool.partition.store.follower import Follower
@@ -52,7 +52,7 @@ class Serving:
         self._follower = Follower(store, self.replica, state, on_tampered)
         self._housekeeper = Housekeeper(self.replica, self.committer, hold_epoch, report_firmware, trail)
         self._due_work = DueWork(self.replica, self.committer, generator)
-        self._upkeep = StoreUpkeep(store, store_settings, self.replica, self.committer)
+        self._maintenance = StoreMaintenance(store, store_settings, self.replica, self.committer)
         self._loaded = LoadedKeyCache(_LOADED_KEYS_MAX)
         self.replica.on_removed = self._evict
         self.replica.on_header = on_header
@@ -63,12 +63,12 @@ class Serving:
         self._follower.start()
         self._housekeeper.start()
         self._due_work.start()
-        self._upkeep.start()
+        self._maintenance.start()
 
     def close(self) -> None:
         """Stop serving, stop the background jobs and clear the key cache."""
         self.replica.stop()
-        self._upkeep.close()
+        self._maintenance.close()
         self._due_work.close()
         self._housekeeper.close()
         self._follower.close()

@@ -80,13 +80,13 @@ class Applied(Leases):
                 if key.startswith(chain.FRESH_PREFIX)
             ]
             for renewal in renewals:
-                if not self._observe_renewal(renewal, of_now=False):
+                if not self._observe_renewal(renewal, from_watch=False):
                     # The renewal may have been valid when it was written, so its sender may hold a lease. A
                     # dead sender never renews in the current epoch, so only this renewal identifies it.
                     index, incarnation = renewal.partition_index, renewal.incarnation
-                    if not membership.may_be_of(state.pool(), index, incarnation):
+                    if not membership.is_plausible_incarnation(state.pool(), index, incarnation):
                         incarnation = 0
-                    self._tracker.observe_unproved(index, boot_time(), incarnation)
+                    self._tracker.observe_unverified(index, boot_time(), incarnation)
             written = sorted(renewal.wall_time_ms for renewal in renewals if renewal.epoch == self.keys.epoch)
             if len(written) > 1:
                 self.pool_time_ms = max(self.pool_time_ms, written[-2])

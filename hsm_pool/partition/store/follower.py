@@ -54,7 +54,7 @@ class Follower:
         self._revision_regressed = threading.Event()
         """Set when the store may have lost revisions that this partition has applied."""
         self._saved_sequence = 0
-        self._disk_writes = True
+        self._disk_writable = True
         self._loaded = threading.Event()
         replica.on_applied = self._confirm_applied
         replica.on_wake = self._renew_now.set
@@ -253,9 +253,9 @@ class Follower:
         try:
             self._state.write_head(self._replica.keys, sequence, digest)
         except OSError as error:
-            if self._disk_writes:
+            if self._disk_writable:
                 _log.error("lease not renewed: the local disk cannot be written", reason=error.strerror)
-            self._disk_writes = False
+            self._disk_writable = False
             return False
-        self._saved_sequence, self._disk_writes = sequence, True
+        self._saved_sequence, self._disk_writable = sequence, True
         return True

@@ -263,25 +263,25 @@ class Leases:
         if agreed_ms is None or wall_time_ms <= agreed_ms + 1000 * limits.CLOCK_SKEW_SECONDS_MAX:
             self.pool_time_ms = max(self.pool_time_ms, wall_time_ms)
 
-    def _observe_renewal(self, renewal: record_pb2.Renewal, *, of_now: bool = True) -> bool:
+    def _observe_renewal(self, renewal: record_pb2.Renewal, *, from_watch: bool = True) -> bool:
         """Process a lease renewal if it uses the active key-encryption key; return whether it does.
 
         All partitions, including the sender, see the renewal at the same position in the store's order, so
         they all accept or all ignore it. A renewal that commits after a newer key was activated grants no
         lease.
 
-        A renewal that came from a full load instead of the watch (``of_now`` is false) has an unknown age. It
-        shows only that its sender may hold a lease.
+        A renewal that came from a full load (``from_watch`` is false) has an unknown age. It shows only that
+        its sender may hold a lease.
         """
         self._peer_levels[renewal.partition_index] = renewal.record_level
         if renewal.epoch != self.keys.epoch:
             return False
         now = boot_time()
         self._clocks[renewal.partition_index] = (renewal.wall_time_ms / 1000 - now, now)
-        self._idleness.observe_renewal(renewal.partition_index, now, idle=renewal.idle and of_now)
+        self._idleness.observe_renewal(renewal.partition_index, now, idle=renewal.idle and from_watch)
         if not renewal.idle:
             self._wake()  # not keep_awake(): the partitions would keep each other awake forever
-        if of_now:  # before the lease starts, because requests read both without the lock
+        if from_watch:  # before the lease starts, because requests read both without the lock
             self._advance_pool_time(renewal.wall_time_ms)
         if renewal.partition_index == self.index:
             if renewal.incarnation == self.incarnation:
@@ -293,7 +293,7 @@ class Leases:
             renewal.applied_sequence,
             renewal.surrendered,
             now,
-            now + _lease_seconds(renewal) if of_now else 0.0,
+            now + _lease_seconds(renewal) if from_watch else 0.0,
         )
         if self._tracker.observe_renewal(renewal.partition_index, peer_renewal):
             self._peer_revisions[renewal.partition_index] = renewal.applied_revision

@@ -18,7 +18,7 @@ from hsm_pool.partition.store.replica import Replica
 
 T = TypeVar("T")
 ATTEMPTS_MAX: Final = 4 * limits.MUTATIONS_RUNNING_MAX
-"""Each conflict means that another write committed, so this outlasts the running writes of all partitions."""
+"""Each conflict means that another write committed, so this exceeds the running writes of all partitions."""
 
 
 def transact(

@@ -16,7 +16,7 @@ from hsm_pool.errors import CertificateNotFound, InvalidField
 from hsm_pool.partition.api.grpc import convert
 from hsm_pool.partition.api.grpc.contract_errors import contract_errors
 from hsm_pool.partition.core.certificates import certificate_policy_fields
-from hsm_pool.partition.core.certificates.certificate_issuers import OWN_AUTHORITY, given_contacts
+from hsm_pool.partition.core.certificates.certificate_issuers import VAULT_CA_PROVIDER, given_contacts
 from hsm_pool.partition.core.commands import (
     DeletedKeyReply,
     Reply,
@@ -313,7 +313,7 @@ class CertificateService:
             "org_details": {"id": given.organization_id, "admin_details": administrators or None},
         }
         now_ms = self._certificates.now_ms()
-        change = SetIssuer(now_ms, call.vault, name, fields, default_provider=OWN_AUTHORITY)
+        change = SetIssuer(now_ms, call.vault, name, fields, default_provider=VAULT_CA_PROVIDER)
         return self._certificates.change_vault(
             call, change, convert.mutation(call, request, response, render)
         )

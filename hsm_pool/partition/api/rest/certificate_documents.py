@@ -132,7 +132,7 @@ def operation(request: RestCall, found: FoundCertificate) -> dict[str, Any]:
     }
     if found.version.certificate.keep_order:
         document["preserveCertOrder"] = True
-    if pending.waits:
+    if pending.in_progress:
         document["status_details"] = _PENDING_MERGE_DETAILS  # all other issuers complete immediately
     elif found.chain:
         document["target"] = request.resource(f"/certificates/{name}")

@@ -18,7 +18,7 @@ from hsm_pool.partition.core.model import VaultRecord
 from hsm_pool.partition.core.objects import vaults
 from hsm_pool.partition.core.state import Changes, View
 
-OWN_AUTHORITY: Final = "Test"
+VAULT_CA_PROVIDER: Final = "Test"
 """The provider whose issuers are CAs inside the vault. Other providers are never contacted."""
 
 
@@ -101,7 +101,7 @@ def check_issuer(vault: VaultRecord, name: str) -> None:
     issuer = json.loads(vault.issuers[name.lower()])
     if not issuer["attributes"]["enabled"]:
         raise InvalidField(f"issuer {name} is disabled", field="policy.issuer.name")
-    if issuer["provider"].lower() != OWN_AUTHORITY.lower():
+    if issuer["provider"].lower() != VAULT_CA_PROVIDER.lower():
         raise InvalidField(
             "the issuer's provider must be Test, a CA inside this vault; external CAs are not contacted",
             field="policy.issuer.name",

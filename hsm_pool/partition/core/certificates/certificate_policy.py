@@ -380,10 +380,10 @@ def _sans(given: JsonFields) -> AlternativeNames | None:
         return None
     sans = given.nested("sans")
     found = AlternativeNames(*(sans.bounded_strings(name, _NAME_LENGTH_MAX) for name in _SANS.values()))
-    for member in ("dns_names", "emails", "uris"):
-        if not all(item.isascii() and item.isprintable() for item in getattr(found, member) or ()):
+    for field in ("dns_names", "emails", "uris"):
+        if not all(item.isascii() and item.isprintable() for item in getattr(found, field) or ()):
             raise sans.field_error(
-                "must be printable ASCII; encode other characters (a domain as xn--...)", member
+                "must be printable ASCII; encode other characters (a domain as xn--...)", field
             )
     for address in found.ip_addresses or ():
         try:

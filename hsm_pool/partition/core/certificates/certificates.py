@@ -132,7 +132,7 @@ def _check(command: StoreCertificate, key: ObjectRecord) -> None:
         raise KeyChanged(f"the certificate's stored name is {key.object_id.name}: try again")
     pending = key.certificate.pending if key.certificate else None
     operation = command.certificate.pending
-    if pending and pending.waits and not (operation and operation.request_id == pending.request_id):
+    if pending and pending.in_progress and not (operation and operation.request_id == pending.request_id):
         raise CertificateInProgress(
             "A new key vault certificate can not be created or imported while a pending key vault "
             "certificate's status is inProgress."
@@ -152,8 +152,8 @@ def _check_pending_key(record: CertificateRecord, policy: str) -> None:
     Raises:
         CertificateInProgress: The policy would make a pending non-exportable key exportable.
     """
-    waits = record.pending is not None and record.pending.waits
-    if waits and _key_props(policy)["exportable"] and not _key_props(record.policy)["exportable"]:
+    in_progress = record.pending is not None and record.pending.in_progress
+    if in_progress and _key_props(policy)["exportable"] and not _key_props(record.policy)["exportable"]:
         raise CertificateInProgress(
             "policy.key_props.exportable cannot become true while a certificate with a non-exportable key is "
             "pending; merge or cancel it first"
@@ -171,8 +171,8 @@ def _change(command: ChangeCertificate, view: View) -> tuple[CertificateReply, C
         record = replace(record, policy=command.policy, policy_updated_ms=updated_ms)
     if command.operation is not None:
         pending, _ = operation_of(view, key)
-        ended = command.forget or not command.operation.waits
-        if pending.waits and ended and pending.version_id not in key.version_ids:
+        ended = command.forget or not command.operation.in_progress
+        if pending.in_progress and ended and pending.version_id not in key.version_ids:
             changes[version_name(key.object_id, pending.version_id)] = None
         record = replace(record, pending=None if command.forget else command.operation)
     changed = replace(key, certificate=record)

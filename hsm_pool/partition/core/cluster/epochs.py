@@ -21,14 +21,14 @@ HOLDERS_MIN = 2
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class FetchAttempt:
     """A partition's attempt to fetch a proposed key-encryption key: its epoch, and when to give up."""
 
     epoch: int = 0
     until: float = 0.0
 
 
-def asked(before: Asked, pool: PoolRecord, now: float) -> Asked:
+def fetch_attempt(before: FetchAttempt, pool: PoolRecord, now: float) -> FetchAttempt:
     """Return the state of this partition's attempt to fetch the proposed key-encryption key.
 
     ``before`` is returned if the proposal is unchanged. A new proposal starts a new attempt, which lasts
@@ -36,14 +36,14 @@ def asked(before: Asked, pool: PoolRecord, now: float) -> Asked:
     """
     if pool.next_epoch == before.epoch:
         return before
-    return Asked(pool.next_epoch, now + limits.EPOCH_HOLD_SECONDS)
+    return FetchAttempt(pool.next_epoch, now + limits.EPOCH_HOLD_SECONDS)
 
 
-def must_ask(asked: Asked, pool: PoolRecord, index: int, now: float, *, holds: bool) -> bool:
+def must_fetch(attempt: FetchAttempt, pool: PoolRecord, index: int, now: float, *, holds: bool) -> bool:
     """Return whether a partition must fetch the proposed key-encryption key or report that it has it.
 
     Args:
-        asked: The proposed key's epoch, and the deadline for fetching it from a peer.
+        attempt: The proposed key's epoch, and the deadline for fetching it from a peer.
         pool: The pool.
         index: The partition.
         now: The time on the partition's own clock, in seconds.
@@ -53,7 +53,7 @@ def must_ask(asked: Asked, pool: PoolRecord, index: int, now: float, *, holds: b
     if not pool.next_epoch or (holds and index in pool.holders):
         return False
     # After the deadline the proposer has stopped waiting too, so the proposal is abandoned.
-    return holds or now < asked.until
+    return holds or now < attempt.until
 
 
 def apply(command: ProposeEpoch | HoldEpoch | ActivateEpoch | ReplaceSecurityDomain, view: View) -> Changes:

@@ -23,7 +23,7 @@ _PRINCIPALS_MAX = 1_024
 """Maximum number of idle principals whose usage is remembered."""
 
 
-class Standing(Enum):
+class TicketState(Enum):
     """The state of a call in the queue."""
 
     WAITING = auto()
@@ -37,7 +37,7 @@ class Ticket:
     """Tracks one call from its arrival in the queue until it ends."""
 
     principal: str
-    standing: Standing = Standing.WAITING
+    state: TicketState = TicketState.WAITING
     in_stream: bool = False
     """Whether the call is exempt from the queue limit. Used for stream messages, which are few."""
     paused: bool = False
@@ -130,13 +130,13 @@ class FairQueue:
 
     def leave(self, ticket: Ticket, now: float) -> list[Ticket]:
         """Remove a call that finished or gave up, and return the tickets of calls that start as a result."""
-        if ticket.standing is Standing.WAITING:
+        if ticket.state is TicketState.WAITING:
             self._queue.remove(ticket)
             self._refuse(ticket)
             return []
-        if ticket.standing is not Standing.RUNNING:
+        if ticket.state is not TicketState.RUNNING:
             return []
-        ticket.standing = Standing.ENDED
+        ticket.state = TicketState.ENDED
         if ticket.paused:
             self.paused -= 1
         else:
@@ -146,7 +146,7 @@ class FairQueue:
 
     def pause(self, ticket: Ticket, now: float) -> list[Ticket]:
         """Release the slot of a blocked call, and return the tickets of calls that start as a result."""
-        if ticket.standing is not Standing.RUNNING or ticket.paused or self.paused >= self.bounds.paused:
+        if ticket.state is not TicketState.RUNNING or ticket.paused or self.paused >= self.bounds.paused:
             return []
         ticket.paused = True
         self.paused += 1
@@ -162,7 +162,7 @@ class FairQueue:
         self._run(ticket, now, charged=0.0)
 
     def _run(self, ticket: Ticket, now: float, charged: float) -> None:
-        ticket.standing, ticket.began, ticket.charged = Standing.RUNNING, now, charged
+        ticket.state, ticket.began, ticket.charged = TicketState.RUNNING, now, charged
         self._used[ticket.principal] = self._used.get(ticket.principal, self._virtual_time) + charged
         self.running += 1
         self._running_of[ticket.principal] = self._running_of.get(ticket.principal, 0) + 1
@@ -207,7 +207,7 @@ class FairQueue:
         return next(entry for entry in reversed(waiting) if counts[entry.principal] == most)
 
     def _refuse(self, ticket: Ticket) -> None:
-        ticket.standing = Standing.REFUSED
+        ticket.state = TicketState.REFUSED
         self.refused += 1
 
     def _evict_idle(self) -> None:

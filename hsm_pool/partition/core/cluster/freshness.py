@@ -30,7 +30,7 @@ from hsm_pool import limits
 from hsm_pool.partition.core.model import RecordName
 
 WAIT_SECONDS = limits.LEASE_SECONDS * (1 + limits.CLOCK_RATE_ERROR) + limits.WAIT_MARGIN_SECONDS
-"""How long a renewal that was observed can still give a lease to its sender."""
+"""How long after a renewal was observed its sender may still hold the resulting lease."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +81,7 @@ class FreshnessTracker:
         self._reported: dict[int, int] = {}
         self._queue: deque[_Pending] = deque()
         self._pending: dict[RecordName, int] = {}
-        self._everything_until = 0
+        self._reloaded_sequence = 0
         self.stable_sequence = 0
 
     def peers(self) -> dict[int, PeerRenewal]:
@@ -102,14 +102,14 @@ class FreshnessTracker:
     def incarnation_seen(self, index: int) -> int:
         """Return the highest known incarnation (process start counter) of another partition, or 0.
 
-        The number may come from :meth:`observe_unproved` instead of a verified lease renewal. Such a number
+        The number may come from :meth:`observe_unverified` instead of a verified lease renewal. Such a number
         grants no lease, and the partition's next verified renewal replaces it even if that has a lower
         number.
         """
         known = self._peers.get(index)
         return max(known.incarnation if known else 0, self._reported.get(index, 0))
 
-    def observe_unproved(self, index: int, now: float, incarnation: int) -> None:
+    def observe_unverified(self, index: int, now: float, incarnation: int) -> None:
         """Assume that a partition may have just started a lease, although no verified renewal shows it.
 
         Args:
@@ -152,7 +152,7 @@ class FreshnessTracker:
         """
         self._queue.clear()
         self._pending.clear()
-        self._everything_until = sequence
+        self._reloaded_sequence = sequence
         self._queue.append(_Pending(sequence, (), self._holds()))
         self.stable_sequence = min(self.stable_sequence, sequence - 1)
         self.advance(now)
@@ -178,8 +178,8 @@ class FreshnessTracker:
     def pending_sequence(self, name: RecordName) -> int:
         """Return the sequence number of the pending write that reads of this record must wait for, or 0."""
         name = _pending_name(name)
-        if self.stable_sequence < self._everything_until:
-            return self._pending.get(name, self._everything_until)
+        if self.stable_sequence < self._reloaded_sequence:
+            return self._pending.get(name, self._reloaded_sequence)
         return self._pending.get(name, 0)
 
     def serving(self, now: float) -> frozenset[int]:

@@ -82,7 +82,7 @@ def boot_count_min(pool: PoolRecord, index: int, renewed: int) -> int:
     return max(renewed, admission.incarnation if admission else 0)
 
 
-def may_be_of(pool: PoolRecord, index: int, incarnation: int) -> bool:
+def is_plausible_incarnation(pool: PoolRecord, index: int, incarnation: int) -> bool:
     """Return whether a partition could have reached this incarnation (boot count) by restarts alone.
 
     Each replacement of a partition reserves a new range of numbers. A number above the current range would

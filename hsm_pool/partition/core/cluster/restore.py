@@ -37,7 +37,7 @@ from hsm_pool.partition.core.model import (
     RestoreRecord,
     RoleDefinitionRecord,
     StagedRecord,
-    bytes_about,
+    estimated_bytes,
     name_of,
     object_name,
     principal_name,
@@ -165,7 +165,7 @@ def _advance(command: AdvanceRestore, view: View) -> Changes:
             changes = {}
             size = 0
             for staged in view.staged(BATCH_RECORDS):
-                size += bytes_about(staged)
+                size += estimated_bytes(staged)
                 if changes and size > BATCH_BYTES:
                     break
                 changes[name_of(staged)] = None

@@ -34,7 +34,7 @@ from hsm_pool.partition.core.commands import (
     UpdateVault,
 )
 
-GROWING = (
+GROWING_COMMANDS = (
     CreateKeyVersion,
     UpdateKeyVersion,
     RecoverDeletedKey,
@@ -82,8 +82,8 @@ class StoreRoom:
     @property
     def defragmentation_helps(self) -> bool:
         """Whether the file is too large and reclaiming its free space would fix that."""
-        less = (limits.STORE_FILE_SHARE - limits.STORE_COMPACT_SHARE) * self.quota_bytes
-        return self.file_full and self.in_use_bytes < less
+        in_use_max = (limits.STORE_FILE_SHARE - limits.STORE_COMPACT_SHARE) * self.quota_bytes
+        return self.file_full and self.in_use_bytes < in_use_max
 
     def compaction_due(self, least_in_use_bytes: int) -> bool:
         """Return whether etcd's usage has grown enough since the last compaction to justify another.
@@ -99,7 +99,7 @@ def check(room: StoreRoom | None, command: Command) -> None:
     Raises:
         StoreFull: The command could make the pool larger, and the store is nearly full.
     """
-    if room is not None and room.full and isinstance(command, GROWING):
+    if room is not None and room.full and isinstance(command, GROWING_COMMANDS):
         raise StoreFull(
             f"the store is nearly full ({room.in_use_bytes >> 20} of {room.quota_bytes >> 20} MiB): "
             "delete and purge unused objects, or wait for a compaction"

@@ -108,7 +108,7 @@ def check_changed(version: ObjectVersion, operations: Collection[KeyOperation]) 
         )
 
 
-def check_held(version: ObjectVersion, what: str) -> None:
+def check_stored_in_pool(version: ObjectVersion, what: str) -> None:
     """Check that a version's key material is stored in the pool.
 
     Args:

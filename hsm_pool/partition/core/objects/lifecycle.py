@@ -366,7 +366,7 @@ def rotatable_version(view: View, object_id: ObjectId) -> ObjectVersion:
     key = active_key(view, object_id)
     refuse_managed(view, key.object_id)
     newest = version_of(view, key)
-    external_keys.check_held(newest, "rotate")
+    external_keys.check_stored_in_pool(newest, "rotate")
     if key.rotation_policy is None and not key.object_id.vault:
         raise RotationPolicyMissing(
             f"{object_id.label} has no rotation policy: set one before rotating the key"
@@ -377,7 +377,7 @@ def rotatable_version(view: View, object_id: ObjectId) -> ObjectVersion:
 def _update_rotation_policy(command: UpdateRotationPolicy, view: View) -> tuple[Reply, Changes]:
     key = active_key(view, command.object_id)
     refuse_managed(view, key.object_id)
-    external_keys.check_held(version_of(view, key), "rotate")
+    external_keys.check_stored_in_pool(version_of(view, key), "rotate")
     policy = rotation.checked(command.policy, in_vault=bool(key.object_id.vault))
     if policy is not None:
         created_ms = key.rotation_policy.created_ms if key.rotation_policy else command.time_ms

@@ -150,7 +150,7 @@ def renewal_due(key: ObjectRecord, newest: ObjectVersion, now_ms: int) -> bool:
         or len(key.version_ids) >= limits.VAULT_VERSIONS_MAX
     ):
         return False
-    if record.pending and record.pending.waits:
+    if record.pending and record.pending.in_progress:
         return False
     due_ms = certificate_policy.renewal_due_ms(
         _policy(record.policy), newest.not_before_ms, newest.expires_ms

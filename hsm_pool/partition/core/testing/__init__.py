@@ -1,1 +1,1 @@
-"""Pure logic of the test controls: the clock offset and injected faults."""
+"""Pure logic of the test controls: the clock offset, injected faults, the baseline and resets."""

@@ -51,7 +51,7 @@ class _RecordedLog:
     """The size of one audit log and its oldest retained record, as committed to the store."""
 
     size: int
-    kept: RetentionBoundary
+    boundary: RetentionBoundary
 
 
 class Housekeeper(PeriodicJob):
@@ -69,7 +69,7 @@ class Housekeeper(PeriodicJob):
         self._trail = trail
         self._note_at = boot_time() + limits.AUDIT_NOTE_SECONDS
         self._hold_epoch = hold_epoch
-        self._asked = epochs.Asked()
+        self._fetch_attempt = epochs.FetchAttempt()
         self._report_firmware = report_firmware
         self._committer = committer
 
@@ -92,8 +92,8 @@ class Housekeeper(PeriodicJob):
         snapshot = self._replica.snapshot
         pool, index = snapshot.state.pool(), self._replica.index
         holds = snapshot.keys.holds(pool.next_epoch)
-        self._asked = epochs.asked(self._asked, pool, boot_time())
-        if not epochs.must_ask(self._asked, pool, index, boot_time(), holds=holds):
+        self._fetch_attempt = epochs.fetch_attempt(self._fetch_attempt, pool, boot_time())
+        if not epochs.must_fetch(self._fetch_attempt, pool, index, boot_time(), holds=holds):
             return
         if self._hold_epoch(pool.next_epoch) and index not in pool.holders:
             self._submit(HoldEpoch(pool.next_epoch, index))
@@ -107,16 +107,18 @@ class Housekeeper(PeriodicJob):
         if boot_time() < self._note_at or replica.withdrawn:
             return
         self._note_at = boot_time() + limits.AUDIT_NOTE_SECONDS
-        elsewhere, snapshot = replica.newest_peer_sequence(), replica.snapshot
+        peer_sequence, snapshot = replica.newest_peer_sequence(), replica.snapshot
         sequence, known = snapshot.head.sequence, self._recorded_logs(snapshot.state)
         recorded = known.get(self._trail.log.log_id)
-        removal = self._trail.removals.step(recorded.kept if recorded else None, sequence, elsewhere)
+        removal = self._trail.removals.step(recorded.boundary if recorded else None, sequence, peer_sequence)
         note = self._trail.checkpoint_to_commit(recorded.size if recorded else 0)
         note = note or (self._trail.history.newest_cosigned if removal else None)
         if note is None:
             return
         operation = Operation("NoteCheckpoint", self._trail.identity, partition=replica.index)
-        operation.kept_from = retention.boundaries_to_commit((log.kept for log in known.values()), removal)
+        operation.kept_from = retention.boundaries_to_commit(
+            (log.boundary for log in known.values()), removal
+        )
         first = (removal.first_record, removal.first_checkpoint) if removal else (0, 0)
         self._submit(NoteCheckpoint(replica.index, note.checkpoint.number, note.text, *first), operation)
 
@@ -129,8 +131,8 @@ class Housekeeper(PeriodicJob):
             if isinstance(record, CheckpointRecord):
                 checkpoint = Note.parse(record.checkpoint).checkpoint
                 log_id = log_id_of(checkpoint)
-                kept = RetentionBoundary(log_id, record.first_record, record.first_checkpoint)
-                found[log_id] = _RecordedLog(checkpoint.size, kept)
+                boundary = RetentionBoundary(log_id, record.first_record, record.first_checkpoint)
+                found[log_id] = _RecordedLog(checkpoint.size, boundary)
         return found
 
     def _advance(self) -> bool:

@@ -39,7 +39,7 @@ _DEFRAGMENT_PAUSE_SECONDS = 30.0
 """A member is defragmented this often at most, and all members are checked this often at least."""
 
 
-class StoreUpkeep(PeriodicJob):
+class StoreMaintenance(PeriodicJob):
     """Compacts and defragments the store while the partition holds the pool's keys."""
 
     def __init__(

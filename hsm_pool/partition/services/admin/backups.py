@@ -306,7 +306,7 @@ class Backups:
         def decide(view: View) -> list[StoredKey]:
             found = named_keys.active_key(call, view, key)
             lifecycle.refuse_managed(view, found.object_id)
-            external_keys.check_held(lifecycle.version_of(view, found), "back up")
+            external_keys.check_stored_in_pool(lifecycle.version_of(view, found), "back up")
             linked = certificates.linked_records(view, found)
             stored = [_stored(view, entry.object_id) for entry in (found, *linked)]
             pool_limits.check_backup(

@@ -9,7 +9,7 @@ from hsm_pool.errors import CeremonyState, InvalidField
 from hsm_pool.partition.ceremony.ceremonies import Ceremonies
 from hsm_pool.partition.ceremony.ceremony_attempts import Ceremony as Ceremony  # noqa: PLC0414 - a result type
 from hsm_pool.partition.ceremony.ceremony_attempts import Purpose
-from hsm_pool.partition.ceremony.unverified_download import UnprovedDownload
+from hsm_pool.partition.ceremony.unverified_download import UnverifiedDownload
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.status import PartitionState
 from hsm_pool.partition.services.pipeline import values
@@ -33,7 +33,7 @@ class SecurityDomain:
     def __init__(self, partition: Partition, ceremonies: Ceremonies) -> None:
         self._partition = partition
         self._ceremonies = ceremonies
-        self._at_once = UnprovedDownload(partition, ceremonies)
+        self._at_once = UnverifiedDownload(partition, ceremonies)
         self.current = ceremonies.current
         self.init_recovery = ceremonies.init_recovery
         self.verify = ceremonies.verify
@@ -85,7 +85,7 @@ class SecurityDomain:
     # -- Azure-compatible download and upload --------------------------------------------
 
     def download_at_once(self, call: Call, certificates: Iterable[bytes], required: int) -> Downloaded:
-        """Create the security domain in one step, as Azure's clients expect; see :class:`UnprovedDownload`.
+        """Create the security domain in one step, as Azure's clients expect; see :class:`UnverifiedDownload`.
 
         The officers do not have to prove that they can decrypt their shares.
         """

@@ -166,7 +166,7 @@ class Keys:
             OperationNotPermitted: An external key manager has its material.
         """
         found = self.get(call, key)
-        external_keys.check_held(found.version, "attest")
+        external_keys.check_stored_in_pool(found.version, "attest")
         return found, key_attestation.attest(found.version, self._partition.attester)
 
     # -- changing ------------------------------------------------------------------------

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 
 from hsm_pool import limits
 from hsm_pool.errors import Overloaded
-from hsm_pool.partition.core.cluster.fair_queue import Bounds, FairQueue, Standing, Ticket
+from hsm_pool.partition.core.cluster.fair_queue import Bounds, FairQueue, Ticket, TicketState
 from hsm_pool.partition.deadline import Deadline, WouldBlock, boot_time
 from hsm_pool.partition.services.pipeline.operations import Load
 
@@ -84,7 +84,7 @@ class QueueSlot:
                     max(0.0, min(_wait_seconds_max(self._load, self._in_stream), deadline.remaining() / 2))
                 )
             # Do not run a call whose deadline has passed: it would only delay others.
-            if self._ticket.standing is not Standing.RUNNING or not deadline.remaining():
+            if self._ticket.state is not TicketState.RUNNING or not deadline.remaining():
                 raise self._queues.overloaded(self._queue)
         except BaseException:
             self._queues.leave(self._queue, self._ticket)
@@ -155,7 +155,7 @@ class CallQueues:
             if changed:
                 self._wake(changed)
             event = None
-            if ticket.standing is Standing.WAITING:
+            if ticket.state is TicketState.WAITING:
                 event = self._waiting[ticket] = threading.Event()
         return queue, ticket, event
 
@@ -197,7 +197,7 @@ class CallQueues:
         with self._lock:
             streams = self._streams[load]
             ticket, _ = streams.arrive(principal, boot_time())
-        if ticket.standing is not Standing.RUNNING:
+        if ticket.state is not TicketState.RUNNING:
             raise Overloaded("too many streams are open at this partition").retry_after(
                 limits.RETRY_SECONDS_MAX
             )

@@ -260,7 +260,7 @@ class Certificates:
         def prepare(found: _Operation) -> StoreCertificate:
             (key, pending, version), keys = found, serving.keyring()
             policy = _stored_policy(key)
-            if policy is None or not pending.waits:
+            if policy is None or not pending.in_progress:
                 raise certificates.no_operation(certificate.object_id)
             content = certificate_creation.content_of(keys, version)
             material = certificate_creation.material_of(keys, version, content.private_key)
@@ -348,7 +348,7 @@ class Certificates:
         def prepare(found: _Operation) -> ChangeCertificate:
             key, pending, _ = found
             if not forget:
-                if not pending.waits:
+                if not pending.in_progress:
                     raise InvalidField(
                         "the certificate operation has already finished", field="cancellation_requested"
                     )

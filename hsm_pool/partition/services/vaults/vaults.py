@@ -25,7 +25,13 @@ from hsm_pool.partition.core.commands import (
     RecoverDeletedVault,
     UpdateVault,
 )
-from hsm_pool.partition.core.model import AccessPolicy, RoleAssignment, VaultRecord, bytes_about, vault_name
+from hsm_pool.partition.core.model import (
+    AccessPolicy,
+    RoleAssignment,
+    VaultRecord,
+    estimated_bytes,
+    vault_name,
+)
 from hsm_pool.partition.core.objects import vaults
 from hsm_pool.partition.core.state import State, View
 from hsm_pool.partition.runtime.partition import Partition
@@ -339,7 +345,7 @@ def _verbatim(serving: Serving, given: Sequence[AccessPolicy]) -> tuple[AccessPo
     effective = checked_policies(effective_policies(written))
     fits = (
         len(written) <= limits.ACCESS_POLICIES_MAX
-        and bytes_about(VaultRecord("", 0, policies=written)) <= limits.VERBATIM_POLICIES_BYTES_MAX
+        and estimated_bytes(VaultRecord("", 0, policies=written)) <= limits.VERBATIM_POLICIES_BYTES_MAX
     )
     return written if fits and mutations.stores_client_details(serving) else effective
 

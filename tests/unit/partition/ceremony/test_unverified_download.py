@@ -14,7 +14,7 @@ import pytest
 
 from hsm_pool.errors import CeremonyState
 from hsm_pool.partition.ceremony.ceremonies import request_digest
-from hsm_pool.partition.ceremony.unverified_download import _WITHOUT_PROOFS, UnprovedDownload
+from hsm_pool.partition.ceremony.unverified_download import _WITHOUT_PROOFS, UnverifiedDownload
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.runtime.status import PartitionState, Status
 from mhsm.record.v1 import record_pb2
@@ -48,7 +48,7 @@ class Partition:
 def download(first: record_pb2.PoolHeader, then: record_pb2.PoolHeader) -> record_pb2.PoolHeader:
     partition: Any = Partition(first, then)
     requester, nothing = cast("Any", None), cast("Any", None)
-    return UnprovedDownload(partition, nothing).download(MINE, 2, requester, Deadline.after(10))
+    return UnverifiedDownload(partition, nothing).download(MINE, 2, requester, Deadline.after(10))
 
 
 def test_replaced_download_fails() -> None:

@@ -11,7 +11,7 @@ import pytest
 
 from hsm_pool import limits
 from hsm_pool.errors import Overloaded
-from hsm_pool.partition.core.cluster.fair_queue import Bounds, FairQueue, Standing, Ticket
+from hsm_pool.partition.core.cluster.fair_queue import Bounds, FairQueue, Ticket, TicketState
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.services.pipeline.admission import BOUNDS, THREADS, CallQueues
 from hsm_pool.partition.services.pipeline.operations import OPERATIONS, Load
@@ -34,14 +34,14 @@ class Machine:
     def arrive(self, principal: str, seconds: float) -> Ticket:
         foreseen = self.admission.refuses(principal)
         ticket, changed = self.admission.arrive(principal, self.now)
-        assert (ticket.standing is Standing.REFUSED) is foreseen, "known before its request is read"
+        assert (ticket.state is TicketState.REFUSED) is foreseen, "known before its request is read"
         self.length[ticket] = seconds
         self.note([ticket, *changed])
         return ticket
 
     def note(self, tickets: list[Ticket]) -> None:
         for ticket in tickets:
-            if ticket.standing is Standing.RUNNING and ticket not in self.ends:
+            if ticket.state is TicketState.RUNNING and ticket not in self.ends:
                 self.ends[ticket] = self.now + self.length[ticket]
 
     def step(self) -> None:
@@ -55,8 +55,8 @@ class Machine:
 def test_light_user_runs_immediately_despite_a_heavy_user() -> None:
     machine = Machine()
     greedy = [machine.arrive("greedy", 100.0) for _ in range(50)]
-    assert [ticket.standing for ticket in greedy].count(Standing.RUNNING) == 3
-    assert machine.arrive("modest", 1.0).standing is Standing.RUNNING
+    assert [ticket.state for ticket in greedy].count(TicketState.RUNNING) == 3
+    assert machine.arrive("modest", 1.0).state is TicketState.RUNNING
 
 
 def test_full_queue_rejects_only_the_heaviest_users_newest_calls() -> None:
@@ -64,9 +64,9 @@ def test_full_queue_rejects_only_the_heaviest_users_newest_calls() -> None:
     greedy = [machine.arrive("greedy", 1.0) for _ in range(20)]
     machine.arrive("third", 1.0)  # takes the slot that greedy may not have
     modest = [machine.arrive("modest", 1.0) for _ in range(3)]
-    assert all(ticket.standing is Standing.WAITING for ticket in modest)
+    assert all(ticket.state is TicketState.WAITING for ticket in modest)
     assert machine.admission.waiting == BOUNDS_HERE.waiting
-    waiting = [ticket for ticket in greedy if ticket.standing is Standing.WAITING]
+    waiting = [ticket for ticket in greedy if ticket.state is TicketState.WAITING]
     assert waiting == greedy[3:6], "his own newest calls were refused, his oldest kept"
     assert machine.admission.refused == 11 + 3
 
@@ -99,18 +99,18 @@ def test_bounds_hold_and_no_call_is_lost_in_a_random_history(seed: int) -> None:
             tickets.append(machine.arrive(chance.choice("aaaaaabcd"), chance.random()))
         elif chance.random() < 0.1 and tickets:
             chosen = chance.choice(tickets)
-            if chosen.standing is Standing.WAITING:
+            if chosen.state is TicketState.WAITING:
                 machine.note(machine.admission.leave(chosen, machine.now))
         elif machine.ends:
             machine.step()
-        running = [ticket for ticket in machine.ends if ticket.standing is Standing.RUNNING]
+        running = [ticket for ticket in machine.ends if ticket.state is TicketState.RUNNING]
         assert len(running) == machine.admission.running <= BOUNDS_HERE.running
         assert machine.admission.waiting <= BOUNDS_HERE.waiting
         for name in "abcd":
             assert sum(ticket.principal == name for ticket in running) <= BOUNDS_HERE.running_of_principal
     while machine.ends:
         machine.step()
-    assert {ticket.standing for ticket in tickets} == {Standing.ENDED, Standing.REFUSED}
+    assert {ticket.state for ticket in tickets} == {TicketState.ENDED, TicketState.REFUSED}
     assert machine.admission.waiting == machine.admission.running == 0
 
 

@@ -22,7 +22,7 @@ from hsm_pool.common.settings import Identity, NodeSettings, PartitionSettings, 
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.partition.core.cluster.store_space import StoreRoom
 from hsm_pool.partition.runtime.jobs import store_maintenance
-from hsm_pool.partition.runtime.jobs.store_maintenance import StoreUpkeep
+from hsm_pool.partition.runtime.jobs.store_maintenance import StoreMaintenance
 from hsm_pool.partition.store import etcd_client
 from hsm_pool.partition.store.etcd_client import Ambiguous, EtcdClient
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
@@ -103,18 +103,18 @@ def members(pool: tuple[StoreSettings, Identity]) -> Iterator[list[Member]]:
 @pytest.fixture
 def upkeep(
     pool: tuple[StoreSettings, Identity], members: list[Member], monkeypatch: pytest.MonkeyPatch
-) -> Iterator[StoreUpkeep]:
+) -> Iterator[StoreMaintenance]:
     """The upkeep of a partition whose own member is the last one, with timeouts for a busy machine."""
     monkeypatch.setattr(etcd_client, "CALL_SECONDS", SECONDS_MAX)
     monkeypatch.setattr(store_maintenance, "_DEFRAGMENT_PAUSE_SECONDS", 0.0)
     endpoints = tuple(member.endpoint for member in reversed(members))
     store = replace(pool[0], endpoints=endpoints, quota_bytes=QUOTA_BYTES)
     with contextlib.closing(EtcdClient(store)) as client:
-        yield StoreUpkeep(client, store, cast("Any", None), cast("Any", None))
+        yield StoreMaintenance(client, store, cast("Any", None), cast("Any", None))
 
 
 def test_member_is_defragmented_only_after_the_previous_one_finishes(
-    upkeep: StoreUpkeep, members: list[Member]
+    upkeep: StoreMaintenance, members: list[Member]
 ) -> None:
     """Regression: a deadline ends the wait but not the work, so two of three members were blocked."""
     first, second, third = members
@@ -131,7 +131,7 @@ def test_member_is_defragmented_only_after_the_previous_one_finishes(
 
 
 def test_member_is_not_defragmented_while_another_one_is_defragmenting(
-    upkeep: StoreUpkeep, members: list[Member]
+    upkeep: StoreMaintenance, members: list[Member]
 ) -> None:
     first, second, third = members
     second.quick = third.quick = True
@@ -147,7 +147,7 @@ def test_member_is_not_defragmented_while_another_one_is_defragmenting(
 
 
 def test_a_member_is_not_defragmented_while_another_one_is_down(
-    upkeep: StoreUpkeep, members: list[Member]
+    upkeep: StoreMaintenance, members: list[Member]
 ) -> None:
     """Unless the quota is exceeded: then writes fail anyway, and only defragmenting restores the store."""
     first, second, third = members
@@ -165,7 +165,7 @@ def test_a_member_is_not_defragmented_while_another_one_is_down(
 
 @pytest.mark.parametrize("version", ["3.4.7", "3.5.3", "3.5.5"])
 def test_etcd_versions_with_data_loss_bugs_are_never_defragmented(
-    upkeep: StoreUpkeep, members: list[Member], version: str
+    upkeep: StoreMaintenance, members: list[Member], version: str
 ) -> None:
     for member in members:
         member.version, member.quick = version, True
@@ -173,7 +173,7 @@ def test_etcd_versions_with_data_loss_bugs_are_never_defragmented(
     assert not any(member.begun.is_set() for member in members)
 
 
-def test_a_corrupt_store_is_left_as_it_is(upkeep: StoreUpkeep, members: list[Member]) -> None:
+def test_a_corrupt_store_is_left_as_it_is(upkeep: StoreMaintenance, members: list[Member]) -> None:
     """It is not compacted, defragmented or disarmed: it is evidence, and an operator must decide."""
     upkeep._replica = cast("Any", type("Running", (), {"stopped": False}))
     for member in members:
@@ -189,7 +189,7 @@ def test_compaction_leaves_a_starting_partition_a_minute_to_load(monkeypatch: py
     store = SimpleNamespace(compact=compacted.append)
     monkeypatch.setattr(store_maintenance, "boot_time", lambda: clock[0])
     about = SimpleNamespace(quota_bytes=QUOTA_BYTES, member_peer_urls=())
-    upkeep = StoreUpkeep(*cast("Any", (store, about, replica, None)))
+    upkeep = StoreMaintenance(*cast("Any", (store, about, replica, None)))
     for clock[0] in (5_000.0, 5_059.0, 5_060.0, 5_120.0):
         upkeep._compact(StoreRoom(1, 1, QUOTA_BYTES), alarm=False)
     assert compacted == [4_999, 5_059]
@@ -200,7 +200,7 @@ def test_compaction_leaves_a_starting_partition_a_minute_to_load(monkeypatch: py
 
 
 def test_the_housekeeper_defragments_another_member_although_its_own_has_room(
-    upkeep: StoreUpkeep, members: list[Member]
+    upkeep: StoreMaintenance, members: list[Member]
 ) -> None:
     """Otherwise the partition beside that member rejects new objects indefinitely."""
     upkeep._replica = cast(

@@ -462,17 +462,17 @@ def test_an_epoch_is_not_activated_over_a_drain_or_a_resumption() -> None:
 def test_proposed_key_is_requested_only_while_it_is_needed() -> None:
     """Requests for an abandoned proposal stop; a key that was lost in a restart is requested again."""
     pool = PoolRecord(next_epoch=2, holders=frozenset({0}))
-    asked = epochs.asked(epochs.Asked(), pool, 100.0)
-    assert epochs.asked(asked, pool, 105.0) == asked
+    attempt = epochs.fetch_attempt(epochs.FetchAttempt(), pool, 100.0)
+    assert epochs.fetch_attempt(attempt, pool, 105.0) == attempt
     late = 100.0 + limits.EPOCH_HOLD_SECONDS
-    assert epochs.must_ask(asked, pool, 1, late - 0.1, holds=False)
-    assert not epochs.must_ask(asked, pool, 1, late, holds=False)
-    assert not epochs.must_ask(asked, pool, 0, 101.0, holds=True)
-    assert epochs.must_ask(asked, pool, 0, 101.0, holds=False)
-    assert epochs.must_ask(asked, pool, 1, late, holds=True), "it says so"
+    assert epochs.must_fetch(attempt, pool, 1, late - 0.1, holds=False)
+    assert not epochs.must_fetch(attempt, pool, 1, late, holds=False)
+    assert not epochs.must_fetch(attempt, pool, 0, 101.0, holds=True)
+    assert epochs.must_fetch(attempt, pool, 0, 101.0, holds=False)
+    assert epochs.must_fetch(attempt, pool, 1, late, holds=True), "it says so"
     later = replace(pool, next_epoch=3, holders=frozenset())
-    assert epochs.must_ask(epochs.asked(asked, later, late), later, 1, late, holds=False)
-    assert not epochs.must_ask(asked, PoolRecord(), 1, 101.0, holds=False)
+    assert epochs.must_fetch(epochs.fetch_attempt(attempt, later, late), later, 1, late, holds=False)
+    assert not epochs.must_fetch(attempt, PoolRecord(), 1, 101.0, holds=False)
 
 
 def test_a_header_is_replaced_once() -> None:

@@ -321,7 +321,7 @@ def test_every_command_is_classified_as_growing_or_not() -> None:
         "NoteCheckpoint", "DeleteVault", "RecoverDeletedVault", "PurgeDeletedVault", "AdvanceVaultPurge",
         "AdvanceClock", "ClearFaults", "DrawFault", "ResetParts", "SetPaymentRecord",
     }  # fmt: skip
-    growing = {command.__name__ for command in store_space.GROWING}
+    growing = {command.__name__ for command in store_space.GROWING_COMMANDS}
     assert not growing & goes_on
     assert growing | goes_on == {command.__name__ for command in typing.get_args(Command)}
 

@@ -9,7 +9,7 @@ import pytest
 from hsm_pool import limits
 from hsm_pool.errors import LimitExceeded
 from hsm_pool.partition.core.commands import AddFault, ClearFaults, DrawFault
-from hsm_pool.partition.core.model import ConnectionReset, Fault, FaultsRecord, bytes_about
+from hsm_pool.partition.core.model import ConnectionReset, Fault, FaultsRecord, estimated_bytes
 from hsm_pool.partition.core.state import State
 from hsm_pool.partition.core.testing import faults
 from hsm_pool.partition.store import codec
@@ -79,4 +79,4 @@ def test_faults_are_stored_unchanged() -> None:
     record = FaultsRecord((full, Fault(8, latency_ms=1)), 9)
     kind, body = codec.encode(record)
     assert codec.decode(kind, body) == record
-    assert len(body) <= bytes_about(record)
+    assert len(body) <= estimated_bytes(record)
