@@ -29,10 +29,10 @@ def measure(
     pool: BenchmarkPool, sizes: tuple[tuple[int, int], ...], say: Callable[[str], None]
 ) -> list[dict[str, Any]]:
     """Grow a pool, and measure it at each size."""
-    found, made = [], Counter[int]()
+    found, created = [], Counter[int]()
     for keys, versions in sizes:
         say(f"{keys} keys with {versions} versions each")
-        missing = [key for version in range(versions) for key in range(keys) if made[key] <= version]
+        missing = [key for version in range(versions) for key in range(keys) if created[key] <= version]
         write_all(
             pool,
             range(len(missing)),
@@ -40,7 +40,7 @@ def measure(
                 f"growth-{missing[number]}", key_type="EC", curve="P-256"
             ),
         )
-        made.update(missing)
+        created.update(missing)
         found.append({"keys": keys, "versions_per_key": versions, **_measured(pool, keys)})
     return found
 

@@ -127,13 +127,13 @@ class _Sender:
         self._multi = pycurl.CurlMulti()
         self._multi.setopt(pycurl.M_PIPELINING, pycurl.PIPE_MULTIPLEX)
         self._multi.setopt(pycurl.M_MAX_HOST_CONNECTIONS, 1)
-        self._under_way: dict[pycurl.Curl, tuple[int, _Call]] = {}
+        self._in_flight: dict[pycurl.Curl, tuple[int, _Call]] = {}
         self.outcome = Outcome()
 
     @property
     def waiting(self) -> int:
         """The number of calls in flight."""
-        return len(self._under_way)
+        return len(self._in_flight)
 
     def send(self, partition: int) -> None:
         """Begin a call."""
@@ -141,21 +141,21 @@ class _Sender:
         call = idle.pop() if idle else _Call(self._urls[partition], self._files, self._body)
         call.began, call.status = time.monotonic(), b""
         self.outcome.offered += 1
-        self._under_way[call.handle] = partition, call
+        self._in_flight[call.handle] = partition, call
         self._multi.add_handle(call.handle)
 
-    def work(self, answered: Callable[[int], None] = lambda _partition: None) -> None:
-        """Do pending I/O and call ``answered`` for each response; wait briefly if there is nothing to do."""
+    def work(self, on_response: Callable[[int], None] = lambda _partition: None) -> None:
+        """Do pending I/O and call ``on_response`` for each response; wait briefly if there is none."""
         self._multi.perform()
         left = 1
         while left:
             left, succeeded, failed = self._multi.info_read()
             for handle in (*succeeded, *(entry[0] for entry in failed)):
-                partition, call = self._under_way.pop(handle)
+                partition, call = self._in_flight.pop(handle)
                 self._multi.remove_handle(handle)
                 self._note(call)
                 self._idle[partition].append(call)
-                answered(partition)
+                on_response(partition)
         self._multi.select(_WAIT_SECONDS)
         time.sleep(_PAUSE_SECONDS)
 

@@ -140,15 +140,15 @@ def stream_counts(
         request = crypto_pb2.StreamOperationsRequest(
             sign=crypto_pb2.SignRequest(name=name, algorithm=operation.algorithm, digests=digests)
         )
-    room = threading.Semaphore(STREAM_MESSAGES_IN_FLIGHT)
+    window = threading.Semaphore(STREAM_MESSAGES_IN_FLIGHT)
 
     def requests() -> Iterator[crypto_pb2.StreamOperationsRequest]:
         while wanted():
-            if room.acquire(timeout=0.1):
+            if window.acquire(timeout=0.1):
                 yield request
 
     for response in pool.stream(requests(), partition):
-        room.release()
+        window.release()
         if response.WhichOneof("result") == "error":
             raise RuntimeError(f"a batch on a stream was refused: {response.error.message}")
         yield len(response.sign.signatures) or len(response.encrypt.items)

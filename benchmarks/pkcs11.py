@@ -89,9 +89,9 @@ def _load(token: _Token, algorithm: str, threads: int, seconds: float) -> dict[s
     )
     if done.returncode:
         raise RuntimeError(f"{token.name}: {done.stderr.strip().splitlines()[-1]}")
-    told = json.loads(done.stdout)
-    cpu = told["cpu_seconds"] + token.cpu_seconds() - before
-    return {"rate": told["signatures"] / told["seconds"], "cpu_us": 1e6 * cpu / told["signatures"]}
+    report = json.loads(done.stdout)
+    cpu = report["cpu_seconds"] + token.cpu_seconds() - before
+    return {"rate": report["signatures"] / report["seconds"], "cpu_us": 1e6 * cpu / report["signatures"]}
 
 
 @contextmanager

@@ -11,7 +11,7 @@ from typing import Self
 
 import pycurl
 
-_ANSWER_SECONDS = 60.0
+_RESPONSE_SECONDS = 60.0
 _OK = 200
 
 
@@ -51,12 +51,12 @@ class Sender:
             RuntimeError: A request was rejected, or the sender process did not respond.
         """
         self._pipe.send((request, connections, seconds, keep_open))
-        if not self._pipe.poll(_ANSWER_SECONDS + seconds):
+        if not self._pipe.poll(_RESPONSE_SECONDS + seconds):
             raise RuntimeError("the process that sends over REST does not answer")
-        answers: int | str = self._pipe.recv()
-        if isinstance(answers, str):
-            raise RuntimeError(answers)
-        return answers
+        responses: int | str = self._pipe.recv()
+        if isinstance(responses, str):
+            raise RuntimeError(responses)
+        return responses
 
     def measure(
         self,

@@ -71,9 +71,9 @@ def measure(
                 for connections in CONNECTIONS[algorithm]
             ]
             if other:
-                asked = other.request(operation, base64.b64encode(data).decode())
+                prepared = other.request(operation, base64.b64encode(data).decode())
                 name = f"{other.name}, {_CONNECTIONS_ELSEWHERE}"
-                ways.append(_Way(name, _CONNECTIONS_ELSEWHERE, asked, other.cpu_seconds))
+                ways.append(_Way(name, _CONNECTIONS_ELSEWHERE, prepared, other.cpu_seconds))
             turns = [_turn(sender, others, operation, ways, warm_up_seconds, seconds) for _ in range(repeats)]
             results.append({"operation": operation.name, "ways": _compared(turns)})
         say("REST, get key")

@@ -12,20 +12,22 @@ from benchmarks.summaries import tail
 from benchmarks.writers import write_all
 
 
-def measure(pool: BenchmarkPool, repeats: int, answers: int, say: Callable[[str], None]) -> dict[str, Any]:
+def measure(
+    pool: BenchmarkPool, repeats: int, stored_responses: int, say: Callable[[str], None]
+) -> dict[str, Any]:
     """Measure all recovery times. The pool is restarted, so it is locked afterwards.
 
     Args:
         pool: A pool with the benchmark's keys.
         repeats: Repetitions of each measurement.
-        answers: How many mutations precede all but the first measurement; the pool stores their responses.
+        stored_responses: How many mutations precede all but the first measurement.
         say: Reports progress.
     """
-    say(f"kill -9 of a partition, {repeats} times; again after {answers} mutations")
+    say(f"kill -9 of a partition, {repeats} times; again after {stored_responses} mutations")
     new = _partitions_killed(pool, repeats)
     write_all(
         pool,
-        range(answers),
+        range(stored_responses),
         lambda client, number: client.update_key("keys/benchmark-aes-256", tags={"number": str(number)}),
     )
     used = _partitions_killed(pool, repeats)
@@ -33,8 +35,8 @@ def measure(pool: BenchmarkPool, repeats: int, answers: int, say: Callable[[str]
     writes, signatures = _members_killed(pool, repeats)
     say(f"mhsm down and up, {repeats} times")
     return {
-        "fault": f"kill -9 and mhsm down, before and after {answers} mutations",
-        "mutations": answers,
+        "fault": f"kill -9 and mhsm down, before and after {stored_responses} mutations",
+        "mutations": stored_responses,
         "partition_serves_again_ms": tail(new),
         "partition_serves_again_after_mutations_ms": tail(used),
         "write_gap_of_two_store_members_ms": tail(writes),

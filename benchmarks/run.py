@@ -97,7 +97,7 @@ class Plan:
     patches: int
     overload_seconds: float
     restarts: int
-    answers: int
+    stored_responses: int
     idle_periods: int
     sizes: tuple[tuple[int, int], ...] = growth.SIZES
 
@@ -185,18 +185,18 @@ def machines_lost(pool: BenchmarkPool, plan: Plan) -> dict[str, Any]:
 def rolled_out(directory: Path, plan: Plan) -> dict[str, Any]:
     """Patch a dedicated pool under load."""
     _say("a rolling patch under load")
-    beside = directory.with_name(f"{directory.name}-patch")
-    beside.mkdir()
-    return patch.roll_out(beside, plan.patches, 5 * plan.seconds, _say)
+    sibling = directory.with_name(f"{directory.name}-patch")
+    sibling.mkdir()
+    return patch.roll_out(sibling, plan.patches, 5 * plan.seconds, _say)
 
 
 def _restarted(pool: BenchmarkPool, plan: Plan) -> dict[str, Any]:
-    return restarts.measure(pool, plan.restarts, plan.answers, _say)
+    return restarts.measure(pool, plan.restarts, plan.stored_responses, _say)
 
 
 def _over_rest(pool: BenchmarkPool, plan: Plan, directory: Path) -> list[dict[str, Any]]:
-    beside = directory.with_name("vault")
-    return rest.measure(pool, beside, plan.warm_up_seconds, plan.seconds, plan.repeats, _say)
+    sibling = directory.with_name("vault")
+    return rest.measure(pool, sibling, plan.warm_up_seconds, plan.seconds, plan.repeats, _say)
 
 
 def measure_only(what: str, plan: Plan, directory: Path) -> dict[str, Any]:
@@ -222,15 +222,15 @@ def measure_only(what: str, plan: Plan, directory: Path) -> dict[str, Any]:
                 create_keys(client)
             result["rest"] = _over_rest(pool, plan, directory)
         if what == "pkcs11":
-            beside = directory.with_name("softhsm")
-            result["pkcs11"] = pkcs11.measure(pool, beside, plan.seconds, plan.repeats, _say)
+            sibling = directory.with_name("softhsm")
+            result["pkcs11"] = pkcs11.measure(pool, sibling, plan.seconds, plan.repeats, _say)
         if what == "restart":
             with pool.client() as client:
                 create_keys(client)
             result["restart"] = _restarted(pool, plan)
         if what == "secrets":
-            beside = directory.with_name("vault")
-            result["secrets"] = secrets.measure(pool, beside, plan.seconds, plan.repeats, _say)
+            sibling = directory.with_name("vault")
+            result["secrets"] = secrets.measure(pool, sibling, plan.seconds, plan.repeats, _say)
         if what == "growth":
             result["growth"] = growth.measure(pool, plan.sizes, _say)
         alternating = {
@@ -389,7 +389,7 @@ def main() -> int:
         _FULL_PATCHES if arguments.full else base.patches,
         base.overload_seconds,
         _FULL_RESTARTS if arguments.full else base.restarts,
-        limits.REQUESTS_MAX if arguments.full else base.answers,
+        limits.REQUESTS_MAX if arguments.full else base.stored_responses,
         _FULL_IDLE_PERIODS if arguments.full else base.idle_periods,
         growth.SIZES_FULL if arguments.full else growth.SIZES,
     )

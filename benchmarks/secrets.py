@@ -35,11 +35,11 @@ def measure(
         sender = stack.enter_context(Sender())
         other = stack.enter_context(vault.Vault(program, directory)) if program else None
         emulated = stack.enter_context(emulator.Emulator(emulating)) if emulating else None
-        made = 0
+        existing = 0
         for vaults, secrets in SIZES:
             say(f"{vaults} vaults with {secrets} secrets each")
-            _fill(pool, made, vaults, secrets)
-            made = vaults
+            _fill(pool, existing, vaults, secrets)
+            existing = vaults
             sizes.append({"vaults": vaults, "secrets": vaults * secrets, **_measured(pool, vaults, secrets)})
         ways = {"pool": _request(pool)}
         for server in (other, emulated):
@@ -60,9 +60,9 @@ def measure(
     return {"sizes": sizes, "reads": compared}
 
 
-def _fill(pool: BenchmarkPool, made: int, vaults: int, secrets: int) -> None:
+def _fill(pool: BenchmarkPool, existing: int, vaults: int, secrets: int) -> None:
     with pool.client("administrator") as administrator:
-        for number in range(made, vaults):
+        for number in range(existing, vaults):
             administrator.create_vault(f"bench{number}", administrators=["client/application", _caller(pool)])
     write_all(
         pool,

@@ -27,7 +27,7 @@ from benchmarks.operations import (
 from benchmarks.summaries import summary
 from hsm_pool.client.pool import Pool
 
-_ANSWER_SECONDS = 60.0
+_RESPONSE_SECONDS = 60.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,11 +148,11 @@ class ClientProcesses:
         for pipe in pipes:
             pipe.send(task)
         for pipe in pipes:
-            self._answer(pipe)
+            self._receive(pipe)
         cpu_before = self._pool.partition_cpu_seconds()
         for pipe in pipes:
             pipe.send("go")
-        rates: list[Rate] = [self._answer(pipe) for pipe in pipes]
+        rates: list[Rate] = [self._receive(pipe) for pipe in pipes]
         cpu = self._pool.partition_cpu_seconds() - cpu_before
         if task.mode == "library":
             cpu = sum(rate.cpu_seconds for rate in rates)
@@ -160,9 +160,9 @@ class ClientProcesses:
         per_second = sum(rate.operations / rate.seconds for rate in rates)
         return per_second, cpu * 1e6 / max(1, operations)
 
-    def _answer(self, pipe: Pipe) -> Any:
-        if not pipe.poll(_ANSWER_SECONDS):
-            raise RuntimeError(f"a client process did not answer within {_ANSWER_SECONDS:.0f} s")
+    def _receive(self, pipe: Pipe) -> Any:
+        if not pipe.poll(_RESPONSE_SECONDS):
+            raise RuntimeError(f"a client process did not answer within {_RESPONSE_SECONDS:.0f} s")
         return pipe.recv()
 
     def repeat(self, task: Task, repeats: int, processes: int | None = None) -> dict[str, Any]:

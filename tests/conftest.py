@@ -103,15 +103,15 @@ def make_pool(
     tmp_path_factory: pytest.TempPathFactory,
 ) -> Iterator[Callable[..., RunningPool]]:
     """Create pools that stop with the module at the latest, because idle pools slow down other tests."""
-    made: list[RunningPool] = []
+    pools: list[RunningPool] = []
 
     def make(**options: object) -> RunningPool:
         pool = RunningPool(tmp_path_factory.mktemp("pool") / "data", **options)  # type: ignore[arg-type]
-        made.append(pool)
+        pools.append(pool)
         return pool
 
     yield make
-    for pool in made:
+    for pool in pools:
         pool.down()
 
 
@@ -197,10 +197,10 @@ def pool(
         return
     module = request.node.nodeid
     if (number := shared_pool_of(module, full=full)) is None:
-        made = make_pool(attended=True)
-        made.activate(officers, 2)
-        yield made
-        made.down()
+        pool = make_pool(attended=True)
+        pool.activate(officers, 2)
+        yield pool
+        pool.down()
         return
     shared = shared_pools[number]
     if shared.pool is None:

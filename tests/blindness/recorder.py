@@ -39,10 +39,10 @@ class Recorder:
         self._descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
         self._readable = Path(__file__).with_name("readable").exists()
 
-    def note(self, kind: str, method: str, name: str, octets: bytes) -> None:
+    def note(self, kind: str, method: str, name: str, data: bytes) -> None:
         """Append one frame; frames from different threads do not interleave."""
-        head = f"{kind} {method} {name or '-'} {len(octets)}\n".encode()
-        os.write(self._descriptor, head + octets + b"\n")
+        head = f"{kind} {method} {name or '-'} {len(data)}\n".encode()
+        os.write(self._descriptor, head + data + b"\n")
 
     def ended(self, method: str, call: Any) -> None:
         """Record a finished call's status, headers and trailers."""
@@ -86,9 +86,9 @@ def install() -> None:
         unary_unary = channel.unary_unary
 
         def recorded(method: str, request_serializer: Any, response_deserializer: Any, **more: Any) -> Any:
-            def parse(octets: bytes) -> Any:
-                recorder.note("reply", method, "", octets)
-                return response_deserializer(octets)
+            def parse(data: bytes) -> Any:
+                recorder.note("reply", method, "", data)
+                return response_deserializer(data)
 
             return RecordedCallable(unary_unary(method, request_serializer, parse, **more), method, recorder)
 

@@ -69,12 +69,12 @@ def files(directory: Path) -> list[Path]:
 def frames(directory: Path) -> Iterator[Frame]:
     """Yield all recorded frames, except a killed process's last frame if it is truncated."""
     for path in files(directory):
-        octets, position = path.read_bytes(), 0
-        while (end := octets.find(b"\n", position)) >= 0:
-            kind, method, name, length = octets[position:end].decode().split(" ")
+        data, position = path.read_bytes(), 0
+        while (end := data.find(b"\n", position)) >= 0:
+            kind, method, name, length = data[position:end].decode().split(" ")
             position = end + 1 + int(length) + 1
-            if position <= len(octets):
-                yield Frame(kind, method, name, octets[end + 1 : position - 1])
+            if position <= len(data):
+                yield Frame(kind, method, name, data[end + 1 : position - 1])
 
 
 def verbs(directory: Path) -> Counter[str]:
@@ -107,13 +107,13 @@ def _problems(frame: Frame) -> Iterator[str]:
             yield f"{verb}: a reply outside of the contract"
 
 
-def _within_contract(verb: str, octets: bytes) -> bool:
+def _within_contract(verb: str, data: bytes) -> bool:
     message: Any = health_pb2.HealthCheckResponse()
     if verb in SERVICE.methods_by_name:
         message = getattr(enclave_pb2, SERVICE.methods_by_name[verb].output_type.name)()
     try:
-        message.ParseFromString(octets)
+        message.ParseFromString(data)
         check(message)
     except (DecodeError, OutsideContract):
         return False
-    return len(octets) <= ENCLAVE_MESSAGE_BYTES_MAX
+    return len(data) <= ENCLAVE_MESSAGE_BYTES_MAX

@@ -77,13 +77,13 @@ def in_words(found: dict[str, Any]) -> list[str]:
 def _commit() -> str:
     """Return the commit, followed by "+" if files are modified; "" outside a checkout."""
     try:
-        made = [
+        measures = [
             subprocess.run(["git", *command], cwd=ROOT, capture_output=True, text=True, check=True).stdout
             for command in (("rev-parse", "HEAD"), ("status", "--porcelain", "--untracked-files=no"))
         ]
     except (OSError, subprocess.SubprocessError):
         return ""
-    return made[0].strip() + "+" * bool(made[1].strip())
+    return measures[0].strip() + "+" * bool(measures[1].strip())
 
 
 def _digest(directory: Path) -> str:

@@ -44,7 +44,7 @@ OCT: Final[dict[str, Any]] = {"key_type": keys_pb2.KEY_TYPE_OCT, "size_bits": 25
 
 
 @dataclass(slots=True)
-class Told:
+class Results:
     """The accumulated results of all rounds."""
 
     rotated: list[str] = field(default_factory=list)
@@ -75,37 +75,39 @@ def holder(fabric: Fabric) -> int | None:
 class Round:
     """One failover with due work."""
 
-    def __init__(self, pool: RunningPool, fabric: Fabric, client: Pool, told: Told, number: int) -> None:
-        self._pool, self._fabric, self._client, self._told = pool, fabric, client, told
-        self._turning = [f"turning-{number}-{key}" for key in range(KEYS)]
-        self._ending = [f"ending-{number}-{key}" for key in range(KEYS)]
-        self._rescued = f"rescued-{number}"
+    def __init__(
+        self, pool: RunningPool, fabric: Fabric, client: Pool, results: Results, number: int
+    ) -> None:
+        self._pool, self._fabric, self._client, self._results = pool, fabric, client, results
+        self._to_rotate = [f"turning-{number}-{key}" for key in range(KEYS)]
+        self._to_purge = [f"ending-{number}-{key}" for key in range(KEYS)]
+        self._to_recover = f"rescued-{number}"
 
-    def make(self) -> None:
+    def create_keys(self) -> None:
         """Create the keys of this round; none of them is due yet."""
-        for key, key_id in enumerate(self._turning):
+        for key, key_id in enumerate(self._to_rotate):
             self._client.create_key(key_id, **(OCT if key % 2 else EC))
             self._client.update_key_rotation_policy(f"keys/{key_id}", time_after_create="P28D")
-        for key_id in (*self._ending, self._rescued):
+        for key_id in (*self._to_purge, self._to_recover):
             self._client.create_key(key_id, **OCT)
             self._client.delete_key(f"keys/{key_id}")
 
-    def left(self) -> int:
+    def outstanding(self) -> int:
         """Return how many rotations and purges are outstanding."""
         deleted = {entry.key.name.split("/")[1] for entry in self._client.list_deleted_keys(25)}
-        newest = {key_id: self._count(key_id) for key_id in self._turning}
-        return len(deleted & set(self._ending)) + sum(count < 2 for count in newest.values())
+        newest = {key_id: self._count(key_id) for key_id in self._to_rotate}
+        return len(deleted & set(self._to_purge)) + sum(count < 2 for count in newest.values())
 
     def fail_over(self, kind: Kind, draw: random.Random) -> None:
         """Take the role from its holder, at once or when the work has begun."""
         until(lambda: holder(self._fabric) is not None, 30, "a holder")
         victim = holder(self._fabric) or 0
         if draw.random() < 0.7:
-            until(lambda: self.left() < 2 * KEYS, 60, "the work has begun")
+            until(lambda: self.outstanding() < 2 * KEYS, 60, "the work has begun")
         else:
             threading.Event().wait(draw.random())  # picks a random moment; not synchronization
-        self._told.in_the_middle += 0 < self.left() < 2 * KEYS
-        self._told.kinds[kind] += 1
+        self._results.in_the_middle += 0 < self.outstanding() < 2 * KEYS
+        self._results.kinds[kind] += 1
         match kind:
             case "relinquish":
                 until(lambda: self._relinquished(victim), 30, "the role is given up")
@@ -124,46 +126,46 @@ class Round:
         Until the clocks of a majority have moved, the command's timestamp is in the future. There may also
         briefly be no partition with a lease to take over.
         """
-        answer = self._fabric.send("Relinquish", victim)
-        assert answer in {"OK", "ABORTED", "FAILED_PRECONDITION"}
-        return answer == "OK"
+        code = self._fabric.send("Relinquish", victim)
+        assert code in {"OK", "ABORTED", "FAILED_PRECONDITION"}
+        return code == "OK"
 
     def _recover(self) -> None:
         """Try to recover a deleted key: either it was already purged, or it must never be."""
         request_id = str(uuid.uuid4())
 
-        def answered() -> list[str] | None:
+        def attempt() -> list[str] | None:
             try:
-                self._client.recover_deleted_key(f"keys/{self._rescued}", request_id)
+                self._client.recover_deleted_key(f"keys/{self._to_recover}", request_id)
             except DeletedKeyNotFound:
-                return self._told.purged
+                return self._results.purged
             except MHSMError as error:
                 if error.definite:
                     raise
                 return None  # sent to the killed partition; retry until the outcome is known
-            return self._told.recovered
+            return self._results.recovered
 
         def appended() -> bool:
-            told = answered()
-            if told is not None:
-                told.append(self._rescued)
-            return told is not None
+            outcome = attempt()
+            if outcome is not None:
+                outcome.append(self._to_recover)
+            return outcome is not None
 
         until(appended, 60, "the outcome of a recovery")
 
     def finish(self) -> None:
         """Wait until all work is done, then remove the policies so that rotated keys are not due again."""
-        until(lambda: self.left() == 0, 120, lambda: f"{self.left()} left to be done")
-        for key_id in self._turning:
+        until(lambda: self.outstanding() == 0, 120, lambda: f"{self.outstanding()} left to be done")
+        for key_id in self._to_rotate:
             self._client.update_key_rotation_policy(f"keys/{key_id}")
-        self._told.rotated += self._turning
-        self._told.purged += self._ending
+        self._results.rotated += self._to_rotate
+        self._results.purged += self._to_purge
 
     def _count(self, key_id: str) -> int:
         return len(list(self._client.list_key_versions(f"keys/{key_id}", 25)))
 
 
-def wrong(pool: RunningPool, told: Told) -> list[str]:
+def discrepancies(pool: RunningPool, results: Results) -> list[str]:
     """Check each key on every partition and in its audit log; return the discrepancies."""
     found = []
     for index in range(3):
@@ -173,18 +175,18 @@ def wrong(pool: RunningPool, told: Told) -> list[str]:
             if record["resultType"] == "Success":
                 done[record["operationName"], record["properties"].get("keyName", "")] += 1
         with pool.client(partition=index) as one:
-            for key_id in (*told.rotated, *told.recovered):
-                wanted = 2 if key_id in told.rotated else 1
+            for key_id in (*results.rotated, *results.recovered):
+                wanted = 2 if key_id in results.rotated else 1
                 count = len(list(one.list_key_versions(f"keys/{key_id}", 25)))
                 found += [f"partition {index}: {key_id} has {count} versions"] * (count != wanted)
-            for key_id in told.purged:
+            for key_id in results.purged:
                 try:
                     one.get_key(f"keys/{key_id}")
                     found.append(f"partition {index}: {key_id} exists")
                 except KeyNotFound:
                     pass
-        wanted_records = Counter({("KeyRotateIfDue", key_id): 1 for key_id in told.rotated})
-        wanted_records.update({("KeyPurge", key_id): 1 for key_id in told.purged})
+        wanted_records = Counter({("KeyRotateIfDue", key_id): 1 for key_id in results.rotated})
+        wanted_records.update({("KeyPurge", key_id): 1 for key_id in results.purged})
         own = {entry: count for entry, count in done.items() if entry[0] in {"KeyRotateIfDue", "KeyPurge"}}
         found += [
             f"partition {index}: {name} of {key_id} is on record {own.get((name, key_id), 0)} times"
@@ -206,25 +208,27 @@ def test_what_is_due_is_done_exactly_once_over_failovers(
     draw = random.Random(seed)
     pool = make_pool(attended=True, options=("--recoverable-days", "7"))
     pool.activate(officers, 2)
-    fabric, told = Fabric(pool), Told()
+    fabric, results = Fabric(pool), Results()
     count = FAILOVERS_FULL if full else FAILOVERS
     kinds = [KINDS[number % len(KINDS)] for number in range(count)]
     draw.shuffle(kinds)
     try:
         with pool.client() as client:
             for number, kind in enumerate(kinds):
-                entry = Round(pool, fabric, client, told, number)
-                entry.make()
+                entry = Round(pool, fabric, client, results, number)
+                entry.create_keys()
                 fabric.ahead_ms += 29 * DAY_MS
                 clock.move(fabric.ahead_ms)
                 entry.fail_over(kind, draw)
                 entry.finish()
                 await_whole(pool)
                 pool.await_states(["SERVING"] * 3)
-        assert not (differences := wrong(pool, told)), "\n".join([*differences[:20], replay_command(request)])
+        assert not (differences := discrepancies(pool, results)), "\n".join(
+            [*differences[:20], replay_command(request)]
+        )
     finally:
         fabric.close()
         pool.down()
-    print(f"failovers: {dict(told.kinds)}, {told.in_the_middle} in the middle of the work")
-    print(f"rotated {len(told.rotated)}, purged {len(told.purged)}, recovered {len(told.recovered)}")
-    assert told.in_the_middle, "no failover came in the middle: the test would say little"
+    print(f"failovers: {dict(results.kinds)}, {results.in_the_middle} in the middle of the work")
+    print(f"rotated {len(results.rotated)}, purged {len(results.purged)}, recovered {len(results.recovered)}")
+    assert results.in_the_middle, "no failover came in the middle: the test would say little"

@@ -146,6 +146,10 @@ def test_the_pool_keeps_its_promises_on_three_hosts(full: bool, seed: int, tmp_p
         check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr
-    told = json.loads(done.stdout.splitlines()[-1])
-    assert (told["verdict"], told["acknowledged_writes_lost"], told["stale_operations"]) == ("valid", 0, 0)
-    assert told["faults"] >= 1
+    report = json.loads(done.stdout.splitlines()[-1])
+    assert (report["verdict"], report["acknowledged_writes_lost"], report["stale_operations"]) == (
+        "valid",
+        0,
+        0,
+    )
+    assert report["faults"] >= 1

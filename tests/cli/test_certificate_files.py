@@ -76,16 +76,16 @@ def test_every_import_format_yields_the_certificate_and_its_key(
         files[-1].write_bytes(content)
     password_file = tmp_path / "password"
     password_file.write_bytes(f"{PASSWORD}\r\n".encode())
-    octets, password = certificate_files.read_for_import(files, password_file)
-    value = base64.b64encode(octets).decode()
+    data, password = certificate_files.read_for_import(files, password_file)
+    value = base64.b64encode(data).decode()
     found = of_the_pool.parse_import(value, password, keep_order=False, now_ms=0)
     assert (found.leaf, found.key.material.reveal()) == (OWN, PKCS8)
 
 
 @pytest.mark.parametrize(("file_format", "password"), [("pem", ""), ("pfx", ""), ("pfx", PASSWORD)])
 def test_an_exported_certificate_can_be_imported_again(file_format: str, password: str) -> None:
-    octets = certificate_files.encode(OWN, [OWN], PKCS8, file_format, password)
-    value = base64.b64encode(octets).decode()
+    data = certificate_files.encode(OWN, [OWN], PKCS8, file_format, password)
+    value = base64.b64encode(data).decode()
     found = of_the_pool.parse_import(value, password, keep_order=False, now_ms=0)
     assert (found.leaf, found.key.material.reveal()) == (OWN, PKCS8)
     if password:
@@ -153,5 +153,5 @@ def test_import_does_not_prompt_for_a_password_without_a_terminal(tmp_path: Path
     file = tmp_path / "own.pfx"
     file.write_bytes(PFX)
     to = ("certificate", "import", "own", "--vault", "kv1", "--data-dir", str(tmp_path))
-    asked = mhsm(*to, "--file", str(file), check=False)
-    assert (asked.returncode, "--password-file FILE" in asked.stderr) == (2, True)
+    result = mhsm(*to, "--file", str(file), check=False)
+    assert (result.returncode, "--password-file FILE" in result.stderr) == (2, True)

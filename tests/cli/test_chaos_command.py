@@ -37,7 +37,7 @@ def chaos(*arguments: str, cwd: Path) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "said"),
+    ("arguments", "message"),
     [
         (("--workload", "kyes"), "unknown workload 'kyes'; must be one of keys, writes"),
         (("--faults", "kill-partition,none"), "unknown fault 'none'"),
@@ -50,12 +50,12 @@ def chaos(*arguments: str, cwd: Path) -> subprocess.CompletedProcess[str]:
     ],
 )
 def test_invalid_arguments_are_rejected_before_anything_starts(
-    arguments: tuple[str, ...], said: str, tmp_path: Path
+    arguments: tuple[str, ...], message: str, tmp_path: Path
 ) -> None:
     (tmp_path / "there").mkdir()
     (tmp_path / "there" / "text").write_text("text")
     done = chaos(*arguments, cwd=tmp_path)
-    assert (done.returncode, said in done.stderr) == (2, True), done.stderr
+    assert (done.returncode, message in done.stderr) == (2, True), done.stderr
     assert [path.name for path in tmp_path.iterdir()] == ["there"]
 
 
@@ -74,12 +74,12 @@ def test_a_program_that_fails_is_reported_as_text(tmp_path: Path) -> None:
     done = chaos(
         "--program", FAILING, "--faults", "none", "--time", "30", "--json", "--seed", "7", cwd=tmp_path
     )
-    told = json.loads(done.stdout.splitlines()[-1])
-    assert (done.returncode, told["verdict"], told["failed_programs"]) == (1, "invalid", 1), done.stderr
+    report = json.loads(done.stdout.splitlines()[-1])
+    assert (done.returncode, report["verdict"], report["failed_programs"]) == (1, "invalid", 1), done.stderr
     page = (tmp_path / "chaos-7" / "report.html").read_text()
     assert "exit code 3\nI give up &lt;b&gt;" in page
     assert "<b>\n" not in page
-    assert json.loads((tmp_path / "chaos-7" / "report.json").read_text())["replay"] == told["replay"]
+    assert json.loads((tmp_path / "chaos-7" / "report.json").read_text())["replay"] == report["replay"]
 
 
 @pytest.mark.full
@@ -91,10 +91,10 @@ def test_a_program_that_retries_survives_faults(tmp_path: Path) -> None:
     program = f"{sys.executable} program.py"
     faults = "kill-partition,pause-partition"
     done = chaos("--program", program, "--faults", faults, "--time", "20", "--json", cwd=tmp_path)
-    told = json.loads(done.stdout.splitlines()[-1])
-    assert (done.returncode, told["verdict"]) == (0, "valid"), done.stdout + done.stderr
-    assert told["faults"] >= 1
-    assert told["workloads"]["program"]["runs"] >= 1
+    report = json.loads(done.stdout.splitlines()[-1])
+    assert (done.returncode, report["verdict"]) == (0, "valid"), done.stdout + done.stderr
+    assert report["faults"] >= 1
+    assert report["workloads"]["program"]["runs"] >= 1
 
 
 @pytest.mark.pool
@@ -113,10 +113,10 @@ def test_an_interrupted_run_leaves_no_pool(tmp_path: Path) -> None:
         text=True,
     ) as run:
         assert run.stdout
-        said = ""
-        while "a new pool serves" not in said:
-            said = run.stdout.readline()
-            assert said
+        line = ""
+        while "a new pool serves" not in line:
+            line = run.stdout.readline()
+            assert line
         run.send_signal(signal.SIGINT)
         output, errors = run.communicate(timeout=200)
     assert run.returncode == 130, output + errors

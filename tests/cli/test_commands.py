@@ -30,9 +30,9 @@ def test_officers_can_prove_their_shares_offline(
     """G4: they need only the pool's two roots. Retrying a download returns the same file."""
     pool = make_pool(attended=True)
     at = ("--data-dir", str(pool.directory))
-    made = json.loads(mhsm("officers", "make", "--output-dir", str(tmp_path / "o"), "--json").stdout)
-    certificates = [part for o in made["officers"] for part in ("--officer", o["certificate_file"])]
-    for officer in made["officers"]:
+    created = json.loads(mhsm("officers", "make", "--output-dir", str(tmp_path / "o"), "--json").stdout)
+    certificates = [part for o in created["officers"] for part in ("--officer", o["certificate_file"])]
+    for officer in created["officers"]:
         assert stat.S_IMODE(Path(officer["key_file"]).stat().st_mode) == 0o600
     domain, attempt = tmp_path / "security-domain.json", tmp_path / "activation.json"
 
@@ -47,7 +47,7 @@ def test_officers_can_prove_their_shares_offline(
     share = ("--security-domain", str(domain), "--officer-key")
     pki = pool.directory / "pki"
     roots = ("--platform-root", f"{pki}/platform-root.crt", "--owner-root", f"{pki}/owner-root.crt")
-    for number, officer in enumerate(made["officers"], start=1):
+    for number, officer in enumerate(created["officers"], start=1):
         offline = ("--output", str(tmp_path / f"submission-{number}"))
         mhsm(*prove, *share, officer["key_file"], *offline, *roots, "--data-dir", str(tmp_path / "nowhere"))
         progress = json.loads(mhsm(*prove, "--submission", offline[1], *at, "--json").stdout)
@@ -182,8 +182,8 @@ def test_two_pools_run_side_by_side_and_leave_nothing(
     assert stat.S_IMODE((other.directory / "connection.json").stat().st_mode) == 0o600
     ports = {
         int(endpoint.rpartition(":")[2])
-        for made in (pool, other)
-        for entry in made.connection.partitions
+        for each in (pool, other)
+        for entry in each.connection.partitions
         for endpoint in (entry.endpoint, entry.peer_endpoint, entry.enclave_endpoint, entry.store_endpoint)
     }
     assert len(ports) == 24
@@ -197,12 +197,12 @@ def test_killing_the_supervisor_stops_all_pool_processes(make_pool: Callable[...
     import os
     import signal
 
-    made = make_pool(attended=False)
-    process_ids = made.all_process_ids()
-    os.kill(made.connection.supervisor_process_id, signal.SIGKILL)
+    pool = make_pool(attended=False)
+    process_ids = pool.all_process_ids()
+    os.kill(pool.connection.supervisor_process_id, signal.SIGKILL)
     until(lambda: not any(is_running(p) for p in process_ids), 20, "all processes gone")
-    made.up()
-    made.down()
+    pool.up()
+    pool.down()
 
 
 def test_the_scripts_are_thin_wrappers_around_mhsm() -> None:

@@ -90,28 +90,28 @@ def processes_of(directory: Path) -> list[str]:
 
 @pytest.mark.usefixtures("endless_start")
 def test_an_interrupted_start_stops_its_processes_and_keeps_the_directory(place: Path) -> None:
-    made = place / "made"
-    command = begun("hsm_pool.cli", "up", "--data-dir", str(made))
-    starting(made)
-    with silent_partitions(made):
-        shown = mhsm("status", "--data-dir", str(made), check=False)
-    assert len(processes_of(made)) > 3
+    created = place / "made"
+    command = begun("hsm_pool.cli", "up", "--data-dir", str(created))
+    starting(created)
+    with silent_partitions(created):
+        shown = mhsm("status", "--data-dir", str(created), check=False)
+    assert len(processes_of(created)) > 3
     assert "the pool is starting" in shown.stdout
     command.send_signal(signal.SIGINT)
-    _, said = command.communicate(timeout=120)
-    assert command.returncode == 130, said
-    assert "interrupted: the pool is stopped; no data is lost" in said
-    assert f"next: mhsm up --data-dir {made}" in said
-    assert processes_of(made) == []
-    assert (made / "pool.json").is_file()
+    _, stderr = command.communicate(timeout=120)
+    assert command.returncode == 130, stderr
+    assert "interrupted: the pool is stopped; no data is lost" in stderr
+    assert f"next: mhsm up --data-dir {created}" in stderr
+    assert processes_of(created) == []
+    assert (created / "pool.json").is_file()
 
 
 @pytest.mark.full
 def test_a_moved_pool_starts_without_its_original_paths(running: Path) -> None:
     """The original directory and the checkout with its etcd are gone; new options are not ignored."""
-    made, moved = running, running.with_name("moved")
-    mhsm("down", "--data-dir", str(made))
-    made.rename(moved)
+    original, moved = running, running.with_name("moved")
+    mhsm("down", "--data-dir", str(original))
+    original.rename(moved)
     for file in moved.glob("nodes/*/node.json"):
         node = json.loads(file.read_text())
         node["store_member"]["binary"] = "/gone/.etcd/etcd"
@@ -120,10 +120,10 @@ def test_a_moved_pool_starts_without_its_original_paths(running: Path) -> None:
     supervisor = starting(moved)
     joined = begun("hsm_pool.cli", "up", "--data-dir", str(moved))
     assert json.loads(first.communicate(timeout=200)[0])["states"] == ["PROVISIONED"] * 3
-    _, said = joined.communicate(timeout=200)
-    assert joined.returncode == 0, said
+    _, stderr = joined.communicate(timeout=200)
+    assert joined.returncode == 0, stderr
     assert supervisor_process_id(moved) == supervisor
-    assert not made.exists(), "nothing is written into the old place"
+    assert not original.exists(), "nothing is written into the old place"
     for file in moved.glob("nodes/*/partition.json"):
         assert json.loads(file.read_text())["audit_failure"] == "continue"
     fixed = mhsm("up", "--keys-max", "7", "--data-dir", str(moved), check=False)
@@ -141,8 +141,8 @@ def test_starting_a_copied_pool_names_the_pool_that_uses_its_ports(running: Path
     assert refused.returncode == 5
     assert f"is taken by the pool in {running}: a copied pool has the same ports" in refused.stderr
     assert supervisor_process_id(copy) is None
-    asked = mhsm("key", "list", "--data-dir", str(copy), check=False)
-    assert (asked.returncode, "it is a copy of" in asked.stderr) == (5, True)
+    result = mhsm("key", "list", "--data-dir", str(copy), check=False)
+    assert (result.returncode, "it is a copy of" in result.stderr) == (5, True)
 
 
 @pytest.mark.full
@@ -153,8 +153,8 @@ def test_commands_report_at_once_that_a_crashed_pool_is_not_running(running: Pat
     assert supervisor
     os.kill(supervisor, signal.SIGKILL)
     until(lambda: supervisor_process_id(running) is None, 60, "the end of the supervisor")
-    asked = mhsm("key", "list", "--data-dir", str(running), check=False)
-    assert (asked.returncode, "its supervisor has exited" in asked.stderr) == (5, True)
+    result = mhsm("key", "list", "--data-dir", str(running), check=False)
+    assert (result.returncode, "its supervisor has exited" in result.stderr) == (5, True)
     port = int(connection["partitions"][1]["endpoint"].rpartition(":")[2])
 
     def taken() -> socket.socket | None:
@@ -181,7 +181,7 @@ def test_a_demo_that_is_interrupted_before_its_pool_runs_leaves_no_process(
     starting(kept / ("pool" if module == "demo" else "pool-a"))
     assert len(processes_of(kept)) > 2
     command.send_signal(number)
-    _, said = command.communicate(timeout=200)
-    assert command.returncode == 130, said
-    assert f"{module}: stopped, and so" in said
+    _, stderr = command.communicate(timeout=200)
+    assert command.returncode == 130, stderr
+    assert f"{module}: stopped, and so" in stderr
     assert processes_of(kept) == []

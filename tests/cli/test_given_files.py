@@ -76,8 +76,8 @@ def test_key_text_with_an_ambiguous_encoding_is_rejected(tmp_path: Path) -> None
 def test_a_release_policy_saved_by_notepad_is_accepted(tmp_path: Path) -> None:
     condition = {"authority": "https://authority.example", "allOf": [{"claim": "tee", "equals": "good"}]}
     document = json.dumps({"version": "1.0.0", "anyOf": [condition]}, indent=2).replace("\n", "\r\n")
-    for octets in (codecs.BOM_UTF8 + document.encode(), codecs.BOM_UTF16_LE + document.encode("utf-16-le")):
-        (tmp_path / "policy.json").write_bytes(octets)
+    for data in (codecs.BOM_UTF8 + document.encode(), codecs.BOM_UTF16_LE + document.encode("utf-16-le")):
+        (tmp_path / "policy.json").write_bytes(data)
         found = release_policy_of({"release_policy": tmp_path / "policy.json", "immutable": False})
         assert found
         assert json.loads(found.data) == json.loads(document)

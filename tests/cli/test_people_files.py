@@ -111,13 +111,13 @@ def test_a_share_is_accepted_from_a_reencoded_security_domain_file(
 ) -> None:
     """G4: the file's encoding and whitespace must not block officers during a ceremony."""
     text = pool.file.decode()
-    octets = {
+    contents = {
         "newline": text.encode() + b"\r\n",
         "marked": b"\xef\xbb\xbf" + text.encode(),
         "pretty": json.dumps(json.loads(text), indent=2).replace("\n", "\r\n").encode(),
         "utf-16": text.encode("utf-16"),
     }[saved]
-    (tmp_path / "security-domain.json").write_bytes(octets)
+    (tmp_path / "security-domain.json").write_bytes(contents)
     (tmp_path / "officer.key").write_bytes(save_private_key(officers[0].key))
     files = ("--security-domain", str(tmp_path / "security-domain.json"))
     files += ("--officer-key", str(tmp_path / "officer.key"), "--attempt", str(attempt))

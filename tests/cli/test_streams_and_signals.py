@@ -79,22 +79,22 @@ def test_with_json_an_error_is_one_object(
 
 def test_an_output_file_does_not_reuse_a_closed_standard_descriptor(tmp_path: Path) -> None:
     """Output for a closed standard output must not end up in a file that the command writes."""
-    made = ended("mhsm officers make --output-dir o --count 1 >&- 2>&-", tmp_path)
-    assert made.returncode == 0
+    result = ended("mhsm officers make --output-dir o --count 1 >&- 2>&-", tmp_path)
+    assert result.returncode == 0
     for path in (tmp_path / "o").glob("officer-*"):
         assert path.read_bytes().startswith(b"-----BEGIN")
         assert b"made" not in path.read_bytes()
 
 
 @pytest.mark.parametrize(
-    ("command", "said"),
+    ("command", "message"),
     [
         ([*MHSM, "security-domain", "plan", "--required", "2", "--officer"], "mhsm: interrupted"),
         # A pipe is not accepted as the settings file, so the identity's files are the pipe here.
         ([*FABRIC, "drain", "1", "--settings", "fabric.json"], "mhsm-fabric: interrupted"),
     ],
 )
-def test_ctrl_c_during_a_command_exits_with_130(command: list[str], said: str, tmp_path: Path) -> None:
+def test_ctrl_c_during_a_command_exits_with_130(command: list[str], message: str, tmp_path: Path) -> None:
     """The command is interrupted while it blocks on reading a named pipe."""
     os.mkfifo(tmp_path / "pipe")
     files = dict.fromkeys(("certificate_file", "key_file", "ca_file"), str(tmp_path / "pipe"))
@@ -131,21 +131,21 @@ def test_ctrl_c_during_a_command_exits_with_130(command: list[str], said: str, t
     until(ended, 60, "the end of the command")
     out, err = process.communicate(timeout=60)
     os.close(writer)
-    assert (process.returncode, out, err.strip()) == (130, "", said)
+    assert (process.returncode, out, err.strip()) == (130, "", message)
 
 
-@pytest.mark.parametrize("answers", ["", "</dev/null", "<&-"])
-def test_a_destructive_command_exits_with_2_if_it_cannot_be_confirmed(answers: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("stdin", ["", "</dev/null", "<&-"])
+def test_a_destructive_command_exits_with_2_if_it_cannot_be_confirmed(stdin: str, tmp_path: Path) -> None:
     """Nothing is sent before confirmation, so no pool is needed; the hint is the command with --yes."""
-    refused = ended(f"mhsm key purge gone {answers}", tmp_path)
+    refused = ended(f"mhsm key purge gone {stdin}", tmp_path)
     assert (refused.returncode, refused.stdout) == (2, "")
     assert "without a terminal use --yes; nothing was done" in refused.stderr
     assert "next: mhsm key purge gone --yes" in refused.stderr
     another = ended("echo other | mhsm key purge gone", tmp_path)
     assert (another.returncode, another.stdout) == (1, "")
     assert "the name does not match; nothing was done" in another.stderr
-    answered = ended("echo gone | mhsm key purge gone --data-dir nowhere", tmp_path)
-    assert answered.returncode == 5, "it would have been destroyed, had there been a pool"
+    confirmed = ended("echo gone | mhsm key purge gone --data-dir nowhere", tmp_path)
+    assert confirmed.returncode == 5, "it would have been destroyed, had there been a pool"
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ from fabric_controller.cli import cli as mhsm_fabric
 from hsm_pool.cli.common import exit_codes
 from hsm_pool.cli.main import mhsm
 from hsm_pool.cli.pool.status_command import COLUMNS
-from tests.cli.transcripts import GOLDEN, RULES, Mismatch, Story, normalised, parse
+from tests.cli.transcripts import GOLDEN, RULES, Mismatch, Scenario, normalised, parse
 from tests.support.running_pool import ROOT
 
 HEAD = "82888efbf76704b9"
@@ -32,10 +32,10 @@ def thin_scripts() -> None:
 
 
 @pytest.fixture
-def story(tmp_path: Path) -> Iterator[Story]:
-    made = Story(tmp_path)
-    yield made
-    made.end()
+def scenario(tmp_path: Path) -> Iterator[Scenario]:
+    scenario = Scenario(tmp_path)
+    yield scenario
+    scenario.end()
 
 
 @pytest.mark.pool
@@ -43,11 +43,11 @@ def story(tmp_path: Path) -> Iterator[Story]:
 @pytest.mark.full
 @pytest.mark.parametrize("transcript", TRANSCRIPTS, ids=lambda path: path.stem)
 def test_transcript(
-    request: pytest.FixtureRequest, thin_scripts: None, story: Story, transcript: Path
+    request: pytest.FixtureRequest, thin_scripts: None, scenario: Scenario, transcript: Path
 ) -> None:
     """The exit code, standard output and standard error of every command match the golden file."""
     update = bool(request.config.getoption("--update-golden"))
-    played = story.play(transcript, update=update)
+    played = scenario.play(transcript, update=update)
     if update:
         changed = played != transcript.read_text()
         transcript.write_text(played)
@@ -57,25 +57,25 @@ def test_transcript(
 # -- tests of the transcript runner ------------------------------------------------------
 
 
-def test_a_difference_is_shown_with_the_command_that_accepts_it(story: Story, tmp_path: Path) -> None:
+def test_a_difference_is_shown_with_the_command_that_accepts_it(scenario: Scenario, tmp_path: Path) -> None:
     """Exit code, standard output and standard error: each is compared."""
     command = "$ cat; echo; echo out; echo err >&2; exit 3"
     right = ["# a story", command, "< typed", "| typed", "|", "| out", "! err", "= 3"]
     transcript = tmp_path / "story.txt"
     transcript.write_text("\n".join(right) + "\n")
-    assert story.play(transcript, update=False) == transcript.read_text()
+    assert scenario.play(transcript, update=False) == transcript.read_text()
     for position in (3, 5, 6, 7):
         wrong = [*right]
         wrong[position] += "x" if position < 7 else "0"
         transcript.write_text("\n".join(wrong) + "\n")
         with pytest.raises(Mismatch) as raised:
-            story.play(transcript, update=False)
-        told = str(raised.value)
-        assert f"-{wrong[position]}\n+{right[position]}" in told
-        assert "story.txt:2: $ cat" in told
-        assert "-k story --update-golden" in told
+            scenario.play(transcript, update=False)
+        message = str(raised.value)
+        assert f"-{wrong[position]}\n+{right[position]}" in message
+        assert "story.txt:2: $ cat" in message
+        assert "-k story --update-golden" in message
         assert transcript.read_text() == "\n".join(wrong) + "\n", "nothing is written without the option"
-        assert story.play(transcript, update=True) == "\n".join(right) + "\n"
+        assert scenario.play(transcript, update=True) == "\n".join(right) + "\n"
 
 
 @pytest.mark.parametrize(

@@ -157,7 +157,7 @@ class Mismatch(AssertionError):
     """A command's output differs from the transcript."""
 
 
-class Story:
+class Scenario:
     """Runs one transcript in its own directory, which also holds the pool that its commands use."""
 
     def __init__(self, directory: Path) -> None:
@@ -169,9 +169,9 @@ class Story:
         for name, module in (("mhsm", "hsm_pool.cli.main"), ("mhsm-fabric", "fabric_controller.cli")):
             (programs / name).write_text(_PROGRAM.format(python=sys.executable, module=module))
             (programs / name).chmod(0o755)
-        kept = {name: os.environ[name] for name in ("HOME", "PYTHONPATH", "LANG") if name in os.environ}
+        inherited = {name: os.environ[name] for name in ("HOME", "PYTHONPATH", "LANG") if name in os.environ}
         self._environment = {
-            **kept,
+            **inherited,
             "PATH": f"{programs}:{os.environ['PATH']}",
             "PROJECT": str(ROOT),
             "XDG_STATE_HOME": str(self.here / "state"),
@@ -260,15 +260,15 @@ class Story:
             os.kill(int(process_id), signal.SIGCONT)
 
 
-def _all_are(state: str, place: str = "state/mhsm") -> Callable[[Story], None]:
-    return lambda story: story.pool(story.here / place).await_states([state] * 3)
+def _all_are(state: str, place: str = "state/mhsm") -> Callable[[Scenario], None]:
+    return lambda scenario: scenario.pool(scenario.here / place).await_states([state] * 3)
 
 
-ACTIONS: dict[str, Callable[[Story], Any]] = {
-    "a pool is active, with three officers and a quorum of two": Story.activate,
-    "all three partitions are killed at once": lambda story: story.pool().kill_everything(),
-    "all three store members are paused": Story.pause_store,
-    "the store members go on": Story.continue_store,
+ACTIONS: dict[str, Callable[[Scenario], Any]] = {
+    "a pool is active, with three officers and a quorum of two": Scenario.activate,
+    "all three partitions are killed at once": lambda scenario: scenario.pool().kill_everything(),
+    "all three store members are paused": Scenario.pause_store,
+    "the store members go on": Scenario.continue_store,
     "all three partitions serve": _all_are("SERVING"),
     "all three partitions of NEW serve": _all_are("SERVING", "NEW"),
     "all three partitions are locked": _all_are("LOCKED"),

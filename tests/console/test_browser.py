@@ -63,10 +63,10 @@ def pool(make_pool, officers, tmp_path_factory):
         "publish --repository repository --image 1.zip --keys keys",
     ):
         mhsm("firmware", *command.split(), cwd=directory)
-    made = make_pool(options=("--testing", "--firmware-repository", str(directory / "repository")))
-    made.activate(officers, 2)
-    sample_data.fill(made)
-    return made
+    pool = make_pool(options=("--testing", "--firmware-repository", str(directory / "repository")))
+    pool.activate(officers, 2)
+    sample_data.fill(pool)
+    return pool
 
 
 @pytest.fixture(scope="module")

@@ -33,10 +33,10 @@ IN_VAULT = f"vault={VAULT}"
 
 @pytest.fixture(scope="module")
 def pool(make_api_pool, officers):
-    made = make_api_pool(testing=True)
-    made.activate(officers, 2)
-    sample_data.fill(made)
-    return made
+    pool = make_api_pool(testing=True)
+    pool.activate(officers, 2)
+    sample_data.fill(pool)
+    return pool
 
 
 @pytest.fixture(scope="module")

@@ -37,15 +37,15 @@ def alike(algorithm: Algorithm) -> tuple[str, str]:
 
 def rows() -> list[str]:
     """Return the expected rows of the page's table, without the header."""
-    made = []
+    rows = []
     for (operations, scheme), members in itertools.groupby(ALGORITHMS, alike):
         group = list(members)
         names = ", ".join(algorithm.name for algorithm in group)
         keys = ", ".join(dict.fromkeys(map(key_of, group)))
         hashes = [one.hash.name.upper() for one in group if one.hash]
         shown = ", ".join(hashes if len(set(hashes)) > 1 else hashes[:1])
-        made.append(f"| {names} | {keys} | {operations} | {shown} | {scheme} |".replace("|  |", "| |"))
-    return made
+        rows.append(f"| {names} | {keys} | {operations} | {shown} | {scheme} |".replace("|  |", "| |"))
+    return rows
 
 
 def test_the_documented_algorithm_table_matches_the_code() -> None:

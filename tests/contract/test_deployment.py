@@ -31,8 +31,8 @@ def test_the_systemd_unit_is_valid(tmp_path: Path) -> None:
     unit = (DEPLOY / "mhsm.service").read_text()
     assert "ExecStart=/opt/mhsm/.venv/bin/python" in unit
     (tmp_path / "mhsm.service").write_text(unit.replace("/opt/mhsm/", f"{ROOT}/"))
-    said = checked("systemd-analyze", "verify", "--man=no", "./mhsm.service", cwd=tmp_path)
-    assert "mhsm.service" not in said, said  # it may complain of the machine's own units
+    output = checked("systemd-analyze", "verify", "--man=no", "./mhsm.service", cwd=tmp_path)
+    assert "mhsm.service" not in output, output  # it may complain of the machine's own units
 
 
 def test_the_compose_file_is_valid() -> None:

@@ -52,10 +52,10 @@ def test_each_mutant_compiles_and_uses_only_defined_names(tmp_path: Path) -> Non
         "--output-format",
         "concise",
     ]
-    told = subprocess.run([*command, "."], cwd=tmp_path, capture_output=True, text=True, check=False)
-    wrong = [line for line in told.stdout.splitlines() if ".py:" in line]
+    result = subprocess.run([*command, "."], cwd=tmp_path, capture_output=True, text=True, check=False)
+    wrong = [line for line in result.stdout.splitlines() if ".py:" in line]
     assert [f"{named[line.split(':')[0]]}: {line}" for line in wrong] == []
-    assert told.returncode == 0, told.stderr
+    assert result.returncode == 0, result.stderr
 
 
 def test_each_test_that_a_mutant_names_exists() -> None:

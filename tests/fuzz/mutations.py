@@ -53,9 +53,9 @@ def _in_bytes(data: bytes, chance: random.Random, bytes_max: int) -> bytes:
             return data[:start] + character + data[chance.choice((start, end)) :]
     # A long repetition, often followed by a character that makes the match fail.
     unit = chance.choice((data[start:end] or character, character))
-    room = max(0, bytes_max - len(data) - 1) // chance.choice((1, 8, 64, 512))
+    bytes_left = max(0, bytes_max - len(data) - 1) // chance.choice((1, 8, 64, 512))
     last = chance.choice((b"", bytes([chance.choice(_PUNCTUATION)])))
-    return data[:start] + unit * (room // len(unit)) + last + data[start:]
+    return data[:start] + unit * (bytes_left // len(unit)) + last + data[start:]
 
 
 def _in_base64(data: bytes, chance: random.Random, bytes_max: int) -> bytes | None:
@@ -82,13 +82,15 @@ def _in_json(data: bytes, chance: random.Random, bytes_max: int) -> bytes | None
         holder = [json.loads(data)]
         container, key = chance.choice(list(_slots(holder)))
         value, action = container[key], chance.random()
-        room = max(64, bytes_max - len(data))
+        bytes_left = max(64, bytes_max - len(data))
         if action < 0.1 and container is not holder:
             del container[key]
         elif action < 0.5 and isinstance(value, str):
-            container[key] = mutate(value.encode(), chance, len(value) + room // 2).decode(errors="replace")
+            container[key] = mutate(value.encode(), chance, len(value) + bytes_left // 2).decode(
+                errors="replace"
+            )
         elif action < 0.5 and isinstance(value, list):
-            container[key] = value * (room // len(json.dumps(value)) // chance.choice((1, 8, 64)))
+            container[key] = value * (bytes_left // len(json.dumps(value)) // chance.choice((1, 8, 64)))
         else:
             container[key] = _PLACEHOLDER
         text = json.dumps(holder[0], sort_keys=True, separators=(",", ":"))
@@ -111,22 +113,22 @@ def _in_der(data: bytes, chance: random.Random, bytes_max: int) -> bytes | None:
     return _changed_der(elements, chance, max(64, bytes_max - len(data) - 64)) if elements else None
 
 
-def _changed_der(elements: list[tuple[int, bytes]], chance: random.Random, room: int) -> bytes:
+def _changed_der(elements: list[tuple[int, bytes]], chance: random.Random, bytes_left: int) -> bytes:
     index = chance.randrange(len(elements))
     tag, content = elements[index]
     nested = tag & _CONSTRUCTED or (tag == _OCTET_STRING and content[:1] == bytes([_SEQUENCE]))
     children = _der_elements(content) if nested else None
     if children and chance.random() < 0.93:
-        changed = _der(tag, _changed_der(children, chance, room))
+        changed = _der(tag, _changed_der(children, chance, bytes_left))
     else:
         original = _der(tag, content)
         changed = chance.choice(
             (
                 b"",
-                original * (1 + room // len(original) // chance.choice((1, 8, 64, 512))),
+                original * (1 + bytes_left // len(original) // chance.choice((1, 8, 64, 512))),
                 _der(chance.randrange(0x32), content),
                 _der(tag, chance.choice(_DER_VALUES)),
-                _der(tag, _in_bytes(content, chance, len(content) + room)),
+                _der(tag, _in_bytes(content, chance, len(content) + bytes_left)),
                 _der(tag, _in_bytes(content, chance, len(content) + 1)),
             )
         )

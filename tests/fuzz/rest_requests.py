@@ -17,7 +17,7 @@ from security_domain.encoding import canonical, encode
 from tests.fuzz.keys import chain, ec_key
 from tests.support.rest_client import RestClient
 from tests.support.running_pool import PoolAccess
-from tests.support.vault_client import VaultClient, made
+from tests.support.vault_client import VaultClient, body_of
 
 VAULT = "inputs"
 UNIQUE = "unique"
@@ -160,7 +160,7 @@ def prepare(pool: PoolAccess) -> RestClient:
     with pool.client("administrator") as administrator:
         administrator.create_vault(VAULT, administrators=[caller.principal, "client/administrator"])
     for name, key_type in (("ec", "EC"), ("updated", "EC"), ("aes", "oct")):
-        made(caller.call("POST", f"/keys/{name}/create", {"kty": key_type}))
-    made(caller.call("PUT", _RESOURCE, REQUESTS["vault"].body, Host="localhost"))
-    made(VaultClient(caller, VAULT)("POST", "/certificates/updated/create", {"policy": _POLICY}))
+        body_of(caller.call("POST", f"/keys/{name}/create", {"kty": key_type}))
+    body_of(caller.call("PUT", _RESOURCE, REQUESTS["vault"].body, Host="localhost"))
+    body_of(VaultClient(caller, VAULT)("POST", "/certificates/updated/create", {"policy": _POLICY}))
     return caller

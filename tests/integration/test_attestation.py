@@ -100,26 +100,26 @@ def test_the_asyncio_client_gets_evidence(pool: RunningPool) -> None:
 
 def test_the_attest_command_shows_saves_and_verifies_evidence(pool: RunningPool, tmp_path: Path) -> None:
     """The command works against a pool, and offline with only the two roots and an evidence file."""
-    kept, data_dir = tmp_path / "evidence.json", ("--data-dir", str(pool.directory))
-    made = json.loads(mhsm("attest", "--json", "--output", str(kept), *data_dir).stdout)
-    assert [entry["claims"]["sub"][-1] for entry in made["partitions"]] == ["0", "1", "2"]
-    assert {entry["claims"]["eat_nonce"] for entry in made["partitions"]} == {made["nonce"]}
+    saved, data_dir = tmp_path / "evidence.json", ("--data-dir", str(pool.directory))
+    report = json.loads(mhsm("attest", "--json", "--output", str(saved), *data_dir).stdout)
+    assert [entry["claims"]["sub"][-1] for entry in report["partitions"]] == ["0", "1", "2"]
+    assert {entry["claims"]["eat_nonce"] for entry in report["partitions"]} == {report["nonce"]}
     roots = []
     for name in ("platform-root", "owner-root"):
         shutil.copy(pool.directory / f"pki/{name}.crt", tmp_path)
         roots += [f"--{name}", str(tmp_path / f"{name}.crt")]
-    offline = ("attest", "--json", "--verify", str(kept), "--data-dir", str(tmp_path / "nothing"))
-    again = json.loads(mhsm(*offline, "--nonce", made["nonce"], *roots).stdout)
-    assert again["partitions"] == made["partitions"]
-    assert again["root_words"] == made["root_words"]
+    offline = ("attest", "--json", "--verify", str(saved), "--data-dir", str(tmp_path / "nothing"))
+    again = json.loads(mhsm(*offline, "--nonce", report["nonce"], *roots).stdout)
+    assert again["partitions"] == report["partitions"]
+    assert again["root_words"] == report["root_words"]
 
     def ended(*arguments: str) -> int:
         return here(*arguments).exit_code
 
-    assert ended(*offline, "--nonce", made["nonce"]) == 1, "no roots, no verification"
+    assert ended(*offline, "--nonce", report["nonce"]) == 1, "no roots, no verification"
     assert ended(*offline, "--nonce", NONCE.hex(), *roots) == REFUSED, "another nonce"
     exchanged = ["--platform-root", roots[3], "--owner-root", roots[1]]
-    assert ended(*offline, "--nonce", made["nonce"], *exchanged) == REFUSED, "other roots"
+    assert ended(*offline, "--nonce", report["nonce"], *exchanged) == REFUSED, "other roots"
     policy = tmp_path / "policy.json"
     policy.write_text(admission.default_document().replace(measurement().hex(), "00" * 48))
     one = mhsm("attest", "--partition", "1", "--policy", str(policy), *data_dir, check=False)
@@ -127,10 +127,10 @@ def test_the_attest_command_shows_saves_and_verifies_evidence(pool: RunningPool,
     for junk in ("{}", '{"evidence": []}', '{"evidence": [{"partition": 0}]}', "[" * 9999):
         bad = tmp_path / "junk.json"
         bad.write_text(junk)
-        assert ended("attest", "--verify", str(bad), "--nonce", made["nonce"], *roots) == 1
-    for wrong in (("--nonce", "00"), ("--nonce", "xyz"), ("--verify", str(kept)), ("--partition", "3")):
+        assert ended("attest", "--verify", str(bad), "--nonce", report["nonce"], *roots) == 1
+    for wrong in (("--nonce", "00"), ("--nonce", "xyz"), ("--verify", str(saved)), ("--partition", "3")):
         assert ended("attest", *wrong, *data_dir) == 2
-    assert ended("attest", "--output", str(kept), *data_dir) == 1, "nothing is overwritten"
+    assert ended("attest", "--output", str(saved), *data_dir) == 1, "nothing is overwritten"
 
 
 # -- keys --------------------------------------------------------------------------------
@@ -140,15 +140,15 @@ def test_key_attestation_verifies_offline(pool: RunningPool, tmp_path: Path) -> 
     """G3, G6: the commands work against a pool, and offline with only the two roots and a file."""
     data_dir = ("--data-dir", str(pool.directory))
     with pool.client("application") as client:
-        made = client.create_key("attested", key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P384)
+        created = client.create_key("attested", key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P384)
         client.import_key("attested-oct", octets=SECRET)
         client.create_key("other", key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P384)
-    kept, oct_kept = tmp_path / "attested.json", tmp_path / "oct.json"
+    saved, oct_saved = tmp_path / "attested.json", tmp_path / "oct.json"
     written = json.loads(
-        mhsm("key", "attestation", "attested", "--json", "--output", str(kept), *data_dir).stdout
+        mhsm("key", "attestation", "attested", "--json", "--output", str(saved), *data_dir).stdout
     )
-    assert written["name"] == made.name
-    mhsm("key", "attestation", "attested-oct", "--output", str(oct_kept), *data_dir)
+    assert written["name"] == created.name
+    mhsm("key", "attestation", "attested-oct", "--output", str(oct_saved), *data_dir)
     mhsm("key", "public-key", "attested", "--output", str(tmp_path / "attested.pem"), *data_dir)
     mhsm("key", "public-key", "other", "--output", str(tmp_path / "other.pem"), *data_dir)
     roots = []
@@ -163,35 +163,37 @@ def test_key_attestation_verifies_offline(pool: RunningPool, tmp_path: Path) -> 
         claims: dict[str, Any] = json.loads(done.stdout)["claims"]
         return claims
 
-    claims = verified(kept, "--public-key", str(tmp_path / "attested.pem"))
+    claims = verified(saved, "--public-key", str(tmp_path / "attested.pem"))
     assert claims["iss"].startswith(f"spiffe://{pool.connection.pool_id}/partition/")
-    assert (claims["sub"], claims["key_type"], claims["curve"]) == (made.name, "EC", "P-384")
-    assert claims["public_key"] == hashlib.sha256(made.public_key_der).hexdigest()
+    assert (claims["sub"], claims["key_type"], claims["curve"]) == (created.name, "EC", "P-384")
+    assert claims["public_key"] == hashlib.sha256(created.public_key_der).hexdigest()
     assert (claims["exportable"], claims["origin"]) == (False, "generated")
-    symmetric = verified(oct_kept)
+    symmetric = verified(oct_saved)
     assert (symmetric["key_type"], symmetric["size_bits"], symmetric["origin"]) == ("oct", 256, "imported")
     assert "public_key" not in symmetric
-    content = json.loads(oct_kept.read_text())["attestation"]
-    octets = b"".join(decode(content[name]) for name in ("certificatePemFile", "privateKeyAttestation"))
-    assert SECRET not in octets
+    content = json.loads(oct_saved.read_text())["attestation"]
+    data = b"".join(decode(content[name]) for name in ("certificatePemFile", "privateKeyAttestation"))
+    assert SECRET not in data
     assert set(content) == {"certificatePemFile", "privateKeyAttestation", "version"}
 
     def refused(file: Path, *options: str) -> int:
         return here("key", "verify-attestation", str(file), *offline, *options).exit_code
 
     exchanged = ["--platform-root", roots[3], "--owner-root", roots[1]]
-    assert refused(kept, *exchanged) == REFUSED, "other roots"
-    assert refused(kept, "--public-key", str(tmp_path / "other.pem")) == REFUSED
-    assert refused(oct_kept, "--public-key", str(tmp_path / "other.pem")) == REFUSED
+    assert refused(saved, *exchanged) == REFUSED, "other roots"
+    assert refused(saved, "--public-key", str(tmp_path / "other.pem")) == REFUSED
+    assert refused(oct_saved, "--public-key", str(tmp_path / "other.pem")) == REFUSED
     bad = tmp_path / "bad.json"
     bad.write_text(
-        kept.read_text().replace(made.name, f"{made.name[:-1]}{'0' if made.name[-1] != '0' else '1'}")
+        saved.read_text().replace(
+            created.name, f"{created.name[:-1]}{'0' if created.name[-1] != '0' else '1'}"
+        )
     )
     assert refused(bad) == REFUSED, "the name in the file is another one"
     for junk in ("{}", '{"name": "x", "attestation": {}}', "[" * 9999):
         bad.write_text(junk)
         assert refused(bad) == 1
-    assert here("key", "attestation", "attested", "--output", str(kept), *data_dir).exit_code == 1, "kept"
+    assert here("key", "attestation", "attested", "--output", str(saved), *data_dir).exit_code == 1, "kept"
 
 
 def test_key_attestation_is_unchanged_by_an_update(pool: RunningPool) -> None:
@@ -199,16 +201,16 @@ def test_key_attestation_is_unchanged_by_an_update(pool: RunningPool) -> None:
     anchors = TrustAnchors.load(
         pool.directory / "pki/platform-root.crt", pool.directory / "pki/owner-root.crt"
     )
-    said = set()
+    seen = set()
     with pool.client("application") as client:
-        made = client.create_key("updated", key_type=keys_pb2.KEY_TYPE_RSA, size_bits=2048)
+        created = client.create_key("updated", key_type=keys_pb2.KEY_TYPE_RSA, size_bits=2048)
     for index in range(3):
         with pool.client("application", partition=index) as client:
-            before = client.get_key_attestation(made.name)
-            client.update_key(made.name, tags={"round": str(index)})
+            before = client.get_key_attestation(created.name)
+            client.update_key(created.name, tags={"round": str(index)})
             after = client.get_key_attestation("keys/updated")
             assert after.attestation == before.attestation
-            assert after.key == client.get_key(made.name)
+            assert after.key == client.get_key(created.name)
         found = KeyAttestation(
             after.attestation.certificates_pem,
             after.attestation.private_key_attestation,
@@ -216,8 +218,8 @@ def test_key_attestation_is_unchanged_by_an_update(pool: RunningPool) -> None:
         )
         claims = key_attestation.verify(found, anchors, datetime.now(UTC))
         assert claims.partition_index == index
-        said.add(dataclasses.replace(claims, partition_index=0))
-    assert len(said) == 1
+        seen.add(dataclasses.replace(claims, partition_index=0))
+    assert len(seen) == 1
     assert "attestation" not in {field.name for field in keys_pb2.Key.DESCRIPTOR.fields}
 
 
@@ -327,10 +329,10 @@ def test_a_share_is_decrypted_only_for_an_attested_exchange_key(
 
     def evidence_by(attester: Attester, exchange_key: bytes, expires_at: int = 2**40) -> dict[str, str]:
         data = exchange_key_report_data(attempt_id, exchange_key)
-        made = attester.attest(attempt_id, data, exchange_key, expires_at)
+        evidence = attester.attest(attempt_id, data, exchange_key, expires_at)
         return {
-            "platform_token": base64.b64encode(made.platform_token).decode(),
-            "owner_token": base64.b64encode(made.owner_token).decode(),
+            "platform_token": base64.b64encode(evidence.platform_token).decode(),
+            "owner_token": base64.b64encode(evidence.owner_token).decode(),
         }
 
     thief = TestPool(tmp_path / "thief", pool.connection.pool_id)

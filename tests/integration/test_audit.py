@@ -87,10 +87,10 @@ def test_role_assignments_and_changed_fields_are_audited(pool: RunningPool) -> N
         wanted = [entry["properties"] for entry in found if "some" in str(entry) or "updated" in str(entry)]
         return wanted[-1] if wanted else {}
 
-    made = until(lambda: last("CreateRoleAssignment"), 30.0, "the record of the assignment")
-    assert made["principalId"] == "client/recorded"
-    assert made["roleDefinitionId"] == CRYPTO_USER.role_definition_id
-    assert (made["scope"], made["roleAssignment"]) == ("/keys/some", given.name)
+    record = until(lambda: last("CreateRoleAssignment"), 30.0, "the record of the assignment")
+    assert record["principalId"] == "client/recorded"
+    assert record["roleDefinitionId"] == CRYPTO_USER.role_definition_id
+    assert (record["scope"], record["roleAssignment"]) == ("/keys/some", given.name)
     taken = until(lambda: last("DeleteRoleAssignment"), 30.0, "the record of its end")
     assert (taken["scope"], taken["roleAssignment"]) == ("/keys/some", given.name)
     changed = until(lambda: last("KeyUpdate"), 30.0, "the record of the update")
@@ -160,18 +160,18 @@ def test_every_operation_is_audited_before_its_response(pool: RunningPool) -> No
             for number, name in enumerate(["keys/recorded", "keys/streamed-nowhere", "keys/recorded"])
         ]
 
-        def on_record() -> list[int]:
+        def audited() -> list[int]:
             signed = matching(pool, 1, key="recorded", operationName="KeySign", resultType="Success")
             missed = matching(pool, 1, key="streamed-nowhere", resultDescription="KEY_NOT_FOUND")
             return [len(signed), len(missed)]
 
         def streamed() -> bool:
-            signed, missed = on_record()
-            answers = list(client.stream(requests))
-            assert len(answers) == 3
-            if without_lease(answers):
+            signed, missed = audited()
+            responses = list(client.stream(requests))
+            assert len(responses) == 3
+            if without_lease(responses):
                 return False
-            assert on_record() == [signed + 2, missed + 1]
+            assert audited() == [signed + 2, missed + 1]
             return True
 
         until(streamed, 60, "a stream at a partition with a lease")
@@ -200,10 +200,10 @@ def _note(pool: RunningPool, index: int, size: int = 0) -> Note:
 
     def found() -> Note | None:
         with pool.client("administrator") as client:
-            answer = client.call(audit_calls.get_checkpoint(), index)
-        if not answer.checkpoint:
+            response = client.call(audit_calls.get_checkpoint(), index)
+        if not response.checkpoint:
             return None
-        note = Note.parse(answer.checkpoint)
+        note = Note.parse(response.checkpoint)
         return note if note.checkpoint.size >= size and len(note.signatures) == 3 else None
 
     return until(found, 30, "a checkpoint with both cosignatures")
@@ -218,8 +218,8 @@ def test_proofs_verify_against_a_cosigned_checkpoint(pool: RunningPool) -> None:
         new = _note(pool, 0, old.size + 5).checkpoint
         consistent = client.call(audit_calls.get_consistency_proof(old.size, new.size))
         verify_consistency(old.size, old.root, new.size, new.root, list(consistent.proof))
-        answer = client.call(audit_calls.query_records(audit_pb2.QueryRecordsRequest(start_index=3)))
-        record = answer.records[0]
+        response = client.call(audit_calls.query_records(audit_pb2.QueryRecordsRequest(start_index=3)))
+        record = response.records[0]
         proof = client.call(audit_calls.get_inclusion_proof(record.index, new.size))
         leaf = leaf_hash(record.json.encode())
         assert leaf == proof.leaf_hash
@@ -243,8 +243,8 @@ def test_the_prove_command_creates_inclusion_and_consistency_proofs(
     root = shutil.copyfile(pool.directory / "nodes/0/owner/root.crt", tmp_path / "root.crt")
     of_record, of_log = str(tmp_path / "record.json"), str(tmp_path / "log.json")
     arguments = ("audit", "prove", str(found), "--partition", "1", "--output", of_record, *directory)
-    made = json.loads(mhsm(*arguments, "--json").stdout)
-    cosigners = {entry["partition"] for entry in made["cosigned"]}
+    created = json.loads(mhsm(*arguments, "--json").stdout)
+    cosigners = {entry["partition"] for entry in created["cosigned"]}
     assert cosigners
     assert cosigners <= {0, 2}, "one is enough where the other one does not answer for a while"
     assert mhsm(*arguments, check=False).returncode == 1
@@ -277,9 +277,9 @@ def test_the_audit_commands_query_export_and_verify(pool: RunningPool, tmp_path:
     with pool.client(partition=2) as client, pytest.raises(KeyNotFound):
         client.get_key("keys/asked-for")
     found = mhsm("audit", "query", "--operation", "KeyGet", "--result", "Failed", *directory, "--json").stdout
-    asked = [json.loads(line) for line in found.splitlines()]
-    assert any(record["properties"].get("keyName") == "asked-for" for record in asked)
-    assert {record["operationName"] for record in asked} == {"KeyGet"}
+    queried = [json.loads(line) for line in found.splitlines()]
+    assert any(record["properties"].get("keyName") == "asked-for" for record in queried)
+    assert {record["operationName"] for record in queried} == {"KeyGet"}
     of_key = mhsm("audit", "query", "--key", "asked-for", *directory, "--json").stdout.splitlines()
     assert {json.loads(line)["properties"]["keyName"] for line in of_key} == {"asked-for"}
     everything = mhsm("audit", "query", *directory, "--json").stdout.splitlines()
@@ -389,12 +389,20 @@ def test_backups_and_ceremony_records_anchor_the_logs(pool: RunningPool, tmp_pat
     (tmp_path / "plan.yaml").write_text(PLAN)
     (tmp_path / "answers.json").write_text('{"parameters": {}, "confirm": ["continue"]}')
     record = tmp_path / "transcript.json"
-    answers = ("--answers", str(tmp_path / "answers.json"))
+    answers_option = ("--answers", str(tmp_path / "answers.json"))
 
     def held() -> bool:
         """Run the ceremony; return whether its record got the checkpoints of all partitions in time."""
         record.unlink(missing_ok=True)
-        mhsm("ceremony", "run", str(tmp_path / "plan.yaml"), *answers, "--output", str(record), *directory)
+        mhsm(
+            "ceremony",
+            "run",
+            str(tmp_path / "plan.yaml"),
+            *answers_option,
+            "--output",
+            str(record),
+            *directory,
+        )
         return len(json.loads(record.read_bytes())["entries"][-1]["audit_checkpoints"]) == 3
 
     until(held, 60, "a ceremony with the checkpoints of all three logs")

@@ -196,11 +196,11 @@ def test_the_store_accepts_only_partitions(
         try:
             # Serializable read of the member's own data: other reads need a leader, and there may be none.
             rpc_pb2_grpc.KVStub(channel).Range(rpc_pb2.RangeRequest(key=b"x", serializable=True), timeout=60)
-            answered = True
+            responded = True
         except grpc.RpcError as error:
             assert error.code() is grpc.StatusCode.UNAVAILABLE
-            answered = False
-    assert answered == (name == "store client")
+            responded = False
+    assert responded == (name == "store client")
 
 
 def test_a_client_with_health_check_load_balancing_connects(
@@ -213,10 +213,10 @@ def test_a_client_with_health_check_load_balancing_connects(
     options = [("grpc.service_config", json.dumps(config)), ("grpc.enable_http_proxy", 0)]
     with grpc.secure_channel(endpoint(pool, "client"), credentials, options) as channel:
         stub = pool_pb2_grpc.PoolServiceStub(channel)
-        answer = stub.GetPartitionStatus(
+        response = stub.GetPartitionStatus(
             pool_pb2.GetPartitionStatusRequest(), timeout=60, wait_for_ready=True
         )
-    assert answer.pool_id == pool.connection.pool_id
+    assert response.pool_id == pool.connection.pool_id
 
 
 def test_the_access_attempts_left_the_pool_unchanged(pool: RunningPool) -> None:

@@ -205,8 +205,8 @@ def test_the_cli_unlocks_with_a_restore_blob_from_one_workstation(
     few = mhsm(*make, "--output", str(blob), *pairs[:3], check=False)
     assert few.returncode == 4, few.stderr
     assert not blob.exists()
-    made = mhsm(*make, "--output", str(blob), *pairs[3:])
-    assert "warning: a quorum of officers' keys is on this machine" in made.stderr
+    result = mhsm(*make, "--output", str(blob), *pairs[3:])
+    assert "warning: a quorum of officers' keys is on this machine" in result.stderr
     assert mhsm(*make, "--output", str(blob), *pairs, check=False).returncode == 1, "never overwritten"
     upload = ("security-domain", "upload", "--attempt", str(recovery), "--restore-blob")
     assert mhsm(*upload, str(azure), *at, check=False).returncode == 1

@@ -170,7 +170,7 @@ def test_a_committed_restore_completes_after_partitions_are_killed(
     for _ in range(ATTEMPTS_MAX):
         with filled.client() as user:
             assert change(user) != at_backup
-        landed = killed_while_it_works(filled, place, phase, everybody=victims == "all")
+        landed = killed_while_it_works(filled, place, phase, kill_all=victims == "all")
         if victims == "all" and landed:
             filled.await_states(["LOCKED"] * 3)
             filled.unlock(officers[:2])
@@ -210,7 +210,7 @@ def stage(administrator: Pool, place: Location) -> None:
         administrator.call(backup_calls.stage_restore_part(state.restore_id, index, part))
 
 
-def killed_while_it_works(pool: RunningPool, place: Location, phase: str, *, everybody: bool) -> bool:
+def killed_while_it_works(pool: RunningPool, place: Location, phase: str, *, kill_all: bool) -> bool:
     """Kill partition 0, which runs the restore, or all partitions, between two batches of a phase.
 
     It is paused as soon as another partition sees the phase, and killed if the phase has not ended by then.
@@ -244,14 +244,14 @@ def killed_while_it_works(pool: RunningPool, place: Location, phase: str, *, eve
         assert pool.signal(0, "partition", signal.SIGSTOP)
         seen = now()  # current state, returned once the paused partition's lease expires
         landed = seen.phase == wanted and seen.records_left > 0
-        if landed and everybody:
+        if landed and kill_all:
             pool.kill_everything()
         else:
             assert pool.signal(0, "partition", signal.SIGKILL if landed else signal.SIGCONT)
         thread.join(90)
         assert not thread.is_alive()
     # A caller that is waiting when the pool becomes locked gets an error.
-    assert ended == [over] or (landed and everybody and isinstance(ended[0], MHSMError))
+    assert ended == [over] or (landed and kill_all and isinstance(ended[0], MHSMError))
     return landed
 
 
@@ -414,13 +414,13 @@ def interrupt_a_restore(place: Path, at: tuple[str, str]) -> None:
 
     writer = until(reads, 120, "the command reads")
     command.send_signal(signal.SIGINT)
-    _, said = command.communicate(timeout=120)
+    _, stderr = command.communicate(timeout=120)
     os.close(writer)
-    assert command.returncode == 130, said
-    assert "interrupted: a restore is in progress (0 of 1 parts staged): no key is served until" in said
-    assert f"next: mhsm backup restore --from {place}" in said
+    assert command.returncode == 130, stderr
+    assert "interrupted: a restore is in progress (0 of 1 parts staged): no key is served until" in stderr
+    assert f"next: mhsm backup restore --from {place}" in stderr
     for shown in (
-        said,
+        stderr,
         mhsm("key", "list", *at, check=False).stderr,
         mhsm("status", *at, check=False).stderr,
     ):

@@ -149,9 +149,9 @@ def watched(pool: RunningPool) -> Iterator[Watched]:
         client.create_key("expired-oct", **OCT, key_attributes=attributes(expires=time_of(2020)))
         client.create_key("deleted", **EC)
         client.delete_key("keys/deleted")
-    made = Watched(pool)
-    yield made
-    made.close()
+    watched = Watched(pool)
+    yield watched
+    watched.close()
 
 
 # -- error checks ------------------------------------------------------------------------
@@ -160,12 +160,12 @@ def watched(pool: RunningPool) -> Iterator[Watched]:
 def refused(call: Callable[[], object]) -> grpc.RpcError:
     """Return the error of a call, retrying until the partition has a lease."""
 
-    def told() -> grpc.RpcError | None:
+    def attempt() -> grpc.RpcError | None:
         with pytest.raises(grpc.RpcError) as caught:
             call()
         return None if isinstance(from_rpc(caught.value), errors.NotFresh) else caught.value
 
-    return until(told, 60, "a refusal")
+    return until(attempt, 60, "a refusal")
 
 
 def check_texts(error: Any) -> None:
@@ -196,11 +196,11 @@ def check_error(error: Any, expected: type[MHSMError]) -> None:
     assert type(from_rpc(error)) is expected
 
 
-def raw(channel: grpc.Channel, method: str, octets: bytes) -> object:
+def raw(channel: grpc.Channel, method: str, data: bytes) -> object:
     """Call a method with exactly these bytes."""
     if method.endswith(("/StreamOperations", "/StreamCalls")):
-        return list(channel.stream_stream(method)(iter([octets]), timeout=60))
-    return channel.unary_unary(method)(octets, timeout=60)
+        return list(channel.stream_stream(method)(iter([data]), timeout=60))
+    return channel.unary_unary(method)(data, timeout=60)
 
 
 # -- cases -------------------------------------------------------------------------------
@@ -281,7 +281,7 @@ def crypto_cases() -> Iterator[Case]:
     algorithm, not_usable = errors.AlgorithmNotSupported, errors.KeyNotUsable
     invalid, large, length = errors.InvalidField, errors.PayloadTooLarge, errors.DigestLength
     failed, not_permitted = errors.DecryptionFailed, errors.OperationNotPermitted
-    for name, key, asked in (
+    for name, key, requested in (
         ("of another type", "keys/ec", "RS256"),
         ("of another type, RSA", "keys/rsa", "ES256"),
         ("of another curve", "keys/ec", "ES384"),
@@ -292,7 +292,7 @@ def crypto_cases() -> Iterator[Case]:
         ("missing", "keys/ec", ""),
         ("very long", "keys/ec", "A" * 100_000),
     ):
-        yield Case(f"sign: algorithm {name}", "Sign", sign(key, asked), algorithm)
+        yield Case(f"sign: algorithm {name}", "Sign", sign(key, requested), algorithm)
     yield Case("encrypt: algorithm that signs", "Encrypt", encrypt("keys/rsa", "RS256", b"x"), algorithm)
     yield Case(
         "encrypt: algorithm of another size", "Encrypt", encrypt("keys/oct", "A128GCM", b""), algorithm
@@ -827,11 +827,11 @@ def client_plane_methods() -> list[str]:
 
 def malformed_cases() -> Iterator[Case]:
     for method in client_plane_methods():
-        for what, octets in MALFORMED.items():
+        for what, data in MALFORMED.items():
             # A message without fields preserves unknown fields, so only malformed bytes are an error.
             if what == "not UTF-8" and method.rpartition("/")[2] not in {"Sign", "GetKey", "CreateKey"}:
                 continue
-            yield Case(f"{method}: {what}", method, octets, errors.InvalidField)
+            yield Case(f"{method}: {what}", method, data, errors.InvalidField)
 
 
 CASES = [
@@ -943,8 +943,8 @@ def test_the_client_raises_the_typed_error(watched: Watched, name: str) -> None:
 def test_a_message_over_4_mib_is_refused_by_the_transport(watched: Watched) -> None:
     """G8: it is rejected before it is read, so there is a status code but no ErrorInfo."""
     before = watched.snapshot()
-    octets = sign(digests=(bytes(limits.MESSAGE_BYTES_MAX),)).SerializeToString()
-    error: Any = refused(lambda: raw(watched.channels["application"], f"{CRYPTO}Sign", octets))
+    data = sign(digests=(bytes(limits.MESSAGE_BYTES_MAX),)).SerializeToString()
+    error: Any = refused(lambda: raw(watched.channels["application"], f"{CRYPTO}Sign", data))
     assert error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
     check_texts(error)
     assert isinstance(from_rpc(error), CallRefused)
@@ -959,23 +959,23 @@ def test_a_method_that_does_not_exist_is_unimplemented(watched: Watched) -> None
         check_texts(error)
 
 
-def stream_answers(watched: Watched, messages: list[bytes]) -> tuple[list[Any], grpc.RpcError | None]:
+def stream_responses(watched: Watched, messages: list[bytes]) -> tuple[list[Any], grpc.RpcError | None]:
     """Send raw messages on one stream; return the responses and the error that ended it, if any."""
     stream = watched.channels["application"].stream_stream(
         f"{CRYPTO}StreamOperations",
         response_deserializer=crypto_pb2.StreamOperationsResponse.FromString,
     )
 
-    def told() -> tuple[list[Any], grpc.RpcError | None] | None:
-        answers: list[Any] = []
+    def attempt() -> tuple[list[Any], grpc.RpcError | None] | None:
+        responses: list[Any] = []
         ended = None
         try:
-            answers.extend(stream(iter(messages), timeout=60))
+            responses.extend(stream(iter(messages), timeout=60))
         except grpc.RpcError as error:
             ended = error
-        return None if without_lease(answers) else (answers, ended)
+        return None if without_lease(responses) else (responses, ended)
 
-    return until(told, 60, "a stream at a partition with a lease")
+    return until(attempt, 60, "a stream at a partition with a lease")
 
 
 def test_bad_messages_on_a_stream(watched: Watched) -> None:
@@ -989,18 +989,18 @@ def test_bad_messages_on_a_stream(watched: Watched) -> None:
     ]
     expected = [errors.InvalidField, errors.KeyNotFound, errors.DigestLength]
     before = watched.snapshot()
-    answers, error = stream_answers(watched, [message.SerializeToString() for message in messages])
+    responses, error = stream_responses(watched, [message.SerializeToString() for message in messages])
     assert error is None
-    assert [answer.correlation_id for answer in answers] == [1, 2, 3, 2**64 - 1]
-    for answer, kind in zip(answers, expected, strict=False):
-        check_status(answer.error, kind)
-        assert not INTERNAL_TEXT.search(str(answer.error))
-    assert len(answers[3].sign.signatures) == 1
+    assert [response.correlation_id for response in responses] == [1, 2, 3, 2**64 - 1]
+    for response, kind in zip(responses, expected, strict=False):
+        check_status(response.error, kind)
+        assert not INTERNAL_TEXT.search(str(response.error))
+    assert len(responses[3].sign.signatures) == 1
     good = messages[3].SerializeToString()
-    answers, error = stream_answers(watched, [good, b"\xff\xff\xff\xff", good])
+    responses, error = stream_responses(watched, [good, b"\xff\xff\xff\xff", good])
     assert error is not None
     check_error(error, errors.InvalidField)
-    assert len(answers) <= 1
+    assert len(responses) <= 1
     assert watched.snapshot() == before
 
 
@@ -1008,11 +1008,11 @@ def test_a_request_id_is_valid_for_only_one_request(watched: Watched) -> None:
     """A retry returns the first response on any partition, and causes no second change."""
     pool, chosen = watched.pool, request_id()
     with pool.client(partition=0) as first, pool.client(partition=1) as second:
-        made = first.create_key("once", **EC, request_id=chosen)
+        created = first.create_key("once", **EC, request_id=chosen)
         before = watched.snapshot()
-        assert second.create_key("once", **EC, request_id=chosen) == made
-        assert first.create_key("once", **EC, request_id=chosen) == made
-        assert first.create_key("once", **EC, request_id=chosen.upper()) == made
+        assert second.create_key("once", **EC, request_id=chosen) == created
+        assert first.create_key("once", **EC, request_id=chosen) == created
+        assert first.create_key("once", **EC, request_id=chosen.upper()) == created
         with pytest.raises(errors.RequestIdReused):
             second.create_key("twice", **EC, request_id=chosen)
         assert watched.snapshot() == before
@@ -1075,8 +1075,8 @@ def test_a_bad_transport_reaches_no_service(watched: Watched, kind: str) -> None
     with (
         grpc.secure_channel(endpoint, credentials) if credentials else grpc.insecure_channel(endpoint)
     ) as channel:
-        octets = create().SerializeToString()
-        error: Any = refused(lambda: raw(channel, f"{KEYS}CreateKey", octets))
+        data = create().SerializeToString()
+        error: Any = refused(lambda: raw(channel, f"{KEYS}CreateKey", data))
     assert error.code() is grpc.StatusCode.UNAVAILABLE
     shown = from_rpc(error)
     assert type(shown) is PoolUnreachable
@@ -1099,7 +1099,7 @@ def test_a_client_rejects_a_server_certificate_from_another_ca(watched: Watched)
 
 
 @pytest.mark.parametrize(
-    ("plane", "identity", "method", "octets", "expected"),
+    ("plane", "identity", "method", "data", "expected"),
     [
         (
             "peer",
@@ -1126,7 +1126,7 @@ def test_a_client_rejects_a_server_certificate_from_another_ca(watched: Watched)
     ids=["heal: malformed", "heal: no such nonce", "exit notice: malformed"],
 )
 def test_bad_input_on_the_internal_planes_is_rejected(
-    watched: Watched, plane: str, identity: str, method: str, octets: bytes, expected: type[MHSMError]
+    watched: Watched, plane: str, identity: str, method: str, data: bytes, expected: type[MHSMError]
 ) -> None:
     """G8 holds for partitions and node agents too."""
     before = watched.snapshot()
@@ -1138,7 +1138,7 @@ def test_bad_input_on_the_internal_planes_is_rejected(
     )
     endpoint = getattr(watched.pool.connection.partitions[0], f"{plane}_endpoint")
     with grpc.secure_channel(endpoint, credentials) as channel:
-        check_error(refused(lambda: raw(channel, method, octets)), expected)
+        check_error(refused(lambda: raw(channel, method, data)), expected)
     assert watched.snapshot() == before
 
 
@@ -1234,8 +1234,10 @@ def test_many_large_writes_at_once_fit_the_store(pool: RunningPool) -> None:
     """G1, G8: a batch is also bounded in bytes; 30 concurrent writes with the largest allowed tags fit."""
     tags = {f"{number:02d}" + "\U0001f511" * 254: "\U0001f511" * 256 for number in range(15)}
     with pool.client() as client, ThreadPoolExecutor(30) as threads:
-        made = [threads.submit(client.create_key, f"large-{number}", **EC, tags=tags) for number in range(30)]
-        assert {future.result().key_type for future in made} == {keys_pb2.KEY_TYPE_EC}
+        futures = [
+            threads.submit(client.create_key, f"large-{number}", **EC, tags=tags) for number in range(30)
+        ]
+        assert {future.result().key_type for future in futures} == {keys_pb2.KEY_TYPE_EC}
         for number in range(30):
             client.delete_key(f"keys/large-{number}")
 

@@ -75,13 +75,13 @@ class Stream:
 
 @pytest.fixture(scope="module")
 def pool(make_api_pool: Callable[..., InProcessPool], officers: list[TestOfficer]) -> InProcessPool:
-    made = make_api_pool(testing=True)
-    made.activate(officers, 2)
-    with made.client() as client:
+    pool = make_api_pool(testing=True)
+    pool.activate(officers, 2)
+    with pool.client() as client:
         client.create_key("ec", key_type="EC", curve="P-256")
         client.create_key("rsa", key_type="RSA", size_bits=2048)
         client.create_key("aes", key_type="oct", size_bits=256)
-    return made
+    return pool
 
 
 @pytest.fixture

@@ -36,14 +36,14 @@ Attempt = security_domain_pb2.Ceremony
 
 
 @pytest.fixture(scope="module")
-def kept(pool: RunningPool) -> None:
+def existing_key(pool: RunningPool) -> None:
     """A key that is created before the pool is first locked."""
     with pool.client() as application:
         application.create_key("kept", **EC)
 
 
 @pytest.fixture
-def locked(pool: RunningPool, kept: None) -> RunningPool:
+def locked(pool: RunningPool, existing_key: None) -> RunningPool:
     """The module's pool, locked: all partitions were killed at once."""
     lock(pool)
     return pool
@@ -277,7 +277,7 @@ def test_activation_rejects_invalid_officers_and_quorums(
         for name, case in refused_officers(officers).items():
             with pytest.raises(InvalidField) as refused:
                 client.download_security_domain(case.certificates_der, case.required)
-            assert case.said in refused.value.message, name
+            assert case.message in refused.value.message, name
     assert provisioned.states() == ["PROVISIONED"] * 3
     with StoreAccess(provisioned.connection) as store:
         assert store.dump() == {}

@@ -25,7 +25,7 @@ from mhsm.keys.v1 import keys_pb2
 from tests.support.ceremony_scripts import (
     PARTITION,
     Ceremony,
-    Room,
+    Participants,
     activate,
     file_in_force,
     hold,
@@ -59,14 +59,14 @@ def kill(pool: RunningPool, victim: str) -> None:
     )
 
 
-def killed_at_every_step(room: Room, name: str, state: str) -> None:
+def killed_at_every_step(participants: Participants, name: str, state: str) -> None:
     """Run a ceremony up to each of its steps and kill there; the pool's state must not change."""
-    pool = room.pool
-    number_of_steps = len(room.script(name).steps)
+    pool = participants.pool
+    number_of_steps = len(participants.script(name).steps)
     for victim in ("child", "partition"):
         for killed_after in range(number_of_steps):
             where = f"{name}: {victim} killed after {killed_after} of {number_of_steps} steps"
-            script = room.script(name)
+            script = participants.script(name)
             with pool.client("administrator") as client:
                 begun = now = script.begin(client)
                 for step in script.steps[:killed_after]:
@@ -80,17 +80,19 @@ def killed_at_every_step(room: Room, name: str, state: str) -> None:
                 assert client.get_ceremony(PARTITION) is None, where
                 with pytest.raises(CeremonyState):
                     client.cancel_ceremony(PARTITION, begun.attempt_id)
-                again = room.script(name).begin(client)
+                again = participants.script(name).begin(client)
                 assert (again.accepted, again.attempt_id != begun.attempt_id) == (0, True), where
                 client.cancel_ceremony(PARTITION, again.attempt_id)
             assert pool.states() == [state] * 3, where
             assert pool.file == file
 
 
-def killed_in_the_last_step(room: Room, name: str, victim: str, delay_seconds: float) -> Ceremony | None:
+def killed_in_the_last_step(
+    participants: Participants, name: str, victim: str, delay_seconds: float
+) -> Ceremony | None:
     """Kill during the last step; return the ceremony if a response reported it as complete."""
-    pool, script = room.pool, room.script(name)
-    answers: list[Any] = []
+    pool, script = participants.pool, participants.script(name)
+    responses: list[Any] = []
     with pool.client("administrator") as client:
         now = script.begin(client)
         for step in script.steps[:-1]:
@@ -98,9 +100,9 @@ def killed_in_the_last_step(room: Room, name: str, victim: str, delay_seconds: f
 
         def last() -> None:
             try:
-                answers.append(script.steps[-1](client, now))
+                responses.append(script.steps[-1](client, now))
             except MHSMError as error:
-                answers.append(error)
+                responses.append(error)
 
         child, partition = pool.ceremony_child(PARTITION), pool.process_id(PARTITION, "partition")
         process_id = child if victim == "child" else partition
@@ -114,30 +116,32 @@ def killed_in_the_last_step(room: Room, name: str, victim: str, delay_seconds: f
             assert victim == "child", "the child has done its work and is gone"
         thread.join(60)
         assert not thread.is_alive()
-    return answers[0] if isinstance(answers[0], Ceremony) else None
+    return responses[0] if isinstance(responses[0], Ceremony) else None
 
 
 def test_activation(make_pool: Callable[..., RunningPool], officers: list[TestOfficer], seed: int) -> None:
     """G1, G4: the pool is either inactive, or active with a file that a quorum opens; never in between."""
     draw = random.Random(seed)
-    room = Room(make_pool(attended=True), officers)
-    killed_at_every_step(room, "activation", "PROVISIONED")
+    participants = Participants(make_pool(attended=True), officers)
+    killed_at_every_step(participants, "activation", "PROVISIONED")
     for victim in ("child", "partition"):
-        answered = killed_in_the_last_step(room, "activation", victim, draw.uniform(0.0, 0.15))
-        (state,) = set(settled(room.pool))
-        assert state != "PROVISIONED" or answered is None, "an activation that was acknowledged is lost"
+        responded = killed_in_the_last_step(participants, "activation", victim, draw.uniform(0.0, 0.15))
+        (state,) = set(settled(participants.pool))
+        assert state != "PROVISIONED" or responded is None, "an activation that was acknowledged is lost"
         if state != "PROVISIONED":
             break
     else:
-        hold(room, "activation")
+        hold(participants, "activation")
     # A partition killed right after activation, before a peer has the keys, leaves the pool locked.
-    unlocked(room)
-    with room.pool.client("administrator") as client:
+    unlocked(participants)
+    with participants.pool.client("administrator") as client:
         proof = client.verify_security_domain(PARTITION)
         for officer in officers[1:]:
-            done = client.submit_share(PARTITION, proof.attempt_id, room.pool.submission(officer, proof))
+            done = client.submit_share(
+                PARTITION, proof.attempt_id, participants.pool.submission(officer, proof)
+            )
         assert done.complete, "the file that is in force opens"
-    room.pool.down()
+    participants.pool.down()
 
 
 @pytest.mark.parametrize("name", ["recovery", "restore-blob"])
@@ -149,38 +153,38 @@ def test_recovery_in_a_new_pool(
     azure_file = activate(lost, officers)
     lost.down()
     found.file = lost.file
-    room = Room(found, officers, azure_file)
-    killed_at_every_step(room, name, "PROVISIONED")
-    hold(room, name)
+    participants = Participants(found, officers, azure_file)
+    killed_at_every_step(participants, name, "PROVISIONED")
+    hold(participants, name)
     found.await_states(["SERVING"] * 3)
     found.down()
 
 
 @pytest.mark.parametrize("name", ["unlock", "unlock-azure-shares", "restore-blob"])
-def test_unlock(room: Room, seed: int, name: str) -> None:
+def test_unlock(participants: Participants, seed: int, name: str) -> None:
     """G1, G4: the pool stays locked until the last share; then nothing is lost."""
     draw = random.Random(seed)
-    lock(room.pool)
-    killed_at_every_step(room, name, "LOCKED")
+    lock(participants.pool)
+    killed_at_every_step(participants, name, "LOCKED")
     for victim in ("child", "partition"):
-        lock(room.pool)
-        answered = killed_in_the_last_step(room, name, victim, draw.uniform(0.0, 0.1))
-        states = settled(room.pool)
+        lock(participants.pool)
+        responded = killed_in_the_last_step(participants, name, victim, draw.uniform(0.0, 0.1))
+        states = settled(participants.pool)
         # If the partition dies right after the unlock, before any peer has healed, the keys are gone again.
-        assert victim == "partition" or answered is None or states == ["SERVING"] * 3
-    lock(room.pool)
-    hold(room, name)
-    room.pool.await_states(["SERVING"] * 3)
+        assert victim == "partition" or responded is None or states == ["SERVING"] * 3
+    lock(participants.pool)
+    hold(participants, name)
+    participants.pool.await_states(["SERVING"] * 3)
 
 
 @pytest.mark.parametrize("name", ["verify", "rotate-shares", "new-generation"])
-def test_killed_ceremonies_do_not_affect_a_serving_pool(room: Room, name: str) -> None:
+def test_killed_ceremonies_do_not_affect_a_serving_pool(participants: Participants, name: str) -> None:
     """G1, G4: keys are served throughout, and the current domain stays current."""
-    unlocked(room)
-    before = file_in_force(room)
-    killed_at_every_step(room, name, "SERVING")
-    assert file_in_force(room) == before
-    hold(room, "verify")
+    unlocked(participants)
+    before = file_in_force(participants)
+    killed_at_every_step(participants, name, "SERVING")
+    assert file_in_force(participants) == before
+    hold(participants, "verify")
 
 
 # -- the last step of a change of officers ------------------------------------------------
@@ -216,65 +220,69 @@ class LastStep:
     ],
 )
 def test_a_change_of_officers_is_atomic_when_its_last_step_is_killed(
-    room: Room, name: str, moment: str, victim: str
+    participants: Participants, name: str, moment: str, victim: str
 ) -> None:
     """G1, G4: the change is atomic, the pool reports the outcome, and one set of officers opens it.
 
     The child exits with its last response, before the pool is changed, so it cannot be killed any later.
     """
-    unlocked(room)
+    unlocked(participants)
     for _ in range(ATTEMPTS_MAX):
-        kept = keep_a_key(room.pool)
-        before, old_officers = file_in_force(room), room.officers
-        died = killed_at(room, name, victim, moment)
-        room.pool.await_states(["SERVING"] * 3)
+        kept = keep_a_key(participants.pool)
+        before, old_officers = file_in_force(participants), participants.officers
+        died = killed_at(participants, name, victim, moment)
+        participants.pool.await_states(["SERVING"] * 3)
         for index in range(3):
-            with room.pool.client(partition=index) as user:
+            with participants.pool.client(partition=index) as user:
                 user.verify(kept, "ES256", DIGEST, user.sign(kept, "ES256", DIGEST))
-        with room.pool.client("administrator") as client:
+        with participants.pool.client("administrator") as client:
             assert client.get_ceremony(PARTITION) is None
-            until(lambda: room.pool.ceremony_child(PARTITION) is None, 10, "the end of the ceremony child")
-        now = file_in_force(room)
+            until(
+                lambda: participants.pool.ceremony_child(PARTITION) is None,
+                10,
+                "the end of the ceremony child",
+            )
+        now = file_in_force(participants)
         changed = now != before
         assert now in {before, died.new_file}
-        assert opens(room, old_officers, before) is not changed
-        assert opens(room, died.new_officers, died.new_file) is changed
+        assert opens(participants, old_officers, before) is not changed
+        assert opens(participants, died.new_officers, died.new_file) is changed
         assert changed or not isinstance(died.answer, Ceremony), "a change that was acknowledged is lost"
         if changed:
-            room.officers_are(died.new_officers)
+            participants.officers_are(died.new_officers)
         if died.landed:
             break
     else:
         raise AssertionError(f"no kill of {ATTEMPTS_MAX} came while {moment}")
     if moment != NO_MAJORITY:  # a pending write may or may not commit once the majority is back
         assert changed is (moment == COMMITTED)
-    again = room.script(name).begin
-    with room.pool.client("administrator") as client:
+    again = participants.script(name).begin
+    with participants.pool.client("administrator") as client:
         client.cancel_ceremony(PARTITION, again(client).attempt_id)
 
 
-def test_a_quorum_of_the_current_officers_unlocks_afterwards(room: Room) -> None:
+def test_a_quorum_of_the_current_officers_unlocks_afterwards(participants: Participants) -> None:
     """G1, G4: both kinds of change can be completed, and then the pool unlocks."""
-    unlocked(room)
-    kept = keep_a_key(room.pool)
+    unlocked(participants)
+    kept = keep_a_key(participants.pool)
     for name in ("rotate-shares", "new-generation"):
-        hold(room, name)
-        lock(room.pool)
-        hold(room, "unlock")
-        room.pool.await_states(["SERVING"] * 3)
-        with room.pool.client() as user:
+        hold(participants, name)
+        lock(participants.pool)
+        hold(participants, "unlock")
+        participants.pool.await_states(["SERVING"] * 3)
+        with participants.pool.client() as user:
             user.sign(kept, "ES256", DIGEST)
 
 
-def killed_at(room: Room, name: str, victim: str, moment: str) -> LastStep:
+def killed_at(participants: Participants, name: str, victim: str, moment: str) -> LastStep:
     """Run a change of officers up to its last step, and kill at the given moment of that step.
 
     The moment is prolonged by pausing the child, a majority of the store, or a partition whose lease every
     acknowledgement waits for. The ceremony's partition is itself paused while the test checks that it has
     reached the moment but not passed it.
     """
-    pool, script = room.pool, room.script(name)
-    answers: list[Ceremony | MHSMError] = []
+    pool, script = participants.pool, participants.script(name)
+    responses: list[Ceremony | MHSMError] = []
     with pool.client("administrator") as client, ExitStack() as stopped:
         now = script.begin(client)
         for step in script.steps[:-1]:
@@ -303,18 +311,18 @@ def killed_at(room: Room, name: str, victim: str, moment: str) -> LastStep:
 
         def last() -> None:
             try:
-                answers.append(script.steps[-1](client, now))
+                responses.append(script.steps[-1](client, now))
             except MHSMError as error:
-                answers.append(error)
+                responses.append(error)
 
         thread = threading.Thread(target=last)
         thread.start()
         if moment == COMMITTED and name == "new-generation":
-            stopped.enter_context(stopped_with_the_new_key(pool, sequence, answers))
-        until(lambda: bool(answers) or reached(), 30, moment)
+            stopped.enter_context(stopped_with_the_new_key(pool, sequence, responses))
+        until(lambda: bool(responses) or reached(), 30, moment)
         stop(partition)
         process_id = child if victim == "child" else partition
-        landed = not answers and runs(process_id)
+        landed = not responses and runs(process_id)
         if moment == PROPOSED:
             landed = landed and header_of(pool) == header
         if moment != CHILD_WORKS:
@@ -324,8 +332,8 @@ def killed_at(room: Room, name: str, victim: str, moment: str) -> LastStep:
         thread.join(60)
         assert not thread.is_alive()
     if victim == "partition":  # its response may have been in flight when it was paused
-        landed = landed and isinstance(answers[0], MHSMError)
-    return LastStep(landed, answers[0], script.new_officers, now.security_domain_file)
+        landed = landed and isinstance(responses[0], MHSMError)
+    return LastStep(landed, responses[0], script.new_officers, now.security_domain_file)
 
 
 def killed(victim: str, partition: int, child: int) -> None:
@@ -342,7 +350,7 @@ def killed(victim: str, partition: int, child: int) -> None:
 
 
 @contextmanager
-def stopped_with_the_new_key(pool: RunningPool, sequence: int, answers: Sequence[object]) -> Iterator[None]:
+def stopped_with_the_new_key(pool: RunningPool, sequence: int, responses: Sequence[object]) -> Iterator[None]:
     """Pause partition 2 when it confirms that it holds the new epoch's key, which activates the epoch.
 
     The response then waits for its lease. It may already have applied and confirmed the activation; the
@@ -350,10 +358,10 @@ def stopped_with_the_new_key(pool: RunningPool, sequence: int, answers: Sequence
     """
     partition = pool.process_id(2, "partition")
     assert partition is not None
-    until(lambda: bool(answers) or changes(pool.status(2)) > sequence, 30, "the proposal")
+    until(lambda: bool(responses) or changes(pool.status(2)) > sequence, 30, "the proposal")
     with StoreAccess(pool.connection) as store:
         proposal, deadline = store.head(), time.monotonic() + 30
-        while not answers and store.head() == proposal and time.monotonic() < deadline:
+        while not responses and store.head() == proposal and time.monotonic() < deadline:
             pass  # busy wait: the window is milliseconds
     stop(partition)
     try:
@@ -404,16 +412,18 @@ def keep_a_key(pool: RunningPool) -> str:
         return str(user.create_key(f"kept-{os.urandom(4).hex()}", **EC).name)
 
 
-def opens(room: Room, officers: list[TestOfficer], file: bytes) -> bool:
+def opens(participants: Participants, officers: list[TestOfficer], file: bytes) -> bool:
     """Whether a quorum of these officers, with the shares in this file, opens the current domain."""
-    with room.pool.client("administrator") as client:
+    with participants.pool.client("administrator") as client:
         proof = client.verify_security_domain(PARTITION)
-        told = Ceremony()
-        told.CopyFrom(proof)
-        told.security_domain_file = file
+        ceremony = Ceremony()
+        ceremony.CopyFrom(proof)
+        ceremony.security_domain_file = file
         try:
             for officer in officers[:2]:
-                after = client.submit_share(PARTITION, proof.attempt_id, room.pool.submission(officer, told))
+                after = client.submit_share(
+                    PARTITION, proof.attempt_id, participants.pool.submission(officer, ceremony)
+                )
         except ShareRefused:
             client.cancel_ceremony(PARTITION, proof.attempt_id)
             return False
@@ -421,7 +431,7 @@ def opens(room: Room, officers: list[TestOfficer], file: bytes) -> bool:
 
 
 @pytest.fixture(scope="module")
-def room(make_pool: Callable[..., RunningPool], officers: list[TestOfficer]) -> Room:
+def participants(make_pool: Callable[..., RunningPool], officers: list[TestOfficer]) -> Participants:
     """An active pool with its domain in both formats."""
     pool = make_pool(attended=True)
-    return Room(pool, officers, activate(pool, officers))
+    return Participants(pool, officers, activate(pool, officers))

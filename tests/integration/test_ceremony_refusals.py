@@ -33,19 +33,19 @@ FAILED, SHARE_REFUSED = 1, 4
 
 
 @dataclass(frozen=True, slots=True)
-class Desk:
+class Workspace:
     """A directory with three officers' files, and the commands that are run in it."""
 
     directory: Path
     pool: RunningPool
     officers: list[TestOfficer]
 
-    def refused(self, code: int, said: str, following: str, *arguments: str) -> None:
+    def refused(self, code: int, message: str, following: str, *arguments: str) -> None:
         """Run a command; assert that it fails with this exit code and message, and writes no file."""
         before = sorted(self.directory.iterdir())
         ended = mhsm(*arguments, "--data-dir", str(self.pool.directory), check=False, cwd=self.directory)
         assert (ended.returncode, ended.stdout) == (code, ""), ended.stderr
-        assert said in ended.stderr
+        assert message in ended.stderr
         if following:
             assert re.search(f"^(next|hint): {re.escape(following)}", ended.stderr, re.MULTILINE)
         assert "Traceback" not in ended.stderr
@@ -66,11 +66,11 @@ class Desk:
 
 
 @pytest.fixture
-def desk(pool: RunningPool, officers: list[TestOfficer], tmp_path: Path) -> Desk:
+def workspace(pool: RunningPool, officers: list[TestOfficer], tmp_path: Path) -> Workspace:
     for number, officer in enumerate(officers, start=1):
         (tmp_path / f"{number}.key").write_bytes(save_private_key(officer.key))
         (tmp_path / f"{number}.crt").write_bytes(officer_files.certificate_pem(officer.certificate_der))
-    return Desk(tmp_path, pool, officers)
+    return Workspace(tmp_path, pool, officers)
 
 
 @contextmanager
@@ -93,9 +93,11 @@ def unchanged(pool: RunningPool) -> Iterator[None]:
 
 
 @pytest.mark.full
-def test_a_change_of_officers_rejects_invalid_officers_and_quorums(pool: RunningPool, desk: Desk) -> None:
+def test_a_change_of_officers_rejects_invalid_officers_and_quorums(
+    pool: RunningPool, workspace: Workspace
+) -> None:
     """G4, G8: RPCs fail with InvalidField, commands with a message and code 1 or 2; no child remains."""
-    refused_cases = refused_officers(desk.officers)
+    refused_cases = refused_officers(workspace.officers)
     with pool.client("administrator") as client, unchanged(pool):
         verbs: dict[str, Callable[[list[bytes], int, int], Ceremony]] = {
             "rotate-shares": client.rotate_shares,
@@ -107,7 +109,7 @@ def test_a_change_of_officers_rejects_invalid_officers_and_quorums(pool: Running
                     begin(case.certificates_der, case.required, 1)
                 assert refused.value.metadata["field"] == "officer_certificates_der", (verb, name)
                 missing = (verb, name) == ("rotate-shares", "no officers")
-                expected = "must contain the new officers' certificates" if missing else case.said
+                expected = "must contain the new officers' certificates" if missing else case.message
                 assert expected in refused.value.message, (verb, name)
                 assert client.get_ceremony(1) is None
                 assert pool.ceremony_child(1) is None
@@ -116,22 +118,26 @@ def test_a_change_of_officers_rejects_invalid_officers_and_quorums(pool: Running
         for verb in verbs:
             for name in by_command:
                 case = refused_cases[name]
-                options = [*desk.certificates(case.certificates_der), "--required", str(case.required)]
-                said = "contain the same key" if name == "a key in two certificates" else case.said
-                desk.refused(FAILED, said, "", "security-domain", verb, *options, "--output", "attempt")
+                options = [*workspace.certificates(case.certificates_der), "--required", str(case.required)]
+                message = "contain the same key" if name == "a key in two certificates" else case.message
+                workspace.refused(
+                    FAILED, message, "", "security-domain", verb, *options, "--output", "attempt"
+                )
 
 
 # -- a second ceremony --------------------------------------------------------------------
 
 
 @pytest.mark.full
-def test_the_error_names_a_ceremony_in_progress_at_another_partition(pool: RunningPool, desk: Desk) -> None:
+def test_the_error_names_a_ceremony_in_progress_at_another_partition(
+    pool: RunningPool, workspace: Workspace
+) -> None:
     """G8: every command that starts a ceremony names the running one and its partition; it continues."""
-    good = desk.certificates([officer.certificate_der for officer in desk.officers])
+    good = workspace.certificates([officer.certificate_der for officer in workspace.officers])
     new = (*good, "--required", "2")
     with pool.client("administrator") as client:
         begun = client.verify_security_domain(2)
-        client.submit_share(2, begun.attempt_id, pool.submission(desk.officers[0], begun))
+        client.submit_share(2, begun.attempt_id, pool.submission(workspace.officers[0], begun))
         with unchanged(pool):
             for verb in (
                 ("verify", "--output", "attempt"),
@@ -142,7 +148,7 @@ def test_the_error_names_a_ceremony_in_progress_at_another_partition(pool: Runni
                 ("rotate-kek",),
             ):
                 for partition in ("0", "1"):
-                    desk.refused(
+                    workspace.refused(
                         FAILED,
                         "a ceremony (verification) is in progress at partition 2",
                         "mhsm security-domain status",
@@ -154,13 +160,13 @@ def test_the_error_names_a_ceremony_in_progress_at_another_partition(pool: Runni
             # The partition that runs the ceremony rejects a second one itself, for any caller.
             with pytest.raises(CeremonyState, match="in progress on this partition"):
                 client.verify_security_domain(2)
-            desk.refused(
+            workspace.refused(
                 FAILED,
                 "a ceremony (verification) is in progress at partition 2",
                 "mhsm security-domain cancel --partition 2",
                 *("security-domain", "verify", "--output", "attempt", "--partition", "2"),
             )
-        done = client.submit_share(2, begun.attempt_id, pool.submission(desk.officers[1], begun))
+        done = client.submit_share(2, begun.attempt_id, pool.submission(workspace.officers[1], begun))
         assert done.complete, "the ceremony that was there has not noticed"
 
 
@@ -183,14 +189,14 @@ def foreign_files(pool: RunningPool, officers: list[TestOfficer]) -> dict[str, F
         "another generation": (own.pool_id, own.generation + 1),
     }
     certificates = [officer.certificate_der for officer in officers]
-    made = {}
+    domains = {}
     for name, (pool_id, generation) in identities.items():
         new = domain.create(pool_id, generation, certificates, 2)
-        made[name] = ForeignFile(new.file, azure_domain.make(new.core, new.file, certificates, 2))
-    return made
+        domains[name] = ForeignFile(new.file, azure_domain.make(new.core, new.file, certificates, 2))
+    return domains
 
 
-def in_azure_format(file: bytes, officer: TestOfficer, begun: Ceremony, told: bytes) -> bytes:
+def in_azure_format(file: bytes, officer: TestOfficer, begun: Ceremony, detail: bytes) -> bytes:
     """Return an officer's submission of a share in a document of Azure's format."""
     name = security_domain_pb2.CeremonyPurpose.Name(begun.purpose)
     purpose = name.removeprefix("CEREMONY_PURPOSE_").lower()
@@ -201,52 +207,54 @@ def in_azure_format(file: bytes, officer: TestOfficer, begun: Ceremony, told: by
         begun.attempt_id,
         begun.exchange_public_key,
         purpose,
-        told,
+        detail,
     )
 
 
 @pytest.mark.parametrize("verb", ["verify", "rotate-shares"])
 @pytest.mark.full
-def test_shares_from_a_file_of_another_domain_are_rejected(pool: RunningPool, desk: Desk, verb: str) -> None:
+def test_shares_from_a_file_of_another_domain_are_rejected(
+    pool: RunningPool, workspace: Workspace, verb: str
+) -> None:
     """G4: another pool's or generation's file fails in both formats, by RPC and CLI; the right one works."""
-    officers = desk.officers
-    new = desk.certificates([officer.certificate_der for officer in officers])
+    officers = workspace.officers
+    new = workspace.certificates([officer.certificate_der for officer in officers])
     options = (*new, "--required", "2") if verb == "rotate-shares" else ()
     at = ("--data-dir", str(pool.directory))
-    mhsm("security-domain", verb, *options, "--output", "attempt", *at, cwd=desk.directory)
+    mhsm("security-domain", verb, *options, "--output", "attempt", *at, cwd=workspace.directory)
     share = ("security-domain", "submit-share", "--attempt", "attempt")
     with pool.client("administrator") as client:
         begun = client.get_ceremony(0)
         assert begun is not None
         detail = submission.officers_digest(begun.new_officers, 2) if options else b""
         for foreign in foreign_files(pool, officers).values():
-            told = Ceremony()
-            told.CopyFrom(begun)
-            told.security_domain_file = foreign.file
+            ceremony = Ceremony()
+            ceremony.CopyFrom(begun)
+            ceremony.security_domain_file = foreign.file
             with unchanged(pool):
-                made = pool.submission(officers[0], told)
+                submitted = pool.submission(officers[0], ceremony)
                 with pytest.raises(ShareRefused, match="for another pool or generation"):
-                    client.submit_share(0, begun.attempt_id, made)
-                made_azure = in_azure_format(foreign.azure_file, officers[0], begun, detail)
+                    client.submit_share(0, begun.attempt_id, submitted)
+                azure_submission = in_azure_format(foreign.azure_file, officers[0], begun, detail)
                 with pytest.raises(ShareRefused, match="for another security-domain document"):
-                    client.submit_share(0, begun.attempt_id, made_azure)
-                desk.write("foreign", foreign.file)
-                desk.write("foreign-azure", foreign.azure_file)
-                desk.write("made", made)
-                desk.refused(
+                    client.submit_share(0, begun.attempt_id, azure_submission)
+                workspace.write("foreign", foreign.file)
+                workspace.write("foreign-azure", foreign.azure_file)
+                workspace.write("made", submitted)
+                workspace.refused(
                     SHARE_REFUSED,
                     "foreign belongs to another pool or generation than this attempt; 1.key was not opened",
                     "mhsm security-domain fetch-file --partition 0 --output FILE",
                     *(*share, "--security-domain", "foreign", "--officer-key", "1.key"),
                 )
-                desk.refused(
+                workspace.refused(
                     SHARE_REFUSED,
                     "for another security-domain document",
                     "mhsm security-domain status",
                     *(*share, "--security-domain", "foreign-azure", "--officer-key", "1.key"),
                     *("--officer-certificate", "1.crt"),
                 )
-                desk.refused(
+                workspace.refused(
                     SHARE_REFUSED,
                     "for another pool or generation",
                     "mhsm security-domain status",
@@ -257,29 +265,29 @@ def test_shares_from_a_file_of_another_domain_are_rejected(pool: RunningPool, de
         client.cancel_ceremony(0, begun.attempt_id)
 
 
-def test_a_restore_blob_of_another_domain_unlocks_nothing(pool: RunningPool, desk: Desk) -> None:
+def test_a_restore_blob_of_another_domain_unlocks_nothing(pool: RunningPool, workspace: Workspace) -> None:
     """G4: a blob of another pool or generation leaves the pool locked; the right blob unlocks it."""
-    officers, said = desk.officers, "the payload belongs to another pool or generation"
+    officers, message = workspace.officers, "the payload belongs to another pool or generation"
     with pool.client("administrator") as client:
         proof = client.verify_security_domain(0)
         client.cancel_ceremony(0, proof.attempt_id)
     pool.kill_everything()
     pool.await_states(["LOCKED"] * 3)
     at = ("--data-dir", str(pool.directory))
-    mhsm("security-domain", "init-recovery", "--output", "attempt", *at, cwd=desk.directory)
+    mhsm("security-domain", "init-recovery", "--output", "attempt", *at, cwd=workspace.directory)
     with pool.client("administrator") as client:
         begun = client.get_ceremony(0)
         assert begun is not None
         for foreign in foreign_files(pool, officers).values():
             with unchanged(pool):
                 foreign_blob = blob(foreign.azure_file, officers, begun)
-                with pytest.raises(InvalidField, match=said) as refused:
+                with pytest.raises(InvalidField, match=message) as refused:
                     client.upload_restore_blob(0, begun.attempt_id, foreign_blob)
                 assert refused.value.metadata["field"] == "restore_blob"
-                desk.write("blob", foreign_blob)
-                desk.refused(
+                workspace.write("blob", foreign_blob)
+                workspace.refused(
                     FAILED,
-                    f"blob: {said}",
+                    f"blob: {message}",
                     "",
                     *("security-domain", "upload", "--attempt", "attempt", "--restore-blob", "blob"),
                 )

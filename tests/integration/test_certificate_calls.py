@@ -133,8 +133,8 @@ def test_contacts_and_issuers(client: Pool) -> None:
     assert (changed.organization_id, list(changed.administrators)) == ("o", [admin])
     assert client.get_certificate_issuer(name) == changed
     assert client.list_certificate_issuers("calls") == [changed]
-    made = client.create_certificate("vaults/calls/certificates/own", {**SELF, "issuer": {"name": "own"}})
-    assert len(made.certificate.chain_der) == 2
+    created = client.create_certificate("vaults/calls/certificates/own", {**SELF, "issuer": {"name": "own"}})
+    assert len(created.certificate.chain_der) == 2
 
 
 @pytest.mark.parametrize(
@@ -145,6 +145,8 @@ def test_an_invalid_policy_is_rejected(client: Pool, given: str) -> None:
     request = certificates_pb2.CreateCertificateRequest(
         name=WEB, policy_json=given, request_id=str(uuid.uuid4())
     )
-    call = Call(stubs.certificate_service, "CreateCertificate", request, "mutation", lambda answer: answer)
+    call = Call(
+        stubs.certificate_service, "CreateCertificate", request, "mutation", lambda response: response
+    )
     with pytest.raises(errors.InvalidField, match="policy"):
         client.call(call)

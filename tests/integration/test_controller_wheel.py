@@ -107,8 +107,8 @@ def test_g5_the_controller_environment_has_no_key_handling_modules(
         "        return False\n"
         "print(json.dumps([name for name in sys.argv[1:] if there(name)]))\n"
     )
-    looked = alone("python", "-c", script, *ABSENT, "fabric_controller", "mhsm.enclave")
-    assert json.loads(looked.stdout) == ["fabric_controller", "mhsm.enclave"], looked.stderr
+    result = alone("python", "-c", script, *ABSENT, "fabric_controller", "mhsm.enclave")
+    assert json.loads(result.stdout) == ["fabric_controller", "mhsm.enclave"], result.stderr
 
 
 @pytest.mark.full
@@ -147,16 +147,16 @@ def test_g5_the_standalone_controller_runs_as_a_service(
         cwd="/",
     )
     try:
-        until(lambda: looked(data).get("serving_count") == 3, 60, "it sees three serving partitions")
+        until(lambda: last_status(data).get("serving_count") == 3, 60, "it sees three serving partitions")
     finally:
         serving.terminate()
         assert serving.wait(60) == 0
-    said = looked(data)
-    measures = looked(pool.directory / "fabric")["controller"]["hardening"]
-    assert said["controller"]["hardening"] == measures, "as of the pool's own controller"
+    status = last_status(data)
+    measures = last_status(pool.directory / "fabric")["controller"]["hardening"]
+    assert status["controller"]["hardening"] == measures, "as of the pool's own controller"
 
 
-def looked(directory: Path) -> dict[str, Any]:
+def last_status(directory: Path) -> dict[str, Any]:
     """Return the status from a controller's last poll; empty before its first poll."""
     try:
         found: dict[str, Any] = json.loads((directory / "status.json").read_text())

@@ -36,8 +36,8 @@ def test_the_demo_succeeds_and_its_output_matches_the_docs() -> None:
     *documented_progress, documented_last = shown[1].splitlines()
     assert set(json.loads(documented_last)) == set(summary)
 
-    def story(lines: list[str]) -> list[str]:
+    def outline(lines: list[str]) -> list[str]:
         """The lines without their numbers and the counts that differ from run to run."""
         return [re.sub(r"[0-9. ]+|\{.*\}", "#", line).split(":")[0].strip() for line in lines]
 
-    assert story(documented_progress) == story(progress)
+    assert outline(documented_progress) == outline(progress)

@@ -38,10 +38,10 @@ def pool(
 ) -> Iterator[RunningPool]:
     """A pool with purge protection and the shortest retention."""
     del clock
-    made = make_pool(attended=True, options=("--recoverable-days", "7", "--purge-protection"))
-    made.activate(officers, 2)
-    yield made
-    made.down()
+    pool = make_pool(attended=True, options=("--recoverable-days", "7", "--purge-protection"))
+    pool.activate(officers, 2)
+    yield pool
+    pool.down()
 
 
 def versions(client: Pool, key_id: str) -> list[keys_pb2.Key]:
@@ -95,8 +95,8 @@ def test_a_key_is_rotated_on_demand_once_it_has_a_policy(pool: RunningPool) -> N
         old, newest = versions(client, "by-hand")
         assert newest == new
         assert (new.public_key_der != old.public_key_der, dict(new.tags)) == (True, {"x": "1"})
-        life_ms = new.attributes.expires.ToMilliseconds() - new.attributes.created.ToMilliseconds()
-        assert life_ms == 90 * DAY_MS
+        lifetime_ms = new.attributes.expires.ToMilliseconds() - new.attributes.created.ToMilliseconds()
+        assert lifetime_ms == 90 * DAY_MS
         assert list(new.key_operations) == list(old.key_operations)
         # The partition that serves a retry creates no version, and audits the existing one.
         records = [record for index in range(3) for record in recorded(pool, index, "KeyRotate", "by-hand")]
@@ -128,9 +128,9 @@ def test_every_kind_of_key_rotates_to_its_own_kind(pool: RunningPool, kind: dict
 def test_purge_protection_is_enforced_for_every_caller(pool: RunningPool) -> None:
     """It holds on every partition and in the CLI; the recovery level is Azure's CustomizedRecoverable."""
     with pool.client() as client:
-        made = client.create_key("protected", **EC)
-        assert made.attributes.recovery_level == keys_pb2.RECOVERY_LEVEL_CUSTOMIZED_RECOVERABLE
-        assert made.attributes.recoverable_days == 7
+        created = client.create_key("protected", **EC)
+        assert created.attributes.recovery_level == keys_pb2.RECOVERY_LEVEL_CUSTOMIZED_RECOVERABLE
+        assert created.attributes.recoverable_days == 7
         client.delete_key("keys/protected")
     for index in range(3):
         with pool.client(partition=index) as one, pytest.raises(PurgeProtected):
@@ -141,7 +141,7 @@ def test_purge_protection_is_enforced_for_every_caller(pool: RunningPool) -> Non
     assert "purge protection is on" in refused.stderr
     assert "next: mhsm key show-deleted protected" in refused.stderr
     with pool.client() as client:
-        assert client.recover_deleted_key("keys/protected") == made
+        assert client.recover_deleted_key("keys/protected") == created
 
 
 @pytest.mark.full

@@ -33,19 +33,19 @@ pytestmark = [pytest.mark.pool, pytest.mark.slow]
 @pytest.fixture
 def fabric(pool: RunningPool):
     pool.await_states(["SERVING"] * 3)
-    made = Fabric(pool)
-    yield made
+    fabric = Fabric(pool)
+    yield fabric
 
     def state(index: int) -> int | None:
         try:
-            return made.state(index)
+            return fabric.state(index)
         except grpc.RpcError:  # a test may have exhausted the rate limit
             return None
 
     for index in range(3):
         if until(partial(state, index), 10, "an answer") == DRAINED:
-            made.resume(index)
-    made.close()
+            fabric.resume(index)
+    fabric.close()
     pool.await_states(["SERVING"] * 3)
 
 
@@ -122,8 +122,8 @@ def test_a_drained_partition_refuses_every_call_of_the_data_plane(pool: RunningP
             assert refused.value.reason == "PARTITION_DRAINED", name
         sign = crypto_pb2.SignRequest(name="keys/calls", algorithm="ES256", digests=[bytes(32)])
         requests = [crypto_pb2.StreamOperationsRequest(sign=sign)] * 2
-        answers = list(drained.stream(requests, partition=2))
-        assert ["PARTITION_DRAINED" in str(answer.error) for answer in answers] == [True, True]
+        responses = list(drained.stream(requests, partition=2))
+        assert ["PARTITION_DRAINED" in str(response.error) for response in responses] == [True, True]
     assert changes(pool.status(0)) == before
 
 
@@ -237,10 +237,10 @@ VERBS = ("Drain", "Resume", "Relinquish", "Restart")
 SERVICE = "/mhsm.enclave.v1.EnclaveService"
 
 
-def code_of(fabric: Fabric, method: str, octets: bytes, **options: object) -> str:
+def code_of(fabric: Fabric, method: str, data: bytes, **options: object) -> str:
     """Call a method with arbitrary bytes; return the status code, which must carry no details."""
     try:
-        fabric.channels[0].unary_unary(method)(octets, timeout=60, **options)
+        fabric.channels[0].unary_unary(method)(data, timeout=60, **options)
     except grpc.RpcError as error:
         assert_bare(error)
         return str(error.code().name)
@@ -251,7 +251,7 @@ def test_g5_requests_outside_the_contract_are_rejected(fabric: Fabric) -> None:
     """Unknown fields, garbage, out-of-range numbers and long messages get only a status code."""
     good = enclave_pb2.DrainRequest(**fabric.stamp()).SerializeToString()
     for verb in VERBS:
-        for octets in (
+        for data in (
             good + b"\x7a\x04evil",
             good + b"\x78\x01",
             b"",
@@ -262,7 +262,7 @@ def test_g5_requests_outside_the_contract_are_rejected(fabric: Fabric) -> None:
             b"\x08",
             enclave_pb2.DrainRequest(counter=2**60, expires_ms=2**60).SerializeToString(),
         ):
-            assert code_of(fabric, f"{SERVICE}/{verb}", octets) == "INVALID_ARGUMENT", (verb, octets)
+            assert code_of(fabric, f"{SERVICE}/{verb}", data) == "INVALID_ARGUMENT", (verb, data)
     assert code_of(fabric, f"{SERVICE}/GetStatus", b"\x0a\x04evil") == "INVALID_ARGUMENT"
     assert code_of(fabric, "/grpc.health.v1.Health/Check", b"") == "OK"
     assert code_of(fabric, "/grpc.health.v1.Health/Check", b"\x0a\x01x") == "INVALID_ARGUMENT"
@@ -295,10 +295,10 @@ def test_g5_calls_are_rate_limited(fabric: Fabric) -> None:
 def test_concurrent_status_calls_do_not_block_each_other(fabric: Fabric) -> None:
     """The controller and operator commands share one identity; on a busy machine their calls are slow."""
     # Use partition 1: the previous test exhausted the rate limit of partition 0.
-    go_on = threading.Event()
+    proceed = threading.Event()
 
     def later() -> Iterator[bytes]:
-        go_on.wait(60)
+        proceed.wait(60)
         yield b""
 
     call = fabric.channels[1].stream_unary(f"{SERVICE}/GetStatus")
@@ -307,7 +307,7 @@ def test_concurrent_status_calls_do_not_block_each_other(fabric: Fabric) -> None
     try:
         assert fabric.state(1) == SERVING
     finally:
-        go_on.set()
+        proceed.set()
     for look in looks:
         assert look.result(60)
 

@@ -72,14 +72,14 @@ class Bystander:
 
         def check() -> str:
             nonlocal valid_until
-            asked = time.monotonic()
+            sent_at = time.monotonic()
             try:
                 status = self._administrator.partition_status(index)
             except MHSMError as error:
                 return f"partition {index} did not report its lease: {error!r}"
             if not status.fresh or time.monotonic() >= valid_until:
                 return f"partition {index} did not keep its lease"
-            valid_until = asked + status.lease_remaining_ms / 1000
+            valid_until = sent_at + status.lease_remaining_ms / 1000
             return ""
 
         return check

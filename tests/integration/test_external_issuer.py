@@ -77,9 +77,9 @@ def test_both_services_accept_the_resource_they_ask_for(trusting: RunningPool, i
 
 
 def test_the_largest_token_passes_rest_and_grpc(trusting: RunningPool, issuer: MockIssuer) -> None:
-    room = (limits.TOKEN_BYTES_MAX - len(issuer.token(groups=GROUPS, other=""))) * 3 // 4 - 2
-    assert room > 4096, "200 groups leave room for other claims"
-    token = issuer.token(groups=GROUPS, other="x" * room)
+    spare_bytes = (limits.TOKEN_BYTES_MAX - len(issuer.token(groups=GROUPS, other=""))) * 3 // 4 - 2
+    assert spare_bytes > 4096, "200 groups leave room for other claims"
+    token = issuer.token(groups=GROUPS, other="x" * spare_bytes)
     assert list_keys(trusting, token).status == 200
     assert list_keys(trusting, token, AT_VAULT).status == 200
     assert list_keys_over_grpc(trusting, token) == []

@@ -45,31 +45,31 @@ def connected(
 
 @pytest.fixture(scope="module")
 def manager(connected: RunningPool, place: socket.socket) -> Iterator[ExternalKeyManager]:
-    side = told(lambda: PoolSide(connected.connection))
-    authorities, name = told(side.client_certificate)
+    side = with_retries(lambda: PoolSide(connected.connection))
+    authorities, name = with_retries(side.client_certificate)
     port = place.getsockname()[1]
     place.close()
     with ExternalKeyManager({"aes": os.urandom(32)}, authorities, name, port) as running:
-        told(lambda: side.connect(running))
+        with_retries(lambda: side.connect(running))
         yield running
 
 
-def told(ask: Callable[[], Any]) -> Any:
+def with_retries(ask: Callable[[], Any]) -> Any:
     """Return the result of a pool-side call, retrying it because it makes only one attempt.
 
     On a busy machine there may be no lease or no token issuer yet, or the external key manager may time out.
     """
-    said = [""]
+    last_error = [""]
 
-    def answered() -> tuple[Any] | None:
+    def attempt() -> tuple[Any] | None:
         try:
             return (ask(),)
         except (NoIssuer, NotConnected, OSError) as error:
-            said[0] = str(error)
+            last_error[0] = str(error)
             report_retry(f"external key manager setup after {type(error).__name__}")
             return None
 
-    return until(answered, 60, lambda: said[0])[0]
+    return until(attempt, 60, lambda: last_error[0])[0]
 
 
 @pytest.fixture(scope="module")
@@ -77,7 +77,7 @@ def user(connected: RunningPool, manager: ExternalKeyManager) -> RestClient:
     return RestClient(connected, name="development")
 
 
-def answered(call: Callable[[], Reply]) -> Any:
+def response_body(call: Callable[[], Reply]) -> Any:
     """Return the response body of a call, retrying on 429 and 503 as clients do."""
 
     def tried() -> Reply | None:
@@ -89,28 +89,28 @@ def answered(call: Callable[[], Reply]) -> Any:
     return reply.value
 
 
-def encoded(octets: bytes) -> str:
-    return base64.urlsafe_b64encode(octets).rstrip(b"=").decode()
+def encoded(data: bytes) -> str:
+    return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
 
 
 def test_an_external_key_works_at_every_partition(connected: RunningPool, user: RestClient) -> None:
     """Create, wrap and unwrap at different partitions and over gRPC; a disable holds at all (G2)."""
-    made = answered(
+    created = response_body(
         lambda: user.call("POST", "/keys/far/create", {"attributes": {"external_key": {"id": "aes"}}})
     )
-    assert (made["attributes"]["external_key"], made["key"]["kty"]) == ({"id": "aes"}, "oct-HSM")
+    assert (created["attributes"]["external_key"], created["key"]["kty"]) == ({"id": "aes"}, "oct-HSM")
     question = {"alg": ALGORITHM, "value": encoded(SECRET)}
-    wrapped = answered(lambda: user.at(1).call("POST", "/keys/far/wrapkey", question))["value"]
+    wrapped = response_body(lambda: user.at(1).call("POST", "/keys/far/wrapkey", question))["value"]
     question["value"] = wrapped
-    assert answered(lambda: user.at(2).call("POST", "/keys/far/unwrapkey", question))["value"] == encoded(
-        SECRET
-    )
-    octets = base64.urlsafe_b64decode(wrapped + "=" * (-len(wrapped) % 4))
+    assert response_body(lambda: user.at(2).call("POST", "/keys/far/unwrapkey", question))[
+        "value"
+    ] == encoded(SECRET)
+    data = base64.urlsafe_b64decode(wrapped + "=" * (-len(wrapped) % 4))
     with connected.client() as client:
-        assert client.unwrap_key("keys/far", ALGORITHM, octets) == SECRET
+        assert client.unwrap_key("keys/far", ALGORITHM, data) == SECRET
         with pytest.raises(OperationNotPermitted):
             client.sign("keys/far", "HS256", bytes(32))
-    answered(lambda: user.call("PATCH", "/keys/far", {"attributes": {"enabled": False}}))
+    response_body(lambda: user.call("PATCH", "/keys/far", {"attributes": {"enabled": False}}))
     for index in range(3):
         refused = user.at(index).call("POST", "/keys/far/unwrapkey", question)
         assert (refused.status, refused.code) == (403, "Forbidden")
@@ -121,23 +121,27 @@ def test_the_connection_and_its_keys_are_audited_and_survive_a_restart(
     connected: RunningPool, user: RestClient, officers: list[TestOfficer]
 ) -> None:
     """G1, G7: the connection persists, and the audit log shows who used which key."""
-    answered(lambda: user.call("POST", "/keys/kept/create", {"attributes": {"external_key": {"id": "aes"}}}))
+    response_body(
+        lambda: user.call("POST", "/keys/kept/create", {"attributes": {"external_key": {"id": "aes"}}})
+    )
     question = {"alg": ALGORITHM, "value": encoded(SECRET)}
-    wrapped = answered(lambda: user.call("POST", "/keys/kept/wrapkey", question))["value"]
+    wrapped = response_body(lambda: user.call("POST", "/keys/kept/wrapkey", question))["value"]
     before = (
-        answered(lambda: user.call("GET", "/ekm")),
-        answered(lambda: user.call("GET", "/ekm/certificate")),
+        response_body(lambda: user.call("GET", "/ekm")),
+        response_body(lambda: user.call("GET", "/ekm/certificate")),
     )
     connected.down()
     connected.up()
     connected.unlock(officers[:2])
     again = RestClient(connected, name="development")
     assert (
-        answered(lambda: again.call("GET", "/ekm")),
-        answered(lambda: again.call("GET", "/ekm/certificate")),
+        response_body(lambda: again.call("GET", "/ekm")),
+        response_body(lambda: again.call("GET", "/ekm/certificate")),
     ) == before
     question["value"] = wrapped
-    assert answered(lambda: again.call("POST", "/keys/kept/unwrapkey", question))["value"] == encoded(SECRET)
+    assert response_body(lambda: again.call("POST", "/keys/kept/unwrapkey", question))["value"] == encoded(
+        SECRET
+    )
     directory = ("--data-dir", str(connected.directory))
     lines = mhsm("audit", "query", *directory, "--json").stdout.splitlines()
     done = {(found["operationName"], found["properties"].get("keyName")) for found in map(json.loads, lines)}

@@ -25,13 +25,13 @@ pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(900)]
 @pytest.fixture
 def fabric(pool: RunningPool) -> Iterator[Fabric]:
     pool.await_states(["SERVING"] * 3)
-    made = Fabric(pool)
-    yield made
+    fabric = Fabric(pool)
+    yield fabric
     mhsm_fabric(pool, "halt")
     for index in range(3):
-        if made.state(index) == DRAINED:
-            made.resume(index)
-    made.close()
+        if fabric.state(index) == DRAINED:
+            fabric.resume(index)
+    fabric.close()
     pool.await_states(["SERVING"] * 3)
 
 
@@ -48,8 +48,8 @@ def is_drained(fabric: Fabric, index: int) -> bool:
 
 
 def work_state(pool: RunningPool) -> str:
-    looked = mhsm_fabric(pool, "status", "--json")
-    return str(json.loads(looked.stdout)["work"]["state"])
+    result = mhsm_fabric(pool, "status", "--json")
+    return str(json.loads(result.stdout)["work"]["state"])
 
 
 @pytest.mark.full
@@ -69,7 +69,7 @@ def test_a_rolling_restart_under_load_restarts_each_once(pool: RunningPool, fabr
                     failed.append(error)
                     return
 
-    before, told = incarnations(pool), len(history(pool))
+    before, entries_before = incarnations(pool), len(history(pool))
     worker, watcher = threading.Thread(target=work), FloorWatcher(fabric)
     worker.start()
     try:
@@ -87,7 +87,7 @@ def test_a_rolling_restart_under_load_restarts_each_once(pool: RunningPool, fabr
     assert incarnations(pool) == [number + 1 for number in before]
     assert watcher.fewest == 2
     assert watcher.looks > 10
-    entries = history(pool)[told:]
+    entries = history(pool)[entries_before:]
     sent = [f"{e['verb'].lower()} {e['partition']}" for e in entries if e["kind"] == "command"]
     # A drained partition is resumed and drained again if the others' leases expire; count the last time.
     assert list(dict.fromkeys(reversed(sent)))[::-1] == steps
@@ -192,8 +192,8 @@ def test_mhsm_status_reports_a_hung_controller(pool: RunningPool) -> None:
         long_ago = time.time() - 60
         os.utime(Path(controller["data_directory"]) / "status.json", (long_ago, long_ago))
         place = ("--data-dir", str(pool.directory))
-        said = json.loads(mhsm("status", "--json", *place).stdout)["fabric_controller"]
-        assert said["silent_seconds"] >= 60
+        status = json.loads(mhsm("status", "--json", *place).stdout)["fabric_controller"]
+        assert status["silent_seconds"] >= 60
         assert "it is stopped or hung" in mhsm("status", *place).stdout
     finally:
         os.kill(controller["process_id"], signal.SIGCONT)

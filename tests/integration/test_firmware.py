@@ -72,9 +72,9 @@ class Publisher:
 
 @pytest.fixture(scope="module")
 def publisher(tmp_path_factory: pytest.TempPathFactory) -> Publisher:
-    made = Publisher(tmp_path_factory.mktemp("firmware"))
-    made.publish(1)
-    return made
+    publisher = Publisher(tmp_path_factory.mktemp("firmware"))
+    publisher.publish(1)
+    return publisher
 
 
 @pytest.fixture(scope="module")
@@ -98,12 +98,12 @@ def fabric(pool: RunningPool, *arguments: str) -> subprocess.CompletedProcess[st
 def versions(pool: RunningPool) -> list[int]:
     """Return the firmware version of each partition, once all of them respond."""
 
-    def told() -> list[int] | None:
+    def attempt() -> list[int] | None:
         document = json.loads(fabric(pool, "status", "--json").stdout)
         found = [entry["firmware_version"] for entry in document["partitions"]]
         return None if None in found else found
 
-    return until(told, 60, "all partitions answer")
+    return until(attempt, 60, "all partitions answer")
 
 
 class Load:
@@ -165,8 +165,8 @@ def test_patches_under_load(patched: RunningPool, publisher: Publisher, full: bo
     directory = str(patched.directory)
     shown = json.loads(mhsm("attest", "--json", "--data-dir", directory).stdout)
     activated = mhsm("audit", "query", "--operation", "ActivateFirmware", "--json", "--data-dir", directory)
-    on_record = [json.loads(line)["properties"] for line in activated.stdout.splitlines()]
-    assert {(entry["partition"], entry["firmwareVersion"]) for entry in on_record} == {
+    audited = [json.loads(line)["properties"] for line in activated.stdout.splitlines()]
+    assert {(entry["partition"], entry["firmwareVersion"]) for entry in audited} == {
         (partition, version) for partition in range(3) for version in patches
     }
     attested = [entry["claims"]["mhsm"] for entry in shown["partitions"]]

@@ -74,7 +74,7 @@ def fill(pool: RunningPool) -> None:
     raise AssertionError("the quota was not met")
 
 
-def await_room(pool: RunningPool) -> None:
+def await_free_space(pool: RunningPool) -> None:
     """Wait until all partitions serve, and see that there is room again."""
     # A member is defragmented every half a minute at most, and a compaction may come only after the first.
     until(lambda: not store_status(pool).errors, 120, "the end of the quota alarm")
@@ -86,16 +86,16 @@ def await_room(pool: RunningPool) -> None:
 def test_a_restart_heals_a_pool_whose_store_hit_its_quota(small: RunningPool) -> None:
     """G1: no lease can be renewed, but compaction, defragmentation and clearing the alarm need no write."""
     with small.client() as client:
-        made = client.create_key("kept", key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P256)
+        created = client.create_key("kept", key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P256)
     with contextlib.ExitStack() as stopped:
         for index in range(3):
             stopped.enter_context(small.paused(index, "partition"))  # they would make room meanwhile
         fill(small)
         small.down()
     small.up()
-    await_room(small)
+    await_free_space(small)
     with small.client() as client:
-        assert client.get_key("keys/kept").name == made.name
+        assert client.get_key("keys/kept").name == created.name
         client.create_key("after", key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P256)
     status = store_status(small)
     assert not list(status.errors)
@@ -108,7 +108,7 @@ def test_a_pool_heals_without_a_restart_too(small: RunningPool) -> None:
         for index in range(3):
             stopped.enter_context(small.paused(index, "partition"))
         fill(small)
-    await_room(small)
+    await_free_space(small)
     with small.client() as client:
         client.create_key("later", key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P256)
 

@@ -39,14 +39,14 @@ def test_openssl_verifies_the_signature(examples, patchable, language):
 
 
 def test_no_call_is_lost_and_no_key_is_created_twice_during_a_drain_and_a_kill(examples, patchable):
-    with traffic(patchable, examples, LANGUAGES) as go_on:
-        drain_and_kill(patchable, go_on)
+    with traffic(patchable, examples, LANGUAGES) as await_calls:
+        drain_and_kill(patchable, await_calls)
 
 
 def test_no_call_is_lost_and_no_key_is_created_twice_during_a_rolling_patch(examples, patchable):
-    with traffic(patchable, examples, LANGUAGES) as go_on:
+    with traffic(patchable, examples, LANGUAGES) as await_calls:
         patch = mhsm_fabric(patchable, "patch", "1", seconds=300)
         assert patch.returncode == 0, patch.stderr
-        go_on("a rolling patch")
+        await_calls("a rolling patch")
     with closing(Fabric(patchable)) as fabric:
         assert [fabric.status(index).firmware_version for index in range(3)] == [1, 1, 1]

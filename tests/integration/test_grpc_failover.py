@@ -21,14 +21,14 @@ def test_openssl_verifies_the_signature_of_the_example(pool, examples):
 
 
 def test_no_call_is_lost_and_no_key_is_created_twice_during_a_drain_and_a_kill(pool, examples):
-    with traffic(pool, examples, ["python"]) as go_on:
-        drain_and_kill(pool, go_on)
+    with traffic(pool, examples, ["python"]) as await_calls:
+        drain_and_kill(pool, await_calls)
 
 
 @pytest.mark.full
 def test_no_call_is_lost_while_a_partition_is_paused(pool, examples):
-    with traffic(pool, examples, ["python"]) as go_on, pool.paused(2, "partition"):
-        go_on("a pause")
+    with traffic(pool, examples, ["python"]) as await_calls, pool.paused(2, "partition"):
+        await_calls("a pause")
 
 
 @pytest.mark.full

@@ -56,11 +56,11 @@ def server_tls(pool):
 
 @pytest.fixture
 def fabric(api_pool):
-    made = in_process_fabric(api_pool)
-    yield made
+    fabric = in_process_fabric(api_pool)
+    yield fabric
     for index in range(3):
-        made.resume(index)
-    made.close()
+        fabric.resume(index)
+    fabric.close()
     api_pool.await_states(["SERVING"] * 3)
 
 
@@ -154,9 +154,9 @@ def test_a_watcher_whose_token_has_expired_learns_nothing_more(api_pool, fabric,
     with grpc.secure_channel(endpoint, server_tls(api_pool), OWN_CONNECTION) as channel:
         assert reason(watch(channel, metadata=[("authorization", "Bearer forged")])) == "UNAUTHENTICATED"
         health = health_pb2_grpc.HealthStub(channel)
-        asked = health_pb2.HealthListRequest()
+        request = health_pb2.HealthListRequest()
         until(
-            lambda: reason(health.List.future(asked, timeout=SECONDS, credentials=token)) == "OK",
+            lambda: reason(health.List.future(request, timeout=SECONDS, credentials=token)) == "OK",
             SECONDS,
             "the issuer's keys",
         )

@@ -29,9 +29,9 @@ def status(pool: RunningPool) -> dict:
     """Return a status in which every partition responded; on a busy machine one may time out."""
 
     def whole() -> dict | None:
-        said = json.loads(mhsm("status", "--data-dir", str(pool.directory), "--json").stdout)
-        if "UNREACHABLE" not in {row["state"] for row in said["partitions"]}:
-            return said
+        report = json.loads(mhsm("status", "--data-dir", str(pool.directory), "--json").stdout)
+        if "UNREACHABLE" not in {row["state"] for row in report["partitions"]}:
+            return report
         report_retry("mhsm status with an unreachable partition")
         return None
 
@@ -61,11 +61,11 @@ def test_status_reports_the_hardening_of_partitions(pool: RunningPool) -> None:
         for who in ("partition 0, 1, 2", "node agent 0, 1, 2", "fabric controller")
     ]
 
-    def said() -> bool:
+    def is_reported() -> bool:
         text = mhsm("status", "--data-dir", str(pool.directory)).stdout
         return all(line in text for line in hardened)
 
-    until(said, 60, "it says so in words")
+    until(is_reported, 60, "it says so in words")
 
 
 def core_file_limits(process_id: int) -> list[str]:
@@ -96,9 +96,9 @@ def test_long_lived_secrets_are_in_the_memory_that_status_reports(pool: RunningP
 def test_controller_and_agents_write_no_core_files_and_are_not_dumpable(pool: RunningPool) -> None:
     """G3, G5: both the status and the kernel confirm it; a store member is the control."""
     until(lambda: status(pool)["fabric_controller"]["hardening"], 30, "the controller says it")
-    said, connection = status(pool), pool.connection
-    hardened = [(connection.fabric_controller["process_id"], said["fabric_controller"]["hardening"])]
-    for row in said["partitions"]:
+    report, connection = status(pool), pool.connection
+    hardened = [(connection.fabric_controller["process_id"], report["fabric_controller"]["hardening"])]
+    for row in report["partitions"]:
         hardened.append((row["process_ids"]["node_agent"], row["node_agent_hardening"]))
         hardened.append((row["process_ids"]["partition"], row["hardening"]))
     assert len(hardened) == 7
@@ -106,7 +106,7 @@ def test_controller_and_agents_write_no_core_files_and_are_not_dumpable(pool: Ru
         assert measures[:3] == FROM_THE_START
         assert core_file_limits(process_id) == ["0", "0"]
         assert {thread["NoNewPrivs"] for thread in threads(process_id)} == {"1"}
-        if said["users"]["separated"] or os.geteuid():  # root owns the /proc files of its own processes
+        if report["users"]["separated"] or os.geteuid():  # root owns the /proc files of its own processes
             assert not is_dumpable(process_id), process_id
     store_member = connection.partitions[0].process_ids["store_member"]
     assert store_member
@@ -151,8 +151,8 @@ NEEDED = ("enclave interface", "journal", "key")
 @needs_landlock
 def test_the_controller_reaches_its_own_files_and_the_enclave_interface_only(pool: RunningPool) -> None:
     """G3, G5: the controller's sandbox restricts even root; unconfined is the positive control."""
-    said = until(lambda: status(pool)["fabric_controller"]["hardening"], 30, "the controller says it")
-    assert "landlock" in said
+    hardening = until(lambda: status(pool)["fabric_controller"]["hardening"], 30, "the controller says it")
+    assert "landlock" in hardening
     entry = pool.connection.partitions[0]
     ports = [entry.endpoint.rpartition(":")[2], entry.enclave_endpoint.rpartition(":")[2]]
     reached = {}
@@ -288,7 +288,7 @@ def test_a_node_reaches_its_own_files_and_ports_only(
 def test_seccomp_filters_cover_every_thread_of_partitions_agents_and_controller(pool: RunningPool) -> None:
     """G3, G5: each has its own filter; a partition's is stacked on that of its node agent."""
     until(lambda: status(pool)["fabric_controller"]["hardening"], 30, "the controller says it")
-    said = status(pool)
+    report = status(pool)
 
     def filters(process_id: int, threads_min: int) -> int:
         found = threads(process_id)
@@ -299,14 +299,14 @@ def test_seccomp_filters_cover_every_thread_of_partitions_agents_and_controller(
 
     outside = threads(os.getpid())[0]  # a container may have a filter for all its processes
     before = int(outside["Seccomp_filters"])
-    for row in said["partitions"]:
+    for row in report["partitions"]:
         assert "system_call_filter" in row["hardening"]
         assert "system_call_filter" in row["node_agent_hardening"]
         process_ids = row["process_ids"]
         assert filters(process_ids["node_agent"], 1) == before + 1
         assert filters(process_ids["store_member"], 1) == before + 1
         assert filters(process_ids["partition"], 11) == before + 2
-    assert "system_call_filter" in said["fabric_controller"]["hardening"]
+    assert "system_call_filter" in report["fabric_controller"]["hardening"]
     assert filters(pool.connection.fabric_controller["process_id"], 2) == before + 1
 
 
@@ -465,8 +465,8 @@ def test_the_controller_sees_no_other_process_and_no_other_file(pool: RunningPoo
         files = {path.name for path in (root / str(pool.directory).lstrip("/")).iterdir()}
         return files, {path.name for path in (root / "proc").iterdir() if path.name.isdecimal()}
 
-    said = status(pool)["fabric_controller"]
-    assert (said["bubblewrap"], said["bubblewrap_reason"]) == (True, "")
+    controller = status(pool)["fabric_controller"]
+    assert (controller["bubblewrap"], controller["bubblewrap_reason"]) == (True, "")
     assert seen(pool.connection.fabric_controller["process_id"]) == ({"fabric"}, {"1"})
     files, process_ids = seen(pool.connection.supervisor_process_id)
     assert {"fabric", "nodes", "clients"} <= files
@@ -493,13 +493,13 @@ def test_status_reports_why_users_and_controller_are_not_separated(
     mhsm("up", *option, "--data-dir", str(directory))
     try:
         document = json.loads(mhsm("status", "--data-dir", str(directory), "--json", check=False).stdout)
-        said, controller = document["users"], document["fabric_controller"]
+        users, controller = document["users"], document["fabric_controller"]
         assert (controller["bubblewrap"], controller["bubblewrap_reason"]) == (
             False,
             "bwrap is not installed",
         )
-        assert (said["separated"], said["reason"]) == (False, why)
-        assert {user_id for found in said["user_ids"].values() for user_id in found} == {os.geteuid()}
+        assert (users["separated"], users["reason"]) == (False, why)
+        assert {user_id for found in users["user_ids"].values() for user_id in found} == {os.geteuid()}
         text = mhsm("status", "--data-dir", str(directory), check=False).stdout
         assert f"users: not separated: {why}" in text
         assert "fabric controller: no bubblewrap: bwrap is not installed" in text

@@ -139,9 +139,9 @@ class Hostile:
         self, index: int, method: str, content: tuple[str, int], mutation: tuple | None, metadata: tuple
     ) -> None:
         """Call any method with arbitrary bytes."""
-        octets = self.mutated(self.request(method, *content), mutation)
+        data = self.mutated(self.request(method, *content), mutation)
         try:
-            answer = self.fabric.channels[index].unary_unary(method)(octets, timeout=60, metadata=metadata)
+            response = self.fabric.channels[index].unary_unary(method)(data, timeout=60, metadata=metadata)
         except grpc.RpcError as error:
             code = error.code().name
             connection_lost = error.code() in {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.CANCELLED}
@@ -149,16 +149,16 @@ class Hostile:
             assert not [key for key, _ in error.trailing_metadata() or () if not key.startswith("grpc")]
             assert code not in {"INTERNAL", "UNKNOWN"}, method
             if connection_lost:
-                self.note_restart(index, method, octets)
+                self.note_restart(index, method, data)
         else:
             code = "OK"
             assert method in REPLIES, f"{method} answered"
-            assert len(answer) <= limits.ENCLAVE_MESSAGE_BYTES_MAX
-            reply = REPLIES[method].FromString(answer)
+            assert len(response) <= limits.ENCLAVE_MESSAGE_BYTES_MAX
+            reply = REPLIES[method].FromString(response)
             check(reply)
             if method.startswith(SERVICE):
                 self.states.add(reply.state)
-            self.note_restart(index, method, octets)
+            self.note_restart(index, method, data)
         self.note(code)
 
     def note(self, code: str) -> None:
@@ -166,14 +166,14 @@ class Hostile:
         with self.lock:
             self.codes[code] = self.codes.get(code, 0) + 1
 
-    def note_restart(self, index: int, method: str, octets: bytes) -> None:
+    def note_restart(self, index: int, method: str, data: bytes) -> None:
         """Record a command that may end a process: that of the called or of the replaced partition."""
         restarted = None
         if method == SERVICE + "Restart":
             restarted = index
         elif method == SERVICE + "Heal":
             with contextlib.suppress(DecodeError):
-                restarted = enclave_pb2.HealRequest.FromString(octets).index % 3
+                restarted = enclave_pb2.HealRequest.FromString(data).index % 3
         if restarted is not None:
             with self.lock:
                 self.restarts[restarted] += 1
@@ -204,26 +204,26 @@ class Hostile:
         return b""
 
     @staticmethod
-    def mutated(octets: bytes, mutation: tuple | None) -> bytes:
+    def mutated(data: bytes, mutation: tuple | None) -> bytes:
         """Return the bytes with the mutation applied."""
         if mutation is None:
-            return octets
+            return data
         kind, value = mutation
         match kind:
-            case "flip" if octets:
-                position = value % (8 * len(octets))
-                changed = bytearray(octets)
+            case "flip" if data:
+                position = value % (8 * len(data))
+                changed = bytearray(data)
                 changed[position // 8] ^= 1 << position % 8
                 return bytes(changed)
             case "cut":
-                return octets[:value]
+                return data[:value]
             case "append":
-                return octets + bytes(value)
+                return data + bytes(value)
             case "repeat":
-                return octets * int(value)
+                return data * int(value)
             case "replace":
                 return bytes(value)
-        return octets
+        return data
 
     def junk(self, index: int, preface: bool, chunks: list[bytes]) -> None:
         """Connect over TLS with the controller's certificate, then send non-HTTP/2 or bad HTTP/2 data."""

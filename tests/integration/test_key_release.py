@@ -48,10 +48,10 @@ CLAIMS = {"sdk-test": True, "x-ms": {"svn": 3}}
 def pool(make_pool: Callable[..., RunningPool], officers: list[TestOfficer]) -> Iterator[RunningPool]:
     """A pool whose key limit is only slightly above what this module creates."""
     limits = ("--keys-max", str(KEYS_MAX), "--versions-per-key-max", "2")
-    made = make_pool(attended=True, options=limits)
-    made.activate(officers, 2)
-    yield made
-    made.down()
+    pool = make_pool(attended=True, options=limits)
+    pool.activate(officers, 2)
+    yield pool
+    pool.down()
 
 
 def policy(pool: RunningPool, claim: str = "sdk-test", value: Any = True) -> bytes:
@@ -69,11 +69,11 @@ def attestation(pool: RunningPool, **claims: Any) -> str:
         "n": encode(numbers.n.to_bytes(256, "big")),
         "e": "AQAB",
     }
-    made = tokens.development_attestation(pool.connection, {**CLAIMS, **claims}, [key])
-    return str(made["attestation_token"])
+    issued = tokens.development_attestation(pool.connection, {**CLAIMS, **claims}, [key])
+    return str(issued["attestation_token"])
 
 
-def answer_of(pool: RunningPool, jws: str) -> dict[str, Any]:
+def payload_of(pool: RunningPool, jws: str) -> dict[str, Any]:
     """Return the payload of a release, after verifying its signature and its chain to the owner root."""
     header, payload, signature = jws.split(".")
     named = json.loads(decode(header))
@@ -81,59 +81,59 @@ def answer_of(pool: RunningPool, jws: str) -> dict[str, Any]:
     pinned = x509.load_pem_x509_certificate((pool.directory / "pki/owner-root.crt").read_bytes())
     assert (named["alg"], root) == ("ES256", pinned)
     leaf.verify_directly_issued_by(pinned)
-    octets, public = decode(signature), leaf.public_key()
+    data, public = decode(signature), leaf.public_key()
     assert isinstance(public, ec.EllipticCurvePublicKey)
-    r, s = int.from_bytes(octets[:32], "big"), int.from_bytes(octets[32:], "big")
+    r, s = int.from_bytes(data[:32], "big"), int.from_bytes(data[32:], "big")
     digest = hashlib.sha256(f"{header}.{payload}".encode()).digest()
     public.verify(utils.encode_dss_signature(r, s), digest, ec.ECDSA(utils.Prehashed(hashes.SHA256())))
-    answer: dict[str, Any] = json.loads(decode(payload))
-    return answer
+    response: dict[str, Any] = json.loads(decode(payload))
+    return response
 
 
-def material_of(answer: dict[str, Any]) -> bytes:
-    key_hsm = json.loads(decode(answer["response"]["key"]["key"]["key_hsm"]))
+def material_of(response: dict[str, Any]) -> bytes:
+    key_hsm = json.loads(decode(response["response"]["key"]["key"]["key_hsm"]))
     assert set(key_hsm) == {"ciphertext", "header", "schema_version"}
-    assert key_hsm["header"] == {"alg": "dir", "enc": answer["request"]["enc"], "kid": "environment"}
+    assert key_hsm["header"] == {"alg": "dir", "enc": response["request"]["enc"], "kid": "environment"}
     return opened(key_hsm["header"]["enc"], ENVIRONMENT, decode(key_hsm["ciphertext"]))
 
 
 def records_of(pool: RunningPool) -> Iterator[dict[str, Any]]:
     """Yield the audit records of all partitions."""
     for index in range(3):
-        for _, octets in query.records_from(pool.directory / f"nodes/{index}/audit", 0):
-            yield json.loads(octets)
+        for _, data in query.records_from(pool.directory / f"nodes/{index}/audit", 0):
+            yield json.loads(data)
 
 
 def test_every_partition_releases_the_same_key_to_the_attested_environment(pool: RunningPool) -> None:
     """G3: with every wrapping algorithm, the material is only released under the environment's key."""
     with pool.client() as client:
-        made = client.import_key(
+        imported = client.import_key(
             "released",
             octets=SECRET,
             key_attributes=EXPORTABLE,
             release_policy=calls.release_policy(policy(pool)),
         )
-    assert made.attributes.exportable
-    assert made.release_policy.data == policy(pool)
+    assert imported.attributes.exportable
+    assert imported.release_policy.data == policy(pool)
     token = attestation(pool)
     for index, algorithm in enumerate(("", "RSA_AES_KEY_WRAP_256", "RSA_AES_KEY_WRAP_384")):
         with pool.client(partition=index) as client:
             jws = client.release_key("keys/released", token, algorithm, nonce=f"nonce {index}")
-        answer = answer_of(pool, jws)
+        response = payload_of(pool, jws)
         assert SECRET not in jws.encode()
         assert encode(SECRET) not in jws
-        assert answer["request"] == {
+        assert response["request"] == {
             "api-version": "mhsm.keys.v1",
             "enc": algorithm or "CKM_RSA_AES_KEY_WRAP",
-            "kid": made.name,
+            "kid": imported.name,
             "nonce": f"nonce {index}",
         }
-        key = answer["response"]["key"]
+        key = response["response"]["key"]
         assert set(key) == {"attributes", "key", "release_policy"}
         assert key["attributes"]["exportable"] is True
-        assert (key["key"]["kty"], key["key"]["kid"]) == ("oct", made.name)
+        assert (key["key"]["kty"], key["key"]["kid"]) == ("oct", imported.name)
         assert decode(key["release_policy"]["data"]) == policy(pool)
-        assert material_of(answer) == SECRET
+        assert material_of(response) == SECRET
 
 
 @pytest.mark.parametrize(
@@ -149,7 +149,7 @@ def test_a_generated_key_is_released_with_its_private_and_public_parts(
 ) -> None:
     key_id = f"made-{kind['key_type']}"
     with pool.client() as client:
-        made = client.create_key(
+        created = client.create_key(
             key_id,
             **kind,
             key_attributes=EXPORTABLE,
@@ -157,22 +157,22 @@ def test_a_generated_key_is_released_with_its_private_and_public_parts(
         )
         client.update_key(f"keys/{key_id}", key_attributes=calls.attributes(enabled=False))
         with pytest.raises(KeyNotUsable):
-            client.release_key(made.name, attestation(pool))
+            client.release_key(created.name, attestation(pool))
         out_of_date = calls.attributes(enabled=True, expires=datetime(2020, 1, 1, tzinfo=UTC))
         client.update_key(f"keys/{key_id}", key_attributes=out_of_date)
-        answer = answer_of(pool, client.release_key(made.name, attestation(pool)))
-    private = serialization.load_der_private_key(material_of(answer), None)
+        response = payload_of(pool, client.release_key(created.name, attestation(pool)))
+    private = serialization.load_der_private_key(material_of(response), None)
     public = private.public_key().public_bytes(
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     )
-    assert public == made.public_key_der, "out of date, and released all the same"
-    assert "d" not in answer["response"]["key"]["key"]
+    assert public == created.public_key_der, "out of date, and released all the same"
+    assert "d" not in response["response"]["key"]["key"]
 
 
 def refused(client: Pool, name: str, token: str) -> tuple[str, str]:
-    with pytest.raises(KeyReleaseRefused) as refusal:
+    with pytest.raises(KeyReleaseRefused) as raised:
         client.release_key(name, token)
-    return refusal.value.message, str(refusal.value.metadata)
+    return raised.value.message, str(raised.value.metadata)
 
 
 def test_a_caller_outside_the_release_policy_gets_one_uniform_error(pool: RunningPool) -> None:
@@ -196,7 +196,7 @@ def test_a_caller_outside_the_release_policy_gets_one_uniform_error(pool: Runnin
             )
         }
         assert len(seen) == 1
-        assert material_of(answer_of(pool, client.release_key("keys/guarded", good))) == SECRET
+        assert material_of(payload_of(pool, client.release_key("keys/guarded", good))) == SECRET
         elsewhere = json.loads(policy(pool))
         elsewhere["anyOf"][0]["authority"] = "https://another.example"
         client.update_key("keys/guarded", release_policy=calls.release_policy(json.dumps(elsewhere).encode()))
@@ -229,7 +229,7 @@ def test_a_changed_policy_holds_on_every_partition_at_once(pool: RunningPool) ->
 def test_the_asyncio_client_releases_a_key_and_the_release_is_audited(pool: RunningPool) -> None:
     """G7: the operation, key, version and algorithm are audited, and so is a denial."""
     with pool.client() as client:
-        made = client.import_key(
+        created = client.import_key(
             "logged",
             octets=SECRET,
             key_attributes=EXPORTABLE,
@@ -243,7 +243,7 @@ def test_the_asyncio_client_releases_a_key_and_the_release_is_audited(pool: Runn
                 await client.release_key("keys/logged", "no token")
             return jws
 
-    assert material_of(answer_of(pool, asyncio.run(release()))) == SECRET
+    assert material_of(payload_of(pool, asyncio.run(release()))) == SECRET
     # A slow call is also sent to another partition, so each record may appear twice.
     found = [
         (entry.get("resultDescription"), entry["properties"])
@@ -252,7 +252,7 @@ def test_the_asyncio_client_releases_a_key_and_the_release_is_audited(pool: Runn
     ]
     assert "KEY_RELEASE_REFUSED" in [reason for reason, _ in found]
     done = {(noted["keyVersion"], noted["algorithm"]) for reason, noted in found if not reason}
-    assert done == {(made.name.rpartition("/")[2], "RSA_AES_KEY_WRAP_256")}
+    assert done == {(created.name.rpartition("/")[2], "RSA_AES_KEY_WRAP_256")}
 
 
 def test_the_cli_creates_a_release_policy_and_releases_a_key(pool: RunningPool, tmp_path: Path) -> None:
@@ -270,23 +270,23 @@ def test_the_cli_creates_a_release_policy_and_releases_a_key(pool: RunningPool, 
         return done.returncode, json.loads(done.stdout) if done.returncode == 0 else {}
 
     run("key", "new-release-policy", "--claim", "tee=good", "--claim", "a.b=1", "--output", "policy.json")
-    refusal, _ = run("key", "create", "cli", "--type", "RSA", "--exportable", check=False)
-    assert refusal == 1
-    _, made = run(
+    failed, _ = run("key", "create", "cli", "--type", "RSA", "--exportable", check=False)
+    assert failed == 1
+    _, created = run(
         *("key", "import", "cli", "--file", "secret", "--exportable", "--release-policy", "policy.json")
     )
-    assert made["key"]["attributes"]["exportable"] is True
+    assert created["key"]["attributes"]["exportable"] is True
     token = ("key", "attestation-token", "--public-key", "environment.pub")
     run(*token, "--claim", "tee=good", "--claim", "a.b=1", "--output", "good.jwt")
     run(*token, "--claim", "tee=good", "--claim", "a.b=2", "--output", "bad.jwt")
     release = ("key", "release", "cli", "--output", "released.jws")
-    refusal, _ = run(*release, "--attestation-token", "bad.jwt", check=False)
-    assert refusal == 1
+    failed, _ = run(*release, "--attestation-token", "bad.jwt", check=False)
+    assert failed == 1
     assert not (tmp_path / "released.jws").exists()
     run(*release, "--attestation-token", "good.jwt")
-    assert material_of(answer_of(pool, (tmp_path / "released.jws").read_text())) == SECRET
-    refusal, _ = run(*release, "--attestation-token", "good.jwt", check=False)
-    assert refusal == 1, "a file is never overwritten"
+    assert material_of(payload_of(pool, (tmp_path / "released.jws").read_text())) == SECRET
+    failed, _ = run(*release, "--attestation-token", "good.jwt", check=False)
+    assert failed == 1, "a file is never overwritten"
     fixing = ("key", "update", "cli", "--release-policy", "policy.json", "--immutable")
     _, changed = run(*fixing)
     assert changed["key"]["releasePolicy"]["immutable"] is True
@@ -302,11 +302,11 @@ SECURE: dict[str, Any] = {
 }
 
 
-def unwrapped(jws_answer: dict[str, Any], name: str, algorithm: str, wrapped: bytes) -> bytes:
+def unwrapped(jws_payload: dict[str, Any], name: str, algorithm: str, wrapped: bytes) -> bytes:
     """Return the key of a secure unwrap, after checking the request that the response echoes."""
     request = {"alg": algorithm, "api-version": "mhsm.keys.v1", "kid": name, "value": encode(wrapped)}
-    assert jws_answer["request"] == request
-    key_hsm = json.loads(decode(jws_answer["response"]["key_hsm"]))
+    assert jws_payload["request"] == request
+    key_hsm = json.loads(decode(jws_payload["response"]["key_hsm"]))
     assert key_hsm["header"] == {"alg": "dir", "enc": "RSA_AES_KEY_WRAP_256", "kid": "environment"}
     return opened("RSA_AES_KEY_WRAP_256", ENVIRONMENT, decode(key_hsm["ciphertext"]))
 
@@ -325,8 +325,10 @@ def test_a_key_wrapped_on_one_partition_is_unwrapped_on_another_for_the_environm
     """G3: with every suitable algorithm, the key is new each time and plaintext only in the environment."""
     key_id = f"wrapping-{kind['key_type']}-{kind['size_bits']}"
     with pool.client() as client:
-        made = client.create_key(key_id, **kind, **SECURE, release_policy=calls.release_policy(policy(pool)))
-    assert not made.attributes.exportable
+        created = client.create_key(
+            key_id, **kind, **SECURE, release_policy=calls.release_policy(policy(pool))
+        )
+    assert not created.attributes.exportable
     fitting = [
         name
         for name in algorithms.names(KeyOperation.SECURE_WRAP_KEY)
@@ -339,8 +341,8 @@ def test_a_key_wrapped_on_one_partition_is_unwrapped_on_another_for_the_environm
         with pool.client(partition=number % 3) as client:
             wrapped = client.secure_wrap_key(f"keys/{key_id}", algorithm)
         with pool.client(partition=(number + 1) % 3) as client:
-            jws = client.secure_unwrap_key(made.name, algorithm, wrapped, token)
-        key = unwrapped(answer_of(pool, jws), made.name, algorithm, wrapped)
+            jws = client.secure_unwrap_key(created.name, algorithm, wrapped, token)
+        key = unwrapped(payload_of(pool, jws), created.name, algorithm, wrapped)
         assert len(key) == 32
         seen.add(key)
     assert len(seen) == 2 * len(fitting)
@@ -350,40 +352,40 @@ def test_a_secure_unwrap_requires_a_token_that_meets_the_policy(pool: RunningPoo
     """G3, G8: other callers learn nothing, and no other operation of the key reveals the wrapped key."""
     with pool.client() as client:
         release_policy = calls.release_policy(policy(pool, "x-ms.svn", 3))
-        made = client.create_key(
+        created = client.create_key(
             "wrapping",
             key_type=keys_pb2.KEY_TYPE_OCT,
             size_bits=256,
             **SECURE,
             release_policy=release_policy,
         )
-        wrapped = client.secure_wrap_key(made.name, "A256KW")
+        wrapped = client.secure_wrap_key(created.name, "A256KW")
         bad = attestation(pool, **{"x-ms": {"svn": 2}})
         seen = set()
-        for token, octets in ((bad, wrapped), ("", wrapped), (bad, b"no wrapped key"), (bad, b"")):
-            with pytest.raises(KeyReleaseRefused) as refusal:
-                client.secure_unwrap_key(made.name, "A256KW", octets, token)
-            seen.add((refusal.value.message, str(refusal.value.metadata)))
+        for token, data in ((bad, wrapped), ("", wrapped), (bad, b"no wrapped key"), (bad, b"")):
+            with pytest.raises(KeyReleaseRefused) as failed:
+                client.secure_unwrap_key(created.name, "A256KW", data, token)
+            seen.add((failed.value.message, str(failed.value.metadata)))
         assert len(seen) == 1
         good = attestation(pool)
-        for octets in (wrapped[:-1] + bytes([wrapped[-1] ^ 1]), wrapped[:-8], b"", bytes(70_000)):
+        for data in (wrapped[:-1] + bytes([wrapped[-1] ^ 1]), wrapped[:-8], b"", bytes(70_000)):
             with pytest.raises(DecryptionFailed):
-                client.secure_unwrap_key(made.name, "A256KW", octets, good)
+                client.secure_unwrap_key(created.name, "A256KW", data, good)
         for attempt in (
-            lambda: client.unwrap_key(made.name, "A256KW", wrapped),
-            lambda: client.wrap_key(made.name, "A256KW", bytes(32)),
-            lambda: client.encrypt(made.name, "A256GCM", b""),
-            lambda: client.release_key(made.name, good),
+            lambda: client.unwrap_key(created.name, "A256KW", wrapped),
+            lambda: client.wrap_key(created.name, "A256KW", bytes(32)),
+            lambda: client.encrypt(created.name, "A256GCM", b""),
+            lambda: client.release_key(created.name, good),
         ):
             with pytest.raises(OperationNotPermitted):
                 attempt()
-        client.update_key(made.name, key_attributes=calls.attributes(enabled=False))
+        client.update_key(created.name, key_attributes=calls.attributes(enabled=False))
         with pytest.raises(KeyNotUsable):
-            client.secure_unwrap_key(made.name, "A256KW", wrapped, good)
+            client.secure_unwrap_key(created.name, "A256KW", wrapped, good)
         out_of_date = calls.attributes(enabled=True, expires=datetime(2020, 1, 1, tzinfo=UTC))
-        client.update_key(made.name, key_attributes=out_of_date)
-        jws = client.secure_unwrap_key(made.name, "A256KW", wrapped, good)
-        assert len(unwrapped(answer_of(pool, jws), made.name, "A256KW", wrapped)) == 32
+        client.update_key(created.name, key_attributes=out_of_date)
+        jws = client.secure_unwrap_key(created.name, "A256KW", wrapped, good)
+        assert len(unwrapped(payload_of(pool, jws), created.name, "A256KW", wrapped)) == 32
 
 
 def test_the_secure_wrap_commands_work_and_are_audited(pool: RunningPool, tmp_path: Path) -> None:
@@ -397,11 +399,11 @@ def test_the_secure_wrap_commands_work_and_are_audited(pool: RunningPool, tmp_pa
         return found
 
     operations = ("--operation", "secureWrapKey", "--operation", "secureUnwrapKey")
-    made = run(
+    created = run(
         *("key", "create", "securely", "--type", "oct", "--size", "256", *operations),
         *("--release-policy", "policy.json"),
     )
-    name = made["key"]["name"]
+    name = created["key"]["name"]
     algorithm = ("--algorithm", "A256KWPAD")
     run("key", "secure-wrap", "securely", *algorithm, "--output", "wrapped")
     run(
@@ -409,8 +411,8 @@ def test_the_secure_wrap_commands_work_and_are_audited(pool: RunningPool, tmp_pa
         *("--attestation-token", "environment.jwt", "--output", "answer.jws"),
     )
     wrapped = (tmp_path / "wrapped").read_bytes()
-    answer = answer_of(pool, (tmp_path / "answer.jws").read_text())
-    assert len(unwrapped(answer, name, "A256KWPAD", wrapped)) == 32
+    response = payload_of(pool, (tmp_path / "answer.jws").read_text())
+    assert len(unwrapped(response, name, "A256KWPAD", wrapped)) == 32
     noted = {
         (entry["operationName"], entry["properties"].get("keyVersion"), entry["properties"].get("algorithm"))
         for entry in records_of(pool)

@@ -36,8 +36,8 @@ IMPORT = [keys_pb2.KEY_OPERATION_IMPORT]
 
 @pytest.fixture(scope="module")
 def client(pool: RunningPool) -> Iterator[Pool]:
-    with pool.client() as made:
-        yield made
+    with pool.client() as client:
+        yield client
 
 
 def exchange_key(client: Pool, name: str) -> keys_pb2.Key:
@@ -64,13 +64,13 @@ def test_every_partition_imports_a_key_transfer_blob(pool: RunningPool, client: 
     )
     for index in range(3):
         with pool.client(partition=index) as pinned:
-            made = pinned.import_key(f"oct-{index}", key_transfer_blob=transfer(kek, SECRET))
-            assert (made.key_type, made.size_bits) == (keys_pb2.KEY_TYPE_OCT, 256)
-            made = pinned.import_key(f"ec-{index}", key_transfer_blob=transfer(kek, pkcs8))
+            imported = pinned.import_key(f"oct-{index}", key_transfer_blob=transfer(kek, SECRET))
+            assert (imported.key_type, imported.size_bits) == (keys_pb2.KEY_TYPE_OCT, 256)
+            imported = pinned.import_key(f"ec-{index}", key_transfer_blob=transfer(kek, pkcs8))
     spki = own.public_key().public_bytes(
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     )
-    assert made.public_key_der == spki
+    assert imported.public_key_der == spki
     known = client.import_key("known", octets=SECRET)
     wrapped = client.wrap_key(known.name, "A256KW", b"k" * 16)
     assert client.unwrap_key("keys/oct-2", "A256KW", wrapped) == b"k" * 16
@@ -136,8 +136,10 @@ def test_an_import_also_needs_permission_on_the_exchange_key(pool: RunningPool, 
 def test_the_commands_from_exchange_key_to_imported_key(pool: RunningPool, tmp_path: Path) -> None:
     """What docs/key-release.md shows."""
     data = ("--data-dir", str(pool.directory), "--json")
-    made = mhsm("key", "create", "cli-kek", "--type", "RSA", "--size", "2048", "--operation", "import", *data)
-    name = json.loads(made.stdout)["key"]["name"]
+    created = mhsm(
+        "key", "create", "cli-kek", "--type", "RSA", "--size", "2048", "--operation", "import", *data
+    )
+    name = json.loads(created.stdout)["key"]["name"]
     mhsm("key", "public-key", "cli-kek", "--output", "kek.pem", *data, cwd=tmp_path)
     exchange = serialization.load_pem_public_key((tmp_path / "kek.pem").read_bytes())
     assert isinstance(exchange, rsa.RSAPublicKey)

@@ -44,23 +44,23 @@ pytestmark = pytest.mark.pool
 DIGEST = hashlib.sha256(b"to be signed").digest()
 EC = {"key_type": keys_pb2.KEY_TYPE_EC, "curve": keys_pb2.CURVE_P256}
 OCT = {"key_type": keys_pb2.KEY_TYPE_OCT, "size_bits": 128}
-OCTETS = {128: bytes(range(16)), 192: bytes(range(24)), 256: bytes(range(32))}
+AES_KEYS = {128: bytes(range(16)), 192: bytes(range(24)), 256: bytes(range(32))}
 """Imported keys, so that the pool's results can be reproduced outside it."""
 
 
 @pytest.fixture(scope="module")
 def client(pool: RunningPool) -> Iterator[Pool]:
     """A client of the whole pool."""
-    with pool.client() as made:
-        yield made
+    with pool.client() as client:
+        yield client
 
 
 @pytest.fixture(scope="module")
 def each(pool: RunningPool) -> Iterator[list[Pool]]:
     """One client per partition."""
-    made = [pool.client(partition=index) for index in range(3)]
-    yield made
-    for one in made:
+    clients = [pool.client(partition=index) for index in range(3)]
+    yield clients
+    for one in clients:
         one.close()
 
 
@@ -173,8 +173,8 @@ def test_a_ciphertext_decrypts_on_every_partition(client: Pool, each: list[Pool]
         for field in fields:
             changed = crypto_pb2.Ciphertext()
             changed.CopyFrom(sealed)
-            octets = getattr(sealed, field)
-            setattr(changed, field, octets[:-1] + bytes([octets[-1] ^ 1]))
+            content = getattr(sealed, field)
+            setattr(changed, field, content[:-1] + bytes([content[-1] ^ 1]))
             if row.scheme in UNPROTECTED:
                 assert nothing_or_other(lambda m=changed: client.decrypt(name, row.name, m), opened)
                 continue
@@ -207,33 +207,35 @@ def test_every_algorithm_has_a_round_trip_test() -> None:
 
 @pytest.mark.parametrize("size_bits", [128, 192, 256])
 def test_an_imported_oct_key_does_what_the_same_key_does_outside(client: Pool, size_bits: int) -> None:
-    octets = OCTETS[size_bits]
-    key = client.import_key(f"known-{size_bits}", octets=octets)
+    data = AES_KEYS[size_bits]
+    key = client.import_key(f"known-{size_bits}", octets=data)
     assert (key.size_bits, key.public_key_der) == (size_bits, b"")
     sealed = client.encrypt(f"keys/known-{size_bits}", f"A{size_bits}GCM", b"plaintext", b"data")
     whole = sealed.ciphertext + sealed.authentication_tag
-    assert AESGCM(octets).decrypt(sealed.initialization_vector, whole, b"data") == b"plaintext"
+    assert AESGCM(data).decrypt(sealed.initialization_vector, whole, b"data") == b"plaintext"
     wrapped = client.wrap_key(f"keys/known-{size_bits}", f"A{size_bits}KW", bytes(32))
-    assert keywrap.aes_key_unwrap(octets, wrapped) == bytes(32)
+    assert keywrap.aes_key_unwrap(data, wrapped) == bytes(32)
 
 
 @pytest.mark.parametrize(
     "curve", [ec.SECP256R1(), ec.SECP384R1(), ec.SECP521R1(), ec.SECP256K1()], ids=lambda c: c.name
 )
 def test_an_imported_ec_key_keeps_its_public_key(client: Pool, curve: ec.EllipticCurve) -> None:
-    made = ec.generate_private_key(curve)
-    assert_imported(client, made, f"imported-{curve.name}")
+    private_key = ec.generate_private_key(curve)
+    assert_imported(client, private_key, f"imported-{curve.name}")
 
 
 def test_an_imported_rsa_key_keeps_its_public_key(client: Pool) -> None:
     assert_imported(client, rsa.generate_private_key(65537, 2048), "imported-rsa")
 
 
-def assert_imported(client: Pool, made: rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey, key_id: str) -> None:
+def assert_imported(
+    client: Pool, private_key: rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey, key_id: str
+) -> None:
     form, encryption = serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    der = made.private_bytes(serialization.Encoding.DER, form, encryption)
+    der = private_key.private_bytes(serialization.Encoding.DER, form, encryption)
     key = client.import_key(key_id, pkcs8_der=der, tags={"from": "outside"})
-    public = made.public_key().public_bytes(
+    public = private_key.public_key().public_bytes(
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     )
     assert key.public_key_der == public
@@ -305,16 +307,16 @@ def stream_of_good_and_bad() -> tuple[list[crypto_pb2.StreamOperationsRequest], 
         ),
     ]
     requests, expected = [], []
-    for number, (template, answer) in enumerate(pattern * 10):
+    for number, (template, outcome) in enumerate(pattern * 10):
         message = crypto_pb2.StreamOperationsRequest()
         message.CopyFrom(template)
         message.correlation_id = 1_000 + number
         requests.append(message)
-        expected.append(answer)
+        expected.append(outcome)
     return requests, expected
 
 
-def answer_of(response: crypto_pb2.StreamOperationsResponse) -> str:
+def outcome_of(response: crypto_pb2.StreamOperationsResponse) -> str:
     from google.rpc import error_details_pb2
 
     kind = response.WhichOneof("result")
@@ -326,19 +328,19 @@ def answer_of(response: crypto_pb2.StreamOperationsResponse) -> str:
     return info.reason
 
 
-def answers_to(
+def responses_to(
     stream: Callable[[], list[crypto_pb2.StreamOperationsResponse]],
 ) -> list[crypto_pb2.StreamOperationsResponse]:
     """Return a stream's responses, retrying on a lease or handshake timeout, which no client does."""
 
-    def answered() -> list[crypto_pb2.StreamOperationsResponse] | None:
+    def attempt() -> list[crypto_pb2.StreamOperationsResponse] | None:
         try:
-            answers = stream()
+            responses = stream()
         except PoolUnreachable:
             return None
-        return None if without_lease(answers) else answers
+        return None if without_lease(responses) else responses
 
-    return until(answered, 60, "answers of a partition with a lease")
+    return until(attempt, 60, "answers of a partition with a lease")
 
 
 def test_a_stream_of_good_and_bad_batches(pool: RunningPool, client: Pool) -> None:
@@ -352,10 +354,10 @@ def test_a_stream_of_good_and_bad_batches(pool: RunningPool, client: Pool) -> No
             return [response async for response in other.stream(requests, partition=1)]
 
     for stream in (lambda: list(client.stream(requests, partition=2)), lambda: asyncio.run(collect())):
-        answers = answers_to(stream)
-        assert [answer.correlation_id for answer in answers] == [r.correlation_id for r in requests]
-        assert [answer_of(answer) for answer in answers] == expected
-        signed = [answer.sign.signatures for answer in answers if answer.HasField("sign")]
+        responses = responses_to(stream)
+        assert [response.correlation_id for response in responses] == [r.correlation_id for r in requests]
+        assert [outcome_of(response) for response in responses] == expected
+        signed = [response.sign.signatures for response in responses if response.HasField("sign")]
         pairs = [(DIGEST, signature) for signatures in signed for signature in signatures]
         assert all(client.verify_batch("keys/stream", "ES256", pairs))
 
@@ -381,19 +383,19 @@ def test_lists_come_in_pages(client: Pool, each: list[Pool]) -> None:
 
 def test_versions(client: Pool, each: list[Pool]) -> None:
     """27 versions, oldest first; the newest is the default; old ones keep working."""
-    made = [client.create_key("versions", **EC, tags={"n": str(number)}) for number in range(27)]
+    created = [client.create_key("versions", **EC, tags={"n": str(number)}) for number in range(27)]
     for one, size in itertools.product(each, (0, 1, 26 - 1, 10)):
-        assert list(one.list_key_versions("keys/versions", size)) == made
-    assert each[2].get_key("keys/versions") == made[-1]
-    signature = client.sign(made[0].name, "ES256", DIGEST)
-    client.verify(made[0].name, "ES256", DIGEST, signature)
+        assert list(one.list_key_versions("keys/versions", size)) == created
+    assert each[2].get_key("keys/versions") == created[-1]
+    signature = client.sign(created[0].name, "ES256", DIGEST)
+    client.verify(created[0].name, "ES256", DIGEST, signature)
     with pytest.raises(SignatureInvalid):
         client.verify("keys/versions", "ES256", DIGEST, signature)
-    client.update_key(made[0].name, key_attributes=calls.attributes(enabled=False))
+    client.update_key(created[0].name, key_attributes=calls.attributes(enabled=False))
     with pytest.raises(errors.KeyNotUsable):
-        client.sign(made[0].name, "ES256", DIGEST)
+        client.sign(created[0].name, "ES256", DIGEST)
     client.sign("keys/versions", "ES256", DIGEST)
-    assert client.get_key(made[1].name) == made[1]
+    assert client.get_key(created[1].name) == created[1]
 
 
 def test_key_names_are_case_insensitive(pool: RunningPool, each: list[Pool]) -> None:
@@ -401,38 +403,40 @@ def test_key_names_are_case_insensitive(pool: RunningPool, each: list[Pool]) -> 
 
     The audit log uses the key's stored spelling.
     """
-    asked = ("One-Key", "one-key", "ONE-KEY")
+    spellings = ("One-Key", "one-key", "ONE-KEY")
     with ThreadPoolExecutor(3) as threads:
-        made = list(threads.map(lambda index: each[index].create_key(asked[index], **EC), range(3)))
-    (stored,) = {key.name.split("/")[1] for key in made}
-    assert stored in asked
+        created = list(threads.map(lambda index: each[index].create_key(spellings[index], **EC), range(3)))
+    (stored,) = {key.name.split("/")[1] for key in created}
+    assert stored in spellings
     for index, one in enumerate(each):
-        assert {key.name for key in one.list_key_versions(f"keys/{asked[index]}")} == {k.name for k in made}
-        version = made[index - 1].name.rpartition("/")[2]
-        signature = one.sign(f"keys/{asked[index]}/versions/{version.upper()}", "ES256", DIGEST)
-        assert each[index - 1].verify_batch(made[index - 1].name, "ES256", [(DIGEST, signature)]) == [True]
+        assert {key.name for key in one.list_key_versions(f"keys/{spellings[index]}")} == {
+            k.name for k in created
+        }
+        version = created[index - 1].name.rpartition("/")[2]
+        signature = one.sign(f"keys/{spellings[index]}/versions/{version.upper()}", "ES256", DIGEST)
+        assert each[index - 1].verify_batch(created[index - 1].name, "ES256", [(DIGEST, signature)]) == [True]
     roles_of_key = audit_pb2.QueryRecordsRequest(operation_name="DeleteRoleAssignment")
     with pool.client("administrator", partition=0) as administrator:
-        scope, role = f"/keys/{asked[0].swapcase()}", GUIDS["Crypto Auditor"]
+        scope, role = f"/keys/{spellings[0].swapcase()}", GUIDS["Crypto Auditor"]
         given = administrator.create_role_assignment("client/somebody", role, scope)
         administrator.delete_role_assignment(given.name, scope)
         record = json.loads(administrator.call(audit_calls.query_records(roles_of_key)).records[-1].json)
     assert given.scope == record["properties"]["scope"] == f"/keys/{stored}"
-    each[0].delete_key(f"keys/{asked[0]}")
-    assert refusal(lambda: each[1].create_key(asked[1], **EC)) == "KEY_EXISTS"
-    assert refusal(lambda: each[2].get_key(f"keys/{asked[2]}")) == "KEY_SOFT_DELETED"
-    each[2].recover_deleted_key(f"keys/{asked[2]}")
-    each[1].delete_key(f"keys/{asked[1]}")
-    each[0].purge_deleted_key(f"keys/{asked[0].swapcase()}")
-    wanted = audit_pb2.QueryRecordsRequest(key_name=asked[2].swapcase(), result_type="Success")
+    each[0].delete_key(f"keys/{spellings[0]}")
+    assert error_of(lambda: each[1].create_key(spellings[1], **EC)) == "KEY_EXISTS"
+    assert error_of(lambda: each[2].get_key(f"keys/{spellings[2]}")) == "KEY_SOFT_DELETED"
+    each[2].recover_deleted_key(f"keys/{spellings[2]}")
+    each[1].delete_key(f"keys/{spellings[1]}")
+    each[0].purge_deleted_key(f"keys/{spellings[0].swapcase()}")
+    wanted = audit_pb2.QueryRecordsRequest(key_name=spellings[2].swapcase(), result_type="Success")
     with pool.client("administrator", partition=0) as administrator:
-        answer = administrator.call(audit_calls.query_records(wanted))
-    records = [json.loads(record.json) for record in answer.records]
+        response = administrator.call(audit_calls.query_records(wanted))
+    records = [json.loads(record.json) for record in response.records]
     assert {"KeyCreate", "KeySign", "KeyDelete", "KeyPurge"} <= {one["operationName"] for one in records}
     assert {one["properties"]["keyName"] for one in records} == {stored}
 
 
-def refusal(operation: Callable[[], object]) -> str:
+def error_of(operation: Callable[[], object]) -> str:
     try:
         operation()
     except MHSMError as error:
@@ -447,8 +451,8 @@ def test_soft_delete_recover_and_purge(client: Pool, each: list[Pool]) -> None:
     signature = client.sign(new.name, "ES256", DIGEST)
     deleted = client.delete_key("keys/doomed")
     assert deleted.key == new
-    kept = deleted.scheduled_purge_time.ToDatetime() - deleted.deleted_time.ToDatetime()
-    assert kept == timedelta(days=deleted.key.attributes.recoverable_days)
+    retention = deleted.scheduled_purge_time.ToDatetime() - deleted.deleted_time.ToDatetime()
+    assert retention == timedelta(days=deleted.key.attributes.recoverable_days)
     for one in each:
         assert one.get_deleted_key("keys/doomed") == deleted
         for operation in (
@@ -460,34 +464,34 @@ def test_soft_delete_recover_and_purge(client: Pool, each: list[Pool]) -> None:
             lambda one=one: one.update_key("keys/doomed"),
             lambda one=one: one.delete_key("keys/doomed"),
         ):
-            assert refusal(operation) == "KEY_SOFT_DELETED"
-        assert refusal(lambda one=one: one.create_key("doomed", **EC)) == "KEY_EXISTS"
+            assert error_of(operation) == "KEY_SOFT_DELETED"
+        assert error_of(lambda one=one: one.create_key("doomed", **EC)) == "KEY_EXISTS"
     assert each[1].recover_deleted_key("keys/doomed") == new
     for one in each:
         assert list(one.list_key_versions("keys/doomed")) == [old, new]
         one.verify(new.name, "ES256", DIGEST, signature)
-        assert refusal(lambda one=one: one.get_deleted_key("keys/doomed")) == "DELETED_KEY_NOT_FOUND"
-        assert refusal(lambda one=one: one.purge_deleted_key("keys/doomed")) == "DELETED_KEY_NOT_FOUND"
+        assert error_of(lambda one=one: one.get_deleted_key("keys/doomed")) == "DELETED_KEY_NOT_FOUND"
+        assert error_of(lambda one=one: one.purge_deleted_key("keys/doomed")) == "DELETED_KEY_NOT_FOUND"
     client.delete_key("keys/doomed")
     each[2].purge_deleted_key("keys/doomed")
     for one in each:
-        assert refusal(lambda one=one: one.get_key(old.name)) == "KEY_NOT_FOUND"
-        assert refusal(lambda one=one: one.recover_deleted_key("keys/doomed")) == "DELETED_KEY_NOT_FOUND"
+        assert error_of(lambda one=one: one.get_key(old.name)) == "KEY_NOT_FOUND"
+        assert error_of(lambda one=one: one.recover_deleted_key("keys/doomed")) == "DELETED_KEY_NOT_FOUND"
     again = each[0].create_key("doomed", **EC)
     assert list(each[1].list_key_versions("keys/doomed")) == [again]
-    assert refusal(lambda: client.get_key(old.name)) == "KEY_NOT_FOUND"
+    assert error_of(lambda: client.get_key(old.name)) == "KEY_NOT_FOUND"
 
 
 def test_updates_change_what_is_given_and_clear_what_is_asked(client: Pool, each: list[Pool]) -> None:
     begin, end = datetime(2020, 1, 1, tzinfo=UTC), datetime(2200, 1, 1, tzinfo=UTC)
-    made = client.create_key("updated", **EC, tags={"a": "1", "b": "2"})
+    created = client.create_key("updated", **EC, tags={"a": "1", "b": "2"})
     timed = client.update_key(
         "keys/updated", key_attributes=calls.attributes(not_before=begin, expires=end, enabled=False)
     )
     assert timed.attributes.not_before.ToDatetime(UTC) == begin
     assert timed.attributes.expires.ToDatetime(UTC) == end
     assert not timed.attributes.enabled
-    assert (dict(timed.tags), timed.key_operations) == ({"a": "1", "b": "2"}, made.key_operations)
+    assert (dict(timed.tags), timed.key_operations) == ({"a": "1", "b": "2"}, created.key_operations)
     cleared = each[1].update_key("keys/updated", clear_expires=True)
     assert not cleared.attributes.HasField("expires")
     assert cleared.attributes.HasField("not_before")
@@ -496,16 +500,16 @@ def test_updates_change_what_is_given_and_clear_what_is_asked(client: Pool, each
     assert not cleared.attributes.HasField("not_before")
     assert dict(cleared.tags) == {}
     only = each[0].update_key(
-        made.name,
+        created.name,
         key_operations=[keys_pb2.KEY_OPERATION_VERIFY],
         key_attributes=calls.attributes(enabled=True),
         tags={"c": "3"},
     )
     assert list(only.key_operations) == [keys_pb2.KEY_OPERATION_VERIFY]
     assert dict(only.tags) == {"c": "3"}
-    assert refusal(lambda: each[1].sign("keys/updated", "ES256", DIGEST)) == "OPERATION_NOT_PERMITTED"
-    assert only.attributes.created == made.attributes.created
-    assert only.attributes.updated.ToMilliseconds() >= made.attributes.updated.ToMilliseconds()
+    assert error_of(lambda: each[1].sign("keys/updated", "ES256", DIGEST)) == "OPERATION_NOT_PERMITTED"
+    assert only.attributes.created == created.attributes.created
+    assert only.attributes.updated.ToMilliseconds() >= created.attributes.updated.ToMilliseconds()
     assert [one.get_key("keys/updated") for one in each] == [only] * 3
 
 
@@ -532,15 +536,15 @@ def mutations(key_id: str) -> list[tuple[str, Callable[[Pool, str], Any]]]:
 
 def test_a_retry_returns_the_first_response(pool: RunningPool, each: list[Pool]) -> None:
     """G1, G2: on any partition, after later changes, and after the original partition was killed."""
-    answers: list[tuple[str, str, Callable[[Pool, str], Any], Any]] = []
+    responses: list[tuple[str, str, Callable[[Pool, str], Any], Any]] = []
     for what, mutate in mutations("repeated"):
         chosen = request_id()
         first = mutate(each[0], chosen)
         assert mutate(each[1], chosen) == first, what
-        answers.append((what, chosen, mutate, first))
+        responses.append((what, chosen, mutate, first))
 
     def check(partition: int) -> None:
-        for what, chosen, mutate, first in answers:
+        for what, chosen, mutate, first in responses:
             assert mutate(each[partition], chosen) == first, what
 
     sequence = changes(pool.status(0))
@@ -555,7 +559,7 @@ def test_a_retry_returns_the_first_response(pool: RunningPool, each: list[Pool])
     check(0)
     assert changes(pool.status(0)) == sequence, "a repeat changes nothing"
     with pytest.raises(errors.RequestIdReused):
-        each[2].create_key("another", **EC, request_id=answers[0][1])
+        each[2].create_key("another", **EC, request_id=responses[0][1])
 
 
 def test_request_ids_of_different_callers_do_not_collide(pool: RunningPool, client: Pool) -> None:
@@ -565,8 +569,8 @@ def test_request_ids_of_different_callers_do_not_collide(pool: RunningPool, clie
     with pool.client("administrator") as administrator:
         administrator.create_role_assignment("client/reports", GUIDS["Crypto User"])
     with Clients(pool).connect("reports") as reports:
-        made = reports.create_key("of-reports", **OCT, request_id=chosen)
-    assert made.name.startswith("keys/of-reports/")
+        created = reports.create_key("of-reports", **OCT, request_id=chosen)
+    assert created.name.startswith("keys/of-reports/")
 
 
 def test_concurrent_retries_create_one_version(each: list[Pool]) -> None:
@@ -578,9 +582,9 @@ def test_concurrent_retries_create_one_version(each: list[Pool]) -> None:
                 executor.submit(one.create_key, f"raced-{number}", **EC, request_id=chosen)
                 for one in each * 3
             ]
-            answers = [future.result() for future in futures]
-        assert all(answer == answers[0] for answer in answers)
-        assert list(each[0].list_key_versions(f"keys/raced-{number}")) == [answers[0]]
+            responses = [future.result() for future in futures]
+        assert all(response == responses[0] for response in responses)
+        assert list(each[0].list_key_versions(f"keys/raced-{number}")) == [responses[0]]
 
 
 # -- two clients -------------------------------------------------------------------------
@@ -588,14 +592,14 @@ def test_concurrent_retries_create_one_version(each: list[Pool]) -> None:
 
 def test_the_sync_and_asyncio_clients_behave_the_same(pool: RunningPool, client: Pool) -> None:
     """The asyncio client returns the same results and errors, and accepts the sync client's output."""
-    made = client.create_key("shared", **EC, tags={"a": "1"})
+    created = client.create_key("shared", **EC, tags={"a": "1"})
     client.create_key("shared-oct", **OCT)
     signature = client.sign("keys/shared", "ES256", DIGEST)
     sealed = client.encrypt("keys/shared-oct", "A128GCM", b"plaintext", b"data")
     wrapped = client.wrap_key("keys/shared-oct", "A128KW", bytes(16))
     calls_of_both: list[Callable[[Any], Any]] = [
         lambda c: c.get_key("keys/shared"),
-        lambda c: c.get_key(made.name),
+        lambda c: c.get_key(created.name),
         lambda c: c.verify_batch("keys/shared", "ES256", [(DIGEST, signature), (DIGEST, b"")]),
         lambda c: c.decrypt("keys/shared-oct", "A128GCM", sealed),
         lambda c: c.decrypt_batch("keys/shared-oct", "A128GCM", [sealed, sealed]),
@@ -626,10 +630,10 @@ def test_the_sync_and_asyncio_clients_behave_the_same(pool: RunningPool, client:
         async with AsyncPool(pool.connection, timeout_seconds=SECONDS_MIN) as other:
             for number, call in enumerate(calls_of_both):
                 try:
-                    answer = await call(other)
+                    response = await call(other)
                 except MHSMError as error:
-                    answer = shown(error)
-                assert answer == outcome(call), f"call {number}"
+                    response = shown(error)
+                assert response == outcome(call), f"call {number}"
             for listing in ("list_keys", "list_deleted_keys"):
                 found = [item async for item in getattr(other, listing)(7)]
                 assert found == list(getattr(client, listing)(7))

@@ -36,15 +36,15 @@ def row_of(pool: RunningPool, index: int) -> dict[str, Any]:
     return found
 
 
-def await_said(pool: RunningPool, *lines: str) -> str:
+def await_output(pool: RunningPool, *lines: str) -> str:
     """Return the output of `mhsm status` once it contains these lines; a lease may briefly expire."""
 
-    def said() -> str | None:
+    def attempt() -> str | None:
         shown = mhsm("status", "--data-dir", str(pool.directory), check=False)
-        told = shown.stdout + shown.stderr
-        return told if shown.returncode == 0 and all(line in told for line in lines) else None
+        output = shown.stdout + shown.stderr
+        return output if shown.returncode == 0 and all(line in output for line in lines) else None
 
-    return until(said, 60, f"a status that says {lines}")
+    return until(attempt, 60, f"a status that says {lines}")
 
 
 def test_status_suggests_replacing_a_lost_disk_and_shows_an_unfinished_replacement(
@@ -61,15 +61,15 @@ def test_status_suggests_replacing_a_lost_disk_and_shows_an_unfinished_replaceme
         mhsm("kill", str(LOST), "--what", "node", "--data-dir", str(pool.directory))
     pool.await_states(["SERVING", "SERVING", "LOCKED"])
     until(lambda: row_of(pool, LOST)["cause"] == Cause.DISK_IS_EMPTY.name, 30, "the reason is known")
-    told = await_said(pool, next_line, f"partition {LOST}: the disk of its store member is lost")
-    assert "quorum" not in told
+    output = await_output(pool, next_line, f"partition {LOST}: the disk of its store member is lost")
+    assert "quorum" not in output
 
     # Its agent does not start the new one yet: the replacement is half done.
     pool.signal(LOST, "node_agent", signal.SIGSTOP)
     try:
         replace_now(pool, LOST, "--yes", "--no-wait")
         until(lambda: row_of(pool, LOST)["half_replaced"], 30, "the others know of the admission")
-        await_said(pool, f"partition {LOST}: its replacement was started and has not finished\n", next_line)
+        await_output(pool, f"partition {LOST}: its replacement was started and has not finished\n", next_line)
     finally:
         pool.signal(LOST, "node_agent", signal.SIGCONT)
     pool.await_states(["SERVING"] * 3, seconds=120)
@@ -105,7 +105,7 @@ def test_a_store_member_that_lost_its_disk_does_not_vote(pool: RunningPool) -> N
         for name in names:
             assert until(lambda n=name: client.get_key(n.split("@")[0]), 60, "it is there")  # type: ignore[misc]
     pool.await_states(["SERVING"] * 3)  # includes the killed agent's partition, via the other members
-    await_said(pool, f"next: mhsm-fabric drain {LOST}", f"next: mhsm-fabric replace {LOST}")
+    await_output(pool, f"next: mhsm-fabric drain {LOST}", f"next: mhsm-fabric replace {LOST}")
     drain_now(pool, LOST)
     replace_now(pool, LOST, "--yes")
     pool.await_states(["SERVING"] * 3, seconds=120)
@@ -154,16 +154,16 @@ def test_an_unlock_at_a_lost_disk_fails_and_names_another_partition(
             empty(pool.directory / "nodes" / "1" / part)
         up = mhsm("up", *of_pool, check=False)
         assert up.returncode == 5, up
-        for told in (up.stderr, mhsm("status", *of_pool, check=False).stdout):
-            assert "the disks of partitions 0, 1 are lost, so the pool cannot be repaired" in told
+        for output in (up.stderr, mhsm("status", *of_pool, check=False).stdout):
+            assert "the disks of partitions 0, 1 are lost, so the pool cannot be repaired" in output
     finally:
         pool.down()
 
 
 def times_kept_out(pool: RunningPool) -> int:
     """Return how many agents have logged that the member does not start."""
-    said = logs(Path(pool.connection.partitions[LOST].log_directory), "node-agent")
-    return sum(log.count("it does not start without its data") for log in said)
+    log_text = logs(Path(pool.connection.partitions[LOST].log_directory), "node-agent")
+    return sum(log.count("it does not start without its data") for log in log_text)
 
 
 def test_a_partition_whose_port_is_in_use_reports_it_in_one_line(pool: RunningPool) -> None:
@@ -173,26 +173,26 @@ def test_a_partition_whose_port_is_in_use_reports_it_in_one_line(pool: RunningPo
     host, _, port = entry.peer_endpoint.rpartition(":")
     pool.signal(LOST, "node_agent", signal.SIGSTOP)
     pool.signal(LOST, "partition", signal.SIGKILL)
-    with socket.socket() as taker:
-        taker.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        until(lambda: bound(taker, host, int(port)), 30, "the port is free")
-        taker.listen()
+    with socket.socket() as blocker:
+        blocker.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        until(lambda: bound(blocker, host, int(port)), 30, "the port is free")
+        blocker.listen()
         pool.signal(LOST, "node_agent", signal.SIGCONT)
         until(lambda: row_of(pool, LOST)["failures"]["partition"] >= 3, 60, "it does not stay up")
         line = f"partition {LOST}: its process does not stay up: ended "
-        await_said(pool, line, f"nodes/{LOST}/logs/partition.log")
-        said = logs(Path(entry.log_directory), "partition")
+        await_output(pool, line, f"nodes/{LOST}/logs/partition.log")
+        log_text = logs(Path(entry.log_directory), "partition")
         assert [
-            text for text in said if f'"endpoint": "{entry.peer_endpoint}"' in text and "is taken" in text
+            text for text in log_text if f'"endpoint": "{entry.peer_endpoint}"' in text and "is taken" in text
         ]
-        assert not [text for text in said if "Traceback" in text]
+        assert not [text for text in log_text if "Traceback" in text]
     pool.await_states(["SERVING"] * 3, seconds=120)
 
 
-def bound(taker: socket.socket, host: str, port: int) -> bool:
+def bound(blocker: socket.socket, host: str, port: int) -> bool:
     """Return whether the address could be bound."""
     try:
-        taker.bind((host, port))
+        blocker.bind((host, port))
     except OSError:
         return False
     return True

@@ -22,7 +22,7 @@ def test_the_keys_of_one_machine_move_to_three(
     old = make_pool(attended=True)
     old.activate(officers, 2)
     with old.client() as user:
-        made = user.create_key("kept", key_type="EC", curve="P-256").public_key_der
+        public_key = user.create_key("kept", key_type="EC", curve="P-256").public_key_der
     domain, attempt, backup, new = (tmp_path / name for name in ("domain", "attempt", "backup", "hsm"))
     domain.write_bytes(old.file)
     mhsm("backup", "create", "--output", str(backup), "--data-dir", str(old.directory))
@@ -33,8 +33,8 @@ def test_the_keys_of_one_machine_move_to_three(
     operator = ("--data-dir", str(new / "operator"))
 
     def states() -> list[str]:
-        told = json.loads(mhsm("status", "--json", *operator, check=False).stdout)
-        return [row["state"] for row in told["partitions"]]
+        status = json.loads(mhsm("status", "--json", *operator, check=False).stdout)
+        return [row["state"] for row in status["partitions"]]
 
     try:
         for machine in machines:
@@ -49,7 +49,7 @@ def test_the_keys_of_one_machine_move_to_three(
             mhsm("security-domain", "submit-share", "--yes", *given, *operator)
         mhsm("backup", "restore", "--from", str(backup), "--yes", *operator)
         with Pool.connect(new / "operator", timeout_seconds=60.0) as user:
-            assert user.get_key("keys/kept").public_key_der == made
+            assert user.get_key("keys/kept").public_key_der == public_key
     finally:
         for machine in machines:
             mhsm("down", *machine, check=False)

@@ -156,8 +156,8 @@ def test_only_one_of_two_writers_writes_an_object(
         refused: list[bytes] = []
         name = f"object-{number}"
         writers = [
-            threading.Thread(target=write, args=(place, name, octets, both, refused))
-            for octets in (b"one", b"two")
+            threading.Thread(target=write, args=(place, name, data, both, refused))
+            for data in (b"one", b"two")
         ]
         for writer in writers:
             writer.start()
@@ -204,10 +204,10 @@ def test_an_unreachable_store_gives_a_readable_error(operator: Operator) -> None
     original = config.read_text()
     try:
         config.write_text(re.sub(r"127\.0\.0\.1:\d+", "127.0.0.1:1", original))
-        said = operator.run("create", "--output", operator.store.place(), code=1)
+        output = operator.run("create", "--output", operator.store.place(), code=1)
     finally:
         config.write_text(original)
-    assert "127.0.0.1:1" in said
+    assert "127.0.0.1:1" in output
     credentials = (operator.store.home / ".aws" / "credentials").read_text()
     for secret in re.findall(r"= (\w+)", credentials):
-        assert secret not in said
+        assert secret not in output

@@ -44,11 +44,11 @@ LABELS = {
 @pytest.fixture(scope="module")
 def collector() -> Iterator[tuple[Collector, str]]:
     server = grpc.server(ThreadPoolExecutor(2))
-    made = Collector()
-    trace_service_pb2_grpc.add_TraceServiceServicer_to_server(made, server)
+    collector = Collector()
+    trace_service_pb2_grpc.add_TraceServiceServicer_to_server(collector, server)
     port = server.add_insecure_port("127.0.0.1:0")
     server.start()
-    yield made, f"127.0.0.1:{port}"
+    yield collector, f"127.0.0.1:{port}"
     server.stop(0).wait()
 
 
@@ -57,19 +57,19 @@ def pool(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer], collector: tuple[Collector, str]
 ) -> Iterator[RunningPool]:
     """A pool that exports traces and has served a few calls."""
-    made = make_pool(attended=True, options=("--traces", collector[1]))
-    made.activate(officers, 2)
+    pool = make_pool(attended=True, options=("--traces", collector[1]))
+    pool.activate(officers, 2)
     # Use one partition: a slow call would otherwise also go to another one and change the counts.
-    with made.client(partition=0) as client:
+    with pool.client(partition=0) as client:
         client.create_key(KEY, key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P256)
         for _ in range(6):
             client.sign(f"keys/{KEY}", "ES256", bytes(32))
         with pytest.raises(KeyNotFound):
             client.get_key("keys/no-such-key")
-    with made.client("administrator", partition=0) as client, pytest.raises(PermissionDenied):
+    with pool.client("administrator", partition=0) as client, pytest.raises(PermissionDenied):
         client.sign(f"keys/{KEY}", "ES256", bytes(32))
-    yield made
-    made.down()
+    yield pool
+    pool.down()
 
 
 def scrape(pool: RunningPool, index: int) -> str:
@@ -205,14 +205,14 @@ def test_a_callers_trace_continues_in_the_pool(pool: RunningPool, collector: tup
         stub.GetPartitionStatus(
             pool_pb2.GetPartitionStatusRequest(), timeout=60, metadata=[("traceparent", SAMPLED)]
         )
-    made, _ = collector
+    receiver, _ = collector
     span = until(
-        lambda: next((span for span in made.spans() if span.trace_id.hex() == TRACE_ID), None),
+        lambda: next((span for span in receiver.spans() if span.trace_id.hex() == TRACE_ID), None),
         60,
         "the span of the call",
     )
     assert span.parent_span_id.hex() == PARENT_ID
     assert span.name == "mhsm.pool.v1.PoolService/GetPartitionStatus"
-    sent = b"".join(request.SerializeToString() for request in made.requests)
+    sent = b"".join(request.SerializeToString() for request in receiver.requests)
     for word in (KEY, "client/", "application"):
         assert word.encode() not in sent

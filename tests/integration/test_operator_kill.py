@@ -35,7 +35,7 @@ Whole = Callable[[bytes], Any]
 """Parses a file; raises if it is incomplete."""
 
 
-class Room:
+class Workspace:
     """A directory with the officers' files, in which commands are run and killed."""
 
     def __init__(self, directory: Path, pool: RunningPool, officers: list[TestOfficer]) -> None:
@@ -99,16 +99,16 @@ class Room:
     def cancel(self) -> None:
         """Cancel the ceremony that the dead command may have begun, without an attempt file."""
         with self.pool.client("administrator") as client:
-            under_way = client.get_ceremony(0) is not None
+            in_progress = client.get_ceremony(0) is not None
         cancelled = self.run("security-domain", "cancel", "--partition", "0", check=False)
-        assert (cancelled.returncode == 0) == under_way, cancelled.stderr
+        assert (cancelled.returncode == 0) == in_progress, cancelled.stderr
         with self.pool.client("administrator") as client:
             assert client.get_ceremony(0) is None
 
 
 @pytest.fixture
-def room(pool: RunningPool, officers: list[TestOfficer], tmp_path: Path) -> Room:
-    return Room(tmp_path, pool, officers)
+def workspace(pool: RunningPool, officers: list[TestOfficer], tmp_path: Path) -> Workspace:
+    return Workspace(tmp_path, pool, officers)
 
 
 def test_activation_survives_a_kill_at_every_command_step(
@@ -116,7 +116,7 @@ def test_activation_survives_a_kill_at_every_command_step(
 ) -> None:
     """The pool becomes active even though every activation command is killed at every step."""
     pool = make_pool(attended=True)
-    room = Room(tmp_path, pool, officers)
+    workspace = Workspace(tmp_path, pool, officers)
     files: dict[str, Whole] = {"sd": container.parse, "attempt": json.loads, "azure": document.parse}
     named = ("--output", "output/sd", "--azure-output", "output/azure", "--attempt-output", "output/attempt")
     last = False
@@ -128,19 +128,19 @@ def test_activation_survives_a_kill_at_every_command_step(
         with pool.client("administrator") as client:
             begun = client.get_ceremony(0)
         if begun is not None:  # everything the killed command would have written can be fetched
-            there = {path.name for path in room.output.iterdir()}
-            room.clear()
-            room.run("security-domain", "fetch-file", *named)
-            assert {path.name for path in room.output.iterdir()} == files.keys() >= there
-            assert (room.output / "sd").read_bytes() == begun.security_domain_file
-        room.cancel()
+            there = {path.name for path in workspace.output.iterdir()}
+            workspace.clear()
+            workspace.run("security-domain", "fetch-file", *named)
+            assert {path.name for path in workspace.output.iterdir()} == files.keys() >= there
+            assert (workspace.output / "sd").read_bytes() == begun.security_domain_file
+        workspace.cancel()
 
-    download = ("security-domain", "download", "--required", "2", *room.certificates, *named)
-    assert room.at_every_step(*download, files=files, then=recover) >= 5
+    download = ("security-domain", "download", "--required", "2", *workspace.certificates, *named)
+    assert workspace.at_every_step(*download, files=files, then=recover) >= 5
     # The run that was not killed was cancelled too: run it again, and the officers prove their shares.
     last = True
-    room.clear()
-    room.run(*download)
+    workspace.clear()
+    workspace.run(*download)
     for number in (1, 2, 3):
         share = ("submit-share", "--attempt", "output/attempt", "--security-domain", "output/sd")
         arguments = ("security-domain", *share, "--officer-key", f"{number}.key")
@@ -150,8 +150,8 @@ def test_activation_survives_a_kill_at_every_command_step(
                 begun = client.get_ceremony(0)
             if begun is None or begun.accepted == number:
                 break
-            room.die(step, *arguments)
-        repeated = room.run(*arguments, check=False)
+            workspace.die(step, *arguments)
+        repeated = workspace.run(*arguments, check=False)
         if number < 3:
             assert repeated.returncode == SHARE_REFUSED
             assert "before" in repeated.stderr
@@ -162,55 +162,57 @@ def test_activation_survives_a_kill_at_every_command_step(
 
 
 @pytest.mark.parametrize("verb", ["verify", "rotate-shares", "new-generation"])
-def test_a_ceremony_whose_start_was_killed_can_be_cancelled_and_restarted(room: Room, verb: str) -> None:
+def test_a_ceremony_whose_start_was_killed_can_be_cancelled_and_restarted(
+    workspace: Workspace, verb: str
+) -> None:
     """If the operator lost the response, the ceremony is cancelled by partition and started again."""
-    more = () if verb == "verify" else ("--required", "2", *room.certificates)
+    more = () if verb == "verify" else ("--required", "2", *workspace.certificates)
 
     def recover() -> None:
-        assert room.pool.states() == ["SERVING"] * 3
-        room.cancel()
+        assert workspace.pool.states() == ["SERVING"] * 3
+        workspace.cancel()
 
     begin = ("security-domain", verb, "--output", "output/attempt", *more)
-    assert room.at_every_step(*begin, files={"attempt": json.loads}, then=recover) >= 3
+    assert workspace.at_every_step(*begin, files={"attempt": json.loads}, then=recover) >= 3
 
 
-def test_offline_share_submission_is_atomic_under_a_kill(room: Room) -> None:
+def test_offline_share_submission_is_atomic_under_a_kill(workspace: Workspace) -> None:
     """The submission file is complete or absent; a killed submit either counts fully or not at all."""
-    pool = room.pool
-    (room.directory / "sd").write_bytes(pool.file)
+    pool = workspace.pool
+    (workspace.directory / "sd").write_bytes(pool.file)
     verify = ("security-domain", "verify", "--output", "attempt")
-    room.run(*verify)
+    workspace.run(*verify)
     share = ("security-domain", "submit-share", "--attempt", "attempt")
     offline = (*share, "--security-domain", "sd", "--officer-key", "1.key", "--output", "output/submission")
-    assert room.at_every_step(*offline, files={"submission": json.loads}, then=lambda: None) >= 1
+    assert workspace.at_every_step(*offline, files={"submission": json.loads}, then=lambda: None) >= 1
     submit = (*share, "--submission", "output/submission")
     seen = set()
     for step in range(1, STEPS_MAX):
-        killed = room.die(step, *submit)
+        killed = workspace.die(step, *submit)
         with pool.client("administrator") as client:
             begun = client.get_ceremony(0)
         assert begun is not None
         seen.add(begun.accepted)
         if begun.accepted:
-            repeated = room.run(*submit, check=False)
+            repeated = workspace.run(*submit, check=False)
             assert repeated.returncode == SHARE_REFUSED
             break
         assert killed
     assert seen == {0, 1}
-    room.cancel()
+    workspace.cancel()
     assert pool.states() == ["SERVING"] * 3
 
 
-def test_a_killed_kek_rotation_can_be_retried(room: Room) -> None:
+def test_a_killed_kek_rotation_can_be_retried(workspace: Workspace) -> None:
     """A retry after a kill rotates at most once more; the pool keeps serving throughout."""
     epochs = []
 
     def look() -> None:
-        found = json.loads(room.run("security-domain", "rotate-kek", "--json").stdout)["epoch"]
+        found = json.loads(workspace.run("security-domain", "rotate-kek", "--json").stdout)["epoch"]
         epochs.append(found)
-        assert room.pool.states() == ["SERVING"] * 3
+        assert workspace.pool.states() == ["SERVING"] * 3
 
-    steps = room.at_every_step("security-domain", "rotate-kek", files={}, then=look)
+    steps = workspace.at_every_step("security-domain", "rotate-kek", files={}, then=look)
     assert steps >= 2
     assert epochs == sorted(set(epochs)), "epochs only rise"
     assert epochs[-1] - epochs[0] <= 2 * steps
@@ -222,7 +224,7 @@ def test_a_restore_blob_unlock_survives_a_kill_at_every_step(
     """init-recovery, restore-blob and upload are killed at every step; the pool is still unlocked."""
     pool = make_pool(attended=True)
     pool.activate(officers, 2)
-    room = Room(tmp_path, pool, officers)
+    workspace = Workspace(tmp_path, pool, officers)
     with pool.client("administrator") as client:
         begun = client.rotate_shares([officer.certificate_der for officer in officers], 2, 0)
         for officer in officers[:2]:
@@ -235,20 +237,20 @@ def test_a_restore_blob_unlock_survives_a_kill_at_every_step(
 
     def recover() -> None:
         assert pool.states() == ["LOCKED"] * 3
-        room.cancel()
+        workspace.cancel()
 
     init = ("security-domain", "init-recovery", "--output", "output/attempt")
     exchange = ("--exchange-certificate-output", "output/exchange.pem")
     files: dict[str, Whole] = {"attempt": json.loads, "exchange.pem": officer_files.certificate_der}
-    assert room.at_every_step(*init, *exchange, files=files, then=recover) >= 4
-    room.run("security-domain", "init-recovery", "--output", "attempt", exchange[0], "exchange.pem")
+    assert workspace.at_every_step(*init, *exchange, files=files, then=recover) >= 4
+    workspace.run("security-domain", "init-recovery", "--output", "attempt", exchange[0], "exchange.pem")
     blob = ("security-domain", "restore-blob", "--azure-file", "azure", "--attempt")
     keys = ("--officer", "1.pem", "1.key", "--officer", "2.pem", "2.key", "--output", "output/blob")
-    made = room.at_every_step(*blob, "attempt", *keys, files={"blob": json.loads}, then=lambda: None)
-    assert made >= 1
+    created = workspace.at_every_step(*blob, "attempt", *keys, files={"blob": json.loads}, then=lambda: None)
+    assert created >= 1
     upload = ("security-domain", "upload", "--attempt", "attempt", "--restore-blob", "output/blob")
     for step in range(1, STEPS_MAX):
-        assert room.die(step, *upload)
+        assert workspace.die(step, *upload)
         with pool.client("administrator") as client:
             if client.get_ceremony(0) is None:
                 break
@@ -257,32 +259,32 @@ def test_a_restore_blob_unlock_survives_a_kill_at_every_step(
     pool.down()
 
 
-def test_killed_backup_commands_can_be_retried(room: Room) -> None:
+def test_killed_backup_commands_can_be_retried(workspace: Workspace) -> None:
     """Rerunning finishes a killed backup or restore; a key backup file is complete or absent."""
-    with room.pool.client() as user:
+    with workspace.pool.client() as user:
         for name in ("a", "b"):
             user.create_key(name, **EC)
     for step in range(1, STEPS_MAX):
         place = f"taken-{step}"
-        killed = room.die(step, "backup", "create", "--output", place)
+        killed = workspace.die(step, "backup", "create", "--output", place)
         if not killed:
             break
-        again = room.run("backup", "create", "--output", place, check=False)
+        again = workspace.run("backup", "create", "--output", place, check=False)
         complete = "already holds a complete backup" in again.stderr
         assert again.returncode == (1 if complete else 0), again.stderr
-        found = json.loads(room.run("backup", "check", "--from", place, "--json").stdout)
+        found = json.loads(workspace.run("backup", "check", "--from", place, "--json").stdout)
         assert found["keys"] == 2
     assert step > 5
     for step in range(1, STEPS_MAX):
-        if not room.die(step, "backup", "restore", "--from", "taken-1", "--yes"):
+        if not workspace.die(step, "backup", "restore", "--from", "taken-1", "--yes"):
             break
-        room.run("backup", "restore", "--from", "taken-1", "--yes")
-        with room.pool.client() as user:
+        workspace.run("backup", "restore", "--from", "taken-1", "--yes")
+        with workspace.pool.client() as user:
             assert len(list(user.list_keys())) == 2
             user.sign("keys/a", "ES256", bytes(32))
     assert step > 5
     key = ("key", "backup", "a", "--output", "output/a")
-    assert room.at_every_step(*key, files={"a": lambda content: content}, then=lambda: None) >= 2
+    assert workspace.at_every_step(*key, files={"a": lambda content: content}, then=lambda: None) >= 2
 
 
 def test_a_killed_officers_make_leaves_no_partial_file(tmp_path: Path) -> None:
@@ -304,13 +306,13 @@ def test_a_killed_officers_make_leaves_no_partial_file(tmp_path: Path) -> None:
     raise AssertionError("the command has no end")
 
 
-def test_the_step_counter_kills_the_command(room: Room) -> None:
+def test_the_step_counter_kills_the_command(workspace: Workspace) -> None:
     """Positive control: the command writes its file when not killed, and nothing when killed at step 1."""
     verify = ("security-domain", "verify", "--output", "output/attempt")
-    room.clear()
-    assert room.die(1, *verify)
-    assert not list(room.output.iterdir())
-    room.cancel()
-    assert not room.die(STEPS_MAX, *verify)
-    assert list(room.output.iterdir())
-    room.cancel()
+    workspace.clear()
+    assert workspace.die(1, *verify)
+    assert not list(workspace.output.iterdir())
+    workspace.cancel()
+    assert not workspace.die(STEPS_MAX, *verify)
+    assert list(workspace.output.iterdir())
+    workspace.cancel()

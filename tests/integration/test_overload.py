@@ -124,7 +124,7 @@ class Greedy:
 @pytest.fixture(scope="module")
 def clients(pool: RunningPool) -> Clients:
     """Two principals with the same rights, and the keys of the test."""
-    made = Clients(pool)
+    clients = Clients(pool)
     with pool.client("administrator") as administrator:
         for name in ("greedy", "modest"):
             for role in (CRYPTO_USER, CRYPTO_OFFICER):
@@ -132,7 +132,7 @@ def clients(pool: RunningPool) -> Clients:
     with pool.client() as client:
         client.create_key("overload-rsa", key_type=keys_pb2.KEY_TYPE_RSA, size_bits=2048)
         client.create_key("overload-ec", key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P256)
-    return made
+    return clients
 
 
 @pytest.fixture(scope="module")
@@ -159,7 +159,7 @@ def metric(pool: RunningPool, name: str) -> float:
     )
 
 
-def check_refusals(seen: Seen) -> None:
+def check_rejections(seen: Seen) -> None:
     """Assert that every rejection is definite and carries a retry delay."""
     assert seen.others == []
     assert seen.refused
@@ -198,7 +198,7 @@ def test_a_modest_principal_is_served_while_a_greedy_one_floods(
             limits.OPERATIONS_RUNNING_MAX + limits.OPERATIONS_PAUSED_MAX + 8
         )
         assert metric(pool, "mhsm_calls_waiting") <= limits.OPERATIONS_WAITING_MAX + 8
-    check_refusals(seen)
+    check_rejections(seen)
     assert seen.done > 0
     for index in range(3):
         with clients.connect("modest", partition=index, timeout_seconds=WAIT_SECONDS) as reader:
@@ -230,12 +230,12 @@ def test_one_principals_rsa_key_generation_does_not_block_other_writers(
                 f"overload-quick-{number}", key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P256
             )
             modest.sign("keys/overload-ec", "ES256", bytes(32))
-    check_refusals(seen)
+    check_rejections(seen)
     assert seen.done > 0
     with pool.client() as client:
         # Acknowledged keys exist; rejected calls created none.
-        made = sum("overload-many" in key.name for key in client.list_keys())
-    assert seen.done <= made <= seen.done + seen.unknown
+        created = sum("overload-many" in key.name for key in client.list_keys())
+    assert seen.done <= created <= seen.done + seen.unknown
 
 
 @pytest.mark.full
@@ -246,10 +246,10 @@ def test_calls_that_send_no_request_do_not_block_other_callers(pool: RunningPool
     entry = connection.partitions[PARTITION]
     assert entry.token_endpoint
     anonymous = grpc.ssl_channel_credentials(Path(connection.client_ca_file).read_bytes())
-    go_on = threading.Event()
+    proceed = threading.Event()
 
     def nothing() -> Iterator[bytes]:
-        go_on.wait(2 * WAIT_SECONDS)
+        proceed.wait(2 * WAIT_SECONDS)
         yield from ()
 
     listeners = {entry.endpoint: credentials(connection, "silent"), entry.token_endpoint: anonymous}
@@ -270,7 +270,7 @@ def test_calls_that_send_no_request_do_not_block_other_callers(pool: RunningPool
             assert pool.status(PARTITION) is not None
             codes = Counter(call.code() for call in calls)
         finally:
-            go_on.set()
+            proceed.set()
             for channel in channels:
                 channel.close()
         if endpoint == entry.token_endpoint:
@@ -278,7 +278,7 @@ def test_calls_that_send_no_request_do_not_block_other_callers(pool: RunningPool
         else:
             assert codes[grpc.StatusCode.CANCELLED] <= limits.REQUESTS_READ_MAX * 3 // 4
             assert codes[grpc.StatusCode.CANCELLED] + codes[grpc.StatusCode.RESOURCE_EXHAUSTED] == THREADS
-        go_on.clear()
+        proceed.clear()
 
 
 def test_unread_responses_do_not_exhaust_memory(pool: RunningPool, clients: Clients) -> None:
@@ -328,10 +328,10 @@ def test_a_node_with_idle_calls_does_not_block_other_nodes(pool: RunningPool) ->
             endpoint, grpc.ssl_channel_credentials(*(Path(file).read_bytes() for file in files))
         )
 
-    go_on = threading.Event()
+    proceed = threading.Event()
 
     def nothing() -> Iterator[bytes]:
-        go_on.wait(2 * WAIT_SECONDS)
+        proceed.wait(2 * WAIT_SECONDS)
         yield from ()
 
     method = f"/{node_pb2.DESCRIPTOR.services_by_name['NodeService'].full_name}/GetAdmission"
@@ -347,9 +347,9 @@ def test_a_node_with_idle_calls_does_not_block_other_nodes(pool: RunningPool) ->
             call.add_done_callback(lambda _: ended.release())
         for _ in range(14):
             assert ended.acquire(timeout=WAIT_SECONDS), "all but two were refused"
-        asked = node_pb2.GetAdmissionRequest()
-        node_pb2_grpc.NodeServiceStub(other).GetAdmission(asked, timeout=WAIT_SECONDS)
-        go_on.set()
+        request = node_pb2.GetAdmissionRequest()
+        node_pb2_grpc.NodeServiceStub(other).GetAdmission(request, timeout=WAIT_SECONDS)
+        proceed.set()
 
 
 def test_the_client_retries_when_the_pool_is_overloaded(pool: RunningPool, clients: Clients) -> None:
@@ -363,6 +363,6 @@ def test_the_client_retries_when_the_pool_is_overloaded(pool: RunningPool, clien
                 return 0
 
         with ThreadPoolExecutor(120) as callers:
-            answers = list(callers.map(sign, range(360)))
-        assert answers == [8] * 360
+            responses = list(callers.map(sign, range(360)))
+        assert responses == [8] * 360
         assert modest.retry_counts.overload_pauses <= modest.retry_counts.overloaded

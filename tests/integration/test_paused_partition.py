@@ -22,7 +22,7 @@ CALL_SECONDS = 60.0
 
 
 @pytest.fixture(autouse=True)
-def patient_tries(monkeypatch: pytest.MonkeyPatch) -> None:
+def long_attempt_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     for kind in ("read", "crypto", "mutation"):
         monkeypatch.setitem(calls.ATTEMPT_SECONDS, kind, 10 * CALL_SECONDS)
 

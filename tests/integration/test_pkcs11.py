@@ -238,19 +238,21 @@ def test_a_certificate_of_a_vault_is_found_with_its_key(served: Served) -> None:
     with served.pool.client("administrator") as administrator, served.pool.client() as client:
         administrator.create_vault("certified", administrators=["client/application"])
         policy = {"issuer": {"name": "Self"}, "x509_props": {"subject": "CN=www.example.com"}}
-        made = client.create_certificate("vaults/certified/certificates/web", policy).certificate
+        created = client.create_certificate("vaults/certified/certificates/web", policy).certificate
         call = SocketCaller(served.socket)
         slots = {call("GetTokenInfo", slot)[0].decode().strip(): slot for slot in call("GetSlotList", 1, 100)}
         session = call("OpenSession", slots["certified"], READS)
         call("Login", session, USER, served.pin("application").encode())
         wanted = [(Attribute.CLASS, 8), (Attribute.ID, 64), (Attribute.VALUE, 8192)]
-        told = [
+        values = [
             call("GetAttributeValue", session, one, wanted)[0] for one in found(call, session, label=b"web")
         ]
-        kinds = {attributes[Attribute.CLASS]: attributes for attributes in told}
+        kinds = {attributes[Attribute.CLASS]: attributes for attributes in values}
         assert set(kinds) == {ObjectClass.CERTIFICATE, ObjectClass.PRIVATE_KEY, ObjectClass.PUBLIC_KEY}
-        assert len({attributes[Attribute.ID] for attributes in told}) == 1, "they belong together by their id"
-        assert kinds[ObjectClass.CERTIFICATE][Attribute.VALUE] == made.certificate_der
+        assert len({attributes[Attribute.ID] for attributes in values}) == 1, (
+            "they belong together by their id"
+        )
+        assert kinds[ObjectClass.CERTIFICATE][Attribute.VALUE] == created.certificate_der
         administrator.delete_vault("certified")
         administrator.purge_deleted_vault("certified")
 
@@ -259,13 +261,13 @@ def test_a_malformed_message_closes_only_its_own_connection(served: Served) -> N
     """G8."""
     call, session = served.program()
     _, private = make_pair(call, session, "beside-a-broken-one")
-    for octets in (
+    for data in (
         b"GET / HTTP/1.1\r\n\r\n",
         struct.pack(">III", 1, 0, 2**32 - 1),
         struct.pack(">III", 1, 0, 8),
     ):
         broken = SocketCaller(served.socket)
-        broken.socket.sendall(octets)
+        broken.socket.sendall(data)
         broken.socket.shutdown(socket.SHUT_WR)
         with contextlib.suppress(ConnectionResetError):
             assert broken.socket.recv(1) == b""
@@ -322,13 +324,13 @@ def test_programs_threads_and_forks_at_once(served: Served) -> None:
     owner, owned = served.program()
     make_pair(owner, owned, "module")
     programs = [Program(served, "module") for _ in range(3)]
-    said: list[str] = []
-    orders = [threading.Thread(target=lambda one=one: said.append(one("threads"))) for one in programs]
+    output: list[str] = []
+    orders = [threading.Thread(target=lambda one=one: output.append(one("threads"))) for one in programs]
     for order in orders:
         order.start()
     for order in orders:
         order.join()
-    assert said == ["done"] * 3
+    assert output == ["done"] * 3
     assert [programs[0](order) for order in ("fork", "sign")] == ["done", "done"]
     for program in programs:
         program.end()

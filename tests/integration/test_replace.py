@@ -27,9 +27,9 @@ DEAD = 2
 @pytest.fixture
 def fabric(pool: RunningPool) -> Iterator[Fabric]:
     pool.await_states(["SERVING"] * 3)
-    made = Fabric(pool)
-    yield made
-    made.close()
+    fabric = Fabric(pool)
+    yield fabric
+    fabric.close()
 
 
 def signs_everywhere(pool: RunningPool, name: str) -> None:
@@ -142,8 +142,8 @@ def test_a_lost_audit_log_fails_verification_until_declared_lost(pool: RunningPo
     code, report = verify(pool, "--known-lost", lost["log"])
     assert (code, report["findings"]) == (0, [])
     assert report["lost_logs"] == [{**lost, "known": True}]
-    said = mhsm("audit", "verify", "--known-lost", lost["log"], "--data-dir", str(pool.directory))
-    assert f"known gap: log {lost['log']} was deleted or replaced" in said.stdout
+    output = mhsm("audit", "verify", "--known-lost", lost["log"], "--data-dir", str(pool.directory))
+    assert f"known gap: log {lost['log']} was deleted or replaced" in output.stdout
     assert verify(pool, "--known-lost", "0" * 32)[0] == 6, "another id excuses nothing"
 
 
@@ -194,8 +194,8 @@ def test_the_pool_survives_the_loss_of_a_node_directory(pool: RunningPool, fabri
             writes(client, "without-a-node")
 
         def shown() -> list[str]:
-            said = mhsm("status", "--data-dir", str(pool.directory), "--json").stdout
-            return [row["state"] for row in json.loads(said)["partitions"]]
+            output = mhsm("status", "--data-dir", str(pool.directory), "--json").stdout
+            return [row["state"] for row in json.loads(output)["partitions"]]
 
         until(lambda: shown() == ["SERVING", "SERVING", "UNREACHABLE"], 60, "the status of the other two")
     finally:

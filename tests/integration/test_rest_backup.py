@@ -63,9 +63,9 @@ def ended(user: RestClient, begun: Reply) -> Any:
 
 def make(user: RestClient, name: str) -> str:
     """Create a key; return its id without the server URL."""
-    made = user.call("POST", f"/keys/{name}/create", {"kty": "EC-HSM"})
-    assert made.status == 200, made.value
-    return str(made.value["key"]["kid"]).partition("/keys/")[2]
+    created = user.call("POST", f"/keys/{name}/create", {"kty": "EC-HSM"})
+    assert created.status == 200, created.value
+    return str(created.value["key"]["kid"]).partition("/keys/")[2]
 
 
 def newest(user: RestClient, name: str) -> str | None:
@@ -138,14 +138,14 @@ def test_a_failed_job_reports_its_cause(user: RestClient, storage: Azurite) -> N
     signature = storage.shared_access_signature(CONTAINER)
     wrong = container(storage, token=signature[:-8] + "AAAAAAA=")
     nowhere = {**container(storage, useManagedIdentity=True), "storageResourceUri": f"{storage.url}/nowhere"}
-    for body, code, said in (
+    for body, code, message in (
         (wrong, "StorageUnavailable", "AuthorizationFailure"),
         (nowhere, "InvalidField", "no container"),
     ):
         for path in ("/prebackup", "/backup"):
             failed = ended(user, user.call("POST", path, body))
             assert (failed["status"], failed["error"]["code"]) == ("Failed", code), failed
-            assert said in failed["error"]["message"]
+            assert message in failed["error"]["message"]
             assert wrong["token"][-20:] not in str(failed), "the signature is shown"
     opened = container(storage, useManagedIdentity=True)
     back = {"sasTokenParameters": opened, "folderToRestore": "mhsm-never"}

@@ -20,8 +20,8 @@ DIGEST = hashlib.sha256(b"what is signed").digest()
 ROLES = "/providers/Microsoft.Authorization"
 
 
-def encoded(octets: bytes) -> str:
-    return base64.urlsafe_b64encode(octets).rstrip(b"=").decode()
+def encoded(data: bytes) -> str:
+    return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
 
 
 def decoded(text: str) -> bytes:
@@ -34,7 +34,7 @@ def user(pool: RunningPool) -> RestClient:
     return RestClient(pool, name="development")
 
 
-def made(reply: Reply) -> Any:
+def body_of(reply: Reply) -> Any:
     """Return the response body of a call that must succeed."""
     assert reply.status in {200, 201}, reply.value
     return reply.value
@@ -46,20 +46,20 @@ def refused(reply: Reply, status: int, code: str) -> None:
 
 def test_key_lifecycle_over_rest(user: RestClient) -> None:
     """Create, read, update, delete, recover, delete and purge, with Azure's response fields."""
-    key = made(user.call("POST", "/keys/life/create", {"kty": "EC", "tags": {"a": "b"}}))
+    key = body_of(user.call("POST", "/keys/life/create", {"kty": "EC", "tags": {"a": "b"}}))
     kid = key["key"]["kid"]
     assert kid.startswith(f"https://localhost:{user.port}/keys/life/")
     assert (key["key"]["kty"], key["key"]["crv"], key["tags"]) == ("EC-HSM", "P-256", {"a": "b"})
     version = kid.rpartition("/")[2]
     for path in ("/keys/life", "/keys/life/", f"/keys/life/{version}", f"//keys//life/{version}/"):
-        assert made(user.call("GET", path)) == key
-    changed = made(user.call("PATCH", "/keys/life/", {"attributes": {"enabled": False}, "tags": {}}))
+        assert body_of(user.call("GET", path)) == key
+    changed = body_of(user.call("PATCH", "/keys/life/", {"attributes": {"enabled": False}, "tags": {}}))
     assert (changed["attributes"]["enabled"], "tags" in changed) == (False, False)
-    deleted = made(user.call("DELETE", "/keys/life"))
+    deleted = body_of(user.call("DELETE", "/keys/life"))
     assert deleted["recoveryId"] == f"https://localhost:{user.port}/deletedkeys/life"
     refused(user.call("GET", "/keys/life"), 404, "KeyNotFound")
-    made(user.call("POST", "/deletedkeys/life/recover"))
-    made(user.call("DELETE", "/keys/life"))
+    body_of(user.call("POST", "/deletedkeys/life/recover"))
+    body_of(user.call("DELETE", "/keys/life"))
     purged = user.call("DELETE", "/deletedkeys/life")
     assert (purged.status, purged.value) == (204, None)
     refused(user.call("GET", "/keys/life"), 404, "KeyNotFound")
@@ -67,14 +67,14 @@ def test_key_lifecycle_over_rest(user: RestClient) -> None:
 
 def test_a_rest_signature_verifies_everywhere(pool: RunningPool, user: RestClient) -> None:
     """It verifies over REST, over gRPC, and with the public key in the response."""
-    key = made(user.call("POST", "/keys/signs/create", {"kty": "EC-HSM", "crv": "P-256"}))["key"]
-    signed = made(user.call("POST", "/keys/signs/sign", {"alg": "ES256", "value": encoded(DIGEST)}))
+    key = body_of(user.call("POST", "/keys/signs/create", {"kty": "EC-HSM", "crv": "P-256"}))["key"]
+    signed = body_of(user.call("POST", "/keys/signs/sign", {"alg": "ES256", "value": encoded(DIGEST)}))
     assert (signed["kid"], signed["alg"]) == (key["kid"], "ES256")
     signature = decoded(signed["value"])
     question = {"alg": "ES256", "digest": encoded(DIGEST), "value": signed["value"]}
-    assert made(user.call("POST", "/keys/signs/verify", question))["value"] is True
+    assert body_of(user.call("POST", "/keys/signs/verify", question))["value"] is True
     other_digest = {**question, "digest": encoded(bytes(32))}
-    assert made(user.call("POST", "/keys/signs/verify", other_digest))["value"] is False
+    assert body_of(user.call("POST", "/keys/signs/verify", other_digest))["value"] is False
     with pool.client() as client:
         client.verify("keys/signs", "ES256", DIGEST, signature)
     point = (int.from_bytes(decoded(key[name]), "big") for name in ("x", "y"))
@@ -94,32 +94,32 @@ def test_a_rest_signature_verifies_everywhere(pool: RunningPool, user: RestClien
 def test_encrypt_and_decrypt_round_trip(user: RestClient, kind: dict[str, Any], algorithm: str) -> None:
     """Decryption uses the IV and tag that the response carries beside the ciphertext."""
     name = f"/keys/encrypts-{algorithm.lower()}"
-    made(user.call("POST", f"{name}/create", kind))
+    body_of(user.call("POST", f"{name}/create", kind))
     additional = b"" if algorithm.startswith("RSA") else b"beside"
     request = {"alg": algorithm, "value": encoded(b"text"), "aad": encoded(additional)}
-    sealed = made(user.call("POST", f"{name}/encrypt", request))
+    sealed = body_of(user.call("POST", f"{name}/encrypt", request))
     back = {"aad": request["aad"], **{member: sealed[member] for member in sealed if member != "kid"}}
-    assert decoded(made(user.call("POST", f"{name}/decrypt", back))["value"]) == b"text"
+    assert decoded(body_of(user.call("POST", f"{name}/decrypt", back))["value"]) == b"text"
     if algorithm.endswith("GCM"):
         refused(user.call("POST", f"{name}/decrypt", {**back, "aad": encoded(b"other")}), 400, "BadParameter")
 
 
 def test_a_change_holds_for_the_next_request_at_every_partition(pool: RunningPool, user: RestClient) -> None:
     """G2: no decision cached for an earlier request outlives the records that it was based on."""
-    made(user.call("POST", "/keys/fresh/create", {"kty": "EC"}))
+    body_of(user.call("POST", "/keys/fresh/create", {"kty": "EC"}))
     everywhere = [user.at(index) for index in range(3)]
     sign = {"alg": "ES256", "value": encoded(DIGEST)}
     for changing in everywhere:
         for enabled in (False, True):
             for each in everywhere:
                 each.call("POST", "/keys/fresh/sign", sign)  # caches the decision
-            made(changing.call("PATCH", "/keys/fresh", {"attributes": {"enabled": enabled}}))
+            body_of(changing.call("PATCH", "/keys/fresh", {"attributes": {"enabled": enabled}}))
             for each in everywhere:
-                answer = each.call("POST", "/keys/fresh/sign", sign)
+                response = each.call("POST", "/keys/fresh/sign", sign)
                 if enabled:
-                    made(answer)
+                    body_of(response)
                 else:
-                    refused(answer, 403, "Forbidden")
+                    refused(response, 403, "Forbidden")
 
 
 def test_a_caller_without_a_role_learns_nothing_about_the_request(pool: RunningPool) -> None:
@@ -134,7 +134,7 @@ def test_a_caller_without_a_role_learns_nothing_about_the_request(pool: RunningP
 
 def test_a_revoked_role_is_denied_on_the_next_request(pool: RunningPool, user: RestClient) -> None:
     """G2 and G3, with roles that are assigned and revoked over REST."""
-    made(user.call("POST", "/keys/granted/create", {"kty": "EC"}))
+    body_of(user.call("POST", "/keys/granted/create", {"kty": "EC"}))
     reader = RestClient(pool, name="rest-reader")
     sign = {"alg": "ES256", "value": encoded(DIGEST)}
     for scope, role in (("", CRYPTO_USER), ("/keys", CRYPTO_USER), ("/keys/granted", CRYPTO_USER)):
@@ -143,19 +143,19 @@ def test_a_revoked_role_is_denied_on_the_next_request(pool: RunningPool, user: R
         properties = {"roleDefinitionId": f"x/{role.role_definition_id}", "principalId": reader.principal}
         given = user.call("PUT", path, {"properties": properties})
         assert (given.status, given.value["properties"]["scope"]) == (201, scope or "/")
-        made(reader.call("POST", "/keys/granted/sign", sign))
-        assert made(user.call("GET", path)) == given.value
-        assert made(user.call("DELETE", path)) == given.value
+        body_of(reader.call("POST", "/keys/granted/sign", sign))
+        assert body_of(user.call("GET", path)) == given.value
+        assert body_of(user.call("DELETE", path)) == given.value
     refused(reader.call("POST", "/keys/granted/sign", sign), 403, "AccessDenied")
 
 
 def test_lists_come_in_pages(user: RestClient) -> None:
     """Each page links to the next one, using the host name that the client used."""
     for number in range(5):
-        made(user.call("POST", f"/keys/page-{number}/create", {"kty": "EC"}))
+        body_of(user.call("POST", f"/keys/page-{number}/create", {"kty": "EC"}))
     found, path = [], "/keys?maxresults=2"
     while path:
-        page = made(user.call("GET", path))
+        page = body_of(user.call("GET", path))
         assert len(page["value"]) <= 2
         found += [item["kid"].rpartition("/")[2] for item in page["value"]]
         path = page.get("nextLink", "").removeprefix(f"https://localhost:{user.port}")
@@ -167,7 +167,7 @@ def test_lists_come_in_pages(user: RestClient) -> None:
 def test_role_responses_have_azures_format(user: RestClient) -> None:
     """Built-in roles, a custom one, and the error codes for missing ones."""
     path = f"{ROLES}/roleDefinitions"
-    listed = {role["name"]: role for role in made(user.call("GET", path))["value"]}
+    listed = {role["name"]: role for role in body_of(user.call("GET", path))["value"]}
     assert {CRYPTO_OFFICER.role_definition_id, CRYPTO_AUDITOR.role_definition_id} <= set(listed)
     assert listed[CRYPTO_AUDITOR.role_definition_id]["properties"]["type"] == "AKVBuiltInRole"
     absent = "0b3c2f5e-7a41-4a37-8b7e-5c0f6a1d2e3f"
@@ -179,8 +179,8 @@ def test_the_setting_is_persisted(user: RestClient) -> None:
     """Every partition returns it, and only true or false is accepted."""
     path = "/settings/AllowKeyManagementOperationsThroughARM"
     for value in ("true", "false"):
-        made(user.call("PATCH", path, {"value": value}))
-        assert [made(user.at(index).call("GET", path))["value"] for index in range(3)] == [value] * 3
+        body_of(user.call("PATCH", path, {"value": value}))
+        assert [body_of(user.at(index).call("GET", path))["value"] for index in range(3)] == [value] * 3
     refused(user.call("PATCH", path, {"value": "perhaps"}), 400, "BadParameter")
     refused(user.call("GET", "/settings/other"), 400, "BadParameter")
 
@@ -215,8 +215,8 @@ def test_an_invalid_request_is_rejected_and_changes_nothing(
     user: RestClient, method: str, path: str, body: Any, status: int
 ) -> None:
     """G8: the error has Azure's format and no internal details, and no key is created."""
-    answer = user.call(method, path, body)
-    assert answer.status == status, answer.value
-    assert set(answer.value["error"]) == {"code", "message"}
-    assert answer.code != "InternalError"
+    response = user.call(method, path, body)
+    assert response.status == status, response.value
+    assert set(response.value["error"]) == {"code", "message"}
+    assert response.code != "InternalError"
     refused(user.call("GET", "/keys/wrong"), 404, "KeyNotFound")

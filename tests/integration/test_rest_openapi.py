@@ -79,8 +79,8 @@ def succeeded(events: Path) -> set[str]:
     found = set()
     for line in events.read_text().splitlines():
         recorder = json.loads(line).get("ScenarioFinished", {}).get("recorder", {})
-        answers = [exchange["response"] for exchange in recorder.get("interactions", {}).values()]
-        if any(answer and answer["status_code"] < 300 for answer in answers):
+        responses = [exchange["response"] for exchange in recorder.get("interactions", {}).values()]
+        if any(response and response["status_code"] < 300 for response in responses):
             found.add(recorder["label"])
     return found
 
@@ -101,8 +101,8 @@ def test_each_answer_is_described(
     user = RestClient(pool, name="development")
     versions = {}
     for name, kind in {**USED, **CHANGED}.items():
-        made = user.call("POST", f"/keys/{name}/create", kind)
-        versions[name] = made.value["key"]["kid"].rpartition("/")[2]
+        created = user.call("POST", f"/keys/{name}/create", kind)
+        versions[name] = created.value["key"]["kid"].rpartition("/")[2]
     document, events = tmp_path / "openapi.json", tmp_path / "events.ndjson"
     described = with_names(versions)
     document.write_text(json.dumps(described))

@@ -30,7 +30,7 @@ from tests.support.rest_client import (
     Reply,
     RestClient,
     download_body,
-    refusal_of,
+    read_error_response,
     send,
     upload_body,
 )
@@ -110,9 +110,9 @@ def test_an_invalid_request_is_rejected_and_changes_nothing(
     refused(client.call("GET", "/securitydomain"), 404, "NotFound")
     refused(client.call("GET", "/keys"), 400, "NotActivated")
     refused(client.call("GET", DOWNLOAD), 405, "MethodNotAllowed")
-    for octets in (b"", b"{", b"[]", b"null", b'"x"', b"\xff", b"[" * 100_000):
-        refused(client.call("POST", DOWNLOAD, octets), 400, "BadParameter")
-        refused(client.call("POST", UPLOAD, octets), 400, "BadParameter")
+    for data in (b"", b"{", b"[]", b"null", b'"x"', b"\xff", b"[" * 100_000):
+        refused(client.call("POST", DOWNLOAD, data), 400, "BadParameter")
+        refused(client.call("POST", UPLOAD, data), 400, "BadParameter")
     der = body["certificates"][0]["x5c"][0]
     for wrong in (
         {},
@@ -176,14 +176,14 @@ def test_malformed_http_closes_only_its_own_connection(new_pool: RunningPool) ->
             ):
                 with contextlib.suppress(ConnectionError, ssl.SSLError):  # closed before all of it was read
                     tls.sendall(junk)
-                answer = refusal_of(tls)
-                status = answer.split(b" ")[1:2]
+                response = read_error_response(tls)
+                status = response.split(b" ")[1:2]
                 if len(junk) > limits.REST_HEADER_BYTES_MAX:
                     # Closing with unread data may reset the TCP connection and discard the response.
-                    assert status in ([], [b"431"]), answer[:200]
+                    assert status in ([], [b"431"]), response[:200]
                     continue
-                assert status and (status[0] == b"505" or status[0][:1] == b"4"), (junk[:40], answer[:200])
-                assert not any(word.encode() in answer for word in INTERNALS), answer
+                assert status and (status[0] == b"505" or status[0][:1] == b"4"), (junk[:40], response[:200])
+                assert not any(word.encode() in response for word in INTERNALS), response
         refused(send(port, connection.client_ca_file, "GET", "/"), 401, "Unauthorized")
     finally:
         for client in silent:
@@ -221,9 +221,9 @@ def test_no_body_is_an_accident(new_pool: RunningPool, seed: int) -> None:
     @given(st.sampled_from((DOWNLOAD, UPLOAD)), _BODIES)
     def fuzz(path: str, body: bytes) -> None:
         connection.request("POST", f"{path}?api-version=7.5", body, client.authorization)
-        answer = connection.getresponse()
-        names = {name.lower(): value for name, value in answer.getheaders()}
-        reply = Reply(answer.status, names, json.loads(answer.read()))
+        response = connection.getresponse()
+        names = {name.lower(): value for name, value in response.getheaders()}
+        reply = Reply(response.status, names, json.loads(response.read()))
         assert reply.status == 400, (body, reply)
         assert not any(word in json.dumps(reply.value) for word in INTERNALS), (body, reply)
 
@@ -250,17 +250,17 @@ def test_a_download_can_be_retried_and_replaced_until_its_first_poll(
     """
     client = RestClient(new_pool)
     lost, wanted = download_body(officers, 2), download_body(others, 3)
-    made, again = accepted(client, lost), accepted(client.at(1), lost)
-    assert made.value == again.value, "the same request, at any partition: the same file"
+    original, again = accepted(client, lost), accepted(client.at(1), lost)
+    assert original.value == again.value, "the same request, at any partition: the same file"
     assert "SERVING" not in new_pool.states()
     assert new_pool.states()[:2] == ["PROVISIONED"] * 2, "both hold the keys, and neither serves yet"
     new_pool.await_states(["PROVISIONED"] * 3)  # the third partition may still be taking the keys
     with new_pool.client() as user, pytest.raises(Exception, match="not active"):
         user.create_key("early", **EC)
     replaced = accepted(client.at(2), wanted)
-    assert replaced.value != made.value
+    assert replaced.value != original.value
     new_pool.signal(2, "partition", signal.SIGKILL)
-    refused(client.at(1).follow(made), 400, "CeremonyState")
+    refused(client.at(1).follow(original), 400, "CeremonyState")
     assert new_pool.states()[:2] == ["PROVISIONED"] * 2, "the poll of a replaced download activates nothing"
     refused(client.at(1).call("GET", UPLOAD), 400, "CeremonyState")
     with new_pool.client("administrator") as administrator:
@@ -276,9 +276,9 @@ def test_a_download_can_be_retried_and_replaced_until_its_first_poll(
         os.kill(child, signal.SIGCONT)
     assert (first.status, first.value["status"]) == (200, IN_PROGRESS)
     # If its partition briefly had no lease, the request was retried after the pool became active.
-    told = late.result()
-    refused(told, 400, told.code)
-    assert told.code in {"CeremonyState", "AlreadyActivated"}
+    reply = late.result()
+    refused(reply, 400, reply.code)
+    assert reply.code in {"CeremonyState", "AlreadyActivated"}
     assert first.headers["retry-after"] == "1"
     new_pool.await_states(["SERVING"] * 3)
     for index in range(3):
@@ -294,7 +294,9 @@ def test_a_download_can_be_retried_and_replaced_until_its_first_poll(
     key = client.call("GET", UPLOAD)
     assert key.value == client.call("GET", UPLOAD).value, "a GET may be repeated"
     assert key.value["key_format"] == "jwk"
-    refused(client.call("POST", UPLOAD, upload_body(key, made.value["value"], officers)), 400, "BadParameter")
+    refused(
+        client.call("POST", UPLOAD, upload_body(key, original.value["value"], officers)), 400, "BadParameter"
+    )
     refused(client.at(1).call("POST", UPLOAD, {"value": "{}"}), 400, "CeremonyState")
     assert client.call("GET", f"{UPLOAD}/pending").value["status"] == IN_PROGRESS
     uploaded = client.call("POST", UPLOAD, upload_body(key, replaced.value["value"], others))
@@ -341,17 +343,17 @@ def test_a_pool_that_dies_before_the_first_poll_is_opened_by_its_officers(
         alone = client.call_once("POST", DOWNLOAD, body)
         refused(alone, 503, "ServiceUnavailable")
         assert alone.headers["retry-after"] == "1"
-    made = accepted(client, body)
+    operation = accepted(client, body)
     pool.kill_everything()
     pool.await_states(["LOCKED"] * 3)
     for again in (body, download_body(others, 2)):
         # The store is not trusted: anyone who controls it could have their own file returned (G4).
         refused(client.call("POST", DOWNLOAD, again), 400, "PoolLocked")
-    refused(client.follow(made), 400, "PoolLocked")
+    refused(client.follow(operation), 400, "PoolLocked")
     key = client.call("GET", UPLOAD)
-    assert client.call("POST", UPLOAD, upload_body(key, made.value["value"], officers[1:])).status == 202
+    assert client.call("POST", UPLOAD, upload_body(key, operation.value["value"], officers[1:])).status == 202
     pool.await_states(["PROVISIONED"] * 3)
-    assert client.at(1).follow(made).value["status"] == IN_PROGRESS
+    assert client.at(1).follow(operation).value["status"] == IN_PROGRESS
     pool.await_states(["SERVING"] * 3)
     pool.down()
 
@@ -359,7 +361,7 @@ def test_a_pool_that_dies_before_the_first_poll_is_opened_by_its_officers(
     client = RestClient(found, partition=1)
     key = client.call("GET", UPLOAD)
     refused(client.call("POST", DOWNLOAD, body), 400, "CeremonyState")
-    uploaded = client.call("POST", UPLOAD, upload_body(key, made.value["value"], officers[:2]))
+    uploaded = client.call("POST", UPLOAD, upload_body(key, operation.value["value"], officers[:2]))
     assert uploaded.status == 202
     found.await_states(["SERVING"] * 3)
     assert client.follow(uploaded).value["status"] == SUCCESS
@@ -399,7 +401,7 @@ def test_malformed_or_oversized_chunks_are_rejected(
     ):
         with contextlib.suppress(ConnectionError, ssl.SSLError):  # closed before all of it was read
             tls.sendall((head + token + "\r\n").encode() + chunks)
-        answer = refusal_of(tls)
-    assert answer.count(b"HTTP/1.1 ") == 1, answer
-    assert int(answer.split(b" ")[1]) == status, answer
-    assert b"connection: close" in answer.lower()
+        response = read_error_response(tls)
+    assert response.count(b"HTTP/1.1 ") == 1, response
+    assert int(response.split(b" ")[1]) == status, response
+    assert b"connection: close" in response.lower()

@@ -25,7 +25,7 @@ from tests.integration.rejected_requests.cases import paths, route_id, send
 from tests.support.rest_client import DOWNLOAD, Reply, RestClient, download_body
 from tests.support.rest_session import RestSession
 from tests.support.running_pool import until
-from tests.support.vault_client import VaultClient, made
+from tests.support.vault_client import VaultClient, body_of
 
 pytestmark = pytest.mark.slow
 
@@ -58,7 +58,7 @@ def hsm(pool: InProcessPool) -> RestClient:
 
 @pytest.fixture(scope="module")
 def vault(hsm: RestClient) -> VaultClient:
-    made(arm(hsm, "PUT", VAULT, {"properties": {"tenantId": TENANT, "enableRbacAuthorization": True}}))
+    body_of(arm(hsm, "PUT", VAULT, {"properties": {"tenantId": TENANT, "enableRbacAuthorization": True}}))
     return VaultClient(hsm, cases.VAULT)
 
 
@@ -71,11 +71,13 @@ def arm(client: RestClient, method: str, path: str, body: Any = None) -> Reply:
 
 
 def test_cosign_creates_an_ec_key_with_the_rsa_default_size(hsm: RestClient) -> None:
-    key = made(hsm.call("POST", "/keys/cosign/create", {"kty": "EC", "key_size": 2048}))["key"]
+    key = body_of(hsm.call("POST", "/keys/cosign/create", {"kty": "EC", "key_size": 2048}))["key"]
     assert key["crv"] == "P-256"
     assert hsm.call("POST", "/keys/cosign/create", {"kty": "EC", "key_size": 384}).status == 400
-    assert made(hsm.call("GET", "/keys/cosign/"))["key"] == key
-    assert made(hsm.call("POST", "/keys/cosign//sign", {"alg": "ES256", "value": DATA}))["kid"] == key["kid"]
+    assert body_of(hsm.call("GET", "/keys/cosign/"))["key"] == key
+    assert (
+        body_of(hsm.call("POST", "/keys/cosign//sign", {"alg": "ES256", "value": DATA}))["kid"] == key["kid"]
+    )
 
 
 @pytest.mark.usefixtures("vault")
@@ -104,8 +106,8 @@ def test_azurerm_downloads_the_security_domain(make_api_pool, officers) -> None:
         entry["x5t#S256"] = base64.urlsafe_b64encode(
             hashlib.sha256(entry["x5c"][0].encode()).digest()
         ).decode()
-    assert made(client.call("POST", DOWNLOAD, body))["value"]
-    until(lambda: made(client.call("GET", f"{DOWNLOAD}/pending"))["status"] == "Success", 30, "activation")
+    assert body_of(client.call("POST", DOWNLOAD, body))["value"]
+    until(lambda: body_of(client.call("GET", f"{DOWNLOAD}/pending"))["status"] == "Success", 30, "activation")
 
 
 # -- paths and queries -----------------------------------------------------------------------
@@ -134,10 +136,10 @@ def test_every_route_matches_in_another_case(in_vault: bool) -> None:
 
 
 def test_dotnet_wraps_and_unwraps(hsm: RestClient) -> None:
-    made(hsm.call("POST", "/keys/dotnet/create", {"kty": "oct"}))
-    wrapped = made(hsm.call("POST", "/keys/dotnet/wrapKey", {"alg": "A256KW", "value": DATA}))
+    body_of(hsm.call("POST", "/keys/dotnet/create", {"kty": "oct"}))
+    wrapped = body_of(hsm.call("POST", "/keys/dotnet/wrapKey", {"alg": "A256KW", "value": DATA}))
     path = f"/keys/dotnet/{wrapped['kid'].rpartition('/')[2]}/unwrapKey"
-    assert made(hsm.call("POST", path, {"alg": "A256KW", "value": wrapped["value"]}))["value"] == DATA
+    assert body_of(hsm.call("POST", path, {"alg": "A256KW", "value": wrapped["value"]}))["value"] == DATA
 
 
 @pytest.mark.parametrize(
@@ -149,10 +151,10 @@ def test_dotnet_wraps_and_unwraps(hsm: RestClient) -> None:
 )
 def test_an_object_named_like_a_literal_is_reachable(vault: VaultClient, name: str) -> None:
     policy = {"key_props": {"kty": "EC"}, "x509_props": {"subject": "CN=a"}, "issuer": {"name": "Self"}}
-    made(vault("POST", f"/certificates/{name}/create", {"policy": policy}))
+    body_of(vault("POST", f"/certificates/{name}/create", {"policy": policy}))
     for kind in ("keys", "secrets", "certificates"):
-        assert f"/{kind}/{name}/" in str(made(vault("GET", f"/{kind}/{name}")))
-        assert len(made(vault("GET", f"/{kind}/{name}/Versions"))["value"]) == 1
+        assert f"/{kind}/{name}/" in str(body_of(vault("GET", f"/{kind}/{name}")))
+        assert len(body_of(vault("GET", f"/{kind}/{name}/Versions"))["value"]) == 1
 
 
 @pytest.mark.usefixtures("vault")
@@ -171,15 +173,15 @@ def test_a_role_scope_is_read_from_a_path_in_any_case(
 ) -> None:
     name = uuid.uuid4()
     body = {"properties": {"principalId": str(uuid.uuid4()), "roleDefinitionId": role}}
-    created = made(arm(hsm, "PUT", f"{written}{ROLES.lower()}/ROLEASSIGNMENTS/{name}", body))
+    created = body_of(arm(hsm, "PUT", f"{written}{ROLES.lower()}/ROLEASSIGNMENTS/{name}", body))
     assert created["properties"]["scope"].lower() == scope.lower()
-    assert made(arm(hsm, "GET", f"{scope}{ROLES}/roleAssignments/{name}")) == created
+    assert body_of(arm(hsm, "GET", f"{scope}{ROLES}/roleAssignments/{name}")) == created
 
 
 def test_query_parameter_names_match_in_any_case(hsm: RestClient) -> None:
-    first = made(hsm.call("GET", f"{ROLES}/roleDefinitions?API-Version=7.5&MaxResults=1", version=""))
+    first = body_of(hsm.call("GET", f"{ROLES}/roleDefinitions?API-Version=7.5&MaxResults=1", version=""))
     link = "/" + first["nextLink"].split("/", 3)[3]
-    second = made(hsm.call("GET", link.replace("$skiptoken", "$skipToken"), version=""))
+    second = body_of(hsm.call("GET", link.replace("$skiptoken", "$skipToken"), version=""))
     assert len(first["value"]) == len(second["value"]) == 1
     assert first["value"] != second["value"]
     assert second["nextLink"].lower().count("$skiptoken") == 1
@@ -235,7 +237,7 @@ def test_a_body_in_another_case_has_the_same_effect(route, pool, session, monkey
             assert twice.status == 400
             assert "must not be given twice" in twice.value["error"]["message"]
             valid.body = respelled(valid.body)
-        result = made(send(context, valid))
+        result = body_of(send(context, valid))
         if route.path.endswith("/create") and "/certificates/" in route.path:
             result = context.ok("GET", f"/certificates/{valid.names['name']}")
         # Resource Manager returns enumerations as they were written.
@@ -250,13 +252,13 @@ def test_a_body_in_another_case_has_the_same_effect(route, pool, session, monkey
 
 def test_cryptographic_requests_in_another_case(hsm: RestClient) -> None:
     def post(path: str, **body: Any) -> Any:
-        return made(hsm.call("POST", path, respelled(body)))
+        return body_of(hsm.call("POST", path, respelled(body)))
 
     post("/keys/ec/create", kty="EC")
     signed = post("/keys/ec/sign", alg="ES256", value=DATA)
     assert signed["alg"] == "ES256"
     assert post("/keys/ec/verify", alg="ES256", digest=DATA, value=signed["value"])["value"] is True
-    assert made(hsm.call("POST", "/keys/ec/sign", {"alg": "es256", "value": DATA}))["alg"] == "ES256"
+    assert body_of(hsm.call("POST", "/keys/ec/sign", {"alg": "es256", "value": DATA}))["alg"] == "ES256"
     assert hsm.call("POST", "/keys/ec/sign", {"alg": "ES256", "value": DATA, "Value": DATA}).status == 400
     assert len(post("/rng", count=3)["value"]) == 4
 
@@ -269,10 +271,12 @@ def test_cryptographic_requests_in_another_case(hsm: RestClient) -> None:
 
 def test_dotnet_imports_an_hsm_key(vault: VaultClient) -> None:
     jwk = ECKey.generate_key("P-256").as_dict(private=True)
-    assert made(vault("PUT", "/keys/imported", {"key": jwk, "hsm": True}))["key"]["kty"] == "EC-HSM"
+    assert body_of(vault("PUT", "/keys/imported", {"key": jwk, "hsm": True}))["key"]["kty"] == "EC-HSM"
 
 
 def test_user_data_keeps_its_case(vault: VaultClient) -> None:
     tags = {"alg": "es256", "ALG": "Es256", "key_ops": "SIGN"}
-    secret = made(vault("PUT", "/secrets/data", {"VALUE": "self", "ContentType": "Text/Plain", "Tags": tags}))
+    secret = body_of(
+        vault("PUT", "/secrets/data", {"VALUE": "self", "ContentType": "Text/Plain", "Tags": tags})
+    )
     assert (secret["value"], secret["contentType"], secret["tags"]) == ("self", "Text/Plain", tags)

@@ -28,7 +28,7 @@ from security_domain.encoding import decode, encode
 from tests.in_process.pool import InProcessPool
 from tests.support.rest_client import Reply, RestClient, download_body
 from tests.support.running_pool import until
-from tests.support.vault_client import VaultClient, made
+from tests.support.vault_client import VaultClient, body_of
 
 pytestmark = pytest.mark.slow
 
@@ -72,7 +72,7 @@ def merged(base: Any, extra: Any) -> Any:
     return {**base, **{name: merged(base.get(name), value) for name, value in extra.items()}}
 
 
-class Scene:
+class Scenario:
     """A key, a vault and a principal of one name. Request methods add ``extra`` to a valid body."""
 
     def __init__(self, pool: InProcessPool, owner: RestClient, fixture: Callable[[str], Any]) -> None:
@@ -107,7 +107,7 @@ class Scene:
         return self.create_key(merged({"kty": "oct", "key_size": 128}, extra))
 
     def create_vault_key(self, extra: Any) -> Reply:
-        made(self.put_vault({}))
+        body_of(self.put_vault({}))
         return self.send("POST", f"{self.key}/create", {"kty": "EC"}, extra, in_vault=True)
 
     def create_exportable_key(self, extra: Any) -> Reply:
@@ -119,35 +119,35 @@ class Scene:
         return self.send("PUT", self.key, {"key": JWK}, extra)
 
     def import_vault_key(self, extra: Any) -> Reply:
-        made(self.put_vault({}))
+        body_of(self.put_vault({}))
         return self.send("PUT", self.key, {"key": JWK}, extra, in_vault=True)
 
     def update_key(self, extra: Any) -> Reply:
-        made(self.create_exportable_key({}))
+        body_of(self.create_exportable_key({}))
         return self.send("PATCH", self.key, {}, extra)
 
     def set_rotation_policy(self, extra: Any) -> Reply:
-        made(self.create_key({}))
+        body_of(self.create_key({}))
         return self.send("PUT", f"{self.key}/rotationpolicy", {"lifetimeActions": MONTHLY_ROTATION}, extra)
 
     def encrypt(self, extra: Any) -> Reply:
-        made(self.create_aes_key({}))
+        body_of(self.create_aes_key({}))
         return self.send("POST", f"{self.key}/encrypt", {"alg": "A128GCM", "value": encode(bytes(16))}, extra)
 
     def wrap(self, extra: Any) -> Reply:
-        made(self.create_aes_key({}))
+        body_of(self.create_aes_key({}))
         return self.send("POST", f"{self.key}/wrapkey", {"alg": "A128KW", "value": encode(bytes(16))}, extra)
 
     def release(self, extra: Any) -> Reply:
-        made(self.create_exportable_key({}))
+        body_of(self.create_exportable_key({}))
         return self.send("POST", f"{self.key}/release", {"target": self.attestation()}, extra)
 
     def set_secret(self, extra: Any) -> Reply:
-        made(self.put_vault({}))
+        body_of(self.put_vault({}))
         return self.send("PUT", "/secrets/s", {"value": "v"}, extra, in_vault=True)
 
     def update_secret(self, extra: Any) -> Reply:
-        made(self.set_secret({}))
+        body_of(self.set_secret({}))
         return self.send("PATCH", "/secrets/s", {}, extra, in_vault=True)
 
     def assign_hsm_role(self, extra: Any, role: str = CRYPTO_USER) -> Reply:
@@ -155,7 +155,7 @@ class Scene:
         return self.send("PUT", f"{ROLES}/roleAssignments/{uuid.uuid4()}", base, extra)
 
     def assign_vault_role(self, extra: Any) -> Reply:
-        made(self.put_vault({}))
+        body_of(self.put_vault({}))
         given = {"roleDefinitionId": SECRETS_USER.role_definition_id, "principalId": self.user.principal}
         path = f"{self.resource}{ROLES}/roleAssignments/{uuid.uuid4()}"
         return self.send("PUT", path, {"properties": given}, extra)
@@ -169,20 +169,20 @@ class Scene:
         return self.send("PUT", self.resource, base, extra)
 
     def put_existing_vault(self, extra: Any) -> Reply:
-        made(self.put_vault({}))
+        body_of(self.put_vault({}))
         return self.put_vault(extra)
 
     def patch_vault(self, extra: Any) -> Reply:
-        made(self.put_vault({}))
+        body_of(self.put_vault({}))
         return self.send("PATCH", self.resource, {}, extra)
 
     def recover_vault(self, extra: Any) -> Reply:
-        made(self.put_policy({}))
-        made(self.call("DELETE", self.resource))
+        body_of(self.put_policy({}))
+        body_of(self.call("DELETE", self.resource))
         return self.send("PUT", self.resource, {"properties": {"createMode": "recover"}}, extra)
 
     def patch_policy_vault(self, extra: Any) -> Reply:
-        made(self.put_policy({}))
+        body_of(self.put_policy({}))
         return self.send("PATCH", self.resource, {}, extra)
 
     def policies(self, extra: Any) -> dict[str, Any]:
@@ -197,7 +197,7 @@ class Scene:
         return self.patch_vault({"properties": self.policies(extra)})
 
     def add_policy(self, extra: Any) -> Reply:
-        made(self.put_vault({}))
+        body_of(self.put_vault({}))
         return self.send(
             "PUT", f"{self.resource}/accessPolicies/add", {"properties": self.policies(extra)}, {}
         )
@@ -220,63 +220,68 @@ class Scene:
 # -- probes: each takes the scene and the response to the request with or without the field -----
 
 
-def signs(scene: Scene, _: Any) -> bool:
-    return scene.call("POST", f"{scene.key}/sign", {"alg": "ES256", "value": encode(bytes(32))}).status == 200
+def signs(scenario: Scenario, _: Any) -> bool:
+    return (
+        scenario.call("POST", f"{scenario.key}/sign", {"alg": "ES256", "value": encode(bytes(32))}).status
+        == 200
+    )
 
 
-def releases(scene: Scene, _: Any) -> bool:
-    return scene.call("POST", f"{scene.key}/release", {"target": scene.attestation()}).status == 200
+def releases(scenario: Scenario, _: Any) -> bool:
+    return scenario.call("POST", f"{scenario.key}/release", {"target": scenario.attestation()}).status == 200
 
 
-def policy_changes(scene: Scene, _: Any) -> bool:
-    return scene.call("PATCH", scene.key, {"release_policy": scene.policy(False)}).status == 200
+def policy_changes(scenario: Scenario, _: Any) -> bool:
+    return scenario.call("PATCH", scenario.key, {"release_policy": scenario.policy(False)}).status == 200
 
 
-def is_weak_aes(scene: Scene, _: Any) -> bool:
-    return scene.call("POST", f"{scene.key}/encrypt", {"alg": "A128GCM", "value": "AA"}).status == 200
+def is_weak_aes(scenario: Scenario, _: Any) -> bool:
+    return scenario.call("POST", f"{scenario.key}/encrypt", {"alg": "A128GCM", "value": "AA"}).status == 200
 
 
-def is_software(scene: Scene, _: Any) -> bool:
-    return not made(scene.vault("GET", scene.key))["key"]["kty"].endswith("-HSM")
+def is_software(scenario: Scenario, _: Any) -> bool:
+    return not body_of(scenario.vault("GET", scenario.key))["key"]["kty"].endswith("-HSM")
 
 
-def rotates_without_expiry(scene: Scene, _: Any) -> bool:
-    return "exp" not in made(scene.call("POST", f"{scene.key}/rotate"))["attributes"]
+def rotates_without_expiry(scenario: Scenario, _: Any) -> bool:
+    return "exp" not in body_of(scenario.call("POST", f"{scenario.key}/rotate"))["attributes"]
 
 
-def decrypts_without_aad(scene: Scene, response: Any) -> bool:
+def decrypts_without_aad(scenario: Scenario, response: Any) -> bool:
     body = {name: response[name] for name in ("alg", "value", "iv", "tag")}
-    return scene.call("POST", f"{scene.key}/decrypt", body).status == 200
+    return scenario.call("POST", f"{scenario.key}/decrypt", body).status == 200
 
 
-def has_default_request(_: Scene, response: Any) -> bool:
+def has_default_request(_: Scenario, response: Any) -> bool:
     request = json.loads(decode(response["value"].split(".")[1]))["request"]
     return "nonce" not in request and request["enc"] == "CKM_RSA_AES_KEY_WRAP"
 
 
-def gets(path: str) -> Callable[[Scene, Any], bool]:
+def gets(path: str) -> Callable[[Scenario, Any], bool]:
     """Return a probe that is true unless the vault denies the request; the object need not exist."""
-    return lambda scene, _: scene.vault("GET", path).status != 403
+    return lambda scenario, _: scenario.vault("GET", path).status != 403
 
 
-def role_lists_keys(scene: Scene, response: Any) -> bool:
-    made(scene.assign_hsm_role({}, response["name"]))
-    return scene.user.call("GET", "/keys").status == 200
+def role_lists_keys(scenario: Scenario, response: Any) -> bool:
+    body_of(scenario.assign_hsm_role({}, response["name"]))
+    return scenario.user.call("GET", "/keys").status == 200
 
 
-def user_reads_secret(scene: Scene, _: Any) -> bool:
-    return VaultClient(scene.user, scene.name)("GET", "/secrets/s").status != 403
+def user_reads_secret(scenario: Scenario, _: Any) -> bool:
+    return VaultClient(scenario.user, scenario.name)("GET", "/secrets/s").status != 403
 
 
-def purges_vault(scene: Scene, _: Any) -> bool:
-    made(scene.call("DELETE", scene.resource))
-    deleted = f"/subscriptions/{TENANT}/providers/Microsoft.KeyVault/locations/l/deletedVaults/{scene.name}"
-    return scene.call("POST", f"{deleted}/purge").status == 200
+def purges_vault(scenario: Scenario, _: Any) -> bool:
+    body_of(scenario.call("DELETE", scenario.resource))
+    deleted = (
+        f"/subscriptions/{TENANT}/providers/Microsoft.KeyVault/locations/l/deletedVaults/{scenario.name}"
+    )
+    return scenario.call("POST", f"{deleted}/purge").status == 200
 
 
-def retains_90_days(scene: Scene, _: Any) -> bool:
-    made(scene.vault("PUT", "/secrets/s", {"value": "v"}))
-    deleted = made(scene.vault("DELETE", "/secrets/s"))
+def retains_90_days(scenario: Scenario, _: Any) -> bool:
+    body_of(scenario.vault("PUT", "/secrets/s", {"value": "v"}))
+    deleted = body_of(scenario.vault("DELETE", "/secrets/s"))
     return deleted["scheduledPurgeDate"] - deleted["deletedDate"] == 90 * 86_400
 
 
@@ -288,7 +293,7 @@ class Row:
     request: str
     field: str
     extra: Any
-    probe: Callable[[Scene, Any], bool] | None = None
+    probe: Callable[[Scenario, Any], bool] | None = None
 
 
 def at(field: str, value: Any) -> Any:
@@ -298,8 +303,8 @@ def at(field: str, value: Any) -> Any:
     return value
 
 
-def enforced(requests: str, field: str, value: Any, probe: Callable[[Scene, Any], bool]) -> list[Row]:
-    extra = (lambda scene: at(field, value(scene))) if callable(value) else at(field, value)
+def enforced(requests: str, field: str, value: Any, probe: Callable[[Scenario, Any], bool]) -> list[Row]:
+    extra = (lambda scenario: at(field, value(scenario))) if callable(value) else at(field, value)
     return [Row("enforced", request, field, extra, probe) for request in requests.split()]
 
 
@@ -474,8 +479,8 @@ FIELDS = [
 
 
 @pytest.fixture
-def new_scene(pool, owner, request) -> Callable[[], Scene]:
-    return lambda: Scene(pool, owner, request.getfixturevalue)
+def new_scenario(pool, owner, request) -> Callable[[], Scenario]:
+    return lambda: Scenario(pool, owner, request.getfixturevalue)
 
 
 @pytest.fixture(scope="module")
@@ -485,21 +490,21 @@ def controls() -> set[Any]:
 
 
 @pytest.mark.parametrize("row", FIELDS, ids=lambda row: f"{row.verdict}-{row.request}-{row.field}")
-def test_a_restriction_is_enforced_or_rejected(row: Row, new_scene, controls) -> None:
-    scene = new_scene()
+def test_a_restriction_is_enforced_or_rejected(row: Row, new_scenario, controls) -> None:
+    scenario = new_scenario()
     extra = row.extra
-    reply = getattr(scene, row.request)(extra(scene) if callable(extra) else extra)
+    reply = getattr(scenario, row.request)(extra(scenario) if callable(extra) else extra)
     if row.verdict == "rejected":
         assert (reply.status, reply.code) == (400, "BadParameter"), reply.value
         assert row.field in reply.value["error"]["message"]
-        assert scene.pool.records() == scene.before
+        assert scenario.pool.records() == scenario.before
         return
-    response = made(reply)
+    response = body_of(reply)
     if row.probe:
-        assert not row.probe(scene, response), "the field was dropped"
+        assert not row.probe(scenario, response), "the field was dropped"
         if (row.request, row.probe) not in controls:
-            control = new_scene()
-            assert row.probe(control, made(getattr(control, row.request)({}))), "the probe always fails"
+            control = new_scenario()
+            assert row.probe(control, body_of(getattr(control, row.request)({}))), "the probe always fails"
             controls.add((row.request, row.probe))
 
 
@@ -517,75 +522,77 @@ def test_a_restriction_is_enforced_or_rejected(row: Row, new_scene, controls) ->
     ],
     ids=json.dumps,
 )
-def test_a_vault_patch_keeps_what_it_leaves_out(new_scene, patch: Any) -> None:
-    scene = new_scene()
+def test_a_vault_patch_keeps_what_it_leaves_out(new_scenario, patch: Any) -> None:
+    scenario = new_scenario()
     properties = {
-        **scene.policies({}),
+        **scenario.policies({}),
         "enableRbacAuthorization": False,
         "enablePurgeProtection": True,
         "networkAcls": {**DENY, "bypass": "AzureServices"},
         "sku": {"family": "A", "name": "premium"},
     }
-    expected = made(scene.put_vault({"properties": properties}))["properties"]
+    expected = body_of(scenario.put_vault({"properties": properties}))["properties"]
     if "198.51.100.1" in str(patch):
         expected = merged(expected, patch["properties"])
-    assert made(scene.call("PATCH", scene.resource, patch))["properties"] == expected
-    assert scene.vault("GET", "/secrets").value["error"]["innererror"]["code"] == "ForbiddenByFirewall"
+    assert body_of(scenario.call("PATCH", scenario.resource, patch))["properties"] == expected
+    assert scenario.vault("GET", "/secrets").value["error"]["innererror"]["code"] == "ForbiddenByFirewall"
 
 
-def test_a_key_patch_keeps_what_it_leaves_out(new_scene) -> None:
-    scene = new_scene()
+def test_a_key_patch_keeps_what_it_leaves_out(new_scenario) -> None:
+    scenario = new_scenario()
     attributes = {"enabled": False, "exp": FUTURE, "nbf": PAST}
-    policy = scene.policy(immutable=True)
-    before = made(
-        scene.create_exportable_key(
+    policy = scenario.policy(immutable=True)
+    before = body_of(
+        scenario.create_exportable_key(
             {"attributes": attributes, "key_ops": ["verify"], "release_policy": policy}
         )
     )
     patch = {"attributes": {"enabled": None}, "key_ops": [], "release_policy": {}, "tags": None}
-    after = made(scene.call("PATCH", scene.key, patch))
+    after = body_of(scenario.call("PATCH", scenario.key, patch))
     assert after == merged(before, at("attributes.updated", after["attributes"]["updated"]))
 
 
-def test_an_ekm_patch_keeps_what_it_leaves_out(new_scene) -> None:
-    scene = new_scene()
-    before = made(scene.connect_ekm({"server_subject_common_name": "pinned", "path_prefix": "/a"}))
+def test_an_ekm_patch_keeps_what_it_leaves_out(new_scenario) -> None:
+    scenario = new_scenario()
+    before = body_of(scenario.connect_ekm({"server_subject_common_name": "pinned", "path_prefix": "/a"}))
     required = {name: before[name] for name in ("host", "server_ca_certificates")}
-    assert made(scene.call("PATCH", "/ekm", {**required, "path_prefix": "/b"})) == {
+    assert body_of(scenario.call("PATCH", "/ekm", {**required, "path_prefix": "/b"})) == {
         **before,
         "path_prefix": "/b",
     }
-    assert "pinned" not in made(scene.call("PATCH", "/ekm", {"server_subject_common_name": ""})).values()
+    assert (
+        "pinned" not in body_of(scenario.call("PATCH", "/ekm", {"server_subject_common_name": ""})).values()
+    )
 
 
-def test_an_ekm_patch_does_not_undo_a_concurrent_one(new_scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    scene = new_scene()
-    made(scene.connect_ekm({}))
+def test_an_ekm_patch_does_not_undo_a_concurrent_one(new_scenario, monkeypatch: pytest.MonkeyPatch) -> None:
+    scenario = new_scenario()
+    body_of(scenario.connect_ekm({}))
     record = ExternalKeys._record  # runs between the read and the commit
 
     def overtaken(*args: Any, **kwargs: Any) -> Any:
         monkeypatch.setattr(ExternalKeys, "_record", record)
-        made(scene.call("PATCH", "/ekm", {"server_subject_common_name": "pinned"}))
+        body_of(scenario.call("PATCH", "/ekm", {"server_subject_common_name": "pinned"}))
         return record(*args, **kwargs)
 
     monkeypatch.setattr(ExternalKeys, "_record", overtaken)
-    after = made(scene.call("PATCH", "/ekm", {"path_prefix": "/b"}))
+    after = body_of(scenario.call("PATCH", "/ekm", {"path_prefix": "/b"}))
     assert (after["server_subject_common_name"], after["path_prefix"]) == ("pinned", "/b")
 
 
-def test_a_get_or_list_permission_still_allows_its_own_operation(new_scene) -> None:
-    scene = new_scene()
-    made(scene.put_policy({"permissions": {"keys": ["get"], "certificates": ["list", "getissuers"]}}))
+def test_a_get_or_list_permission_still_allows_its_own_operation(new_scenario) -> None:
+    scenario = new_scenario()
+    body_of(scenario.put_policy({"permissions": {"keys": ["get"], "certificates": ["list", "getissuers"]}}))
     paths = ("/keys/k", "/deletedkeys/k", "/certificates", "/deletedcertificates", "/certificates/issuers/i")
-    assert [scene.vault("GET", path).status for path in paths] == [404, 404, 200, 200, 404]
+    assert [scenario.vault("GET", path).status for path in paths] == [404, 404, 200, 200, 404]
 
 
-def test_the_largest_vault_fits_the_limit_on_values(new_scene) -> None:
+def test_the_largest_vault_fits_the_limit_on_values(new_scenario) -> None:
     permissions: dict[str, list[str]] = {}
     for name in PERMISSIONS:
         permissions.setdefault(name.partition("/")[0], []).append(name.partition("/")[2])
     entry = {"tenantId": TENANT, "objectId": OTHER, "applicationId": None, "permissions": permissions}
-    made(new_scene().put_vault(at("properties.accessPolicies", [entry] * limits.ACCESS_POLICIES_MAX)))
+    body_of(new_scenario().put_vault(at("properties.accessPolicies", [entry] * limits.ACCESS_POLICIES_MAX)))
 
 
 @pytest.mark.parametrize(
@@ -593,18 +600,18 @@ def test_the_largest_vault_fits_the_limit_on_values(new_scene) -> None:
     [b"[" * 300 + b"]" * 300, b"[" * 100_000, b"[" + b"[]," * 200_000 + b"0]", b"1e999", b'"\\ud800"'],
     ids=["deep", "deeper", "wide", "huge-number", "lone-surrogate"],
 )
-def test_a_pathological_body_is_a_400(new_scene, value: bytes) -> None:
+def test_a_pathological_body_is_a_400(new_scenario, value: bytes) -> None:
     """G8: a deeply nested value was stored with the vault, which then could not be rendered."""
-    scene = new_scene()
-    made(scene.put_vault({}))
+    scenario = new_scenario()
+    body_of(scenario.put_vault({}))
     for method in ("PUT", "PATCH"):
-        assert scene.call(method, scene.resource, b'{"properties": {"sku": %b}}' % value).status == 400
-    made(scene.call("GET", scene.resource))
+        assert scenario.call(method, scenario.resource, b'{"properties": {"sku": %b}}' % value).status == 400
+    body_of(scenario.call("GET", scenario.resource))
 
 
-def test_the_lifetime_action_of_a_rotation_policy_is_enforced(new_scene) -> None:
-    scene = new_scene()
-    made(scene.set_rotation_policy({}))
-    first = made(scene.call("GET", scene.key))["key"]["kid"]
-    scene.pool.clock.advance(days=31)
-    until(lambda: made(scene.call("GET", scene.key))["key"]["kid"] != first, 60, "the rotation")
+def test_the_lifetime_action_of_a_rotation_policy_is_enforced(new_scenario) -> None:
+    scenario = new_scenario()
+    body_of(scenario.set_rotation_policy({}))
+    first = body_of(scenario.call("GET", scenario.key))["key"]["kid"]
+    scenario.pool.clock.advance(days=31)
+    until(lambda: body_of(scenario.call("GET", scenario.key))["key"]["kid"] != first, 60, "the rotation")

@@ -14,7 +14,7 @@ from hsm_pool.partition.core.access.vault_access import VAULT_ADMINISTRATOR
 from tests.in_process.pool import InProcessPool
 from tests.support.rest_client import Reply, RestClient
 from tests.support.running_pool import mhsm
-from tests.support.vault_client import VaultClient, made
+from tests.support.vault_client import VaultClient, body_of
 
 ROLE = VAULT_ADMINISTRATOR.role_definition_id
 VAULTS = f"/subscriptions/{uuid.UUID(int=1)}/resourceGroups/g/providers/Microsoft.KeyVault/vaults"
@@ -31,7 +31,7 @@ def pool(make_api_pool, officers) -> InProcessPool:
     return created
 
 
-class Scene:
+class Scenario:
     """A vault with the secrets app-db and root, its owner, and a user who has no role yet."""
 
     def __init__(self, pool: InProcessPool) -> None:
@@ -40,9 +40,9 @@ class Scene:
         self.principal, self.scope = user.principal, f"/vaults/{self.name}"
         self.owner, self.user = VaultClient(self._owner, self.name), VaultClient(user, self.name)
         self.assignment = f"/providers/Microsoft.Authorization/roleAssignments/{uuid.uuid4()}"
-        made(self.manage("PUT", "", {"tenantId": str(uuid.UUID(int=1)), "enableRbacAuthorization": True}))
+        body_of(self.manage("PUT", "", {"tenantId": str(uuid.UUID(int=1)), "enableRbacAuthorization": True}))
         for name in ("app-db", "root"):
-            made(self.owner("PUT", f"/secrets/{name}", {"value": "v"}))
+            body_of(self.owner("PUT", f"/secrets/{name}", {"value": "v"}))
 
     def manage(self, method: str, path: str, properties: Any = None) -> Reply:
         body = properties and {"properties": properties}
@@ -58,20 +58,20 @@ class Scene:
 
 
 @pytest.fixture
-def scene(pool: InProcessPool) -> Scene:
-    return Scene(pool)
+def scenario(pool: InProcessPool) -> Scenario:
+    return Scenario(pool)
 
 
-def test_every_secret_operation_is_restricted(scene: Scene) -> None:
-    made(scene.assign(condition=APP_ONLY))
+def test_every_secret_operation_is_restricted(scenario: Scenario) -> None:
+    body_of(scenario.assign(condition=APP_ONLY))
 
     def both(method: str, path: str, body: Any = None) -> Any:
         """Return the owner's response for root, after the user succeeded only for app-db."""
-        denied = scene.user(method, path.format("root"), body)
+        denied = scenario.user(method, path.format("root"), body)
         assert (denied.status, denied.value["error"]["innererror"]["code"]) == (403, "ForbiddenByRbac"), path
-        allowed = scene.user(method, path.format("app-db"), body)
+        allowed = scenario.user(method, path.format("app-db"), body)
         assert allowed.status in {200, 204}, path
-        return allowed.value, scene.owner(method, path.format("root"), body).value
+        return allowed.value, scenario.owner(method, path.format("root"), body).value
 
     both("PUT", "/secrets/{}", {"value": "new"})
     both("GET", "/secrets/{}")
@@ -80,56 +80,56 @@ def test_every_secret_operation_is_restricted(scene: Scene) -> None:
     allowed_backup, denied_backup = both("POST", "/secrets/{}/backup")
     both("DELETE", "/secrets/{}")
     both("GET", "/deletedsecrets/{}")
-    assert [scene.user("GET", path).status for path in ("/secrets", "/deletedsecrets")] == [403, 403]
+    assert [scenario.user("GET", path).status for path in ("/secrets", "/deletedsecrets")] == [403, 403]
     both("POST", "/deletedsecrets/{}/recover")
     both("DELETE", "/secrets/{}")
     both("DELETE", "/deletedsecrets/{}")
-    assert scene.user("POST", "/secrets/restore", denied_backup).status == 403
-    assert scene.owner("GET", "/secrets/root").status == 404
-    made(scene.user("POST", "/secrets/restore", allowed_backup))
+    assert scenario.user("POST", "/secrets/restore", denied_backup).status == 403
+    assert scenario.owner("GET", "/secrets/root").status == 404
+    body_of(scenario.user("POST", "/secrets/restore", allowed_backup))
 
 
-def test_a_denial_names_the_condition_only_if_that_is_its_cause(scene: Scene) -> None:
+def test_a_denial_names_the_condition_only_if_that_is_its_cause(scenario: Scenario) -> None:
     def blames_condition(path: str) -> bool:
-        return "condition is not met" in scene.user("GET", path).value["error"]["message"]
+        return "condition is not met" in scenario.user("GET", path).value["error"]["message"]
 
     assert not blames_condition("/secrets/root")
-    made(scene.assign(condition=APP_ONLY))
+    body_of(scenario.assign(condition=APP_ONLY))
     assert (blames_condition("/secrets/root"), blames_condition("/keys/root")) == (True, False)
 
 
-def test_the_secret_of_a_certificate_is_restricted(scene: Scene) -> None:
-    made(scene.assign(condition=APP_ONLY))
+def test_the_secret_of_a_certificate_is_restricted(scenario: Scenario) -> None:
+    body_of(scenario.assign(condition=APP_ONLY))
     policy = {"key_props": {"kty": "EC"}, "x509_props": {"subject": "CN=a"}, "issuer": {"name": "Self"}}
     for name in ("app-tls", "tls"):
-        assert scene.owner("POST", f"/certificates/{name}/create", {"policy": policy}).status == 202
-    assert (scene.reads("app-tls"), scene.reads("tls")) == (True, False)
+        assert scenario.owner("POST", f"/certificates/{name}/create", {"policy": policy}).status == 202
+    assert (scenario.reads("app-tls"), scenario.reads("tls")) == (True, False)
 
 
-def test_an_update_applies_at_once_and_removes_a_condition_only_on_request(scene: Scene) -> None:
-    made(scene.assign())
-    assert scene.reads("root")  # this fills the authorization cache
-    created = made(scene.assign(condition=APP_ONLY, conditionVersion="2.0"))
+def test_an_update_applies_at_once_and_removes_a_condition_only_on_request(scenario: Scenario) -> None:
+    body_of(scenario.assign())
+    assert scenario.reads("root")  # this fills the authorization cache
+    created = body_of(scenario.assign(condition=APP_ONLY, conditionVersion="2.0"))
     assert (created["properties"]["condition"], created["properties"]["conditionVersion"]) == (
         APP_ONLY,
         "2.0",
     )
-    assert not scene.reads("root")
+    assert not scenario.reads("root")
     for update in (
         {"description": "d"},
         {"condition": None},
         {"condition": APP_ONLY, "conditionVersion": "1.0"},
     ):
-        assert scene.assign(**update).status == 400
-    assert made(scene.manage("GET", scene.assignment)) == created
-    assert created in made(scene.manage("GET", scene.assignment.rpartition("/")[0]))["value"]
-    assert "condition" not in made(scene.assign(condition=""))["properties"]
-    assert scene.reads("root")
+        assert scenario.assign(**update).status == 400
+    assert body_of(scenario.manage("GET", scenario.assignment)) == created
+    assert created in body_of(scenario.manage("GET", scenario.assignment.rpartition("/")[0]))["value"]
+    assert "condition" not in body_of(scenario.assign(condition=""))["properties"]
+    assert scenario.reads("root")
 
 
-def test_the_cli_and_the_typed_client(pool: InProcessPool, scene: Scene) -> None:
+def test_the_cli_and_the_typed_client(pool: InProcessPool, scenario: Scenario) -> None:
     def role_assignment(*arguments: str) -> str:
-        options = ("--scope", scene.scope, "--data-dir", str(pool.directory))
+        options = ("--scope", scenario.scope, "--data-dir", str(pool.directory))
         return mhsm("role", "assignment", *arguments, *options).stdout
 
     grant = ("--role", ROLE, "--assignee", "client/application")
@@ -137,24 +137,24 @@ def test_the_cli_and_the_typed_client(pool: InProcessPool, scene: Scene) -> None
     assert created["role_assignment"]["condition"] == APP_ONLY
     assert " ".join(APP_ONLY.split()) in role_assignment("list")
     with pool.client() as application:
-        application.get_secret(f"vaults/{scene.name}/secrets/app-db")
+        application.get_secret(f"vaults/{scenario.name}/secrets/app-db")
         with pytest.raises(PermissionDenied, match="condition is not met") as denied:
-            application.get_secret(f"vaults/{scene.name}/secrets/root")
-    assert failure_of(denied.value).next_steps == f"mhsm role assignment list --scope {scene.scope}"
+            application.get_secret(f"vaults/{scenario.name}/secrets/root")
+    assert failure_of(denied.value).next_steps == f"mhsm role assignment list --scope {scenario.scope}"
     with pool.client("administrator") as administrator:
         with pytest.raises(RoleAssignmentExists, match="condition differs"):
-            administrator.create_role_assignment("client/application", ROLE, scene.scope)
+            administrator.create_role_assignment("client/application", ROLE, scenario.scope)
         for scope, condition in (
-            (scene.scope, ""),
-            (scene.scope, "true"),
-            (f"{scene.scope}/keys/k", APP_ONLY),
+            (scenario.scope, ""),
+            (scenario.scope, "true"),
+            (f"{scenario.scope}/keys/k", APP_ONLY),
         ):
             with pytest.raises(InvalidField, match="condition"):
-                administrator.create_role_assignment(scene.principal, ROLE, scope, condition=condition)
+                administrator.create_role_assignment(scenario.principal, ROLE, scope, condition=condition)
 
 
-def test_a_condition_is_rejected_while_a_partition_is_older(pool, scene: Scene, monkeypatch) -> None:
+def test_a_condition_is_rejected_while_a_partition_is_older(pool, scenario: Scenario, monkeypatch) -> None:
     for server in pool.servers:
         monkeypatch.setattr(type(server.partition.serving().replica), "record_level", lambda _: 3)
     with pool.client("administrator") as administrator, pytest.raises(VersionsDiffer):
-        administrator.create_role_assignment(scene.principal, ROLE, scene.scope, condition=APP_ONLY)
+        administrator.create_role_assignment(scenario.principal, ROLE, scenario.scope, condition=APP_ONLY)

@@ -78,8 +78,8 @@ UNCONFIRMED = "UNCONFIRMED"
 """The security domain was downloaded over REST, and its download not polled yet."""
 OF_AN_ACTIVE_POOL = {"VerifySecurityDomain", "RotateKeyEncryptionKey", "NewGeneration"}
 """Ceremonies that are rejected even for authorized callers while the pool is inactive or locked."""
-REFUSALS = {"PERMISSION_DENIED", "UNAUTHENTICATED", "NOT_ACTIVATED", "POOL_LOCKED", "RESTORE_STATE"}
-REFUSALS |= {"PARTITION_DRAINED", "PARTITION_QUARANTINED", "PARTITION_STARTING", "INTERNAL"}
+REJECTIONS = {"PERMISSION_DENIED", "UNAUTHENTICATED", "NOT_ACTIVATED", "POOL_LOCKED", "RESTORE_STATE"}
+REJECTIONS |= {"PARTITION_DRAINED", "PARTITION_QUARANTINED", "PARTITION_STARTING", "INTERNAL"}
 
 
 def slug(role: str) -> str:
@@ -87,31 +87,31 @@ def slug(role: str) -> str:
     return "of-" + role.lower().replace(" ", "-")
 
 
-def answer(channel: grpc.Channel, method: str, request: bytes = b"") -> str:
+def outcome_of(channel: grpc.Channel, method: str, request: bytes = b"") -> str:
     """Call a method; return the error reason if it concerns the caller or the pool, else "permitted"."""
 
-    def told() -> str | None:
-        reason = _answer(channel, method, request)
+    def attempt() -> str | None:
+        reason = _call_once(channel, method, request)
         return None if reason in BUSY else reason
 
-    reason = until(told, 60, f"an answer to {method}")
-    return reason if reason in REFUSALS else "permitted"
+    reason = until(attempt, 60, f"an answer to {method}")
+    return reason if reason in REJECTIONS else "permitted"
 
 
-def _answer(channel: grpc.Channel, method: str, request: bytes) -> str:
+def _call_once(channel: grpc.Channel, method: str, request: bytes) -> str:
     """Return the error reason, else "permitted"."""
     try:
         if method == STREAM:
             stream = channel.stream_stream(method)
-            (octets,) = stream(iter([request]), timeout=60)
-            response = crypto_pb2.StreamOperationsResponse.FromString(octets)
+            (content,) = stream(iter([request]), timeout=60)
+            response = crypto_pb2.StreamOperationsResponse.FromString(content)
             reason = reason_of(response.error)
         elif method == STREAM_CALLS:
             message = crypto_pb2.StreamCallsRequest(calls=[SIGN_CALL]).SerializeToString()
             (data,) = channel.stream_stream(method)(iter([message]), timeout=60)
             (result,) = crypto_pb2.StreamCallsResponse.FromString(data).results
             if result.deferred:
-                return _answer(channel, "/mhsm.crypto.v1.CryptoService/Sign", SIGN_CALL.request)
+                return _call_once(channel, "/mhsm.crypto.v1.CryptoService/Sign", SIGN_CALL.request)
             reason = reason_of(result.error)
         elif method == WATCH:
             next(channel.unary_stream(method)(request, timeout=60))
@@ -221,7 +221,7 @@ class Matrix:
         for who in WHO:
             with self.channel(who, index) as channel:
                 self.seen[state, who] = {
-                    method: answer(channel, method, requests.get(method, b""))
+                    method: outcome_of(channel, method, requests.get(method, b""))
                     for method in METHODS_OF_CLIENTS
                 }
 
@@ -231,34 +231,34 @@ class Matrix:
         for who, key in itertools.product((slug(role), f"key-{slug(role)}"), (SCOPED_KEY, "other")):
             with self.channel(who) as channel:
                 for method, request in requests_for(key).items():
-                    found[who, key, method] = answer(channel, method, request.SerializeToString())
+                    found[who, key, method] = outcome_of(channel, method, request.SerializeToString())
                 for operation, request in stream_requests_for(key).items():
-                    found[who, key, operation] = answer(channel, STREAM, request.SerializeToString())
+                    found[who, key, operation] = outcome_of(channel, STREAM, request.SerializeToString())
         return found
 
     def _cancel_ceremony(self) -> None:
         with self.pool.client("administrator", partition=0) as administrator:
-            under_way = administrator.get_ceremony(0)
-            if under_way:
-                administrator.cancel_ceremony(0, under_way.attempt_id)
+            in_progress = administrator.get_ceremony(0)
+            if in_progress:
+                administrator.cancel_ceremony(0, in_progress.attempt_id)
 
     def _unconfirmed(self, officers: list[TestOfficer]) -> None:
         """Download the security domain as Azure's clients do; the pool is active with the first poll."""
         client = RestClient(self.pool)
-        made = client.call("POST", DOWNLOAD, download_body(officers, 2))
-        assert made.status == 202
+        created = client.call("POST", DOWNLOAD, download_body(officers, 2))
+        assert created.status == 202
         until(lambda: all(self._holds_keys(index) for index in range(3)), 30, "the keys at every partition")
         # Empty requests are rejected before a service checks the state, so send ones that would succeed.
         self.call_everything(UNCONFIRMED, requests=well_formed(SCOPED_KEY))
         self._cancel_ceremony()
         self.pool.await_states(["PROVISIONED"] * 3)
-        client.follow(made)
+        client.follow(created)
         self.pool.officers = officers
         self.pool.await_states(["SERVING"] * 3)
 
     def _holds_keys(self, index: int) -> bool:
         with self.channel("nobody", index) as channel:
-            return answer(channel, f"{AUDIT}QueryRecords") == "PERMISSION_DENIED"
+            return outcome_of(channel, f"{AUDIT}QueryRecords") == "PERMISSION_DENIED"
 
     def _quarantined(self) -> None:
         """Tamper with the store, then repair it for the next start."""
@@ -591,14 +591,14 @@ def test_the_role_service_from_end_to_end(pool: RunningPool, clients: Clients) -
             role.role_name for role in administrator.list_role_definitions()
         ]
         request = {"request_id": "11111111-1111-4111-8111-111111111111"}
-        made = administrator.create_role_definition("readers", ["keys/read/action"], **request)
-        assert administrator.create_role_definition("readers", ["keys/read/action"], **request) == made
-        assert administrator.get_role_definition(made.role_definition_id) == made
-        assert made.role_type == roles_pb2.ROLE_TYPE_CUSTOM
-        assert list(made.data_actions) == ["Microsoft.KeyVault/managedHsm/keys/read/action"]
+        created = administrator.create_role_definition("readers", ["keys/read/action"], **request)
+        assert administrator.create_role_definition("readers", ["keys/read/action"], **request) == created
+        assert administrator.get_role_definition(created.role_definition_id) == created
+        assert created.role_type == roles_pb2.ROLE_TYPE_CUSTOM
+        assert list(created.data_actions) == ["Microsoft.KeyVault/managedHsm/keys/read/action"]
         with pytest.raises(PermissionDenied):
             list(reader.list_keys())
-        given = administrator.create_role_assignment("client/reader", made.role_definition_id)
+        given = administrator.create_role_assignment("client/reader", created.role_definition_id)
         assert administrator.get_role_assignment(given.name) == given
         assert list(administrator.list_role_assignments(principal_id="client/reader")) == [given]
         assert given in list(administrator.list_role_assignments("/keys"))
@@ -607,15 +607,15 @@ def test_the_role_service_from_end_to_end(pool: RunningPool, clients: Clients) -
             reader.create_key("forbidden", **EC)
         assert refused.value.metadata["action"] == "Microsoft.KeyVault/managedHsm/keys/create"
         with pytest.raises(RoleAssignmentExists):
-            administrator.create_role_assignment("client/reader", made.role_definition_id)
+            administrator.create_role_assignment("client/reader", created.role_definition_id)
         for page in (1, 2, 25):
             listed = list(administrator.list_role_assignments(page_size=page))
             assert listed == list(administrator.list_role_assignments())
-        administrator.delete_role_definition(made.role_definition_id)
+        administrator.delete_role_definition(created.role_definition_id)
         with pytest.raises(PermissionDenied):
             list(reader.list_keys())
         with pytest.raises(RoleDefinitionNotFound):
-            administrator.get_role_definition(made.role_definition_id)
+            administrator.get_role_definition(created.role_definition_id)
         assert administrator.delete_role_assignment(given.name) == given
         with pytest.raises(RoleAssignmentNotFound):
             administrator.get_role_assignment(given.name)
@@ -672,18 +672,18 @@ def test_a_policy_administrator_of_a_key_cannot_assign_at_other_scopes(
 
 
 def test_the_asyncio_client_manages_roles(pool: RunningPool) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with AsyncPool.connect(pool.directory, "administrator") as administrator:
-            made = await administrator.create_role_definition("of-aio", ["keys/read/action"])
-            assert made in [role async for role in administrator.list_role_definitions()]
-            assert await administrator.get_role_definition(made.role_definition_id) == made
-            given = await administrator.create_role_assignment("client/aio", made.role_definition_id)
+            created = await administrator.create_role_definition("of-aio", ["keys/read/action"])
+            assert created in [role async for role in administrator.list_role_definitions()]
+            assert await administrator.get_role_definition(created.role_definition_id) == created
+            given = await administrator.create_role_assignment("client/aio", created.role_definition_id)
             assert await administrator.get_role_assignment(given.name) == given
             assert [a async for a in administrator.list_role_assignments("/", "client/aio")] == [given]
             assert await administrator.delete_role_assignment(given.name) == given
-            assert await administrator.delete_role_definition(made.role_definition_id) == made
+            assert await administrator.delete_role_definition(created.role_definition_id) == created
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_the_command_manages_roles(pool: RunningPool) -> None:
@@ -700,8 +700,10 @@ def test_the_command_manages_roles(pool: RunningPool) -> None:
     def run(*arguments: str) -> Any:
         return json.loads(mhsm("role", *arguments, *at, "--json").stdout)
 
-    made = run("definition", "create", "cli signers", "--data-action", "keys/sign/action")["role_definition"]
-    assert run("definition", "show", "CLI signers")["role_definition"] == made
+    created = run("definition", "create", "cli signers", "--data-action", "keys/sign/action")[
+        "role_definition"
+    ]
+    assert run("definition", "show", "CLI signers")["role_definition"] == created
     assert len(run("definition", "list")["role_definitions"]) >= 10
     given = run(
         "assignment", "create", "--role", "cli signers", "--assignee", "client/cli", "--scope", "/keys/cli"
@@ -726,7 +728,7 @@ def test_the_command_manages_roles(pool: RunningPool) -> None:
     assert len(run("definition", "list", "--as", "cli")["role_definitions"]) >= 10
     run("assignment", "delete", reader["role_assignment"]["name"])
     run("assignment", "delete", given["name"], "--scope", "/keys/cli")
-    run("definition", "delete", made["roleDefinitionId"])
+    run("definition", "delete", created["roleDefinitionId"])
     built_in = mhsm("role", "definition", "delete", "Crypto User", *at, check=False)
     assert (built_in.returncode, "built-in" in built_in.stderr) == (1, True)
 

@@ -17,7 +17,7 @@ from hsm_pool.partition.core.access.vault_access import SECRETS_USER, VAULT_ADMI
 from hsm_pool.partition.store import leases
 from tests.in_process.pool import InProcessPool
 from tests.support.rest_client import Reply, RestClient
-from tests.support.vault_client import made
+from tests.support.vault_client import body_of
 
 pytestmark = pytest.mark.slow
 
@@ -44,14 +44,14 @@ class Client:
     def new_vault(self, body: Any = RBAC, vaults: str = VAULTS) -> tuple[str, str]:
         """Return the resource ID and the host name of a new vault."""
         name = f"v{uuid.uuid4().hex[:20]}"
-        made(self(ARM, "PUT", f"{vaults}/{name}", body))
+        body_of(self(ARM, "PUT", f"{vaults}/{name}", body))
         return f"{vaults}/{name}", f"{name}.vault.localhost"
 
 
 @pytest.fixture(scope="module")
 def client(api_pool: InProcessPool) -> Client:
     created = Client(api_pool)
-    made(created(ARM, "PUT", f"{VAULTS}/data", RBAC))
+    body_of(created(ARM, "PUT", f"{VAULTS}/data", RBAC))
     return created
 
 
@@ -207,9 +207,9 @@ ROUND_TRIPS = {
 @pytest.mark.parametrize("case", ROUND_TRIPS.values(), ids=ROUND_TRIPS)
 def test_round_trip(client: Client, case: RoundTrip) -> None:
     for method, below, body in case.requests:
-        made(client(case.host, method, posixpath.normpath(case.path + below), body))
+        body_of(client(case.host, method, posixpath.normpath(case.path + below), body))
     expected = case.expected or case.requests[-1][2]
-    assert written_part(made(client(case.host, "GET", case.path)), expected) == expected
+    assert written_part(body_of(client(case.host, "GET", case.path)), expected) == expected
 
 
 def test_policies_are_enforced_as_written_and_grpc_returns_their_effect(
@@ -223,14 +223,14 @@ def test_policies_are_enforced_as_written_and_grpc_returns_their_effect(
     with api_pool.client("administrator") as administrator:
         (effective,) = administrator.get_vault(vault.rpartition("/")[2]).access_policies
     assert (effective.principal_id, effective.permissions) == (me, ["secrets/get", "keys/list"])
-    made(client(ARM, "PUT", f"{vault}/accessPolicies/remove", with_policies(policy(me, keys=["list"]))))
+    body_of(client(ARM, "PUT", f"{vault}/accessPolicies/remove", with_policies(policy(me, keys=["list"]))))
     assert client(host, "GET", "/keys").status == 403
     assert client(ARM, "PUT", vault, with_policies(policy(me, storage=["Fly"]))).status == 400
 
 
 @pytest.mark.full
 def test_grpc_returns_key_operations_in_enum_order(client: Client, api_pool: InProcessPool) -> None:
-    made(client(HSM, "POST", "/keys/ordered/create", CREATE_ORDERED_KEY[2]))
+    body_of(client(HSM, "POST", "/keys/ordered/create", CREATE_ORDERED_KEY[2]))
     with api_pool.client("application") as application:
         assert application.get_key("keys/ordered").key_operations == [3, 4]
 
@@ -242,9 +242,9 @@ def test_details_are_not_stored_while_an_older_partition_runs(
     """An older partition would deny a permission with capital letters, and reject a storage permission."""
     monkeypatch.setattr(leases.Leases, "record_level", lambda _: 2)
     vault, _ = client.new_vault(with_policies(policy(BOB, keys=["Get"], storage=["Get"]), policy(ALICE)))
-    (stored,) = made(client(ARM, "GET", vault))["properties"]["accessPolicies"]
+    (stored,) = body_of(client(ARM, "GET", vault))["properties"]["accessPolicies"]
     assert stored == policy(BOB, keys=["get"], secrets=[], certificates=[], storage=[])
-    created = made(client(ARM, "PUT", f"{vault}{ASSIGNMENTS}/{ALICE}", DESCRIBED))
+    created = body_of(client(ARM, "PUT", f"{vault}{ASSIGNMENTS}/{ALICE}", DESCRIBED))
     assert "description" not in created["properties"]
 
 
@@ -257,9 +257,9 @@ def test_details_are_not_stored_while_an_older_partition_runs(
     ],
 )
 def test_vault_uri_and_default_tenant(client: Client, host: str, uri: str) -> None:
-    properties = made(client(host, "GET", f"{VAULTS}/data"))["properties"]
-    subscription = made(client(host, "GET", SUBSCRIPTION))
-    (tenant,) = made(client(host, "GET", "/tenants"))["value"]
+    properties = body_of(client(host, "GET", f"{VAULTS}/data"))["properties"]
+    subscription = body_of(client(host, "GET", SUBSCRIPTION))
+    (tenant,) = body_of(client(host, "GET", "/tenants"))["value"]
     assert (properties["vaultUri"], subscription["id"]) == (uri, SUBSCRIPTION)
     assert properties["tenantId"] == subscription["tenantId"] == tenant["tenantId"]
 
@@ -277,15 +277,15 @@ def test_an_implicit_role_can_be_assigned_explicitly(
             scope, data_host = client.new_vault()
         host, role = ARM, VAULT_ADMINISTRATOR
     path, body = f"{scope}{ASSIGNMENTS}/{uuid.uuid4()}", assignment(role, client.principal)
-    created = made(client(host, "PUT", path, body))
-    assert made(client(host, "PUT", path, body)) == made(client(host, "GET", path)) == created
+    created = body_of(client(host, "PUT", path, body))
+    assert body_of(client(host, "PUT", path, body)) == body_of(client(host, "GET", path)) == created
     duplicate = client(host, "PUT", f"{scope}{ASSIGNMENTS}/{uuid.uuid4()}", body)
     assert (duplicate.status, duplicate.code) == (409, "RoleAssignmentExists" if scope else "Conflict")
     assert client(host, "PUT", path, assignment(role, BOB)).status == 409
-    assert made(client(host, "DELETE", path)) == created
+    assert body_of(client(host, "DELETE", path)) == created
     assert client(host, "GET", path).status == 404
     # Terraform deletes the assignment first unless the keys depend on it.
-    made(client(data_host, "GET", "/keys"))
+    body_of(client(data_host, "GET", "/keys"))
 
 
 @pytest.mark.full
@@ -313,15 +313,15 @@ def test_assignments_are_listed_at_every_scope(client: Client, monkeypatch: pyte
     secret, elsewhere = f"{vault}/secrets/s", f"{VAULTS}/data"
     for scope in ("", vault, secret, other, elsewhere):
         path = f"{scope}{ASSIGNMENTS}/{uuid.uuid4()}"
-        made(client(ARM if scope else HSM, "PUT", path, assignment(SECRETS_USER, principal)))
-    made(client(HSM, "PUT", f"{ASSIGNMENTS}/{uuid.uuid4()}", assignment(CRYPTO_USER, principal)))
+        body_of(client(ARM if scope else HSM, "PUT", path, assignment(SECRETS_USER, principal)))
+    body_of(client(HSM, "PUT", f"{ASSIGNMENTS}/{uuid.uuid4()}", assignment(CRYPTO_USER, principal)))
     monkeypatch.setattr(limits, "PAGE_SIZE_MAX", 2)
 
     def listed(scope: str, prefix: str = "") -> list[str]:
         query = quote(f"{prefix}principalId eq '{principal}'")
         path, found = f"{scope}{ASSIGNMENTS}?$filter={query}", []
         while path:
-            page = made(client(ARM, "GET", path))
+            page = body_of(client(ARM, "GET", path))
             found += [quote(one["properties"]["scope"]) for one in page["value"]]
             path = page.get("nextLink", "").removeprefix(f"https://{ARM}")
         return sorted(found)
@@ -330,7 +330,7 @@ def test_assignments_are_listed_at_every_scope(client: Client, monkeypatch: pyte
     assert listed(group) == listed(vault) == listed(secret) == ["/", vault, secret]
     assert listed(vault, "atScope() and ") == ["/", vault]
     assert listed(subscription, "atScope() and ") == ["/"]
-    made(client(ARM, "DELETE", other))
+    body_of(client(ARM, "DELETE", other))
     assert listed(subscription) == ["/", vault, secret]
     assert client(ARM, "GET", f"{group}{ASSIGNMENTS}/{ALICE}").status == 400
 
@@ -338,7 +338,7 @@ def test_assignments_are_listed_at_every_scope(client: Client, monkeypatch: pyte
 @pytest.mark.parametrize("scope", ["", SUBSCRIPTION, f"{SUBSCRIPTION}/resourceGroups/g", f"{VAULTS}/data"])
 def test_role_definitions_at_every_scope(client: Client, scope: str) -> None:
     query = quote(f"roleName eq '{SECRETS_USER.role_name}'")
-    (found,) = made(client(ARM, "GET", f"{scope}{DEFINITIONS}?$filter={query}"))["value"]
+    (found,) = body_of(client(ARM, "GET", f"{scope}{DEFINITIONS}?$filter={query}"))["value"]
     assert found["id"] == f"{scope and SUBSCRIPTION}{DEFINITIONS}/{SECRETS_USER.role_definition_id}"
-    assert made(client(ARM, "GET", found["id"])) == found
+    assert body_of(client(ARM, "GET", found["id"])) == found
     assert client(ARM, "GET", f"{scope}{DEFINITIONS}/{CRYPTO_USER.role_definition_id}").status == 404

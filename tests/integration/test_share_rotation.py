@@ -125,9 +125,9 @@ def test_a_share_submitted_for_a_proof_cannot_authorize_a_rotation(
     own = make_officers(3)
     with pool.client("administrator") as client:
         begun = client.rotate_shares([officer.certificate_der for officer in own], 2, 0)
-        told = security_domain_pb2.Ceremony()
-        told.CopyFrom(begun)
-        told.purpose = security_domain_pb2.CEREMONY_PURPOSE_VERIFICATION
+        ceremony = security_domain_pb2.Ceremony()
+        ceremony.CopyFrom(begun)
+        ceremony.purpose = security_domain_pb2.CEREMONY_PURPOSE_VERIFICATION
         others = security_domain_pb2.Ceremony()
         others.CopyFrom(begun)
         others.new_officers[0] = begun.new_officers[1]
@@ -135,16 +135,16 @@ def test_a_share_submitted_for_a_proof_cannot_authorize_a_rotation(
         fewer.CopyFrom(begun)
         fewer.new_required = 3
         for officer in officers:
-            for said in (told, others, fewer):
+            for variant in (ceremony, others, fewer):
                 with pytest.raises(ShareRefused, match="approved a different"):
-                    client.submit_share(0, begun.attempt_id, pool.submission(officer, said))
+                    client.submit_share(0, begun.attempt_id, pool.submission(officer, variant))
         assert client.get_ceremony(0).accepted == 0
         client.cancel_ceremony(0, begun.attempt_id)
         proof = client.verify_security_domain(0)
-        told.CopyFrom(proof)
-        told.purpose = security_domain_pb2.CEREMONY_PURPOSE_RECOVERY
+        ceremony.CopyFrom(proof)
+        ceremony.purpose = security_domain_pb2.CEREMONY_PURPOSE_RECOVERY
         with pytest.raises(ShareRefused, match="approved a different"):
-            client.submit_share(0, proof.attempt_id, pool.submission(officers[0], told))
+            client.submit_share(0, proof.attempt_id, pool.submission(officers[0], ceremony))
         client.cancel_ceremony(0, proof.attempt_id)
 
 

@@ -47,27 +47,27 @@ def ask(pool: RunningPool, user: RestClient) -> Reply | None:
     """Send a request on a new connection; return None if the connection fails (clients then retry)."""
     path = "/keys/shared?api-version=7.5"
 
-    def answered() -> Reply | None:
+    def attempt() -> Reply | None:
         reply = send(port(pool), pool.connection.client_ca_file, "GET", path, None, user.authorization)
         return None if reply.status == 503 else reply  # its partition has no lease at the moment
 
     try:
-        return until(answered, 60, "an answer")
+        return until(attempt, 60, "an answer")
     except (ConnectionError, ssl.SSLError):
         return None
 
 
-def asked(pool: RunningPool, user: RestClient) -> list[Reply | None]:
+def send_requests(pool: RunningPool, user: RestClient) -> list[Reply | None]:
     return [ask(pool, user) for _ in range(_REQUESTS)]
 
 
-def all_answered(pool: RunningPool, user: RestClient) -> float | None:
+def all_served(pool: RunningPool, user: RestClient) -> float | None:
     """Return the start time of a round in which all new connections succeeded; None if one failed.
 
     Connections fail briefly when a busy machine lets the partitions' leases expire.
     """
     began = time.monotonic()
-    return began if {reply and reply.status for reply in asked(pool, user)} == {200} else None
+    return began if {reply and reply.status for reply in send_requests(pool, user)} == {200} else None
 
 
 def partition_process(pool: RunningPool, index: int) -> int:
@@ -78,9 +78,9 @@ def partition_process(pool: RunningPool, index: int) -> int:
 
 def test_a_drained_partition_accepts_no_connections(whole: RunningPool, user: RestClient) -> None:
     """All partitions serve on one port, and the client addresses none of them directly."""
-    until(lambda: all_answered(whole, user), 60, "all three")
+    until(lambda: all_served(whole, user), 60, "all three")
     drain_now(whole, 1)
-    until(lambda: all_answered(whole, user), 60, "the other two")
+    until(lambda: all_served(whole, user), 60, "the other two")
     assert mhsm_fabric(whole, "resume", "1").returncode == 0
 
 
@@ -89,12 +89,12 @@ def test_all_connections_succeed_after_a_roll_out(whole: RunningPool, user: Rest
     """Each partition stopped listening when it was drained, and again when its process exited."""
     assert mhsm_fabric(whole, "restart", "--all").returncode == 0
     whole.await_states(["SERVING"] * 3)
-    until(lambda: all_answered(whole, user), 60, "all listen")
+    until(lambda: all_served(whole, user), 60, "all listen")
 
 
 def test_a_killed_partition_does_not_leave_clients_hanging(whole: RunningPool, user: RestClient) -> None:
     """A connection to it waits for the restart, and is closed only if that takes too long."""
-    began = until(lambda: all_answered(whole, user), 60, "all three")
+    began = until(lambda: all_served(whole, user), 60, "all three")
     os.kill(partition_process(whole, 0), signal.SIGKILL)
     with ThreadPoolExecutor(_REQUESTS) as threads:
         replies = list(threads.map(lambda _: ask(whole, user), range(_REQUESTS)))
@@ -111,12 +111,12 @@ def test_a_paused_partition_does_not_leave_clients_hanging(whole: RunningPool, u
         os.kill(paused, signal.SIGCONT)
         whole.await_states(["SERVING"] * 3)
         os.kill(paused, signal.SIGSTOP)
-        replies = asked(whole, user)
+        replies = send_requests(whole, user)
         return replies if None in replies else None
 
     try:
         replies = until(given, 60, "the kernel gives the paused partition connections")
         assert {reply.status for reply in replies if reply} == {200}
-        until(lambda: all_answered(whole, user), 60, "it is given none any more")
+        until(lambda: all_served(whole, user), 60, "it is given none any more")
     finally:
         os.kill(paused, signal.SIGCONT)

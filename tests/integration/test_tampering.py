@@ -27,7 +27,7 @@ from mhsm.keys.v1 import keys_pb2
 from mhsm.record.v1 import record_pb2
 from tests.selection import full_only
 from tests.support.running_pool import RunningPool, TestOfficer, until
-from tests.support.store_access import ChainWentOn, StoreAccess
+from tests.support.store_access import ChainAdvanced, StoreAccess
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 
@@ -38,7 +38,7 @@ Dump = dict[str, bytes]
 
 
 @dataclass
-class Story:
+class Scenario:
     """A pool, its public keys, and snapshots of its store."""
 
     pool: RunningPool
@@ -49,27 +49,27 @@ class Story:
 
 
 @pytest.fixture(scope="module")
-def story(make_pool: Callable[..., RunningPool], officers: list[TestOfficer]) -> Iterator[Story]:
+def scenario(make_pool: Callable[..., RunningPool], officers: list[TestOfficer]) -> Iterator[Scenario]:
     """An unattended pool, which restarts without officers."""
-    told = Story(make_pool(attended=False))
-    told.pool.activate(officers, 2)
-    tell(told)
-    yield told
-    told.pool.down()
+    scenario = Scenario(make_pool(attended=False))
+    scenario.pool.activate(officers, 2)
+    populate(scenario)
+    yield scenario
+    scenario.pool.down()
 
 
-def tell(told: Story) -> None:
+def populate(scenario: Scenario) -> None:
     """Create keys, snapshot the store, make more changes, and snapshot it again."""
-    with told.pool.client() as client, StoreAccess(told.pool.connection) as store:
+    with scenario.pool.client() as client, StoreAccess(scenario.pool.connection) as store:
         for name in ("first", "second", "disabled"):
             key = client.create_key(name, **EC)
             public = serialization.load_der_public_key(key.public_key_der)
             assert isinstance(public, ec.EllipticCurvePublicKey)
-            told.public_keys[name] = public
-        told.before = store.dump()
+            scenario.public_keys[name] = public
+        scenario.before = store.dump()
         client.update_key("keys/disabled", key_attributes=calls.attributes(enabled=False))
         client.create_key("later", **EC)
-        told.now = store.dump()
+        scenario.now = store.dump()
 
 
 # -- what an attacker does ----------------------------------------------------------------
@@ -86,12 +86,12 @@ def twins(dump: Dump) -> tuple[str, str]:
     raise AssertionError("no two records of the same size")
 
 
-def changed_records(told: Story) -> Dump:
+def changed_records(scenario: Scenario) -> Dump:
     """Return older values of records that were changed since."""
     old = {
         key: value
-        for key, value in told.before.items()
-        if key.startswith("record/") and told.now[key] != value
+        for key, value in scenario.before.items()
+        if key.startswith("record/") and scenario.now[key] != value
     }
     assert old, "the disabled version is a changed record"
     return old
@@ -101,92 +101,94 @@ def flipped(value: bytes, position: int) -> bytes:
     return value[:position] + bytes([value[position] ^ 1]) + value[position + 1 :]
 
 
-def swap(store: StoreAccess, told: Story) -> None:
-    one, other = twins(told.now)
-    store.write({one: told.now[other], other: told.now[one]})
+def swap(store: StoreAccess, scenario: Scenario) -> None:
+    one, other = twins(scenario.now)
+    store.write({one: scenario.now[other], other: scenario.now[one]})
 
 
-def copy(store: StoreAccess, told: Story) -> None:
-    one, other = twins(told.now)
-    store.write({one: told.now[other]})
+def copy(store: StoreAccess, scenario: Scenario) -> None:
+    one, other = twins(scenario.now)
+    store.write({one: scenario.now[other]})
 
 
-def replay(store: StoreAccess, told: Story) -> None:
-    store.write(changed_records(told))
+def replay(store: StoreAccess, scenario: Scenario) -> None:
+    store.write(changed_records(scenario))
 
 
-def roll_back(store: StoreAccess, told: Story) -> None:
-    store.restore(told.before)
+def roll_back(store: StoreAccess, scenario: Scenario) -> None:
+    store.restore(scenario.before)
 
 
-def roll_back_in_steps(store: StoreAccess, told: Story) -> None:
-    gone = tuple(key for key in told.now if key not in told.before)
+def roll_back_in_steps(store: StoreAccess, scenario: Scenario) -> None:
+    gone = tuple(key for key in scenario.now if key not in scenario.before)
     store.write({}, gone)
     for prefix in ("record/", "log/", "head"):
-        store.write({key: value for key, value in told.before.items() if key.startswith(prefix)})
+        store.write({key: value for key, value in scenario.before.items() if key.startswith(prefix)})
 
 
-def roll_back_head(store: StoreAccess, told: Story) -> None:
-    store.write({"head": told.before["head"]})
+def roll_back_head(store: StoreAccess, scenario: Scenario) -> None:
+    store.write({"head": scenario.before["head"]})
 
 
-def delete(store: StoreAccess, told: Story) -> None:
-    store.write({}, (twins(told.now)[0],))
+def delete(store: StoreAccess, scenario: Scenario) -> None:
+    store.write({}, (twins(scenario.now)[0],))
 
 
-def delete_later(store: StoreAccess, told: Story) -> None:
+def delete_later(store: StoreAccess, scenario: Scenario) -> None:
     """Delete all records created later, but keep the chain."""
-    store.write({}, tuple(key for key in told.now if key.startswith("record/") and key not in told.before))
+    store.write(
+        {}, tuple(key for key in scenario.now if key.startswith("record/") and key not in scenario.before)
+    )
 
 
-def flip(store: StoreAccess, told: Story) -> None:
-    key, _ = twins(told.now)
-    store.write({key: flipped(told.now[key], len(told.now[key]) // 2)})
+def flip(store: StoreAccess, scenario: Scenario) -> None:
+    key, _ = twins(scenario.now)
+    store.write({key: flipped(scenario.now[key], len(scenario.now[key]) // 2)})
 
 
-def garbage(store: StoreAccess, told: Story) -> None:
-    store.write({twins(told.now)[0]: b"\xff" * 64})
+def garbage(store: StoreAccess, scenario: Scenario) -> None:
+    store.write({twins(scenario.now)[0]: b"\xff" * 64})
 
 
-def add(store: StoreAccess, told: Story) -> None:
-    store.write({f"record/{os.urandom(32).hex()}": told.now[twins(told.now)[0]]})
+def add(store: StoreAccess, scenario: Scenario) -> None:
+    store.write({f"record/{os.urandom(32).hex()}": scenario.now[twins(scenario.now)[0]]})
 
 
-def change_header(store: StoreAccess, told: Story) -> None:
-    header = record_pb2.PoolHeader.FromString(told.now["header"])
+def change_header(store: StoreAccess, scenario: Scenario) -> None:
+    header = record_pb2.PoolHeader.FromString(scenario.now["header"])
     header.sealed_epoch.sealed_pool_keys = flipped(header.sealed_epoch.sealed_pool_keys, 5)
     store.write({"header": header.SerializeToString(deterministic=True)})
 
 
-def change_file_in_header(store: StoreAccess, told: Story) -> None:
-    header = record_pb2.PoolHeader.FromString(told.now["header"])
+def change_file_in_header(store: StoreAccess, scenario: Scenario) -> None:
+    header = record_pb2.PoolHeader.FromString(scenario.now["header"])
     header.security_domain_file = header.security_domain_file.replace(b'"required":2', b'"required":3')
     store.write({"header": header.SerializeToString(deterministic=True)})
 
 
-def break_file_in_header(store: StoreAccess, told: Story) -> None:
-    header = record_pb2.PoolHeader.FromString(told.now["header"])
+def break_file_in_header(store: StoreAccess, scenario: Scenario) -> None:
+    header = record_pb2.PoolHeader.FromString(scenario.now["header"])
     header.security_domain_file = header.security_domain_file[:-1]
     store.write({"header": header.SerializeToString(deterministic=True)})
 
 
-def garbage_header(store: StoreAccess, told: Story) -> None:
+def garbage_header(store: StoreAccess, scenario: Scenario) -> None:
     store.write({"header": b"\xff" * 64})
 
 
-def delete_header(store: StoreAccess, told: Story) -> None:
+def delete_header(store: StoreAccess, scenario: Scenario) -> None:
     store.write({}, ("header",))
 
 
-def forge_head(store: StoreAccess, told: Story) -> None:
-    head = record_pb2.Head.FromString(told.now["head"])
+def forge_head(store: StoreAccess, scenario: Scenario) -> None:
+    head = record_pb2.Head.FromString(scenario.now["head"])
     forged = record_pb2.Head(sequence=head.sequence + 1, digest=os.urandom(32), mac=head.mac)
     store.write({"head": forged.SerializeToString(deterministic=True)})
 
 
-def forge_transaction(store: StoreAccess, told: Story) -> None:
+def forge_transaction(store: StoreAccess, scenario: Scenario) -> None:
     """Append a transaction that is well formed except for its MACs."""
-    head = record_pb2.Head.FromString(told.now["head"])
+    head = record_pb2.Head.FromString(scenario.now["head"])
     entry = record_pb2.LogEntry(
         sequence=head.sequence + 1,
         transaction_id=os.urandom(16),
@@ -205,31 +207,31 @@ def forge_transaction(store: StoreAccess, told: Story) -> None:
     )
 
 
-def garbage_head(store: StoreAccess, told: Story) -> None:
+def garbage_head(store: StoreAccess, scenario: Scenario) -> None:
     store.write({"head": b"\xff" * 64})
 
 
-def delete_head(store: StoreAccess, told: Story) -> None:
+def delete_head(store: StoreAccess, scenario: Scenario) -> None:
     store.write({}, ("head",))
 
 
-def delete_log(store: StoreAccess, told: Story) -> None:
-    store.write({}, (max(key for key in told.now if key.startswith("log/")),))
+def delete_log(store: StoreAccess, scenario: Scenario) -> None:
+    store.write({}, (max(key for key in scenario.now if key.startswith("log/")),))
 
 
-def garbage_renewal(store: StoreAccess, told: Story) -> None:
+def garbage_renewal(store: StoreAccess, scenario: Scenario) -> None:
     """Write until all have seen it, and once more: each partition overwrites its own twice a second."""
     garbage = {f"fresh/{index}": b"\xff" * 64 for index in range(3)}
 
     def seen() -> bool:
         store.write(garbage)
-        return told.pool.states() == ["QUARANTINED"] * 3
+        return scenario.pool.states() == ["QUARANTINED"] * 3
 
     until(seen, 60, "quarantine")
     store.write(garbage)
 
 
-def wipe(store: StoreAccess, told: Story) -> None:
+def wipe(store: StoreAccess, scenario: Scenario) -> None:
     store.write({}, tuple(store.dump()))
 
 
@@ -237,7 +239,7 @@ def names(cases: list[Case]) -> list[str]:
     return [tamper.__name__ for tamper, _ in cases]
 
 
-Case = tuple[Callable[[StoreAccess, Story], None], tuple[str, ...]]
+Case = tuple[Callable[[StoreAccess, Scenario], None], tuple[str, ...]]
 
 CASES: list[Case] = [
     (swap, ("cannot be decrypted with its id", "swapped")),
@@ -276,11 +278,11 @@ MORE_CASES: list[Case] = [
 class Observers:
     """Clients of every partition that record each response the pool must not give."""
 
-    def __init__(self, told: Story) -> None:
-        self._told = told
+    def __init__(self, scenario: Scenario) -> None:
+        self._scenario = scenario
         self._stop = threading.Event()
         self.wrong: list[str] = []
-        self.answers = 0
+        self.responses = 0
         self._threads = [threading.Thread(target=self._observe, args=(index,)) for index in range(3)]
 
     def __enter__(self) -> Self:
@@ -294,8 +296,8 @@ class Observers:
             thread.join()
 
     def _observe(self, index: int) -> None:
-        told = self._told
-        with told.pool.client(partition=index, timeout_seconds=2.0) as client:
+        scenario = self._scenario
+        with scenario.pool.client(partition=index, timeout_seconds=2.0) as client:
             while not self._stop.wait(0.05):  # so that the partitions have time for anything else
                 for name in ("first", "second", "disabled"):
                     try:
@@ -309,7 +311,7 @@ class Observers:
                         if error.definite and error.code != "UNAVAILABLE":
                             self.wrong.append(f"partition {index}: {name}: {error.reason}")
                     else:
-                        self.answers += 1
+                        self.responses += 1
                         self._check(index, name, signature)
 
     def _check(self, index: int, name: str, signature: bytes) -> None:
@@ -321,18 +323,18 @@ class Observers:
             int.from_bytes(signature[:half], "big"), int.from_bytes(signature[half:], "big")
         )
         try:
-            self._told.public_keys[name].verify(der, DIGEST, ec.ECDSA(Prehashed(hashes.SHA256())))
+            self._scenario.public_keys[name].verify(der, DIGEST, ec.ECDSA(Prehashed(hashes.SHA256())))
         except InvalidSignature:
             self.wrong.append(f"partition {index}: {name} signs with another key")
 
 
-def await_quarantine(told: Story, words: tuple[str, ...]) -> None:
+def await_quarantine(scenario: Scenario, words: tuple[str, ...]) -> None:
     """Wait until all partitions are quarantined; check that they report why and reject calls."""
-    told.pool.await_states(["QUARANTINED"] * 3, 30)
+    scenario.pool.await_states(["QUARANTINED"] * 3, 30)
     for index in range(3):
-        reason = told.pool.status(index).state_reason
+        reason = scenario.pool.status(index).state_reason
         assert any(word in reason for word in words), reason
-        with told.pool.client(partition=index) as client:
+        with scenario.pool.client(partition=index) as client:
             refused: list[Callable[[], object]] = [
                 lambda c=client: c.sign("keys/first", "ES256", DIGEST),  # type: ignore[misc]
                 lambda c=client: c.get_key("keys/first"),  # type: ignore[misc]
@@ -345,12 +347,12 @@ def await_quarantine(told: Story, words: tuple[str, ...]) -> None:
                 assert error.value.reason == "PARTITION_QUARANTINED"
 
 
-def restart_partitions(pool: RunningPool, meanwhile: Callable[[], None] = lambda: None) -> None:
+def restart_partitions(pool: RunningPool, while_down: Callable[[], None] = lambda: None) -> None:
     """Stop the partitions, do something, and kill them; their agents start them again."""
     before = [incarnation(pool, index) for index in range(3)]
     for index in range(3):
         pool.signal(index, "partition", signal.SIGSTOP)
-    meanwhile()
+    while_down()
     for index in range(3):
         pool.signal(index, "partition", signal.SIGKILL)
     for index in range(3):
@@ -362,15 +364,15 @@ def incarnation(pool: RunningPool, index: int) -> int:
     return status.incarnation if status else 0
 
 
-def repair(told: Story) -> None:
+def repair(scenario: Scenario) -> None:
     """Restore the store and restart the partitions."""
 
     def put_back() -> None:
-        with StoreAccess(told.pool.connection) as store:
-            store.restore(told.now)
+        with StoreAccess(scenario.pool.connection) as store:
+            store.restore(scenario.now)
 
-    restart_partitions(told.pool, put_back)
-    told.pool.await_states(["SERVING"] * 3)
+    restart_partitions(scenario.pool, put_back)
+    scenario.pool.await_states(["SERVING"] * 3)
 
 
 @pytest.mark.parametrize(
@@ -379,49 +381,49 @@ def repair(told: Story) -> None:
     ids=names(CASES),
 )
 def test_tampering_is_noticed_live_and_at_the_next_start(
-    story: Story, tamper: Callable[[StoreAccess, Story], None], words: tuple[str, ...]
+    scenario: Scenario, tamper: Callable[[StoreAccess, Scenario], None], words: tuple[str, ...]
 ) -> None:
     """G6: quarantine with the reason, typed errors, and not a single wrong response."""
-    tamper_and_repair(story, tamper, words)
+    tamper_and_repair(scenario, tamper, words)
 
 
 @pytest.mark.full
 @pytest.mark.parametrize(("tamper", "words"), MORE_CASES, ids=names(MORE_CASES))
 def test_more_tampering_is_noticed_live_and_at_the_next_start(
-    story: Story, tamper: Callable[[StoreAccess, Story], None], words: tuple[str, ...]
+    scenario: Scenario, tamper: Callable[[StoreAccess, Scenario], None], words: tuple[str, ...]
 ) -> None:
     """G6: the same, with more ways to tamper."""
-    tamper_and_repair(story, tamper, words)
+    tamper_and_repair(scenario, tamper, words)
 
 
 def tamper_and_repair(
-    story: Story, tamper: Callable[[StoreAccess, Story], None], words: tuple[str, ...]
+    scenario: Scenario, tamper: Callable[[StoreAccess, Scenario], None], words: tuple[str, ...]
 ) -> None:
-    story.pool.await_states(["SERVING"] * 3)
+    scenario.pool.await_states(["SERVING"] * 3)
     try:
-        with Observers(story) as observers:
-            until(lambda: observers.answers > 10, 20, "signatures before")
-            with StoreAccess(story.pool.connection) as store:
-                until(lambda: tampered(store, story, tamper), 60, "a moment in which nobody writes")
-            await_quarantine(story, words)
-            restart_partitions(story.pool)
-            await_quarantine(story, words)
+        with Observers(scenario) as observers:
+            until(lambda: observers.responses > 10, 20, "signatures before")
+            with StoreAccess(scenario.pool.connection) as store:
+                until(lambda: tampered(store, scenario, tamper), 60, "a moment in which nobody writes")
+            await_quarantine(scenario, words)
+            restart_partitions(scenario.pool)
+            await_quarantine(scenario, words)
         assert not observers.wrong
     finally:
-        repair(story)
+        repair(scenario)
 
 
-def tampered(store: StoreAccess, story: Story, tamper: Callable[[StoreAccess, Story], None]) -> bool:
+def tampered(store: StoreAccess, scenario: Scenario, tamper: Callable[[StoreAccess, Scenario], None]) -> bool:
     """Tamper with the store's current state; return False if the chain advanced meanwhile.
 
     The chain periodically records audit checkpoints. After one that is not in ``story.now``, the store could
     not be restored.
     """
-    story.now = store.dump()
-    store.expected_head = story.now["head"]
+    scenario.now = store.dump()
+    store.expected_head = scenario.now["head"]
     try:
-        tamper(store, story)
-    except ChainWentOn:
+        tamper(store, scenario)
+    except ChainAdvanced:
         return False
     return True
 
@@ -433,21 +435,21 @@ def test_a_store_rolled_back_under_a_locked_pool_is_noticed_after_the_ceremony(
     """G6: nothing is detected while no partition holds the keys; the first one to get them detects it."""
     pool = make_pool(attended=True)
     pool.activate(officers, 2)
-    told = Story(pool)
-    tell(told)
+    scenario = Scenario(pool)
+    populate(scenario)
     pool.kill_everything()
     pool.await_states(["LOCKED"] * 3)
     with StoreAccess(pool.connection) as store:
-        roll_back(store, told)
+        roll_back(store, scenario)
     with pool.client("administrator") as client:
         begun = client.init_recovery(0)
         for officer in officers[:2]:
             client.submit_share(0, begun.attempt_id, pool.submission(officer, begun))
-    with Observers(told) as observers:
+    with Observers(scenario) as observers:
         until(lambda: pool.states()[0] == "QUARANTINED", 30, "quarantine")
         assert "rolled back" in pool.status(0).state_reason
         # It gives the keys to nobody, so the others stay as they are.
         assert not {"SERVING", "DRAINED"} & set(pool.states())
     assert not observers.wrong
-    assert not observers.answers
+    assert not observers.responses
     pool.down()

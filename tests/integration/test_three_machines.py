@@ -93,8 +93,8 @@ class Machines:
     def up(self, host: int) -> dict[str, object]:
         """Start the node of a machine."""
         place = str(self.directory / f"machine-{host}")
-        answer: dict[str, object] = json.loads(self.mhsm(host, "up", "--data-dir", place, "--json"))
-        return answer
+        response: dict[str, object] = json.loads(self.mhsm(host, "up", "--data-dir", place, "--json"))
+        return response
 
     def up_to(self, host: int, state: str) -> None:
         """Start a machine's node; retry, since ``up`` returns early if it mistakes slow machines for down."""
@@ -118,23 +118,25 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
     except NoHosts as missing:
         pytest.skip(str(missing))
     try:
-        made = Machines(hosts, place / "pool")
+        machines = Machines(hosts, place / "pool")
         addresses = [word for address in hosts.addresses for word in ("--address", address)]
-        made.mhsm(BRIDGE, "machines", "create", *addresses, "--output-dir", str(made.directory), "--attended")
-        assert made.up(0)["awaited_machines"] == list(hosts.addresses[1:]), "alone it has no majority"
+        machines.mhsm(
+            BRIDGE, "machines", "create", *addresses, "--output-dir", str(machines.directory), "--attended"
+        )
+        assert machines.up(0)["awaited_machines"] == list(hosts.addresses[1:]), "alone it has no majority"
         for host in (1, 2):
-            made.up_to(host, "PROVISIONED")
+            machines.up_to(host, "PROVISIONED")
         officers, domain, attempt = place / "officers", place / "domain.json", place / "attempt.json"
-        made.mhsm(BRIDGE, "officers", "make", "--output-dir", str(officers))
+        machines.mhsm(BRIDGE, "officers", "make", "--output-dir", str(officers))
         chosen = [word for n in (1, 2, 3) for word in ("--officer", str(officers / f"officer-{n}.crt"))]
         files = ["--output", str(domain), "--attempt-output", str(attempt)]
-        made.use("security-domain", "download", "--required", "2", *files, *chosen)
+        machines.use("security-domain", "download", "--required", "2", *files, *chosen)
         files = ["--attempt", str(attempt), "--security-domain", str(domain)]
         for n in (1, 2, 3):
             key = str(officers / f"officer-{n}.key")
-            made.use("security-domain", "submit-share", "--yes", *files, "--officer-key", key)
-        made.await_all()
-        yield made
+            machines.use("security-domain", "submit-share", "--yes", *files, "--officer-key", key)
+        machines.await_all()
+        yield machines
     finally:
         hosts.__exit__(None, None, None)
 

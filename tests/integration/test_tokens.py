@@ -59,20 +59,20 @@ def test_a_token_has_the_roles_of_its_principal_and_its_groups(
         user.create_key("token", **EC)
     alice, bob = token_of(pool, "alice"), token_of(pool, "bob", "signers")
     role, scope = GUIDS["Crypto User"], "/keys/token"
-    for made, principal in ((alice, alice["oid"]), (bob, bob["groups"][0])):
-        with with_token(pool, made["access_token"]) as client:
+    for issued, principal in ((alice, alice["oid"]), (bob, bob["groups"][0])):
+        with with_token(pool, issued["access_token"]) as client:
             with pytest.raises(PermissionDenied):
                 client.sign("keys/token", "ES256", DIGEST)
             given = administrator.create_role_assignment(principal, role, scope)
             for index in range(3):
-                with with_token(pool, made["access_token"], partition=index) as pinned:
+                with with_token(pool, issued["access_token"], partition=index) as pinned:
                     signature = pinned.sign("keys/token", "ES256", DIGEST)
                     pinned.verify("keys/token", "ES256", DIGEST, signature)
             with pytest.raises(PermissionDenied):
                 list(client.list_keys())
             administrator.delete_role_assignment(given.name, given.scope)
             for index in range(3):
-                pinned = with_token(pool, made["access_token"], partition=index)
+                pinned = with_token(pool, issued["access_token"], partition=index)
                 with pinned, pytest.raises(PermissionDenied):
                     pinned.sign("keys/token", "ES256", DIGEST)
 
@@ -166,13 +166,13 @@ def test_an_issuer_that_lost_its_key_generates_a_new_one(pool: RunningPool, admi
     (pool.directory / "token-issuer" / "signing-key.json").unlink()
     os.kill(issuer["process_id"], signal.SIGKILL)
 
-    def asked_again() -> dict[str, Any] | None:
+    def request_again() -> dict[str, Any] | None:
         try:
             return token_of(pool, "rotated")
         except tokens.NoIssuer:
             return None
 
-    new = until(asked_again, 30, "a new token")
+    new = until(request_again, 30, "a new token")
     for index in range(3):
 
         def accepted(token: str, index: int = index) -> bool:
@@ -223,13 +223,13 @@ def test_the_issuer_gives_tokens_to_the_administrator_only(pool: RunningPool) ->
 def test_the_cli_issues_and_uses_a_token(pool: RunningPool, tmp_path: Path) -> None:
     """Get a token, assign its principal a role and use it; without the role the exit code is 1."""
     at, file = ("--data-dir", str(pool.directory)), tmp_path / "token"
-    made = json.loads(mhsm("token", "--as", "carol", "--output", str(file), *at, "--json").stdout)
+    issued = json.loads(mhsm("token", "--as", "carol", "--output", str(file), *at, "--json").stdout)
     assert file.stat().st_mode & 0o077 == 0
     assert mhsm("token", "--as", "carol", "--output", str(file), *at, check=False).returncode == 1
     use = ("key", "create", "carols", "--type", "EC", "--curve", "P-256", "--token-file", str(file), *at)
     refused = mhsm(*use, check=False)
     assert (refused.returncode, "not authorized" in refused.stderr) == (1, True)
-    mhsm("role", "assignment", "create", "--role", "Crypto User", "--assignee", made["principal_id"], *at)
+    mhsm("role", "assignment", "create", "--role", "Crypto User", "--assignee", issued["principal_id"], *at)
     mhsm(*use)
     file.write_text("junk")
     assert mhsm(*use, check=False).returncode == 1
@@ -247,17 +247,17 @@ def test_a_group_s_guid_is_shown_where_its_role_is_suggested(pool: RunningPool, 
 
 
 def test_the_asyncio_client_takes_a_token(pool: RunningPool, administrator: Pool) -> None:
-    made = token_of(pool, "dora")
-    administrator.create_role_assignment(made["oid"], GUIDS["Crypto Auditor"])
+    issued = token_of(pool, "dora")
+    administrator.create_role_assignment(issued["oid"], GUIDS["Crypto Auditor"])
     with pool.client() as user:
         user.create_key("listed", **EC)
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with AsyncPool(
-            pool.connection, token=made["access_token"], timeout_seconds=SECONDS_MIN
+            pool.connection, token=issued["access_token"], timeout_seconds=SECONDS_MIN
         ) as client:
             assert "listed" in [key.name.split("/")[1] async for key in client.list_keys()]
             with pytest.raises(MHSMError, match="not authorized"):
                 await client.random_bytes(1)
 
-    asyncio.run(story())
+    asyncio.run(scenario())

@@ -31,7 +31,7 @@ from tests.support.rest_client import Reply, RestClient, send
 from tests.support.retries import report_retry
 from tests.support.running_pool import CHANNEL_OPTIONS, RunningPool, mhsm, until
 from tests.support.transfer_blobs import blob, ciphertext
-from tests.support.vault_client import VaultClient, made
+from tests.support.vault_client import VaultClient, body_of
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 
@@ -56,7 +56,7 @@ def test_secret_lifecycle_matches_azure(vaults: dict[str, VaultClient]) -> None:
     """Statuses, fields and error codes match the Key Vault REST API."""
     call = vaults["alpha"]
     body = {"value": VALUE, "contentType": "text/plain", "tags": {"a": "b"}, "attributes": {"exp": 1}}
-    first = made(call("PUT", "/secrets/Life", body))
+    first = body_of(call("PUT", "/secrets/Life", body))
     assert first.pop("value") == VALUE
     assert set(first) == {"id", "contentType", "tags", "attributes"}
     assert set(first["attributes"]) == {
@@ -69,20 +69,20 @@ def test_secret_lifecycle_matches_azure(vaults: dict[str, VaultClient]) -> None:
     }
     assert first["id"].startswith("https://alpha.vault.localhost:")
     # An expired secret is still returned, for the reader to check; names are case-insensitive.
-    assert made(call("GET", "/secrets/life/")) == {"value": VALUE, **first}
-    second = made(call("PUT", "/secrets/life", {"value": ""}))
-    assert made(call("GET", "/secrets/Life"))["value"] == ""
+    assert body_of(call("GET", "/secrets/life/")) == {"value": VALUE, **first}
+    second = body_of(call("PUT", "/secrets/life", {"value": ""}))
+    assert body_of(call("GET", "/secrets/Life"))["value"] == ""
     version = first["id"].rpartition("/")[2]
-    assert made(call("GET", f"/secrets/life/{version}"))["value"] == VALUE
-    changed = made(call("PATCH", f"/secrets/life/{version}", {"attributes": {"enabled": False}}))
+    assert body_of(call("GET", f"/secrets/life/{version}"))["value"] == VALUE
+    changed = body_of(call("PATCH", f"/secrets/life/{version}", {"attributes": {"enabled": False}}))
     assert ("value" in changed, changed["contentType"]) == (False, "text/plain")
     refused = call("GET", f"/secrets/life/{version}")
     assert (refused.status, refused.value["error"]["innererror"]) == (403, {"code": "SecretDisabled"})
-    listed = made(call("GET", "/secrets/life/versions"))["value"]
+    listed = body_of(call("GET", "/secrets/life/versions"))["value"]
     assert [one["id"] for one in listed] == [first["id"], second["id"]]
     for kind in ("secrets", "keys", "certificates"):
-        assert made(call("GET", f"/{kind}/none/versions")) == {"value": [], "nextLink": None}
-    deleted = made(call("DELETE", "/secrets/life"))
+        assert body_of(call("GET", f"/{kind}/none/versions")) == {"value": [], "nextLink": None}
+    deleted = body_of(call("DELETE", "/secrets/life"))
     assert deleted["recoveryId"].endswith("/deletedsecrets/Life")
     missing = call("GET", "/secrets/life")
     assert (missing.status, missing.code) == (404, "SecretNotFound")
@@ -92,11 +92,11 @@ def test_secret_lifecycle_matches_azure(vaults: dict[str, VaultClient]) -> None:
         409,
         "ObjectIsDeletedButRecoverable",
     )
-    made(call("POST", "/deletedsecrets/life/recover"))
-    backup = made(call("POST", "/secrets/life/backup"))["value"]
-    made(call("DELETE", "/secrets/life"))
+    body_of(call("POST", "/deletedsecrets/life/recover"))
+    backup = body_of(call("POST", "/secrets/life/backup"))["value"]
+    body_of(call("DELETE", "/secrets/life"))
     assert call("DELETE", "/deletedsecrets/life").status == 204
-    again = made(call("POST", "/secrets/restore", {"value": backup}))
+    again = body_of(call("POST", "/secrets/restore", {"value": backup}))
     assert (again["id"], again["attributes"]) == (second["id"], second["attributes"])
     assert vaults["beta"]("POST", "/keys/restore", {"value": backup}).status == 400
 
@@ -106,11 +106,11 @@ def test_secrets_are_listed_in_pages(vaults: dict[str, VaultClient]) -> None:
     call = vaults["alpha"]
     names = [f"paged-{number}" for number in range(7)]
     for name in names:
-        made(call("PUT", f"/secrets/{name}", {"value": name}))
-        made(call("POST", f"/keys/{name}/create", {"kty": "EC"}))
+        body_of(call("PUT", f"/secrets/{name}", {"value": name}))
+        body_of(call("POST", f"/keys/{name}/create", {"kty": "EC"}))
     found, path = [], "/secrets?maxresults=3"
     while path:
-        page = made(call("GET", path))
+        page = body_of(call("GET", path))
         assert len(page["value"]) <= 3
         found += [one["id"].rpartition("/")[2] for one in page["value"]]
         path = page.get("nextLink", "") and "/" + page["nextLink"].split("/", 3)[3].replace(
@@ -124,9 +124,9 @@ def test_vault_keys_and_hsm_keys_are_separate(pool: RunningPool, vaults: dict[st
     signed = {"alg": "ES256", "digest": "A" * 43}
     signatures = []
     for call in vaults.values():
-        made(call("POST", "/keys/shared-name/create", {"kty": "EC"}))
+        body_of(call("POST", "/keys/shared-name/create", {"kty": "EC"}))
         given = {"alg": "ES256", "value": signed["digest"]}
-        signatures.append(made(call("POST", "/keys/shared-name/sign", given))["value"])
+        signatures.append(body_of(call("POST", "/keys/shared-name/sign", given))["value"])
     with pool.client() as client:
         client.create_key("shared-name", key_type="EC", curve="P-256")
         names = [key.name.partition("/versions/")[0] for key in client.list_keys()]
@@ -135,7 +135,7 @@ def test_vault_keys_and_hsm_keys_are_separate(pool: RunningPool, vaults: dict[st
     signatures.append(base64.urlsafe_b64encode(own).rstrip(b"=").decode())
     held = [
         [
-            made(call("POST", "/keys/shared-name/verify", {**signed, "value": signature}))["value"]
+            body_of(call("POST", "/keys/shared-name/verify", {**signed, "value": signature}))["value"]
             for signature in signatures
         ]
         for call in vaults.values()
@@ -146,21 +146,25 @@ def test_vault_keys_and_hsm_keys_are_separate(pool: RunningPool, vaults: dict[st
 def test_a_key_of_a_vault_rotates_without_a_policy(vaults: dict[str, VaultClient]) -> None:
     """It starts with a default Notify action, which is kept beside a Rotate action or is replaced."""
     call = vaults["alpha"]
-    first = made(call("POST", "/keys/turning/create", {"kty": "EC"}))
-    assert made(call("POST", "/keys/turning/rotate"))["key"]["x"] != first["key"]["x"]
+    first = body_of(call("POST", "/keys/turning/create", {"kty": "EC"}))
+    assert body_of(call("POST", "/keys/turning/rotate"))["key"]["x"] != first["key"]["x"]
 
     def action(kind: str, trigger: str, duration: str) -> dict[str, Any]:
         return {"trigger": {trigger: duration}, "action": {"type": kind}}
 
     rotate = action("Rotate", "timeAfterCreate", "P2M")
-    told = {days: action("Notify", "timeBeforeExpiry", days) for days in ("P30D", "P60D")}
+    notify = {days: action("Notify", "timeBeforeExpiry", days) for days in ("P30D", "P60D")}
     place = "/keys/turning/rotationpolicy"
-    assert made(call("GET", place))["lifetimeActions"] == [told["P30D"]]
-    for given, kept in (([], [told["P30D"]]), ([rotate], [rotate, told["P30D"]]), ([told["P60D"]],) * 2):
-        changed = made(call("PUT", place, {"lifetimeActions": given, "attributes": {}}))
+    assert body_of(call("GET", place))["lifetimeActions"] == [notify["P30D"]]
+    for given, kept in (
+        ([], [notify["P30D"]]),
+        ([rotate], [rotate, notify["P30D"]]),
+        ([notify["P60D"]],) * 2,
+    ):
+        changed = body_of(call("PUT", place, {"lifetimeActions": given, "attributes": {}}))
         assert changed["lifetimeActions"] == kept
         assert set(changed["attributes"]) == {"created", "updated"}
-        assert made(call("GET", place)) == changed
+        assert body_of(call("GET", place)) == changed
     wrong = [[rotate, rotate], [action("Notify", "timeAfterCreate", "P60D")], [action("Mail", "x", "P1D")]]
     assert {call("PUT", place, {"lifetimeActions": one}).status for one in wrong} == {400}
 
@@ -179,16 +183,16 @@ def held(vaults: dict[str, VaultClient]) -> dict[str, str]:
     """The newest version of each object in vault beta, by name: a live and a deleted one of each kind."""
     owner = vaults["beta"]
     for name in ("held", "gone"):
-        made(owner("PUT", f"/secrets/{name}-secrets", {"value": VALUE}))
-        made(owner("POST", f"/keys/{name}-keys/create", {"kty": "EC"}))
-        made(owner("POST", f"/certificates/{name}-certificates/create", {"policy": POLICY}))
-    made(owner("PUT", "/certificates/issuers/held-issuers", {"provider": "Test"}))
-    made(owner("PUT", "/certificates/contacts", {"contacts": [{"email": "a@example.com"}]}))
+        body_of(owner("PUT", f"/secrets/{name}-secrets", {"value": VALUE}))
+        body_of(owner("POST", f"/keys/{name}-keys/create", {"kty": "EC"}))
+        body_of(owner("POST", f"/certificates/{name}-certificates/create", {"policy": POLICY}))
+    body_of(owner("PUT", "/certificates/issuers/held-issuers", {"provider": "Test"}))
+    body_of(owner("PUT", "/certificates/contacts", {"contacts": [{"email": "a@example.com"}]}))
     found = {}
     for kind in KINDS:
-        bundle = made(owner("GET", f"/{kind}/held-{kind}"))
+        bundle = body_of(owner("GET", f"/{kind}/held-{kind}"))
         found[f"held-{kind}"] = (bundle.get("id") or bundle["key"]["kid"]).rpartition("/")[2]
-        bundle = made(owner("DELETE", f"/{kind}/gone-{kind}"))
+        bundle = body_of(owner("DELETE", f"/{kind}/gone-{kind}"))
         found[f"gone-{kind}"] = (bundle.get("id") or bundle["key"]["kid"]).rpartition("/")[2]
     return found
 
@@ -199,7 +203,7 @@ def everything(owner: VaultClient) -> list[Any]:
     places += [f"{kind}/held-{kind}{more}" for kind in KINDS for more in ("", "/versions")]
     places += ["certificates/issuers/held-issuers", "certificates/contacts", "keys/held-keys/rotationpolicy"]
     places += ["certificates/held-certificates/policy", "certificates/held-certificates/pending"]
-    found = [made(owner("GET", f"/{place}")) for place in places]
+    found = [body_of(owner("GET", f"/{place}")) for place in places]
     assert [len(one["value"]) for one in found[:6]] >= [1] * 6
     return found
 
@@ -218,7 +222,7 @@ def test_another_tenants_vault_looks_like_a_missing_vault(
     assert len(routes) > 40
     for route in routes:
         kind = "issuers" if "/issuers/" in route.path else route.path.split("/")[1].removeprefix("deleted")
-        answers = set()
+        responses = set()
         body = BODIES.get(route.method)
         bodies = [body, {**body, "more": "x" * 200_000}] if body else [None]
         for vault, state, sent in itertools.product(("beta", "nobodys"), ("held", "gone", "none"), bodies):
@@ -227,10 +231,10 @@ def test_another_tenants_vault_looks_like_a_missing_vault(
             path = route.path.replace("<name>", name).replace("<version>", version)
             assert "<" not in path
             refused = VaultClient(stranger.client, vault)(route.method, path, sent)
-            said = str(refused.value).replace(vault, "VAULT").replace(name, "NAME")
-            answers.add((refused.status, said.replace(version, "VERSION")))
-        assert len(answers) == 1, (route, answers)
-        assert {status for status, _ in answers} == {403}, (route, answers)
+            message = str(refused.value).replace(vault, "VAULT").replace(name, "NAME")
+            responses.add((refused.status, message.replace(version, "VERSION")))
+        assert len(responses) == 1, (route, responses)
+        assert {status for status, _ in responses} == {403}, (route, responses)
     assert everything(victim) == before
 
 
@@ -287,7 +291,7 @@ def named(method: MethodDescriptor, vault: str, state: str) -> Message:
     return request
 
 
-def refusal(
+def error_of(
     channel: grpc.Channel, method: MethodDescriptor, request: Message, *, streamed: bool
 ) -> tuple[int, str]:
     """Return the status code and message of a call, sent as a unary call or as a stream message."""
@@ -295,8 +299,8 @@ def refusal(
     if streamed:
         message = crypto_pb2.StreamOperationsRequest(**{STREAMED[method.name]: request})
         stream = channel.stream_stream(f"{service}/StreamOperations")
-        (octets,) = stream(iter([message.SerializeToString()]), timeout=60)
-        error = crypto_pb2.StreamOperationsResponse.FromString(octets).error
+        (data,) = stream(iter([message.SerializeToString()]), timeout=60)
+        error = crypto_pb2.StreamOperationsResponse.FromString(data).error
         return error.code, error.message
     try:
         channel.unary_unary(f"{service}/{method.name}")(request.SerializeToString(), timeout=60)
@@ -305,20 +309,20 @@ def refusal(
     return 0, ""
 
 
-def told(
+def settled_error_of(
     channel: grpc.Channel, method: MethodDescriptor, request: Message, *, streamed: bool
 ) -> tuple[int, str]:
     """Like ``refusal``, but retry while the partition is unavailable or overloaded."""
     busy = {grpc.StatusCode.UNAVAILABLE.value[0], grpc.StatusCode.RESOURCE_EXHAUSTED.value[0]}
 
-    def answered() -> tuple[int, str] | None:
-        found = refusal(channel, method, request, streamed=streamed)
+    def attempt() -> tuple[int, str] | None:
+        found = error_of(channel, method, request, streamed=streamed)
         if found[0] not in busy:
             return found
         report_retry(f"{method.name} after gRPC status {found[0]}")
         return None
 
-    return until(answered, 60, "an answer")
+    return until(attempt, 60, "an answer")
 
 
 def test_another_tenants_vault_looks_like_a_missing_vault_over_grpc(
@@ -350,14 +354,16 @@ def test_another_tenants_vault_looks_like_a_missing_vault_over_grpc(
             ((method, False) for method in NAMING_VAULTS),
             ((method, True) for method in NAMING_VAULTS if method.name in STREAMED),
         ):
-            answers = set()
+            responses = set()
             for vault, state in itertools.product(("beta", "nobodys"), ("held", "gone", "none")):
-                code, said = told(channel, method, named(method, vault, state), streamed=streamed)
-                answers.add((code, said.replace(vault, "VAULT").replace(state, "STATE")))
-            own, _ = told(channel, method, named(method, "alpha", "none"), streamed=streamed)
+                code, message = settled_error_of(
+                    channel, method, named(method, vault, state), streamed=streamed
+                )
+                responses.add((code, message.replace(vault, "VAULT").replace(state, "STATE")))
+            own, _ = settled_error_of(channel, method, named(method, "alpha", "none"), streamed=streamed)
             denied = grpc.StatusCode.PERMISSION_DENIED.value[0]
-            if [code for code, _ in answers] != [denied] or own == denied:
-                wrong[method.name, streamed] = (own, answers)
+            if [code for code, _ in responses] != [denied] or own == denied:
+                wrong[method.name, streamed] = (own, responses)
         administrator.delete_role_assignment(given.name, given.scope)
     assert wrong == {}
     assert everything(vaults["beta"]) == before
@@ -369,13 +375,13 @@ def test_a_role_at_one_secret_grants_no_access_to_others(
     """It does not allow listing either; and a Managed HSM role allows nothing in a vault."""
     owner, reader = vaults["alpha"], RestClient(pool, name="reads-one")
     for name in ("open", "closed"):
-        made(owner("PUT", f"/secrets/{name}", {"value": name}))
+        body_of(owner("PUT", f"/secrets/{name}", {"value": name}))
     with pool.client("administrator") as administrator:
         given = administrator.create_role_assignment(
             reader.principal, SECRETS_USER.role_definition_id, "/vaults/ALPHA/secrets/Open"
         )
         call = VaultClient(reader, "alpha")
-        assert made(call("GET", "/secrets/open"))["value"] == "open"
+        assert body_of(call("GET", "/secrets/open"))["value"] == "open"
         assert [call("GET", path).status for path in ("/secrets/closed", "/secrets")] == [403, 403]
         administrator.delete_role_assignment(given.name, given.scope)
         assert call("GET", "/secrets/open").status == 403
@@ -404,10 +410,10 @@ def test_the_cli_accepts_vault_roles_by_name(pool: RunningPool, vaults: dict[str
         ("Crypto User", "/vaults/alpha", "Key Vault Crypto User"),
         ("Crypto User", "/keys/by-name", "Managed HSM Crypto User"),
     ):
-        made_now = run("assignment", "create", "--role", role, *given, scope)["role_assignment"]
-        assert made_now["roleName"] == full_name
-        assert made_now in run("assignment", "list", "--scope", scope)["role_assignments"]
-        run("assignment", "delete", made_now["name"], "--scope", scope)
+        assignment = run("assignment", "create", "--role", role, *given, scope)["role_assignment"]
+        assert assignment["roleName"] == full_name
+        assert assignment in run("assignment", "list", "--scope", scope)["role_assignments"]
+        run("assignment", "delete", assignment["name"], "--scope", scope)
 
 
 def test_access_policies_control_access_when_enabled(pool: RunningPool) -> None:
@@ -418,25 +424,25 @@ def test_access_policies_control_access_when_enabled(pool: RunningPool) -> None:
         administrator.create_vault("by-policy", uses_access_policies=True)
         assert call("PUT", "/secrets/one", {"value": "1"}).status == 403
         administrator.update_vault("by-policy", access_policies={caller.principal: ["secrets/set"]})
-        made(call("PUT", "/secrets/one", {"value": "1"}))
+        body_of(call("PUT", "/secrets/one", {"value": "1"}))
         assert call("GET", "/secrets/one").status == 403
         administrator.update_vault("by-policy", access_policies={caller.principal: ["secrets/all"]})
-        assert made(call("GET", "/secrets/one"))["value"] == "1"
+        assert body_of(call("GET", "/secrets/one"))["value"] == "1"
         administrator.update_vault("by-policy", allowed_networks=["10.0.0.0/8"])
         refused = call("GET", "/secrets/one")
         assert refused.value["error"]["innererror"]["code"] == "ForbiddenByFirewall"
         administrator.update_vault("by-policy", allowed_networks=["127.0.0.0/8"])
-        made(call("GET", "/secrets/one"))
+        body_of(call("GET", "/secrets/one"))
         administrator.delete_vault("by-policy")
         assert call("GET", "/secrets/one").status == 403
         with pytest.raises(errors.VaultExists):
             administrator.create_vault("by-policy")
         administrator.recover_deleted_vault("by-policy")
-        assert made(call("GET", "/secrets/one"))["value"] == "1"
+        assert body_of(call("GET", "/secrets/one"))["value"] == "1"
         administrator.delete_vault("by-policy")
         administrator.purge_deleted_vault("by-policy")
         administrator.create_vault("by-policy", administrators=[caller.principal])
-        assert made(call("GET", "/secrets"))["value"] == []
+        assert body_of(call("GET", "/secrets"))["value"] == []
         administrator.delete_vault("by-policy")
         administrator.purge_deleted_vault("by-policy")
         assert "by-policy" not in [one.name for one in administrator.list_vaults()]
@@ -450,18 +456,18 @@ def test_grpc_sees_what_rest_has_written(pool: RunningPool, vaults: dict[str, Va
             "client/application", "00482a5a-887f-4fb3-b363-3b7fe8e74483", "/vaults/beta"
         )
         with pool.client() as client:
-            made(call("PUT", "/secrets/both", {"value": VALUE}))
+            body_of(call("PUT", "/secrets/both", {"value": VALUE}))
             for partition in range(3):
                 with pool.client(partition=partition) as there:
                     assert there.get_secret("vaults/beta/secrets/both").value.decode() == VALUE
             client.set_secret("vaults/beta/secrets/both", "by gRPC", tags={"a": "b"})
-            assert made(call("GET", "/secrets/both"))["value"] == "by gRPC"
+            assert body_of(call("GET", "/secrets/both"))["value"] == "by gRPC"
             assert len(list(client.list_secret_versions("vaults/beta/secrets/both"))) == 2
             client.delete_secret("vaults/beta/secrets/both")
             with pytest.raises(errors.KeySoftDeleted):
                 client.get_secret("vaults/beta/secrets/both")
             client.purge_deleted_secret("vaults/beta/secrets/both")
-            made(call("POST", "/keys/both/create", {"kty": "EC"}))
+            body_of(call("POST", "/keys/both/create", {"kty": "EC"}))
             key = client.get_key("vaults/beta/keys/both")
             assert key.name.startswith("vaults/beta/keys/both/versions/")
             client.sign("vaults/beta/keys/both", "ES256", bytes(32))
@@ -477,9 +483,9 @@ def test_keys_of_a_vault_over_grpc(pool: RunningPool, vaults: dict[str, VaultCli
             )
             for vault in vaults
         ]
-        made_here = client.create_key("by-grpc", key_type="EC", curve="P-256", vault="Beta")
-        assert made_here.name.startswith("vaults/beta/keys/by-grpc/versions/")
-        assert made(vaults["beta"]("GET", "/keys/by-grpc"))["key"]["kty"] == "EC-HSM"
+        created = client.create_key("by-grpc", key_type="EC", curve="P-256", vault="Beta")
+        assert created.name.startswith("vaults/beta/keys/by-grpc/versions/")
+        assert body_of(vaults["beta"]("GET", "/keys/by-grpc"))["key"]["kty"] == "EC-HSM"
         with pytest.raises(errors.KeyExists):
             client.create_key("by-grpc", key_type="EC", curve="P-256", vault="beta", must_not_exist=True)
 
@@ -496,7 +502,7 @@ def test_keys_of_a_vault_over_grpc(pool: RunningPool, vaults: dict[str, VaultCli
 
         listed = [key.name.split("/")[-3] for key in client.list_keys(1, vault="beta")]
         assert {"by-grpc", "came", "kek"} <= set(listed)
-        assert len(listed) == len(made(vaults["beta"]("GET", "/keys"))["value"])
+        assert len(listed) == len(body_of(vaults["beta"]("GET", "/keys"))["value"])
         backup = client.backup_key("vaults/beta/keys/came")
         client.delete_key("vaults/beta/keys/came")
         assert "came" in [one.key.name.split("/")[-3] for one in client.list_deleted_keys(1, vault="beta")]
@@ -529,14 +535,14 @@ def test_a_vault_is_managed_through_azure_resource_manager(pool: RunningPool) ->
 
     def call(method: str, target: str, body: Any = None, version: str = "2026-02-01") -> Any:
         query = f"{'&' if '?' in target else '?'}api-version={version}"
-        octets = None if body is None else json.dumps(body).encode()
+        data = None if body is None else json.dumps(body).encode()
 
-        def answered() -> Reply | None:
+        def attempt() -> Reply | None:
             ca_file, authorization = pool.connection.client_ca_file, client.authorization
-            reply = send(client.port, ca_file, method, target + query, octets, authorization, reuse=True)
+            reply = send(client.port, ca_file, method, target + query, data, authorization, reuse=True)
             return None if reply.status == 503 else reply  # the partition has no lease at the moment
 
-        reply = until(answered, 60, f"an answer to {method} {target}")
+        reply = until(attempt, 60, f"an answer to {method} {target}")
         assert reply.status in {200, 201}, reply.value
         return reply.value
 
@@ -548,16 +554,16 @@ def test_a_vault_is_managed_through_azure_resource_manager(pool: RunningPool) ->
         "softDeleteRetentionInDays": 7,
         "networkAcls": {"bypass": "AzureServices", "defaultAction": "Allow"},
     }
-    made = call("PUT", path, {"location": "westeurope", "tags": {"a": "b"}, "properties": properties})
-    assert (made["id"], made["location"], made["tags"]) == (path, "westeurope", {"a": "b"})
-    assert made["properties"]["sku"] == properties["sku"]
-    assert made["properties"]["provisioningState"] == "Succeeded"
-    host = made["properties"]["vaultUri"].removeprefix("https://").rstrip("/")
+    created = call("PUT", path, {"location": "westeurope", "tags": {"a": "b"}, "properties": properties})
+    assert (created["id"], created["location"], created["tags"]) == (path, "westeurope", {"a": "b"})
+    assert created["properties"]["sku"] == properties["sku"]
+    assert created["properties"]["provisioningState"] == "Succeeded"
+    host = created["properties"]["vaultUri"].removeprefix("https://").rstrip("/")
     assert host == f"by-arm.vault.localhost:{client.port}"
-    anybody = send(client.port, pool.connection.client_ca_file, "GET", "/", headers={"Host": host})
-    assert anybody.status == 401
-    assert f'resource="https://vault.localhost:{client.port}"' in anybody.headers["www-authenticate"]
-    assert authority in anybody.headers["www-authenticate"]
+    anonymous = send(client.port, pool.connection.client_ca_file, "GET", "/", headers={"Host": host})
+    assert anonymous.status == 401
+    assert f'resource="https://vault.localhost:{client.port}"' in anonymous.headers["www-authenticate"]
+    assert authority in anonymous.headers["www-authenticate"]
     wanted = quote("resourceType eq 'Microsoft.KeyVault/vaults' and name eq 'by-arm'")
     listed = call("GET", f"/subscriptions/{tenant}/resources?$filter={wanted}", version="2015-11-01")
     assert [one["id"] for one in listed["value"]] == [path]

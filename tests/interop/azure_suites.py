@@ -123,8 +123,8 @@ def attestations(pool: BenchmarkPool) -> Iterator[str]:
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self) -> None:
-            made = tokens.development_attestation(connection, {"sdk-test": True}, [public])
-            content = json.dumps({"token": made["attestation_token"]}).encode()
+            issued = tokens.development_attestation(connection, {"sdk-test": True}, [public])
+            content = json.dumps({"token": issued["attestation_token"]}).encode()
             self.send_response(200)
             self.send_header("Content-Length", str(len(content)))
             self.end_headers()
@@ -200,7 +200,7 @@ def killing(pool: BenchmarkPool, chance: random.Random) -> Iterator[Counter[int]
 
 
 def environment(
-    pool: BenchmarkPool, second: BenchmarkPool, attestation_url: str, beside: dict[str, str]
+    pool: BenchmarkPool, second: BenchmarkPool, attestation_url: str, extra_variables: dict[str, str]
 ) -> dict[str, str]:
     """Return the suites' environment: the variables of ``mhsm env``, plus those that they also need."""
     rest, other = pool.connection.rest, second.connection.rest
@@ -225,7 +225,7 @@ def environment(
         "KEYVAULT_CLIENT_SECRET": rest.client_secret,
         "KEYVAULT_SKU": "premium",
         "MANAGED_IDENTITY_CLIENT_ID": str(uuid.uuid4()),  # has no role until a test assigns one
-        **beside,
+        **extra_variables,
     }
 
 
@@ -261,19 +261,19 @@ def run(
                 options = ("--external-key-manager", f"localhost:{port}", *pool_options)
                 pool = BenchmarkPool(place / f"pool-{number}", options=options)
                 second = stack.enter_context(closing(pool))
-                beside: dict[str, str] = {}
+                extra_variables: dict[str, str] = {}
                 named: list[str] = []
                 if suite.active:
                     pool.activate()
                     pool.command("vault", "create", _VAULT, "--sku", "premium")
                     place_of_pool = ["--data-dir", str(pool.directory)]
                     named = [sys.executable, "-m", "hsm_pool.cli", "vault", "run", *place_of_pool, "--"]
-                    beside |= stack.enter_context(external_keys(pool, port))
+                    extra_variables |= stack.enter_context(external_keys(pool, port))
                 else:
                     second = BenchmarkPool(place / f"second-{number}", options=tuple(pool_options))
                     stack.enter_context(closing(second))
                 url = stack.enter_context(attestations(pool))
-                beside |= stack.enter_context(storage(pool, place))
+                extra_variables |= stack.enter_context(storage(pool, place))
                 kills = None
                 if kill_seed is not None:
                     kills = stack.enter_context(killing(pool, random.Random(kill_seed)))
@@ -290,7 +290,7 @@ def run(
                 subprocess.run(
                     [*named, _PYTHON, "-m", "pytest", *plugins, f"--junitxml={report}", *chosen, *arguments],
                     cwd=source,
-                    env=environment(pool, second, url, beside),
+                    env=environment(pool, second, url, extra_variables),
                     check=False,
                     timeout=_SECONDS,
                     stdout=sys.stderr,

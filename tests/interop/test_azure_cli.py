@@ -65,7 +65,7 @@ def domain(four: list[TestOfficer]) -> bytes:
 
 
 @pytest.fixture(scope="module")
-def desk(
+def workspace(
     tmp_path_factory: pytest.TempPathFactory, four: list[TestOfficer], exchange: ExchangeKey, domain: bytes
 ) -> Path:
     """A directory with what az reads: keys and certificates, the document, az's own exchange file."""
@@ -76,19 +76,19 @@ def desk(
         certificate = x509.load_der_x509_certificate(officer.certificate_der)
         (path / f"{index}.cer").write_bytes(certificate.public_bytes(Encoding.PEM))
     (path / "domain.json").write_bytes(domain)
-    answer = {"key_format": "jwk", "transfer_key": transfer_key.transfer_key(exchange.certificate_der)}
-    client = SimpleNamespace(get_transfer_key=lambda: answer)
+    response = {"key_format": "jwk", "transfer_key": transfer_key.transfer_key(exchange.certificate_der)}
+    client = SimpleNamespace(get_transfer_key=lambda: response)
     custom.security_domain_init_recovery(client, str(path / "exchange.pem"))
     return path
 
 
-def az_restore_blob(desk: Path, quorum: tuple[int, ...], domain: str = "domain.json") -> bytes:
+def az_restore_blob(workspace: Path, quorum: tuple[int, ...], domain: str = "domain.json") -> bytes:
     """Have az write a restore blob to a file, as its command does."""
-    blob = desk / "blob.json"
+    blob = workspace / "blob.json"
     custom.security_domain_restore_blob(
-        str(desk / domain),
-        str(desk / "exchange.pem"),
-        [str(desk / f"{index}.key") for index in quorum],
+        str(workspace / domain),
+        str(workspace / "exchange.pem"),
+        [str(workspace / f"{index}.key") for index in quorum],
         str(blob),
         passwords=[PASSPHRASE if index == 1 else None for index in quorum],
     )
@@ -107,24 +107,24 @@ def opened(blob: bytes, exchange: ExchangeKey) -> list[tuple[str, bytes]]:
     ids=str,
 )
 def test_az_opens_our_document_with_every_quorum_and_we_open_its_blob(
-    desk: Path, exchange: ExchangeKey, quorum: tuple[int, ...]
+    workspace: Path, exchange: ExchangeKey, quorum: tuple[int, ...]
 ) -> None:
     """G4: every quorum of 3 of 4 in every order; one key has a passphrase."""
-    assert opened(az_restore_blob(desk, quorum), exchange) == list(CONTENT.items())
+    assert opened(az_restore_blob(workspace, quorum), exchange) == list(CONTENT.items())
 
 
-def test_az_cannot_create_a_blob_with_two_of_three_required_shares(desk: Path) -> None:
+def test_az_cannot_create_a_blob_with_two_of_three_required_shares(workspace: Path) -> None:
     """G4: also when the document claims that two are enough."""
     for quorum in itertools.combinations(range(4), 2):
         with pytest.raises(CLIError):
-            az_restore_blob(desk, quorum)
-    fields = json.loads((desk / "domain.json").read_bytes())
+            az_restore_blob(workspace, quorum)
+    fields = json.loads((workspace / "domain.json").read_bytes())
     fields["SharedKeys"]["required"] = 2
-    (desk / "claims.json").write_text(json.dumps(fields))
-    made = b""
+    (workspace / "claims.json").write_text(json.dumps(fields))
+    blob = b""
     with pytest.raises((CLIError, ValueError, TypeError)):
-        made = az_restore_blob(desk, (0, 2), "claims.json")
-    assert not made
+        blob = az_restore_blob(workspace, (0, 2), "claims.json")
+    assert not blob
 
 
 def test_az_can_decrypt_our_restore_blob(
@@ -158,9 +158,9 @@ def test_az_combines_our_shares_of_every_byte(four: list[TestOfficer]) -> None:
         assert bytes(KDF.sp800_108(key, label=tag, context="", bit_length=512)) == ours
 
 
-def test_we_refuse_the_short_tag_that_az_accepts(desk: Path, exchange: ExchangeKey) -> None:
+def test_we_refuse_the_short_tag_that_az_accepts(workspace: Path, exchange: ExchangeKey) -> None:
     """This library does not share a known weakness of az, which skips tags that are not 32 bytes long."""
-    fields = json.loads(az_restore_blob(desk, (0, 2, 3)))
+    fields = json.loads(az_restore_blob(workspace, (0, 2, 3)))
     item = fields["EncData"]["data"][0]
     *parts, _ = item["compact_jwe"].split(".")
     item["compact_jwe"] = ".".join([*parts, base64.urlsafe_b64encode(bytes(12)).decode()])
@@ -186,9 +186,9 @@ def test_a_pool_accepts_a_restore_blob_created_by_az(
         pool.kill_everything()
         pool.await_states(["LOCKED"] * 3)
         recovery = client.init_recovery(0)
-        answer = {"key_format": "jwk", "transfer_key": recovery.transfer_key}
+        response = {"key_format": "jwk", "transfer_key": recovery.transfer_key}
         custom.security_domain_init_recovery(
-            SimpleNamespace(get_transfer_key=lambda: answer), str(tmp_path / "exchange.pem")
+            SimpleNamespace(get_transfer_key=lambda: response), str(tmp_path / "exchange.pem")
         )
         (tmp_path / "domain.json").write_bytes(begun.azure_security_domain_file)
         for index, officer in enumerate(four):

@@ -57,7 +57,7 @@ def client_of(pool: RunningPool, partition: int, credential: Any = None) -> Secu
 
 
 @pytest.fixture(scope="module")
-def desk(tmp_path_factory: pytest.TempPathFactory, officers: list[TestOfficer]) -> Path:
+def workspace(tmp_path_factory: pytest.TempPathFactory, officers: list[TestOfficer]) -> Path:
     """A directory with the officers' keys and certificates, as az reads them."""
     path = tmp_path_factory.mktemp("desk")
     for index, officer in enumerate(officers):
@@ -75,44 +75,49 @@ def new_pool(make_pool: Callable[..., RunningPool]) -> Iterator[RunningPool]:
     pool.down()
 
 
-def certificates(desk: Path) -> list[str]:
-    return [str(desk / f"{index}.cer") for index in range(3)]
+def certificates(workspace: Path) -> list[str]:
+    return [str(workspace / f"{index}.cer") for index in range(3)]
 
 
-def keys(desk: Path, *quorum: int) -> list[str]:
-    return [str(desk / f"{index}.key") for index in quorum]
+def keys(workspace: Path, *quorum: int) -> list[str]:
+    return [str(workspace / f"{index}.key") for index in quorum]
 
 
-def test_az_downloads_and_the_pool_is_active(new_pool: RunningPool, desk: Path) -> None:
+def test_az_downloads_and_the_pool_is_active(new_pool: RunningPool, workspace: Path) -> None:
     """The challenge leads to a token. A second download and a caller without a role are rejected."""
     credential = Credential(new_pool)
     client = client_of(new_pool, 0, credential)
     with pytest.raises(HttpResponseError, match="NotActivated"):
         client.get_download_status()
     assert credential.scopes[0] == "https://managedhsm.azure.net/.default"
-    status = custom.security_domain_download(client, certificates(desk), str(desk / "domain.json"), 2)
+    status = custom.security_domain_download(
+        client, certificates(workspace), str(workspace / "domain.json"), 2
+    )
     assert status.status == "Success"
     new_pool.await_states(["SERVING"] * 3)
     with new_pool.client() as user:
         user.create_key("kept", **EC)
     with pytest.raises(HttpResponseError, match="AlreadyActivated"):
-        custom.security_domain_download(client, certificates(desk), str(desk / "second.json"), 2)
-    assert not (desk / "second.json").exists()
+        custom.security_domain_download(client, certificates(workspace), str(workspace / "second.json"), 2)
+    assert not (workspace / "second.json").exists()
     stranger = client_of(new_pool, 1, Credential(new_pool, "stranger"))
     with pytest.raises(HttpResponseError, match="AccessDenied"):
         stranger.get_transfer_key()
 
 
-def test_az_restores_a_locked_pool(new_pool: RunningPool, desk: Path) -> None:
+def test_az_restores_a_locked_pool(new_pool: RunningPool, workspace: Path) -> None:
     """``init-recovery``, ``restore-blob`` on an offline desk, ``upload --restore-blob``."""
     new_pool.kill_everything()
     new_pool.await_states(["LOCKED"] * 3)
     client = client_of(new_pool, 1)
-    custom.security_domain_init_recovery(client, str(desk / "exchange.pem"))
+    custom.security_domain_init_recovery(client, str(workspace / "exchange.pem"))
     custom.security_domain_restore_blob(
-        str(desk / "domain.json"), str(desk / "exchange.pem"), keys(desk, 2, 0), str(desk / "blob.json")
+        str(workspace / "domain.json"),
+        str(workspace / "exchange.pem"),
+        keys(workspace, 2, 0),
+        str(workspace / "blob.json"),
     )
-    status = custom.security_domain_upload(client, str(desk / "blob.json"), restore_blob=True)
+    status = custom.security_domain_upload(client, str(workspace / "blob.json"), restore_blob=True)
     assert status.status == "Success"
     new_pool.await_states(["SERVING"] * 3)
     with new_pool.client() as user:
@@ -120,7 +125,9 @@ def test_az_restores_a_locked_pool(new_pool: RunningPool, desk: Path) -> None:
 
 
 @pytest.mark.full
-def test_az_restores_a_lost_domain_into_a_new_pool(make_pool: Callable[..., RunningPool], desk: Path) -> None:
+def test_az_restores_a_lost_domain_into_a_new_pool(
+    make_pool: Callable[..., RunningPool], workspace: Path
+) -> None:
     """One-step ``upload`` with keys and file; a bad token and a blob for another key are rejected first."""
     pool = make_pool(attended=True)
 
@@ -131,14 +138,14 @@ def test_az_restores_a_lost_domain_into_a_new_pool(make_pool: Callable[..., Runn
     with pytest.raises(ClientAuthenticationError):
         client_of(pool, 0, Bad(pool)).get_transfer_key()
     client = client_of(pool, 2)
-    custom.security_domain_init_recovery(client, str(desk / "other.pem"))
+    custom.security_domain_init_recovery(client, str(workspace / "other.pem"))
     with pytest.raises(HttpResponseError, match="BadParameter"):
-        custom.security_domain_upload(client, str(desk / "blob.json"), restore_blob=True)
+        custom.security_domain_upload(client, str(workspace / "blob.json"), restore_blob=True)
     status = custom.security_domain_upload(
         client,
-        str(desk / "domain.json"),
-        sd_exchange_key=str(desk / "other.pem"),
-        sd_wrapping_keys=keys(desk, 1, 2),
+        str(workspace / "domain.json"),
+        sd_exchange_key=str(workspace / "other.pem"),
+        sd_wrapping_keys=keys(workspace, 1, 2),
     )
     assert status.status == "Success"
     pool.await_states(["SERVING"] * 3)

@@ -87,11 +87,11 @@ def test_a_program_needs_nothing_but_its_environment(keys: KeyClient) -> None:
 
 def test_a_purged_key_is_restored_from_its_backup(keys: KeyClient) -> None:
     """The restored key has the same public key, and restoring it again is rejected."""
-    made = keys.create_ec_key("sdk-kept")
+    created = keys.create_ec_key("sdk-kept")
     backup = keys.backup_key("sdk-kept")
     keys.begin_delete_key("sdk-kept").wait()
     keys.purge_deleted_key("sdk-kept")
-    assert keys.restore_key_backup(backup).key.x == made.key.x
+    assert keys.restore_key_backup(backup).key.x == created.key.x
     with pytest.raises(HttpResponseError, match="exist"):
         keys.restore_key_backup(backup)
 
@@ -116,12 +116,12 @@ def test_a_program_with_its_own_identity_needs_its_own_role(
 ) -> None:
     """It uses a token for its name as client assertion (docs/clients.md), and is denied without a role."""
     file = tmp_path / "alice.token"
-    made = json.loads(
+    created = json.loads(
         mhsm(
             "token", "--as", "alice", "--output", str(file), "--data-dir", str(pool.directory), "--json"
         ).stdout
     )
-    alice = made["principal_id"]
+    alice = created["principal_id"]
     credential = ClientAssertionCredential(os.environ["AZURE_TENANT_ID"], alice, file.read_text)
     keys = KeyClient(url, credential)
     with pytest.raises(HttpResponseError, match="AccessDenied"):

@@ -75,12 +75,12 @@ def variables(pool: RunningPool, tmp_path_factory: pytest.TempPathFactory) -> It
     if not list(Path("/usr/lib").glob("*/pkcs11/p11-kit-client.so")):
         pytest.skip(f"p11-kit's client module {MISSING}")
     place = ("--data-dir", str(pool.directory))
-    told = json.loads(mhsm("pkcs11", "setup", "--json", *place).stdout)
+    setup = json.loads(mhsm("pkcs11", "setup", "--json", *place).stdout)
     command = [sys.executable, "-m", "hsm_pool.cli", "pkcs11", "serve", "--json", *place]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as server:
         assert server.stdout is not None
-        assert json.loads(server.stdout.readline())["address"] == told["P11_KIT_SERVER_ADDRESS"]
-        yield {"PATH": os.environ["PATH"], "HOME": str(tmp_path_factory.mktemp("home")), **told}
+        assert json.loads(server.stdout.readline())["address"] == setup["P11_KIT_SERVER_ADDRESS"]
+        yield {"PATH": os.environ["PATH"], "HOME": str(tmp_path_factory.mktemp("home")), **setup}
         server.terminate()
     assert server.returncode == 0
 
@@ -135,8 +135,8 @@ def test_gnutls(place: Place) -> None:
     """p11tool generates a key, signs with it and deletes it."""
     token = "pkcs11:token=managed-hsm"
     user = ("p11tool", "--provider", place.module, "--login", "--set-pin", place.pin, "--batch")
-    made = ("--generate-privkey", "ecdsa", "--curve", "secp256r1", "--label", "gnutls")
-    place.run(*user, *made, "--outfile", "public.pem", token)
+    generate = ("--generate-privkey", "ecdsa", "--curve", "secp256r1", "--label", "gnutls")
+    place.run(*user, *generate, "--outfile", "public.pem", token)
     place.run(*user, "--test-sign", f"{token};object=gnutls;type=private")
     assert "object=gnutls;type=private" in place.run(*user, "--list-all", token)
     place.run(*user, "--delete", f"{token};object=gnutls")

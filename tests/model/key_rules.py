@@ -12,7 +12,7 @@ from hypothesis.stateful import rule
 from hsm_pool.client import calls
 from mhsm.keys.v1 import keys_pb2
 from tests.model.pool_answers import METHOD_OF_OPERATION, as_reference, moment, numbers, operate
-from tests.model.pool_story import DAY_MS, SOON, Story, callers, optional, partitions, positions
+from tests.model.pool_story import DAY_MS, SOON, Scenario, callers, optional, partitions, positions
 from tests.model.reference import Policy, ReleaseRule, Version
 
 PAST = int(datetime(2020, 1, 1, tzinfo=UTC).timestamp()) * 1000
@@ -27,7 +27,7 @@ tag_sets = st.dictionaries(st.sampled_from(["x", "y"]), st.sampled_from(["", "1"
 release_rules = st.builds(ReleaseRule, st.sampled_from(LEVELS), st.sampled_from([False, False, True]))
 
 
-class KeyRules(Story):
+class KeyRules(Scenario):
     """Rules about keys."""
 
     # -- keys ----------------------------------------------------------------------------
@@ -94,14 +94,14 @@ class KeyRules(Story):
             else {"key_type": keys_pb2.KEY_TYPE_OCT, "size_bits": 256}
         )
 
-        def model(answer: keys_pb2.Key | None) -> Version:
-            version_id = answer.name.rpartition("/")[2] if answer else "refused"
+        def model(response: keys_pb2.Key | None) -> Version:
+            version_id = response.name.rpartition("/")[2] if response else "refused"
             operations = wanted.operations or (EC_OPERATIONS if is_ec else OCT_OPERATIONS)
             version = replace(wanted, version_id=version_id, operations=operations)
-            now_ms = answer.attributes.created.ToMilliseconds() if answer else 0
+            now_ms = response.attributes.created.ToMilliseconds() if response else 0
             return self.reference.create(key, version, must_not_exist=must_not_exist, now_ms=now_ms)
 
-        answer, modelled = self.both(
+        response, modelled = self.both(
             who,
             partition,
             "CreateKey",
@@ -122,15 +122,15 @@ class KeyRules(Story):
             ),
             model,
         )
-        if answer:
-            assert as_reference(answer) == modelled
+        if response:
+            assert as_reference(response) == modelled
             assert modelled.version_id not in self.types
-            self.note(answer, is_ec=is_ec)
+            self.note(response, is_ec=is_ec)
 
-    def note(self, answer: keys_pb2.Key, *, is_ec: bool) -> None:
-        version_id = answer.name.rpartition("/")[2]
+    def note(self, response: keys_pb2.Key, *, is_ec: bool) -> None:
+        version_id = response.name.rpartition("/")[2]
         self.types[version_id] = is_ec
-        self.public[version_id] = answer.public_key_der if is_ec else bytes([32])
+        self.public[version_id] = response.public_key_der if is_ec else bytes([32])
 
     @rule(
         who=callers,
@@ -176,7 +176,7 @@ class KeyRules(Story):
         attributes = calls.attributes(
             enabled=enabled, not_before=moment(not_before_ms), expires=moment(expires_ms)
         )
-        answer, modelled = self.both(
+        response, modelled = self.both(
             who,
             partition,
             "UpdateKey",
@@ -192,8 +192,8 @@ class KeyRules(Story):
             ),
             lambda _: self.reference.update(key, version_id, **changes),
         )
-        if answer:
-            assert as_reference(answer) == modelled
+        if response:
+            assert as_reference(response) == modelled
 
     @rule(who=callers, partition=partitions, key=keys, lasting=st.booleans())
     def set_policy(self, who: str, partition: int, key: str, lasting: bool) -> None:
@@ -212,18 +212,18 @@ class KeyRules(Story):
     def rotate(self, who: str, partition: int, key: str) -> None:
         newest = next(reversed(self.reference.active.get(key, {"": None})))
 
-        def model(answer: keys_pb2.Key | None) -> Version:
-            made_ms = answer.attributes.created.ToMilliseconds() if answer else 0
+        def model(response: keys_pb2.Key | None) -> Version:
+            created_ms = response.attributes.created.ToMilliseconds() if response else 0
             return self.reference.rotate(
-                key, as_reference(answer).version_id if answer else "refused", made_ms
+                key, as_reference(response).version_id if response else "refused", created_ms
             )
 
-        answer, modelled = self.both(
+        response, modelled = self.both(
             who, partition, "RotateKey", key, lambda client: client.rotate_key(self.name(key)), model
         )
-        if answer:
-            assert as_reference(answer) == modelled
-            self.note(answer, is_ec=self.types[newest])
+        if response:
+            assert as_reference(response) == modelled
+            self.note(response, is_ec=self.types[newest])
 
     @rule(who=callers, partition=partitions, key=keys)
     def delete(self, who: str, partition: int, key: str) -> None:
@@ -252,7 +252,7 @@ class KeyRules(Story):
 
     @rule(who=callers, partition=partitions, key=keys)
     def recover(self, who: str, partition: int, key: str) -> None:
-        answer, modelled = self.both(
+        response, modelled = self.both(
             who,
             partition,
             "RecoverDeletedKey",
@@ -260,8 +260,8 @@ class KeyRules(Story):
             lambda client: client.recover_deleted_key(self.name(key)),
             lambda _: self.reference.recover(key),
         )
-        if answer:
-            assert as_reference(answer) == modelled
+        if response:
+            assert as_reference(response) == modelled
 
     @rule(who=callers, partition=partitions, key=keys)
     def purge(self, who: str, partition: int, key: str) -> None:
@@ -286,7 +286,7 @@ class KeyRules(Story):
         """Use a version on one partition, then run the inverse operation on another if that is allowed."""
         version_id = self.version_id(key, position)
         name, now_ms = self.name(key, version_id), self.now_ms()
-        answer, used = self.both(
+        response, used = self.both(
             who,
             partition,
             METHOD_OF_OPERATION[operation],
@@ -295,14 +295,14 @@ class KeyRules(Story):
             lambda _: self.reference.use(key, operation, now_ms, version_id),
         )
         inverse = {"SIGN": "VERIFY", "ENCRYPT": "DECRYPT", "WRAP_KEY": "UNWRAP_KEY"}.get(operation)
-        if answer is not None and inverse:
+        if response is not None and inverse:
             versioned = self.name(key, used.version_id)
             taken, _ = self.both(
                 who,
                 other,
                 METHOD_OF_OPERATION[inverse],
                 key,
-                lambda client: operate(client, versioned, inverse, answer),
+                lambda client: operate(client, versioned, inverse, response),
                 lambda _: self.reference.use(key, inverse, now_ms, used.version_id),
             )
             assert taken in {None, True}
@@ -313,7 +313,7 @@ class KeyRules(Story):
     def release(self, who: str, partition: int, key: str, position: int, level: int) -> None:
         """Exactly the requested version is released, and only to an environment that its policy names."""
         version_id = self.version_id(key, position)
-        answer, released = self.both(
+        response, released = self.both(
             who,
             partition,
             "ReleaseKey",
@@ -321,8 +321,8 @@ class KeyRules(Story):
             lambda client: self.environments.released(client, self.name(key, version_id), level),
             lambda _: self.reference.release(key, level, version_id),
         )
-        if answer:
-            name, shown = answer
+        if response:
+            name, shown = response
             assert name.lower() == self.name(key, released.version_id).lower()
             assert shown == self.public[released.version_id]
 
@@ -331,7 +331,7 @@ class KeyRules(Story):
     @rule(who=callers, partition=partitions, key=keys, position=positions)
     def get(self, who: str, partition: int, key: str, position: int) -> None:
         version_id = self.version_id(key, position)
-        answer, modelled = self.both(
+        response, modelled = self.both(
             who,
             partition,
             "GetKey",
@@ -339,12 +339,12 @@ class KeyRules(Story):
             lambda client: client.get_key(self.name(key, version_id)),
             lambda _: self.reference.find(key, version_id),
         )
-        if answer:
-            assert as_reference(answer) == modelled
+        if response:
+            assert as_reference(response) == modelled
 
     @rule(who=callers, partition=partitions, key=keys)
     def list_versions(self, who: str, partition: int, key: str) -> None:
-        answer, modelled = self.both(
+        response, modelled = self.both(
             who,
             partition,
             "ListKeyVersions",
@@ -352,8 +352,8 @@ class KeyRules(Story):
             lambda client: list(client.list_key_versions(self.name(key), page_size=2)),
             lambda _: self.reference.versions(key),
         )
-        if answer:
-            assert [as_reference(version) for version in answer] == list(modelled.values())
+        if response:
+            assert [as_reference(version) for version in response] == list(modelled.values())
 
     @rule(who=callers, partition=partitions)
     def list_all(self, who: str, partition: int) -> None:

@@ -57,37 +57,37 @@ def as_reference(key: keys_pb2.Key) -> Version:
     )
 
 
-class NotTheirs(Exception):
+class WrongVerdict(Exception):
     """The pool accepted data that the key did not produce, or rejected data that it did."""
 
 
-def operate(client: Pool, name: str, operation: str, made: Any) -> Any:
+def operate(client: Pool, name: str, operation: str, produced: Any) -> Any:
     """Run an operation. If ``made`` is empty, an inverse operation is expected to fail."""
     match operation:
         case "SIGN":
             return client.sign(name, "ES256", DIGEST)
         case "VERIFY":
-            return _judged(client.verify_batch(name, "ES256", [(DIGEST, made)]) == [True], made)
+            return _judged(client.verify_batch(name, "ES256", [(DIGEST, produced)]) == [True], produced)
         case "ENCRYPT":
             return client.encrypt(name, "A256GCM", DIGEST, b"data")
         case "WRAP_KEY":
             return client.wrap_key(name, "A256KW", DIGEST)
     try:
         if operation == "DECRYPT":
-            done = client.decrypt(name, "A256GCM", made or crypto_pb2.Ciphertext(ciphertext=b"nothing"))
+            done = client.decrypt(name, "A256GCM", produced or crypto_pb2.Ciphertext(ciphertext=b"nothing"))
         else:
-            done = client.unwrap_key(name, "A256KW", made or b"nothing")
+            done = client.unwrap_key(name, "A256KW", produced or b"nothing")
     except MHSMError as error:
         if error.reason != "DECRYPTION_FAILED":
             raise
-        return _judged(correct=False, made=made)
-    return _judged(done == DIGEST, made)
+        return _judged(correct=False, produced=produced)
+    return _judged(done == DIGEST, produced)
 
 
-def _judged(correct: bool, made: Any) -> bool:
+def _judged(correct: bool, produced: Any) -> bool:
     """Check that the key's own output was accepted, and that empty input was not."""
-    if correct != bool(made):
-        raise NotTheirs
+    if correct != bool(produced):
+        raise WrongVerdict
     return True
 
 
@@ -125,12 +125,12 @@ class Environments:
             The version's name and its public key (DER), or for an oct key its length in bytes.
         """
         jws = client.release_key(name, self._tokens.get(level, "no token"))
-        answer = json.loads(decode(jws.split(".")[1]))
-        key_hsm = json.loads(decode(answer["response"]["key"]["key"]["key_hsm"]))
+        response = json.loads(decode(jws.split(".")[1]))
+        key_hsm = json.loads(decode(response["response"]["key"]["key"]["key_hsm"]))
         material = opened(key_hsm["header"]["enc"], self._key, decode(key_hsm["ciphertext"]))
-        if answer["response"]["key"]["key"]["kty"] == "oct":
-            return answer["request"]["kid"], bytes([len(material)])
+        if response["response"]["key"]["key"]["kty"] == "oct":
+            return response["request"]["kid"], bytes([len(material)])
         public = serialization.load_der_private_key(material, None).public_key()
-        return answer["request"]["kid"], public.public_bytes(
+        return response["request"]["kid"], public.public_bytes(
             serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
         )

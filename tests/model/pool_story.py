@@ -33,7 +33,7 @@ def optional(strategy: st.SearchStrategy[Any]) -> st.SearchStrategy[Any]:
     return st.none() | strategy
 
 
-class Story(RuleBasedStateMachine):
+class Scenario(RuleBasedStateMachine):
     """State shared by the rules. A scope is "/", "/keys" or one of the scenario's keys."""
 
     clients: ClassVar[dict[tuple[str, int], Pool]] = {}
@@ -41,11 +41,11 @@ class Story(RuleBasedStateMachine):
     clock: ClassVar[MovedClock]
     ahead_ms: ClassVar[int] = 0
     """How far the clocks of the pool are ahead; they never go back."""
-    told: ClassVar[Counter[tuple[str, str]]] = Counter()
+    outcomes: ClassVar[Counter[tuple[str, str]]] = Counter()
     """Counts responses by (caller, error reason); the reason is "" for success."""
 
     prefix: str
-    asked: int = 0
+    request_count: int = 0
     reference: ReferencePool
     custom: list[str]
     """Ids of custom roles; only the first is defined at the beginning."""
@@ -63,8 +63,8 @@ class Story(RuleBasedStateMachine):
 
     def spelled(self, key: str) -> str:
         """Return a key's name in the pool; every third is in upper case, as names are case-insensitive."""
-        self.asked += 1
-        return self.prefix + (key.upper() if self.asked % 3 == 0 else key)
+        self.request_count += 1
+        return self.prefix + (key.upper() if self.request_count % 3 == 0 else key)
 
     def name(self, key: str, version_id: str = "") -> str:
         return f"keys/{self.spelled(key)}" + (f"/versions/{version_id}" if version_id else "")
@@ -91,19 +91,19 @@ class Story(RuleBasedStateMachine):
 
         The model is given the pool's response. ``scope`` is "/" or one of the scenario's keys.
         """
-        answer, reason, wanted, modelled = None, "", "", None
+        response, reason, wanted, modelled = None, "", "", None
         try:
-            answer = real(self.clients[who, partition])
+            response = real(self.clients[who, partition])
         except MHSMError as error:
             reason = error.reason
         try:
             self.reference.permit(who, ACTIONS[method], scope if "/" in scope else f"/keys/{scope}")
-            modelled = model(answer)
+            modelled = model(response)
         except Refused as refused:
             wanted = refused.reason
-        self.told[who, reason] += 1
+        self.outcomes[who, reason] += 1
         assert reason == wanted, (who, method, scope)
-        return answer, modelled
+        return response, modelled
 
     def given(self) -> dict[str, Assignment]:
         """Return the role assignments that the scenario created."""

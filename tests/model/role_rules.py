@@ -7,7 +7,7 @@ import uuid
 from hypothesis import strategies as st
 from hypothesis.stateful import rule
 
-from tests.model.pool_story import UNKNOWN_GUID, Story, partitions, positions
+from tests.model.pool_story import UNKNOWN_GUID, Scenario, partitions, positions
 from tests.model.reference import Assignment
 from tests.support.role_tables import ACTIONS, GUIDS
 
@@ -30,7 +30,7 @@ built_in = st.sampled_from(
 data_actions = st.frozensets(st.sampled_from(sorted(ACTIONS)), min_size=1)
 
 
-class RoleRules(Story):
+class RoleRules(Scenario):
     """Rules about roles."""
 
     # -- roles ---------------------------------------------------------------------------
@@ -105,7 +105,7 @@ class RoleRules(Story):
     def list_assignments(self, who: str, partition: int, scope: str) -> None:
         """List the assignments at "/" and "/keys" together, or those at one key."""
         whole = {"/", "/keys"}
-        answer, _ = self.both(
+        response, _ = self.both(
             who,
             partition,
             "ListRoleAssignments",
@@ -113,7 +113,7 @@ class RoleRules(Story):
             lambda client: list(client.list_role_assignments(self.scope(scope))),
             lambda _: None,
         )
-        if answer is not None:
+        if response is not None:
             wanted = {
                 (name, f"client/{given.principal}", given.role, self.scope(given.scope).lower())
                 for name, given in self.given().items()
@@ -121,6 +121,6 @@ class RoleRules(Story):
             }
             assert wanted == {
                 (found.name, found.principal_id, found.role_definition_id, found.scope.lower())
-                for found in answer
+                for found in response
                 if found.principal_id in {"client/ann", "client/bob"}
             }

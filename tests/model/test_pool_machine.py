@@ -161,10 +161,10 @@ def pool(
 ) -> Iterator[RunningPool]:
     """A pool whose clock moves."""
     del clock
-    made = make_pool(attended=True)
-    made.activate(officers, 2)
-    yield made
-    made.down()
+    pool = make_pool(attended=True)
+    pool.activate(officers, 2)
+    yield pool
+    pool.down()
 
 
 @pytest.mark.full
@@ -199,6 +199,6 @@ def test_a_pool_answers_as_the_reference(pool: RunningPool, clock: MovedClock, f
     finally:
         for client in clients.values():
             client.close()
-    told = {"allowed": Machine.told["ann", ""], "refused": Machine.told["ann", "PERMISSION_DENIED"]}
-    assert all(told.values()), f"a run in which nobody is {told} proves nothing of roles"
+    counts = {"allowed": Machine.outcomes["ann", ""], "refused": Machine.outcomes["ann", "PERMISSION_DENIED"]}
+    assert all(counts.values()), f"a run in which nobody is {counts} proves nothing of roles"
     pool.await_states(["SERVING"] * 3)

@@ -8,13 +8,13 @@ from unittest.mock import patch
 from hsm_pool import limits
 from tests.simulation.disk import Disks
 from tests.simulation.pool import CHECKER, PARTITIONS, Failure, Pool
-from tests.simulation.store import Troubles
+from tests.simulation.store import NetworkFaults
 
 
 class IdlePool(Pool):
     """Clients call in bursts, and faults strike while the pool sleeps, falls asleep or wakes up."""
 
-    networks = (Troubles(), Troubles(), Troubles(0.01, 0.02, 0.01))
+    networks = (NetworkFaults(), NetworkFaults(), NetworkFaults(0.01, 0.02, 0.01))
 
     def __init__(self, seed: int, disks: Disks, say: Callable[[str], None]) -> None:
         super().__init__(seed, disks, say)

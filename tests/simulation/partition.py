@@ -230,9 +230,9 @@ class Partition:
         serving: Serving, call: Call, key: KeyReference, must_not_exist: bool, request: Request[str]
     ) -> str:
         access = call.access_to_key(key)
-        answered = mutations.stored_response(serving, call, access, request)
-        if answered is not None:
-            return answered
+        stored = mutations.stored_response(serving, call, access, request)
+        if stored is not None:
+            return stored
         command = CreateKeyVersion(
             serving.now_ms(),
             key.object_id,

@@ -34,7 +34,7 @@ from tests.simulation.cryptography_setup import POOL_ID
 from tests.simulation.disk import Disks
 from tests.simulation.partition import CALLER, Partition
 from tests.simulation.scheduler import Machine, Scheduler
-from tests.simulation.store import Store, Troubles
+from tests.simulation.store import NetworkFaults, Store
 
 PARTITIONS = 3
 KEYS = PoolKeys.generate(POOL_ID, 1, SecretBytes(bytes(32)))
@@ -93,7 +93,7 @@ class Pool:
     """Three partitions, a store and clients. This is the key scenario: key life cycles under one epoch."""
 
     partition_type = Partition
-    networks = (Troubles(), Troubles(0.01, 0.02, 0.01), Troubles(0.05, 0.1, 0.02))
+    networks = (NetworkFaults(), NetworkFaults(0.01, 0.02, 0.01), NetworkFaults(0.05, 0.1, 0.02))
     reads = frozenset({"get", "sign"})
     reasons = REASONS
     """The errors that are results in the reference models."""
@@ -157,7 +157,7 @@ class Pool:
         while not all(task.dead for task in tasks):
             self.scheduler.sleep(0.05)
         self._heal()
-        self._judge()
+        self._check()
 
     def _prepare(self) -> None:
         """Create what the clients need."""
@@ -181,18 +181,18 @@ class Pool:
         for partition in self.partitions:
             partition.start()
             assert partition.machine and partition.link
-            partition.link.troubles, partition.link.cut_until = Troubles(), 0.0
+            partition.link.troubles, partition.link.cut_until = NetworkFaults(), 0.0
             partition.machine.skew_seconds = partition.skew_seconds
-        self.troubles = Troubles()
+        self.troubles = NetworkFaults()
         for partition in self.partitions:
             for name, operation in self._final_reads():
-                answers = partial(self._answers, partition, name, operation)
-                self._until(answers, f"partition {partition.index} does not answer")
+                responses = partial(self._responds, partition, name, operation)
+                self._until(responses, f"partition {partition.index} does not answer")
 
     def _final_reads(self) -> list[tuple[str, tuple[Any, ...]]]:
         return [(key_id, ("get",)) for key_id in self._key_ids]
 
-    def _answers(self, partition: Partition, name: str, operation: tuple[Any, ...]) -> bool:
+    def _responds(self, partition: Partition, name: str, operation: tuple[Any, ...]) -> bool:
         self._resume(partition)
         return self._call(CHECKER, name, operation, partition.index)
 
@@ -280,29 +280,31 @@ class Pool:
         seconds = draw.choice([0.5, 1.5, 5.0])
         record = AuditOperation(verb, CALLER.uri, partition=index)
         attempted.records.append(record.correlation_id)
-        answers: list[tuple[tuple[Any, ...] | None, int]] = []
+        responses: list[tuple[tuple[Any, ...] | None, int]] = []
         waited = me.waits + 1
 
         def serve() -> None:
             arrived_at = scheduler.now
             try:
-                answer: tuple[Any, ...] | None
-                answer = self._perform(partition, key_id, operation, request_id, seconds, record)
+                response: tuple[Any, ...] | None
+                response = self._perform(partition, key_id, operation, request_id, seconds, record)
             except MHSMError as error:
-                answer = ("error", error.reason) if error.reason in self.reasons else None
+                response = ("error", error.reason) if error.reason in self.reasons else None
                 if not error.definite:
-                    answer = ("unknown",)
+                    response = ("unknown",)
             except Stopped:
-                answer = None
-            if answer is not None and answer != ("unknown",) and verb in self.reads:
+                response = None
+            if response is not None and response != ("unknown",) and verb in self.reads:
                 self._check_lease(partition, getattr(getcurrent(), "used_at", (0, arrived_at))[1])
             if draw.random() >= self.troubles.lost:
-                used_at = getattr(getcurrent(), "used_at", (0, 0.0))[0] if answer and answer[0] == "ok" else 0
-                scheduler.after(latency(), lambda: leave(answer, used_at))
+                used_at = (
+                    getattr(getcurrent(), "used_at", (0, 0.0))[0] if response and response[0] == "ok" else 0
+                )
+                scheduler.after(latency(), lambda: leave(response, used_at))
 
-        def leave(answer: tuple[Any, ...] | None, used_at: int) -> None:
+        def leave(response: tuple[Any, ...] | None, used_at: int) -> None:
             if me.waits == waited and me.waiting:
-                answers.append((answer, used_at))
+                responses.append((response, used_at))
                 scheduler.wake(me)
 
         def latency() -> float:
@@ -317,7 +319,7 @@ class Pool:
         else:
             scheduler.after(draw.expovariate(5), lambda: leave(("unknown",), 0))
         scheduler.suspend(seconds)
-        outcome = answers[0] if answers else (("unknown",), 0)
+        outcome = responses[0] if responses else (("unknown",), 0)
         self.say(f"client: {' '.join(map(str, operation))} {key_id} at partition {index}: {outcome[0]}")
         return outcome
 
@@ -379,10 +381,10 @@ class Pool:
         scheduler.sleep(0.0001)
         for other in self.partitions:
             if other is not partition and other.replica and other.machine and scheduler.draw.random() < 0.7:
-                self._tell_exit(other, partition.index, incarnation)
+                self._notify_exit(other, partition.index, incarnation)
         scheduler.after(seconds, partition.start)
 
-    def _tell_exit(self, partition: Partition, index: int, incarnation: int) -> None:
+    def _notify_exit(self, partition: Partition, index: int, incarnation: int) -> None:
         """Deliver the node agent's notice that an incarnation exited."""
         machine, replica = partition.machine, partition.replica
         assert machine and replica
@@ -416,9 +418,9 @@ class Pool:
         scheduler, link = self.scheduler, partition.link
         assert link
         sign = partial(self._call, CHECKER, scheduler.draw.choice(self._key_ids), ("sign",), partition.index)
-        troubles, link.troubles = link.troubles, Troubles(late=1.0)
+        network_faults, link.troubles = link.troubles, NetworkFaults(late=1.0)
         scheduler.sleep(2 * limits.RENEWAL_SECONDS * scheduler.draw.random())
-        link.troubles = troubles
+        link.troubles = network_faults
         self._cut(partition, limits.LEASE_SECONDS + 1.0)
         while scheduler.now < link.cut_until:
             sign()
@@ -468,16 +470,16 @@ class Pool:
         """Return keys with which the checks can read the store."""
         return KEYS
 
-    def _judge(self) -> None:
+    def _check(self) -> None:
         for name in sorted({operation.key for operation in self.history}):
             report = check([each for each in self.history if each.key == name], self._model(name), 20.0)
             if report.verdict is Verdict.INVALID:
                 raise Failure(explain(report))
             self.counts[f"histories {report.verdict.value}"] += 1
-        self._judge_chain()
-        self._judge_records()
+        self._check_chain()
+        self._check_records()
 
-    def _judge_chain(self) -> None:
+    def _check_chain(self) -> None:
         # A transaction that was sent long ago may still commit.
         self._until(self._all_follow, "not all partitions follow the chain")
         self.scheduler.until_pause = 1 << 60
@@ -501,7 +503,7 @@ class Pool:
                 return False
             return all(each.replica and each.replica.head.sequence == sequence for each in self.partitions)
 
-    def _judge_records(self) -> None:
+    def _check_records(self) -> None:
         """Check that each acknowledged change is in the chain once, and that no change is there twice."""
         first, *others = (partition.records.records for partition in self.partitions)
         if any(first != other for other in others):

@@ -93,7 +93,7 @@ class Store:
 
 
 @dataclass(frozen=True, slots=True)
-class Troubles:
+class NetworkFaults:
     """The probabilities of network faults."""
 
     lost: float = 0.0
@@ -105,11 +105,11 @@ class Troubles:
 class Link:
     """One partition's connection to the store; replaces EtcdClient."""
 
-    def __init__(self, store: Store, machine: Machine, troubles: Troubles) -> None:
+    def __init__(self, store: Store, machine: Machine, network_faults: NetworkFaults) -> None:
         self._store = store
         self._scheduler = store.scheduler
         self._machine = machine
-        self.troubles = troubles
+        self.troubles = network_faults
         self._seen_at = 0.0
         self.cut_until = 0.0
         self.commit_replies_to_lose = 0
@@ -143,10 +143,10 @@ class Link:
         """Read a range of keys, sometimes from a lagging member, as some etcd versions allow."""
         draw = self._scheduler.draw
         lag = draw.uniform(0, 0.8) if draw.random() < self.troubles.late else 0.0
-        answer = self._call(lambda: self._store.read(first, end, revision, lag), 5 * CALL_SECONDS)
-        if isinstance(answer, Ambiguous):
-            raise answer
-        return answer
+        response = self._call(lambda: self._store.read(first, end, revision, lag), 5 * CALL_SECONDS)
+        if isinstance(response, Ambiguous):
+            raise response
+        return response
 
     def watch(self, start_revision: int, stop: stand_ins.Event) -> Iterator[Revision | None]:
         """Yield every revision in order."""
@@ -194,7 +194,7 @@ class Link:
     def _call(self, execute: Any, seconds: float) -> Any:
         """Send a request and wait for the response. Either may be lost; a late request still executes."""
         scheduler, draw, me = self._scheduler, self._scheduler.draw, getcurrent()
-        answers: list[Any] = []
+        responses: list[Any] = []
         waited = me.waits + 1
 
         def arrive() -> None:
@@ -203,18 +203,18 @@ class Link:
                 if draw.random() < 0.5:
                     scheduler.after(self._store.silent_until - scheduler.now + self._latency(), arrive)
                 return
-            answer = execute()
+            response = execute()
             if draw.random() >= self.troubles.lost and self.cut_until <= scheduler.now:
-                scheduler.after(self._latency(), lambda: leave(answer))
+                scheduler.after(self._latency(), lambda: leave(response))
 
-        def leave(answer: Any) -> None:
+        def leave(response: Any) -> None:
             if me.waits == waited and me.waiting:
-                answers.append(answer)
+                responses.append(response)
                 scheduler.wake(me)
 
         if draw.random() >= self.troubles.lost and self.cut_until <= scheduler.now:
             scheduler.after(self._latency(), arrive)
         scheduler.suspend(seconds / self._machine.rate)
-        if not answers:
+        if not responses:
             raise Ambiguous("no answer in time")
-        return answers[0]
+        return responses[0]

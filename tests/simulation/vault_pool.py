@@ -13,7 +13,7 @@ from hsm_pool.tools.chaos.workloads.certificates import choose_operation
 from tests.simulation.disk import Disks
 from tests.simulation.partition import Partition
 from tests.simulation.pool import CHECKER, KEYS, PARTITIONS, Attempted, Failure, Pool
-from tests.simulation.store import Troubles
+from tests.simulation.store import NetworkFaults
 from tests.simulation.vault_partition import VaultPartition
 from tests.simulation.vault_requests import Ledger
 
@@ -58,7 +58,7 @@ class VaultPool(Pool):
 
     partition_type = VaultPartition
     partitions: list[VaultPartition]
-    networks = (Troubles(), Troubles(), Troubles(0.01, 0.02, 0.01))
+    networks = (NetworkFaults(), NetworkFaults(), NetworkFaults(0.01, 0.02, 0.01))
     reads = frozenset({"verify"}).union(*(each.reads for each in SPECIFICATIONS.values()))
     reasons = frozenset({"VAULT_EXISTS"}).union(*(each.reasons for each in SPECIFICATIONS.values()))
 

@@ -70,8 +70,8 @@ class TestPool:
         uri = f"spiffe://{self.pool_id}/partition/{index}"
 
         def write(name: str, issued: tuple[bytes, bytes]) -> tuple[str, str]:
-            for suffix, octets in zip(("crt", "key"), issued, strict=True):
-                (directory / f"{name}.{suffix}").write_bytes(octets)
+            for suffix, pem in zip(("crt", "key"), issued, strict=True):
+                (directory / f"{name}.{suffix}").write_bytes(pem)
             return str(directory / f"{name}.crt"), str(directory / f"{name}.key")
 
         (directory / "root.crt").write_bytes(self.owner_root.certificate_pem)

@@ -30,7 +30,7 @@ class Script:
 
 
 @dataclass(slots=True)
-class Room:
+class Participants:
     """A pool and the officers who take part in its ceremonies."""
 
     pool: RunningPool
@@ -70,8 +70,8 @@ class Room:
         """Upload a restore blob."""
         pairs = [(officer.key, officer.certificate_der) for officer in self.officers[:2]]
         certificate = transfer_key.parse_transfer_key(begun.transfer_key)
-        made = make_restore_blob(document.parse(self.azure_file), pairs, certificate)
-        return client.upload_restore_blob(PARTITION, begun.attempt_id, made)
+        restore_blob = make_restore_blob(document.parse(self.azure_file), pairs, certificate)
+        return client.upload_restore_blob(PARTITION, begun.attempt_id, restore_blob)
 
     def officers_are(self, new: list[TestOfficer]) -> None:
         """Record the new officers and fetch the new security-domain files, after a change of officers."""
@@ -120,16 +120,16 @@ class Room:
         raise AssertionError(name)
 
 
-def hold(room: Room, name: str) -> Ceremony:
+def hold(participants: Participants, name: str) -> Ceremony:
     """Run a ceremony to completion."""
-    script = room.script(name)
-    with room.pool.client("administrator") as client:
+    script = participants.script(name)
+    with participants.pool.client("administrator") as client:
         begun = now = script.begin(client)
         for step in script.steps:
             now = step(client, now)
         assert now.complete
     if script.new_officers:
-        room.officers_are(script.new_officers)
+        participants.officers_are(script.new_officers)
     return begun
 
 
@@ -153,9 +153,9 @@ def activate(pool: RunningPool, officers: list[TestOfficer]) -> bytes:
     return proof.azure_security_domain_file
 
 
-def file_in_force(room: Room) -> bytes:
+def file_in_force(participants: Participants) -> bytes:
     """Return the security-domain file of the pool."""
-    with room.pool.client("administrator") as client:
+    with participants.pool.client("administrator") as client:
         proof = client.verify_security_domain(PARTITION)
         client.cancel_ceremony(PARTITION, proof.attempt_id)
     return proof.security_domain_file
@@ -168,8 +168,8 @@ def lock(pool: RunningPool) -> None:
         pool.await_states(["LOCKED"] * 3)
 
 
-def unlocked(room: Room) -> None:
+def unlocked(participants: Participants) -> None:
     """Bring an active pool to SERVING."""
-    if settled(room.pool) == ["LOCKED"] * 3:
-        hold(room, "unlock")
-    room.pool.await_states(["SERVING"] * 3)
+    if settled(participants.pool) == ["LOCKED"] * 3:
+        hold(participants, "unlock")
+    participants.pool.await_states(["SERVING"] * 3)

@@ -14,7 +14,7 @@ from hsm_pool.partition.services.registry import Services
 from hsm_pool.tools.openapi.document import StubServices, openapi_document
 
 
-def check_answer(method: str, target: str, status: int, value: Any) -> None:
+def check_response(method: str, target: str, status: int, value: Any) -> None:
     """Fail if the document does not describe a response; ``value`` is its JSON, or None without a body.
 
     Without jsonschema-rs, which comes with ``scripts/setup object-store``, only the status is compared.
@@ -22,19 +22,19 @@ def check_answer(method: str, target: str, status: int, value: Any) -> None:
     if target.startswith("/_mhsm/"):  # the document describes only Azure's API
         return
     router, document = _described()
-    refusal = document["components"]["responses"]["Refusal"]
+    error_response = document["components"]["responses"]["Refusal"]
     try:
         route, _ = router.find(method, HttpRequest(method, target).parts)
     except (NoSuchMethod, NoSuchPath):
-        answer = refusal
+        response = error_response
     else:
         path = route.path.replace("<", "{").replace(">", "}")
-        answers = document["paths"][path][method.lower()]["responses"]
-        assert str(status) in answers, f"{method} {path} does not answer {status}: {value}"
-        answer = refusal if "$ref" in answers[str(status)] else answers[str(status)]
-    assert ("content" in answer) == (value is not None), value
+        responses = document["paths"][path][method.lower()]["responses"]
+        assert str(status) in responses, f"{method} {path} does not answer {status}: {value}"
+        response = error_response if "$ref" in responses[str(status)] else responses[str(status)]
+    assert ("content" in response) == (value is not None), value
     if value is not None:
-        _validator(json.dumps(answer["content"]["application/json"]["schema"]))(value)
+        _validator(json.dumps(response["content"]["application/json"]["schema"]))(value)
 
 
 @cache

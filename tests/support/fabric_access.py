@@ -75,11 +75,11 @@ class Fabric:
         if "counter" in fields or verb == "Restart":
             return self._send(verb, index, fields or self.stamp())
 
-        def answered() -> str | None:
+        def attempt() -> str | None:
             code = self._send(verb, index, self.stamp() | fields)
             return None if code == "UNAVAILABLE" else code
 
-        return until(answered, 60, f"an answer to {verb}")
+        return until(attempt, 60, f"an answer to {verb}")
 
     def _send(self, verb: str, index: int, fields: dict[str, int]) -> str:
         request = getattr(enclave_pb2, f"{verb}Request")(**fields)

@@ -92,7 +92,7 @@ def traffic(pool: PoolAccess, directory: Path, languages: list[str]) -> Iterator
         print(file=running[language].stdin, flush=True)
         return _succeeded(language, running[language].stdout.readline(), when)
 
-    def go_on(when: str) -> None:
+    def await_calls(when: str) -> None:
         wanted = {language: calls(language, when) + CALLS_PER_STEP for language in languages}
         until(lambda: all(calls(name, when) >= wanted[name] for name in languages), 120, "more calls")
 
@@ -112,8 +112,8 @@ def traffic(pool: PoolAccess, directory: Path, languages: list[str]) -> Iterator
             )
             running[language] = stack.enter_context(process)
             stack.callback(process.kill)
-        go_on("the start")
-        yield go_on
+        await_calls("the start")
+        yield await_calls
         for language, process in running.items():
             final[language] = process.communicate(timeout=120)[0]
     with pool.client() as client:
@@ -129,12 +129,12 @@ def traffic(pool: PoolAccess, directory: Path, languages: list[str]) -> Iterator
             assert {len(list(client.list_key_versions(name))) for name in own} == {1}
 
 
-def drain_and_kill(pool: RunningPool, go_on: Callable[[str], None]) -> None:
+def drain_and_kill(pool: RunningPool, await_calls: Callable[[str], None]) -> None:
     """Drain and resume one partition, then kill another one."""
     with closing(Fabric(pool)) as fabric:
         fabric.drain_now(0)
-        go_on("a drain")
+        await_calls("a drain")
         fabric.resume(0)
-    go_on("a resume")
+    await_calls("a resume")
     assert pool.signal(1, "partition", signal.SIGKILL)
-    go_on("a kill -9")
+    await_calls("a kill -9")

@@ -48,18 +48,18 @@ class Clients:
 
     def __init__(self, pool: RunningPool) -> None:
         self._pool = pool
-        self._made: dict[str, ClientIdentity] = {}
+        self._issued: dict[str, ClientIdentity] = {}
 
     def files(self, name: str) -> ClientIdentity:
         """Return the files of client/NAME, creating them on first use."""
-        if name not in self._made:
+        if name not in self._issued:
             uri = f"spiffe://{self._pool.connection.pool_id}/client/{name}"
             certificate, key = issue(self._pool.directory, [uri])
             base = self._pool.directory / f"test-{name}"
             base.with_suffix(".crt").write_bytes(certificate)
             base.with_suffix(".key").write_bytes(key)
-            self._made[name] = ClientIdentity(str(base.with_suffix(".crt")), str(base.with_suffix(".key")))
-        return self._made[name]
+            self._issued[name] = ClientIdentity(str(base.with_suffix(".crt")), str(base.with_suffix(".key")))
+        return self._issued[name]
 
     def connect(self, name: str, **options: Any) -> Pool:
         """Connect as client/NAME."""

@@ -33,9 +33,9 @@ class InstalledPackage:
         subprocess.run(
             [*pip, "--python", python, "install", "--no-deps", "--no-index", str(wheel)], check=True
         )
-        kept = {name: os.environ[name] for name in ("LANG",) if name in os.environ}
+        inherited = {name: os.environ[name] for name in ("LANG",) if name in os.environ}
         self.environment = {
-            **kept,
+            **inherited,
             "HOME": str(self.home),
             "PATH": f"{self.programs}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
         }

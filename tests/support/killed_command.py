@@ -29,11 +29,11 @@ class _Steps:
 
 
 def _watch(steps: _Steps) -> None:
-    def heard(event: str, arguments: tuple[Any, ...]) -> None:
+    def on_audit_event(event: str, arguments: tuple[Any, ...]) -> None:
         if event in _FILE_EVENTS or (event == "open" and _writes(arguments)):
             steps.pass_one()
 
-    sys.addaudithook(heard)
+    sys.addaudithook(on_audit_event)
     kind = _channel._UnaryUnaryMultiCallable
     call = kind.__call__
 

@@ -69,9 +69,11 @@ class ObjectStore:
 
     def environment(self) -> dict[str, str]:
         """Return the environment of a command that uses the store."""
-        kept = {key: value for key, value in os.environ.items() if not key.startswith(("AWS_", "AZURE_"))}
+        inherited = {
+            key: value for key, value in os.environ.items() if not key.startswith(("AWS_", "AZURE_"))
+        }
         # Otherwise the driver would query the EC2 metadata service for credentials.
-        return {**kept, "HOME": str(self.home), "AWS_EC2_METADATA_DISABLED": "true"}
+        return {**inherited, "HOME": str(self.home), "AWS_EC2_METADATA_DISABLED": "true"}
 
 
 Application = Callable[[dict[str, Any], Any], Iterable[bytes]]
@@ -86,20 +88,20 @@ def s3(home: Path) -> Iterator[ObjectStore]:
     from werkzeug.serving import make_server
 
     application: Application = server_module.DomainDispatcherApplication(server_module.create_backend_app)
-    made: list[ObjectStore] = []
+    stores: list[ObjectStore] = []
     writing = threading.Lock()
 
     def watched(environ: dict[str, Any], respond: Any) -> Iterable[bytes]:
         name = environ["PATH_INFO"].rsplit("/", 1)[-1]
-        if environ["REQUEST_METHOD"] != "PUT" or not made:
+        if environ["REQUEST_METHOD"] != "PUT" or not stores:
             return application(environ, respond)
-        wanted = made[0].kill_at_next
+        wanted = stores[0].kill_at_next
         if wanted and wanted[0] == name:
-            made[0].kill_at_next = None
+            stores[0].kill_at_next = None
             environ["wsgi.input"].read(int(environ["CONTENT_LENGTH"]) // 2)
             os.kill(wanted[1].result(60), signal.SIGKILL)
             raise ConnectionAbortedError
-        made[0].written.append(name)
+        stores[0].written.append(name)
         with writing:  # moto's existence check and write are not atomic
             return application(environ, respond)
 
@@ -118,8 +120,8 @@ def s3(home: Path) -> Iterator[ObjectStore]:
         )
         filesystem = s3fs.S3FileSystem(key=key_id, secret=key, endpoint_url=address, skip_instance_cache=True)
         filesystem.mkdir(BUCKET)
-        made.append(ObjectStore(f"s3://{BUCKET}", home, filesystem))
-        yield made[0]
+        stores.append(ObjectStore(f"s3://{BUCKET}", home, filesystem))
+        yield stores[0]
     finally:
         server.shutdown()
         thread.join(10)
@@ -161,8 +163,8 @@ def azurite(directory: Path, identity: Identity | None = None) -> Iterator[Azuri
         directory: Its working directory.
         identity: A server identity; if given, Azurite serves HTTPS and accepts managed identity tokens.
     """
-    beside = ROOT / ".azurite" / "node_modules" / ".bin" / "azurite-blob"
-    program = shutil.which("azurite-blob") or (str(beside) if beside.exists() else None)
+    local_install = ROOT / ".azurite" / "node_modules" / ".bin" / "azurite-blob"
+    program = shutil.which("azurite-blob") or (str(local_install) if local_install.exists() else None)
     if program is None or shutil.which("node") is None:
         pytest.skip("azurite is not on this machine")
     (port,) = free_ports(1)
@@ -180,7 +182,7 @@ def azurite(directory: Path, identity: Identity | None = None) -> Iterator[Azuri
         start_new_session=True,
     )
     try:
-        until(lambda: _answers(port), 60, "an answer of azurite")
+        until(lambda: _is_listening(port), 60, "an answer of azurite")
         yield Azurite(f"http{'s' if identity else ''}://127.0.0.1:{port}/{Azurite.ACCOUNT}", key)
     finally:
         os.killpg(process.pid, signal.SIGKILL)
@@ -203,7 +205,7 @@ def azure(home: Path) -> Iterator[ObjectStore]:
         yield ObjectStore(f"abfs://{BUCKET}", home, filesystem)
 
 
-def _answers(port: int) -> bool:
+def _is_listening(port: int) -> bool:
     import socket
 
     try:

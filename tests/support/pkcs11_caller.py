@@ -48,8 +48,8 @@ class Caller:
 
     def __call__(self, name: str, *values: Any) -> Any:
         call = BY_NAME[name]
-        answers = read(call, self._send(asked(call, values)))
-        return answers[0] if len(answers) == 1 else answers
+        results = read(call, self._send(encode_request(call, values)))
+        return results[0] if len(results) == 1 else results
 
 
 class SocketCaller(Caller):
@@ -64,8 +64,8 @@ class SocketCaller(Caller):
         super().__init__(self._over)
         self("Initialize", HANDSHAKE, 0, b"")
 
-    def _over(self, octets: bytes) -> bytes:
-        self.socket.sendall(struct.pack(">III", 7, 0, len(octets)) + octets)
+    def _over(self, data: bytes) -> bytes:
+        self.socket.sendall(struct.pack(">III", 7, 0, len(data)) + data)
         code, options, length = struct.unpack(">III", self._take(12))
         assert (code, options) == (7, 0)
         return self._take(length)
@@ -135,23 +135,23 @@ def verify(call: Caller, session: int, public: int, signature: bytes, text: byte
     key.verify(utils.encode_dss_signature(r, s), text, ec.ECDSA(hashes.SHA256()))
 
 
-def asked(call: Call, values: Sequence[Any], *, marked: bool = False) -> bytes:
+def encode_request(call: Call, values: Sequence[Any], *, marked: bool = False) -> bytes:
     """Encode a request; with ``marked``, in the format that clients use since p11-kit 0.25.6."""
-    told = [
+    parts = [
         _mechanism(value, marked=marked) if code == "M" else _WRITE[code](value)
         for code, value in zip(call.request_codes, values, strict=True)
     ]
-    return struct.pack(">I", call.number) + length_prefixed(call.request.encode()) + b"".join(told)
+    return struct.pack(">I", call.number) + length_prefixed(call.request.encode()) + b"".join(parts)
 
 
-def read(call: Call, octets: bytes) -> list[Any]:
+def read(call: Call, data: bytes) -> list[Any]:
     """Decode the values of a response.
 
     Raises:
         Returned: The response holds only an error's return value.
     """
-    number, length = struct.unpack_from(">II", octets)
-    signature, reader = octets[8 : 8 + length].decode(), Reader(octets, 8 + length)
+    number, length = struct.unpack_from(">II", data)
+    signature, reader = data[8 : 8 + length].decode(), Reader(data, 8 + length)
     if number == ERROR:
         assert signature == "u"
         raise Returned(reader.number())
@@ -162,15 +162,15 @@ def read(call: Call, octets: bytes) -> list[Any]:
 
 
 def _template(template: Template) -> bytes:
-    told = struct.pack(">I", len(template))
+    encoded = struct.pack(">I", len(template))
     for kind, value in template.items():
         if isinstance(value, list):  # a list of mechanisms
-            told += struct.pack(f">IBII{len(value)}Q", kind, 1, 8 * len(value), len(value), *value)
+            encoded += struct.pack(f">IBII{len(value)}Q", kind, 1, 8 * len(value), len(value), *value)
         elif isinstance(value, dict):
-            told += struct.pack(">IBI", kind, 1, 24 * len(value)) + _template(value)
+            encoded += struct.pack(">IBI", kind, 1, 24 * len(value)) + _template(value)
         else:
-            told += encode(("aA",), [[(kind, value)]])[4:]
-    return told
+            encoded += encode(("aA",), [[(kind, value)]])[4:]
+    return encoded
 
 
 def _wanted(kinds: Sequence[int | tuple[int, int]]) -> bytes:
@@ -180,16 +180,16 @@ def _wanted(kinds: Sequence[int | tuple[int, int]]) -> bytes:
 
 
 def _mechanism(mechanism: AskedMechanism | int, *, marked: bool) -> bytes:
-    asked = mechanism if isinstance(mechanism, AskedMechanism) else AskedMechanism(mechanism)
-    head = struct.pack(">I", asked.number)
-    if asked.cancels:
+    requested = mechanism if isinstance(mechanism, AskedMechanism) else AskedMechanism(mechanism)
+    head = struct.pack(">I", requested.number)
+    if requested.cancels:
         return head
-    if not asked.numbers and not asked.byte_strings:
+    if not requested.numbers and not requested.byte_strings:
         return head if marked else head + struct.pack(">I", NOTHING)
     if marked:
         head += b"\1"
-    if asked.number == 0x1087:  # GCM: IV, IV bits, additional data, tag bits
-        (vector, data), (bits, tag_bits) = asked.byte_strings, asked.numbers
+    if requested.number == 0x1087:  # GCM: IV, IV bits, additional data, tag bits
+        (vector, data), (bits, tag_bits) = requested.byte_strings, requested.numbers
         return (
             head
             + length_prefixed(vector)
@@ -197,11 +197,11 @@ def _mechanism(mechanism: AskedMechanism | int, *, marked: bool) -> bytes:
             + length_prefixed(data)
             + struct.pack(">Q", tag_bits)
         )
-    numbers = struct.pack(f">{len(asked.numbers)}Q", *asked.numbers)
-    return head + numbers + b"".join(map(length_prefixed, asked.byte_strings))
+    numbers = struct.pack(f">{len(requested.numbers)}Q", *requested.numbers)
+    return head + numbers + b"".join(map(length_prefixed, requested.byte_strings))
 
 
-def _octets(reader: Reader) -> bytes | Space:
+def _byte_array(reader: Reader) -> bytes | Space:
     return reader.text() if reader.byte() else Space(reader.length())
 
 
@@ -215,8 +215,8 @@ _WRITE: dict[str, Callable[[Any], bytes]] = {
     "u": struct.Struct(">Q").pack,
     "y": struct.Struct("B").pack,
     "z": length_prefixed,
-    "ay": lambda octets: encode(("ay",), [octets]),
-    "ay*": lambda octets: encode(("ay",), [octets]),
+    "ay": lambda data: encode(("ay",), [data]),
+    "ay*": lambda data: encode(("ay",), [data]),
     "fy": struct.Struct(">I").pack,
     "fu": struct.Struct(">I").pack,
     "aA": _template,
@@ -226,7 +226,7 @@ _READ: dict[str, Callable[[Reader], Any]] = {
     "u": Reader.number,
     "v": lambda reader: (reader.byte(), reader.byte()),
     "s": Reader.text,
-    "ay": _octets,
+    "ay": _byte_array,
     "au": _numbers,
     "aA": Reader.attributes,
 }

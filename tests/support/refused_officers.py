@@ -18,7 +18,7 @@ class RefusedOfficers:
 
     certificates_der: list[bytes]
     required: int
-    said: str
+    message: str
 
 
 def certificate(key: rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey) -> bytes:

@@ -50,8 +50,8 @@ CLAIMS: dict[str, Any] = {
 
 
 def token(key: Any = SIGNER, algorithm: str = "ES256", key_id: str = "signer", **claims: Any) -> str:
-    said = {name: value for name, value in {**CLAIMS, **claims}.items() if value is not None}
-    return jwt.encode({"alg": algorithm, "kid": key_id}, said, key, algorithms=[algorithm])
+    present = {name: value for name, value in {**CLAIMS, **claims}.items() if value is not None}
+    return jwt.encode({"alg": algorithm, "kid": key_id}, present, key, algorithms=[algorithm])
 
 
 HASHES = {

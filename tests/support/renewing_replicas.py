@@ -18,7 +18,7 @@ from hsm_pool.partition.store.sealing import PoolKeys
 from mhsm.record.v1 import record_pb2
 
 POOL_ID = "0" * 32
-EVERYBODY = frozenset({0, 1, 2})
+ALL_PARTITIONS = frozenset({0, 1, 2})
 
 
 def key_of(index: int) -> str:

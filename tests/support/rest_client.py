@@ -20,7 +20,7 @@ from typing import Any
 from hsm_pool.client import tokens
 from security_domain.azure import document, transfer_key
 from security_domain.azure.restore_blob import make_restore_blob
-from tests.support.described_answers import check_answer
+from tests.support.described_answers import check_response
 from tests.support.retries import report_retry
 from tests.support.running_pool import RunningPool, TestOfficer, until
 
@@ -67,18 +67,18 @@ def send(
     if connection is None:
         context = ssl.create_default_context(cafile=ca_file)
         connection = http.client.HTTPSConnection("localhost", port, timeout=_SECONDS, context=context)
-    kept = False
+    pooled = False
     try:
         connection.request(method, path, body, headers or {})
-        answer = connection.getresponse()
-        content = answer.read()
-        names = {name.lower(): value for name, value in answer.getheaders()}
-        if reuse and not answer.will_close:
+        response = connection.getresponse()
+        content = response.read()
+        names = {name.lower(): value for name, value in response.getheaders()}
+        if reuse and not response.will_close:
             entry = time.monotonic(), connection
-            kept = _idle.setdefault((port, ca_file), entry) is entry
-        return Reply(answer.status, names, json.loads(content) if content else None)
+            pooled = _idle.setdefault((port, ca_file), entry) is entry
+        return Reply(response.status, names, json.loads(content) if content else None)
     finally:
-        if not kept:
+        if not pooled:
             connection.close()
 
 
@@ -119,8 +119,8 @@ class RestClient:
 
     def __init__(self, pool: RunningPool, partition: int = 0, name: str = "administrator") -> None:
         self._pool, self._ca_file = pool, pool.connection.client_ca_file
-        made = token_of(pool, name)
-        self._token, self.principal = made["access_token"], made["oid"]
+        issued = token_of(pool, name)
+        self._token, self.principal = issued["access_token"], issued["oid"]
         self.partition = partition
 
     @property
@@ -146,14 +146,14 @@ class RestClient:
     ) -> Reply:
         """Send a request with the token; retry it after a 503, and report that."""
 
-        def answered() -> Reply | None:
+        def attempt() -> Reply | None:
             reply = self.call_once(method, path, body, version=version, **headers)
             if reply.status != http.HTTPStatus.SERVICE_UNAVAILABLE:
                 return reply
             report_retry(f"REST {method} after 503")
             return None
 
-        return until(answered, _SECONDS, f"an answer to {method} {path}")
+        return until(attempt, _SECONDS, f"an answer to {method} {path}")
 
     def call_once(
         self, method: str, path: str, body: Any = None, *, version: str = "7.5", **headers: str
@@ -162,12 +162,12 @@ class RestClient:
 
         The response is validated against the OpenAPI document.
         """
-        octets = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
+        data = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
         query = f"{'&' if '?' in path else '?'}api-version={version}" if version else ""
         given = {**self.authorization, **headers}
-        reply = send(self.port, self._ca_file, method, path + query, octets, given, reuse=True)
+        reply = send(self.port, self._ca_file, method, path + query, data, given, reuse=True)
         if "Host" not in headers:  # vaults are not in the document
-            check_answer(method, path, reply.status, reply.value)
+            check_response(method, path, reply.status, reply.value)
         return reply
 
     def follow(self, reply: Reply) -> Reply:
@@ -177,16 +177,16 @@ class RestClient:
         return self.call("GET", path, version="")
 
 
-def refusal_of(connection: ssl.SSLSocket) -> bytes:
+def read_error_response(connection: ssl.SSLSocket) -> bytes:
     """Return the headers and body of an error response; b"" if the server closed before it was read.
 
     The server keeps reading for a while, for clients that are still sending.
     """
-    answer = b""
+    response = b""
     with contextlib.suppress(ConnectionError, ssl.SSLError):
-        while not answer.endswith(b"}}") and (octets := connection.recv(65536)):
-            answer += octets
-    return answer
+        while not response.endswith(b"}}") and (chunk := connection.recv(65536)):
+            response += chunk
+    return response
 
 
 def download_body(officers: Sequence[TestOfficer], required: int) -> dict[str, Any]:

@@ -66,10 +66,10 @@ class TestOfficer:
 
 def make_officers(count: int) -> list[TestOfficer]:
     """Create officers with real keys."""
-    made = [make_officer(f"officer-{index}") for index in range(1, count + 1)]
+    officers = [make_officer(f"officer-{index}") for index in range(1, count + 1)]
     return [
         TestOfficer(x509.load_pem_x509_certificate(pem).public_bytes(serialization.Encoding.DER), key)
-        for pem, key in made
+        for pem, key in officers
     ]
 
 
@@ -125,9 +125,9 @@ def changes(status: Any) -> int:
     return int(status.applied_sequence - status.audit_notes)
 
 
-def without_lease(answers: Iterable[crypto_pb2.StreamOperationsResponse]) -> bool:
+def without_lease(responses: Iterable[crypto_pb2.StreamOperationsResponse]) -> bool:
     """Return whether a stream must be sent again because the partition had no lease, and report that."""
-    lapsed = any(NotFresh.reason.encode() in answer.error.SerializeToString() for answer in answers)
+    lapsed = any(NotFresh.reason.encode() in response.error.SerializeToString() for response in responses)
     if lapsed:
         report_retry("stream after NotFresh")
     return lapsed

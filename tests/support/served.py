@@ -62,23 +62,23 @@ class Served:
     def hold(
         self,
         key_id: str,
-        made: KeyMaterial,
+        material: KeyMaterial,
         operations: tuple[KeyOperation, ...],
         release_policy: KeyReleasePolicy | None = None,
     ) -> ObjectVersion:
         """Store a key with this material; return its version."""
-        kind = {"key_type": made.key_type, "curve": made.curve, "size_bits": made.size_bits}
+        kind = {"key_type": material.key_type, "curve": material.curve, "size_bits": material.size_bits}
         command = create(
             key_id,
             1,
             **kind,
-            public_key_der=made.public_key_der,
+            public_key_der=material.public_key_der,
             sealed_material=seal_material(
                 self.serving.keyring(),
                 oid(key_id),
                 f"{1:032x}",
-                KeyPayload(made.key_type, made.curve, made.size_bits),
-                made.material,
+                KeyPayload(material.key_type, material.curve, material.size_bits),
+                material.material,
             ),
             key_operations=operations,
             release_policy=release_policy,

@@ -13,7 +13,7 @@ from hsm_pool.client.connection import Connection
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
 
 
-class ChainWentOn(Exception):
+class ChainAdvanced(Exception):
     """The head of the chain differs from the expected one; nothing was written."""
 
 
@@ -82,7 +82,7 @@ class StoreAccess:
             delete = rpc_pb2.DeleteRangeRequest(key=self._prefix + key.encode())
             request.success.add(request_delete_range=delete)
         if not self._kv.Txn(request, timeout=60).succeeded:
-            raise ChainWentOn
+            raise ChainAdvanced
         self.expected_head = None
 
     def restore(self, snapshot: Mapping[str, bytes]) -> None:

@@ -20,21 +20,21 @@ class VaultClient:
         """Send a request; retry it after a 429 or 503, and report that."""
         host = f"{self.vault}.vault.localhost:{self.client.port}"
 
-        def answered() -> Reply | None:
+        def attempt() -> Reply | None:
             reply = self.client.call(method, path, body, version="2026-04-01", Host=host)
             if reply.status != http.HTTPStatus.TOO_MANY_REQUESTS:
                 return reply
             report_retry(f"REST {method} after 429")
             return None
 
-        return until(answered, 60, "an answer")
+        return until(attempt, 60, "an answer")
 
     def at(self, partition: int) -> VaultClient:
         """Return the same caller at another partition."""
         return VaultClient(self.client.at(partition), self.vault)
 
 
-def made(reply: Reply) -> Any:
+def body_of(reply: Reply) -> Any:
     """Assert that a request succeeded, and return the response's JSON."""
     assert reply.status in {200, 201, 202}, reply.value
     return reply.value

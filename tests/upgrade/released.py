@@ -82,8 +82,8 @@ class Program:
             input=given,
         )
         if completed.returncode:
-            told = f"{completed.stdout[-4000:]}\n{completed.stderr[-4000:]}"
-            raise AssertionError(f"{' '.join(arguments)} ended with {completed.returncode}:\n{told}")
+            output = f"{completed.stdout[-4000:]}\n{completed.stderr[-4000:]}"
+            raise AssertionError(f"{' '.join(arguments)} ended with {completed.returncode}:\n{output}")
         return completed.stdout
 
     def commands(self, *lines: str, home: Path) -> list[Printed]:
@@ -91,8 +91,8 @@ class Program:
 
         A line may begin with its expected exit code, as in ``3 mhsm status``. The pool is in ``home/mhsm``.
         """
-        told = self.python(_RUNNER, given=self._given(lines, home))
-        printed = [Printed(**entry) for entry in json.loads(told)]
+        output = self.python(_RUNNER, given=self._given(lines, home))
+        printed = [Printed(**entry) for entry in json.loads(output)]
         if len(printed) < len(lines) or printed[-1].wrong:
             raise AssertionError(f"{lines[len(printed) - 1]}: {printed[-1]}")
         return printed
@@ -133,10 +133,10 @@ def unpack(release: Release, directory: Path) -> Program:
     except FileNotFoundError:
         raise NoHistory("there is no git on this machine") from None
     except subprocess.CalledProcessError as error:
-        told = error.stderr.decode(errors="replace").strip()
-        if not re.search(r"not a (git repository|valid object name|tree object)", told):
-            raise AssertionError(f"git archive ended with {error.returncode}: {told}") from None
-        raise NoHistory(f"commit {release.commit} is not in {HISTORY} ({told})") from None
+        output = error.stderr.decode(errors="replace").strip()
+        if not re.search(r"not a (git repository|valid object name|tree object)", output):
+            raise AssertionError(f"git archive ended with {error.returncode}: {output}") from None
+        raise NoHistory(f"commit {release.commit} is not in {HISTORY} ({output})") from None
     directory.mkdir(parents=True, exist_ok=True)
     subprocess.run(["tar", "-x", "-C", directory], input=archive, check=True, timeout=_SECONDS)
     # Compile once; otherwise each process of a pool would compile the modules again.

@@ -89,14 +89,14 @@ def assert_same_roles(stored: StoredPool, administrator: Pool) -> None:
     assert lost(stored.content["assignments"], assignments) == {}
 
 
-def opened(pool: Pool, made: dict[str, str]) -> bytes:
+def opened(pool: Pool, entry: dict[str, str]) -> bytes:
     """Decrypt or unwrap an earlier output; for a signature, verify it and return what was signed."""
-    key, algorithm = made["key"], made["algorithm"]
-    given, result = base64.b64decode(made["given"]), base64.b64decode(made["made"])
-    if made["what"] == "sign":
+    key, algorithm = entry["key"], entry["algorithm"]
+    given, result = base64.b64decode(entry["given"]), base64.b64decode(entry["made"])
+    if entry["what"] == "sign":
         pool.verify(key, algorithm, given, result)
         return given
-    if made["what"] == "encrypt":
+    if entry["what"] == "encrypt":
         return pool.decrypt(key, algorithm, crypto_pb2.Ciphertext.FromString(result))
     return pool.unwrap_key(key, algorithm, result)
 
@@ -261,10 +261,10 @@ def test_deleted_keys_recover_and_a_key_backup_restores(tags_of_returned: list[d
 @pytest.mark.usefixtures("tags_of_returned")
 @all_pools
 def test_old_signatures_verify_and_old_ciphertexts_decrypt(stored: StoredPool) -> None:
-    made = [entry for entry in stored.content["made"] if entry["what"] != "secure_wrap"]
-    assert len(made) > 40
+    entries = [entry for entry in stored.content["made"] if entry["what"] != "secure_wrap"]
+    assert len(entries) > 40
     with stored.client() as pool:
-        for entry in made:
+        for entry in entries:
             assert opened(pool, entry) == base64.b64decode(entry["given"]), entry
 
 

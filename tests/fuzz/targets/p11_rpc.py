@@ -14,7 +14,7 @@ from hsm_pool.pkcs11.constants import Attribute, KeyType, Mechanism, ObjectClass
 from hsm_pool.pkcs11.encoding import AskedMechanism
 from hsm_pool.pkcs11.server import handle_request
 from tests.fuzz.target import Parser, Target
-from tests.support.pkcs11_caller import BY_NAME, P256, USER, WRITES, Returned, asked, make_pair
+from tests.support.pkcs11_caller import BY_NAME, P256, USER, WRITES, Returned, encode_request, make_pair
 from tests.unit.pkcs11.partition_token import PIN, PartitionTokens, program
 
 _CALLS_PER_TOKEN = 200
@@ -93,10 +93,10 @@ def _seeds(*, marked: bool) -> list[bytes]:
         ("GetAttributeValue", token.public, values["fA"]),
     ]:
         calls.append((name, token.session, *rest))
-    return [asked(BY_NAME[name], rest, marked=marked) for name, *rest in calls]
+    return [encode_request(BY_NAME[name], rest, marked=marked) for name, *rest in calls]
 
 
-def _answer(data: bytes, *, marked: bool) -> None:
+def _respond(data: bytes, *, marked: bool) -> None:
     application = _token().application
     application.marks_parameters = marked
     try:
@@ -110,7 +110,7 @@ def _answer(data: bytes, *, marked: bool) -> None:
 
 def _parser(name: str, *, marked: bool) -> Parser:
     return Parser(
-        name, lambda data: _answer(data, marked=marked), (), lambda: _seeds(marked=marked), fixed_seconds=0.5
+        name, lambda data: _respond(data, marked=marked), (), lambda: _seeds(marked=marked), fixed_seconds=0.5
     )
 
 

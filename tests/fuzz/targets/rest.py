@@ -64,9 +64,9 @@ def _send(request: Request, body: bytes) -> None:
         """A busy machine can delay a lease renewal, which says nothing about the input."""
         return until(lambda: (found := dispatcher.handle(message)).status != 503 and found, 60, "a response")
 
-    answer = response(message)
-    if answer.status >= 400:
-        raise _Rejected(answer.body)
+    reply = response(message)
+    if reply.status >= 400:
+        raise _Rejected(reply.body)
     if "roleAssignments" in path:  # an assignment cannot be replaced
         response(message._replace(method="DELETE", body=b""))
 

@@ -28,21 +28,21 @@ def pool(tmp_path: Path) -> TestPool:
 @pytest.fixture
 def directory(tmp_path: Path, pool: TestPool) -> Path:
     """A data directory whose nodes have verified firmware versions 1 and 2."""
-    made = tmp_path / "data"
+    directory = tmp_path / "data"
     for name, root in (
         (data_directory.PLATFORM_ROOT, pool.platform_root),
         (data_directory.OWNER_ROOT, pool.owner_root),
     ):
-        (made / name).parent.mkdir(parents=True, exist_ok=True)
-        (made / name).write_bytes(root.certificate_pem)
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_bytes(root.certificate_pem)
     (tmp_path / "publisher").mkdir()
     publisher = Publisher(tmp_path / "publisher")
     for version in (1, 2):
         publisher.publish(version, b"image", version)
     for index in range(3):
-        metadata = made / "nodes" / str(index) / "firmware" / "metadata"
+        metadata = directory / "nodes" / str(index) / "firmware" / "metadata"
         FirmwareSource(publisher.directory, metadata, publisher.root).refresh()
-    return made
+    return directory
 
 
 def admitted(pool: TestPool, anchors: Anchors) -> list[int]:

@@ -22,8 +22,8 @@ def firmware(*arguments: str) -> Result:
 def of_repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """A repository, and the options of a command on it."""
     monkeypatch.chdir(tmp_path)
-    made = firmware("new-repository", "--output", "repository", "--keys-output", "keys")
-    assert made.exit_code == 0, made.output
+    created = firmware("new-repository", "--output", "repository", "--keys-output", "keys")
+    assert created.exit_code == 0, created.output
     return ["--repository", "repository", "--keys", "keys"]
 
 
@@ -51,12 +51,12 @@ def test_renew_reports_when_the_repository_metadata_expires(
     monkeypatch.setattr(repository_module, "RENEWED_BEFORE", timedelta(days=400))
     for name in ("offline-1.key", "offline-2.key"):
         (Path("keys") / name).rename(name)
-    told = firmware("renew", *of_repository)
-    assert told.exit_code == 0
-    assert "(renewed)" in told.stdout
+    renewal = firmware("renew", *of_repository)
+    assert renewal.exit_code == 0
+    assert "(renewed)" in renewal.stdout
     for role in ("root", "targets"):
-        assert f"the {role} expires on" in told.stderr
-    assert "mhsm firmware renew-root" in told.output
+        assert f"the {role} expires on" in renewal.stderr
+    assert "mhsm firmware renew-root" in renewal.output
     refused = firmware("renew-root", *of_repository)
     assert (refused.exit_code, "are not authorized to sign the root" in refused.stderr) == (1, True)
     for name in ("offline-1.key", "offline-2.key"):

@@ -39,8 +39,8 @@ def elsewhere(tmp_path: Path) -> Elsewhere:
     (tmp_path / "owner.crt").write_bytes(pool.owner_root.certificate_pem)
     publisher.publish(1, b"image")
     good = pool.nodes[0].attester.attest(EXPECTED.nonce, EXPECTED.report_data)
-    made = {n: pool.nodes[0].changed(good, measurement=bytes([n]) * 48) for n in (1, 2)}
-    return Elsewhere(tmp_path, publisher, made)
+    evidence = {n: pool.nodes[0].changed(good, measurement=bytes([n]) * 48) for n in (1, 2)}
+    return Elsewhere(tmp_path, publisher, evidence)
 
 
 def test_the_repository_vouches_for_the_firmware_of_a_patched_pool(elsewhere: Elsewhere) -> None:

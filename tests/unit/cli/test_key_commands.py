@@ -98,7 +98,7 @@ def test_suggested_commands_keep_the_as_option(servers: Servers) -> None:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "environment", "asked", "at"),
+    ("arguments", "environment", "requested", "at"),
     [
         (("k",), "", "keys/k", ""),
         (("k", "--vault", "kv1"), "", "vaults/kv1/keys/k", " --vault kv1"),
@@ -114,7 +114,7 @@ def test_keys_are_looked_up_in_the_selected_vault(
     monkeypatch: pytest.MonkeyPatch,
     arguments: tuple[str, ...],
     environment: str,
-    asked: str,
+    requested: str,
     at: str,
 ) -> None:
     """The default is the Managed HSM. The suggested next command targets the same vault or HSM."""
@@ -122,7 +122,7 @@ def test_keys_are_looked_up_in_the_selected_vault(
     shown = run(servers, "key", "purge", "--yes", *arguments)
     assert shown.exit_code == 0
     (sent,) = [request for p in servers.partitions for request in p.requests("PurgeDeletedKey")]
-    assert sent.name == asked
+    assert sent.name == requested
     assert f"next: mhsm key list{at} --data-dir {servers.directory}\n" in shown.stderr
 
 
@@ -278,13 +278,13 @@ def test_a_malformed_signature_file_is_not_a_verification_failure(servers: Serve
     text, signature = tmp_path / "text", tmp_path / "signature"
     text.write_text("text")
     verify = ("crypto", "verify", "k", "--file", str(text), "--signature", str(signature), "--algorithm")
-    for octets, algorithm, hint in (
+    for data, algorithm, hint in (
         (encode_dss_signature(2**255, 2**254), "ES256", "DER\nhint: give --der"),
         (encode_dss_signature(2**500, 2**500), "ES512", "DER\nhint: give --der"),
         (bytes(63), "ES256", "63 bytes"),
         (bytes(64), "ES384", "64 bytes"),
     ):
-        signature.write_bytes(octets)
+        signature.write_bytes(data)
         ended = run(servers, *verify, algorithm)
         assert (ended.exit_code, hint in ended.stderr) == (1, True), ended.stderr
     assert sum(servers.count("Verify")) == 0
@@ -298,15 +298,15 @@ def test_a_malformed_signature_file_is_not_a_verification_failure(servers: Serve
 
 
 @pytest.mark.parametrize(
-    ("algorithm", "octets", "warned"),
+    ("algorithm", "size", "warned"),
     [("A256CBC", 11, True), ("A256CBC", 32, False), ("A256CBCPAD", 11, False), ("A256GCM", 11, False)],
 )
 def test_cbc_zero_padding_prints_a_warning(
-    servers: Servers, tmp_path: Path, algorithm: str, octets: int, warned: bool
+    servers: Servers, tmp_path: Path, algorithm: str, size: int, warned: bool
 ) -> None:
     """A*CBC decrypts to more bytes than were encrypted. Azure does the same, which surprises users."""
     plain, sealed, opened = tmp_path / "plain", tmp_path / "sealed", tmp_path / "opened"
-    plain.write_bytes(bytes(octets))
+    plain.write_bytes(bytes(size))
     encrypt = ("crypto", "encrypt", "k", "--algorithm", algorithm, "--file", str(plain))
     assert (
         "A*CBCPAD removes its padding" in run(servers, *encrypt, "--output", str(sealed)).stderr
@@ -318,8 +318,10 @@ def test_cbc_zero_padding_prints_a_warning(
 # -- rotation policies --------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(("age", "life", "warned"), [("P400D", "P1Y", True), ("P90D", "P1Y", False)])
-def test_a_policy_that_expires_keys_before_rotation_is_detected(age: str, life: str, warned: bool) -> None:
-    assert rotation_commands.expires_before_it_is_rotated(age, life) == warned
+@pytest.mark.parametrize(("age", "lifetime", "warned"), [("P400D", "P1Y", True), ("P90D", "P1Y", False)])
+def test_a_policy_that_expires_keys_before_rotation_is_detected(
+    age: str, lifetime: str, warned: bool
+) -> None:
+    assert rotation_commands.expires_before_it_is_rotated(age, lifetime) == warned
     assert not rotation_commands.expires_before_it_is_rotated(age, "")
-    assert not rotation_commands.expires_before_it_is_rotated("", life)
+    assert not rotation_commands.expires_before_it_is_rotated("", lifetime)

@@ -47,13 +47,13 @@ def test_unlocking_at_a_drained_partition_is_reported_as_a_failure(
     pool: Any = SimpleNamespace(partition_status=lambda _: status)
     recovery = security_domain_pb2.CEREMONY_PURPOSE_RECOVERY
     unlocked = security_domain_pb2.Ceremony(purpose=recovery, complete=True, partition_index=1)
-    with pytest.raises(Failure, match="partition 1 is drained") as told:
+    with pytest.raises(Failure, match="partition 1 is drained") as raised:
         ceremony_progress.await_unlocked(pool, unlocked)
-    assert told.value.next_steps == "mhsm-fabric resume 1"
+    assert raised.value.next_steps == "mhsm-fabric resume 1"
 
 
 @dataclass(frozen=True, slots=True)
-class Desk:
+class Workspace:
     """A directory with an attempt, roots, domain files and four officers' files; the last has no share."""
 
     directory: Path
@@ -68,12 +68,12 @@ class Desk:
 
 
 @pytest.fixture
-def desk(
+def workspace(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     officers: list[TestOfficer],
     other_officers: list[TestOfficer],
-) -> Desk:
+) -> Workspace:
     monkeypatch.chdir(tmp_path)
     officers = [*officers, other_officers[0]]
     certificates = [officer.certificate_der for officer in officers[:3]]
@@ -107,24 +107,26 @@ def desk(
         "evidence": encode(pool.nodes[0].attester.attest(attempt_id, data, exchange_key)),
     }
     (tmp_path / "attempt").write_text(json.dumps(attempt))
-    return Desk(tmp_path, officers)
+    return Workspace(tmp_path, officers)
 
 
-def test_submit_share_shows_the_officers_of_a_new_generation(desk: Desk) -> None:
+def test_submit_share_shows_the_officers_of_a_new_generation(workspace: Workspace) -> None:
     """G4: each new officer's fingerprint words and the quorum are shown before the share is given."""
-    made = desk.share("--security-domain", "domain-1", "--officer-key", "1.key", "--output", "submission")
-    assert made.exit_code == 0, made.output
-    assert "given for: new generation, to any 2 of these officers" in made.stderr
-    for officer in desk.officers[:3]:
-        assert words(officer.certificate_der) in made.stderr
-    assert words(desk.officers[3].certificate_der) not in made.stderr.split("this share is")[1]
+    result = workspace.share(
+        "--security-domain", "domain-1", "--officer-key", "1.key", "--output", "submission"
+    )
+    assert result.exit_code == 0, result.output
+    assert "given for: new generation, to any 2 of these officers" in result.stderr
+    for officer in workspace.officers[:3]:
+        assert words(officer.certificate_der) in result.stderr
+    assert words(workspace.officers[3].certificate_der) not in result.stderr.split("this share is")[1]
 
 
-def test_an_encrypted_key_without_a_terminal_is_a_usage_error(desk: Desk) -> None:
+def test_an_encrypted_key_without_a_terminal_is_a_usage_error(workspace: Workspace) -> None:
     """Python prints no raw warning, and no passphrase is read from an input that would echo it."""
     files = ("--security-domain", "domain-1", "--officer-key", "encrypted.key", "--output", "submission")
     ended = subprocess.run(
-        [sys.executable, "-m", "hsm_pool.cli", "security-domain", *desk.options("submit-share", *files)],
+        [sys.executable, "-m", "hsm_pool.cli", "security-domain", *workspace.options("submit-share", *files)],
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
@@ -137,11 +139,11 @@ def test_an_encrypted_key_without_a_terminal_is_a_usage_error(desk: Desk) -> Non
     assert "mhsm: encrypted.key is encrypted, and there is no terminal" in ended.stderr
     assert "hint: run the command at a terminal" in ended.stderr
     assert "Warning" not in ended.stderr
-    assert not (desk.directory / "submission").exists()
+    assert not (workspace.directory / "submission").exists()
 
 
 @pytest.mark.parametrize(
-    ("files", "said"),
+    ("files", "message"),
     [
         (("domain-2", "1.key"), "domain-2 belongs to another pool or generation than this attempt"),
         (("domain-1", "4.key"), "domain-1 has no share for 4.key"),
@@ -149,16 +151,18 @@ def test_an_encrypted_key_without_a_terminal_is_a_usage_error(desk: Desk) -> Non
         (("azure-1", "1.key", "2.crt"), "2.crt is not the certificate of 1.key"),
     ],
 )
-def test_a_wrong_file_or_officer_exits_with_4(desk: Desk, files: tuple[str, ...], said: str) -> None:
+def test_a_wrong_file_or_officer_exits_with_4(
+    workspace: Workspace, files: tuple[str, ...], message: str
+) -> None:
     names = ("--security-domain", "--officer-key", "--officer-certificate")
     options = [part for pair in zip(names, files, strict=False) for part in pair]
-    ended = desk.share(*options, "--output", "submission")
-    assert (ended.exit_code, said in ended.stderr) == (4, True), ended.stderr
-    assert not (desk.directory / "submission").exists()
+    ended = workspace.share(*options, "--output", "submission")
+    assert (ended.exit_code, message in ended.stderr) == (4, True), ended.stderr
+    assert not (workspace.directory / "submission").exists()
 
 
 @pytest.mark.parametrize(
-    ("pairs", "said"),
+    ("pairs", "message"),
     [
         (("1.crt", "1.key", "4.crt", "4.key"), "azure-1 has no share for 4.crt (officer "),
         (
@@ -168,12 +172,14 @@ def test_a_wrong_file_or_officer_exits_with_4(desk: Desk, files: tuple[str, ...]
         (("1.crt", "1.key", "1.crt", "1.key"), "azure-1, 1.crt: this officer is listed twice"),
     ],
 )
-def test_restore_blob_with_wrong_officers_exits_with_4(desk: Desk, pairs: tuple[str, ...], said: str) -> None:
+def test_restore_blob_with_wrong_officers_exits_with_4(
+    workspace: Workspace, pairs: tuple[str, ...], message: str
+) -> None:
     officers = [*("--officer", *pairs[:2]), *("--officer", *pairs[2:])]
-    options = desk.options("restore-blob", "--azure-file", "azure-1", *officers, "--output", "blob")
+    options = workspace.options("restore-blob", "--azure-file", "azure-1", *officers, "--output", "blob")
     ended = CliRunner().invoke(mhsm, ["security-domain", *options])
-    assert (ended.exit_code, said in ended.stderr) == (4, True), ended.stderr
-    assert not (desk.directory / "blob").exists()
+    assert (ended.exit_code, message in ended.stderr) == (4, True), ended.stderr
+    assert not (workspace.directory / "blob").exists()
 
 
 @pytest.mark.parametrize(
@@ -185,15 +191,15 @@ def test_restore_blob_with_wrong_officers_exits_with_4(desk: Desk, pairs: tuple[
     ],
 )
 def test_an_attempt_of_another_pool_is_distinguished_from_an_ended_one(
-    desk: Desk, servers: Servers, arguments: tuple[str, ...]
+    workspace: Workspace, servers: Servers, arguments: tuple[str, ...]
 ) -> None:
     servers.write_connection_file()
     at = ("--attempt", "attempt", "--data-dir", str(servers.directory))
     ended = CliRunner().invoke(mhsm, ["security-domain", *arguments, *at])
     assert ended.exit_code == 1
-    said = (
+    message = (
         f"attempt names pool {OTHER_POOL}, but {servers.directory}"
         f" belongs to pool {'0' * 32}; check --data-dir"
     )
-    assert said in ended.stderr
+    assert message in ended.stderr
     assert not any(partition.calls for partition in servers.partitions), "nobody was asked"

@@ -45,28 +45,28 @@ def waiting_process(*, grandchild: bool) -> Iterator[int]:
 @contextmanager
 def left_behind(directory: Path, process_id: int, *, supervised: bool) -> Iterator[Path]:
     """Yield a data directory whose connection file lists a PID, optionally supervised by this process."""
-    made = make_administrator(directory).directory
-    connection = json.loads((made / "connection.json").read_text())
+    data_directory = make_administrator(directory).directory
+    connection = json.loads((data_directory / "connection.json").read_text())
     plane = "127.0.0.1:1"
     names = ("endpoint", "peer_endpoint", "enclave_endpoint", "node_endpoint", "store_endpoint")
     connection["partitions"] = [
         {
             "index": index,
             **dict.fromkeys(names, plane),
-            "data_directory": str(made),
-            "log_directory": str(made),
+            "data_directory": str(data_directory),
+            "log_directory": str(data_directory),
             "process_ids": {"partition": process_id, "store_member": None, "node_agent": process_id},
         }
         for index in range(3)
     ]
     connection["fabric_controller"] = {"process_id": None}
-    (made / "connection.json").write_text(json.dumps(connection))
-    lock = os.open(made / "supervisor.lock", os.O_RDWR | os.O_CREAT, 0o600)
+    (data_directory / "connection.json").write_text(json.dumps(connection))
+    lock = os.open(data_directory / "supervisor.lock", os.O_RDWR | os.O_CREAT, 0o600)
     try:
         os.write(lock, str(os.getpid()).encode())
         if supervised:
             fcntl.flock(lock, fcntl.LOCK_EX)
-        yield made
+        yield data_directory
     finally:
         os.close(lock)
 
@@ -94,8 +94,8 @@ def test_an_unrelated_process_with_a_recorded_pid_gets_no_signal(tmp_path: Path,
     ):
         completed = mhsm("kill", "1", "--data-dir", str(directory))
         assert is_alive(stranger)
-        said = "no process of partition 1 is running" if supervised else "its supervisor has exited"
-        assert said in completed.stderr
+        message = "no process of partition 1 is running" if supervised else "its supervisor has exited"
+        assert message in completed.stderr
         assert completed.returncode == (1 if supervised else 5)
 
 

@@ -72,20 +72,20 @@ def test_a_wide_terminal_shows_everything() -> None:
     assert lines[3].split() == ["2", "unreachable", *["-"] * 8, "1234567", "-", "-"], "no None"
 
 
-def answers(**of_two: Any) -> list[dict[str, Any]]:
+def status_rows(**of_two: Any) -> list[dict[str, Any]]:
     """Return the status rows of a pool in which 0 and 1 serve and 2 has the given status, or none."""
     serving = {"state": enclave_pb2.PARTITION_STATE_SERVING, "fresh": True}
-    said = [
+    statuses = [
         pool_pb2.GetPartitionStatusResponse(**serving, half_replaced=of_two.pop("half_replaced", ())),
         pool_pb2.GetPartitionStatusResponse(**serving),
         pool_pb2.GetPartitionStatusResponse(**of_two) if of_two else None,
     ]
 
     def partition_status(index: int) -> pool_pb2.GetPartitionStatusResponse:
-        answer = said[index]
-        if answer is None:
+        status = statuses[index]
+        if status is None:
             raise PoolUnreachable("the partition could not be reached; nothing was sent")
-        return answer
+        return status
 
     entries = [
         SimpleNamespace(
@@ -103,7 +103,7 @@ def answers(**of_two: Any) -> list[dict[str, Any]]:
 
 
 def test_an_unreachable_partition_has_the_same_json_fields() -> None:
-    serving, _, silent = answers()
+    serving, _, silent = status_rows()
     assert set(silent) == set(serving)
     assert silent["applied_sequence"] is None
     assert (silent["state"], silent["reason"]) == ("UNREACHABLE", "it does not respond")
@@ -111,7 +111,7 @@ def test_an_unreachable_partition_has_the_same_json_fields() -> None:
 
 def test_a_crash_looping_process_is_named_with_its_log() -> None:
     """One exit may be a kill; after two in a row, the reason is in the log."""
-    (row, *_) = answers()
+    (row, *_) = status_rows()
     row["failures"] = {"node_agent": 0, "partition": 1, "store_member": 4}
     (line,) = crash_loop_lines(row)
     assert line.startswith(
@@ -138,7 +138,7 @@ QUARANTINED = enclave_pb2.PARTITION_STATE_QUARANTINED
 )
 def test_replace_is_suggested_only_when_nothing_else_helps(of_two: dict[str, Any], helps: bool) -> None:
     """Two others serve, so neither officers nor an impossible resume are suggested."""
-    found = answers(**of_two)
+    found = status_rows(**of_two)
     assert list(repair_commands(found)) == (["mhsm-fabric replace 2"] if helps else [])
     assert [row["half_replaced"] for row in found] == [False, False, "half_replaced" in of_two]
     found[0]["state"] = "HEALING"
@@ -149,7 +149,7 @@ def test_resuming_a_drained_partition_is_suggested_to_unlock_the_others(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     """It holds the keys and shares them once it is resumed, so no officer is needed."""
-    found = answers(state=LOCKED)
+    found = status_rows(state=LOCKED)
     for state, next_steps in (("DRAINED", "mhsm-fabric resume 0"), ("LOCKED", "mhsm security-domain init-")):
         found[0]["state"], found[1]["state"] = state, "LOCKED"
         _print_next_steps(found, {}, 3)

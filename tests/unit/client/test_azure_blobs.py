@@ -84,18 +84,18 @@ class _Storage(BaseHTTPRequestHandler):
         content = self.rfile.read(int(self.headers["Content-Length"]))
         path = self.path.partition("?")[0]
         if path in self.kept:
-            self._answer(409, b"", "BlobAlreadyExists")
+            self._respond(409, b"", "BlobAlreadyExists")
         elif path.endswith("taken"):
             self.kept[path] = b"another one"
-            self._answer(409, b"", "BlobAlreadyExists")
+            self._respond(409, b"", "BlobAlreadyExists")
         else:
             self.kept[path] = content
             self.close_connection = True
 
     def do_GET(self) -> None:
-        self._answer(206, self.kept[self.path.partition("?")[0]])
+        self._respond(206, self.kept[self.path.partition("?")[0]])
 
-    def _answer(self, status: int, content: bytes, code: str = "") -> None:
+    def _respond(self, status: int, content: bytes, code: str = "") -> None:
         self.send_response(status)
         self.send_header("Content-Length", str(len(content)))
         if code:

@@ -31,7 +31,7 @@ def make(kind: type[MHSMError]) -> MHSMError:
 def server_and_channel():
     """A bare gRPC server that fails every call with the error named in the request."""
 
-    def answer(request: bytes, context: grpc.ServicerContext) -> bytes:
+    def respond(request: bytes, context: grpc.ServicerContext) -> bytes:
         name = request.decode()
         if name in BY_REASON:
             context.abort_with_status(rpc_status.to_status(error_status(make(BY_REASON[name]))))
@@ -43,7 +43,7 @@ def server_and_channel():
         return b""
 
     handler = grpc.method_handlers_generic_handler(
-        "test.Service", {"Call": grpc.unary_unary_rpc_method_handler(answer)}
+        "test.Service", {"Call": grpc.unary_unary_rpc_method_handler(respond)}
     )
     server = grpc.server(ThreadPoolExecutor(2))
     server.add_generic_rpc_handlers((handler,))
@@ -162,14 +162,14 @@ def test_overload_backoff_grows_and_is_counted() -> None:
 
 
 @pytest.mark.parametrize(
-    ("asked", "seen"),
+    ("requested", "seen"),
     [(0.25, 0.25), (-5.0, limits.RETRY_SECONDS_MIN), (1e6, limits.RETRY_SECONDS_MAX)],
 )
 def test_the_delay_of_an_overload_crosses_the_wire_within_its_bounds(
-    server_and_channel, asked: float, seen: float
+    server_and_channel, requested: float, seen: float
 ) -> None:
     """G8: neither side accepts an out-of-range delay."""
-    error = received(server_and_channel, f"retry:{asked}")
+    error = received(server_and_channel, f"retry:{requested}")
     assert isinstance(error, errors.Overloaded)
     assert error.retry_seconds == pytest.approx(seen)
 

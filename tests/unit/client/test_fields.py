@@ -59,10 +59,10 @@ def test_operations_accept_azure_names_or_enum_values() -> None:
 
 def test_attributes_keep_their_times() -> None:
     """A naive datetime is treated as UTC."""
-    made = calls.attributes(not_before=datetime(2030, 1, 31), expires=datetime(2031, 1, 31, tzinfo=UTC))  # noqa: DTZ001
-    assert made.not_before.ToJsonString() == "2030-01-31T00:00:00Z"
-    assert made.expires.ToJsonString() == "2031-01-31T00:00:00Z"
-    assert not made.HasField("enabled")
+    attributes = calls.attributes(not_before=datetime(2030, 1, 31), expires=datetime(2031, 1, 31, tzinfo=UTC))  # noqa: DTZ001
+    assert attributes.not_before.ToJsonString() == "2030-01-31T00:00:00Z"
+    assert attributes.expires.ToJsonString() == "2031-01-31T00:00:00Z"
+    assert not attributes.HasField("enabled")
     assert calls.attributes(enabled=False).HasField("enabled")
 
 

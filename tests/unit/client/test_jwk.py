@@ -23,28 +23,28 @@ def fields(key: Any, **changes: Any) -> dict[str, Any]:
 @pytest.mark.parametrize("suffix", ["", "-HSM"])
 @pytest.mark.parametrize("curve", CURVES)
 def test_an_ec_jwk_converts_to_the_same_key(curve: str, suffix: str) -> None:
-    made = ECKey.generate_key(CURVES[curve])
-    found = jwk.material(fields(made, kty=f"EC{suffix}", crv=curve, kid="ignored", key_ops=["sign"]))
+    generated = ECKey.generate_key(CURVES[curve])
+    found = jwk.material(fields(generated, kty=f"EC{suffix}", crv=curve, kid="ignored", key_ops=["sign"]))
     loaded = serialization.load_der_private_key(found["pkcs8_der"], None)
     assert isinstance(loaded, ec.EllipticCurvePrivateKey)
-    assert made.private_key
-    assert loaded.private_numbers() == made.private_key.private_numbers()
+    assert generated.private_key
+    assert loaded.private_numbers() == generated.private_key.private_numbers()
 
 
 @pytest.mark.parametrize("kind", ["RSA", "RSA-HSM"])
 def test_an_rsa_jwk_converts_to_the_same_key(kind: str) -> None:
-    made = RSAKey.generate_key(2048)
-    found = jwk.material(json.dumps(fields(made, kty=kind)).encode())
+    generated = RSAKey.generate_key(2048)
+    found = jwk.material(json.dumps(fields(generated, kty=kind)).encode())
     loaded = serialization.load_der_private_key(found["pkcs8_der"], None)
     assert isinstance(loaded, rsa.RSAPrivateKey)
-    assert made.private_key
-    assert loaded.private_numbers() == made.private_key.private_numbers()
+    assert generated.private_key
+    assert loaded.private_numbers() == generated.private_key.private_numbers()
 
 
 @pytest.mark.parametrize("kind", ["oct", "oct-HSM"])
 def test_an_oct_jwk_converts_to_the_same_bytes(kind: str) -> None:
-    made = OctKey.generate_key(256)
-    assert jwk.material(fields(made, kty=kind)) == {"octets": made.raw_value}
+    generated = OctKey.generate_key(256)
+    assert jwk.material(fields(generated, kty=kind)) == {"octets": generated.raw_value}
 
 
 JUNK: list[Any] = [
@@ -73,11 +73,11 @@ def test_an_invalid_jwk_is_rejected_without_quoting_it(junk: Any) -> None:
 @pytest.mark.parametrize("name", ["n", "d", "p"])
 def test_oversized_rsa_numbers_are_rejected_before_any_computation(name: str) -> None:
     """G8: recovering the primes of a modulus eight times the size took more than a minute."""
-    made = fields(RSAKey.generate_key(2048))
+    generated = fields(RSAKey.generate_key(2048))
     with pytest.raises(InvalidField, match=f"{name} must be at most 512 bytes"):
-        jwk.material({**made, name: "_" * 2731})
+        jwk.material({**generated, name: "_" * 2731})
 
 
 def test_leading_zeros_do_not_count_toward_the_size_limit() -> None:
-    made = fields(RSAKey.generate_key(2048))
-    assert jwk.material({**made, "e": "A" * 4000 + "AQAB"}) == jwk.material(made)
+    generated = fields(RSAKey.generate_key(2048))
+    assert jwk.material({**generated, "e": "A" * 4000 + "AQAB"}) == jwk.material(generated)

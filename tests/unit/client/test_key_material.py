@@ -25,7 +25,7 @@ HEX, BASE64 = KEY.hex().encode(), base64.b64encode(KEY)
 
 
 @pytest.mark.parametrize(
-    ("file", "octets"),
+    ("file", "data"),
     [
         (KEY, KEY),
         (KEY[:16], KEY[:16]),
@@ -41,8 +41,8 @@ HEX, BASE64 = KEY.hex().encode(), base64.b64encode(KEY)
         (codecs.BOM_UTF16_LE + HEX[:32].decode().encode("utf-16-le"), KEY[:16]),
     ],
 )
-def test_symmetric_key_files_decode_to_the_stored_bytes(file: bytes, octets: bytes) -> None:
-    assert key_material.material_of(file).material == {"octets": octets}
+def test_symmetric_key_files_decode_to_the_stored_bytes(file: bytes, data: bytes) -> None:
+    assert key_material.material_of(file).material == {"octets": data}
 
 
 def test_an_ambiguous_encoding_is_not_guessed() -> None:
@@ -87,9 +87,9 @@ def numbers(material: dict[str, bytes]) -> ec.EllipticCurvePrivateNumbers:
 
 
 def test_jwk_variants_of_other_libraries_give_the_same_key() -> None:
-    made = ECKey.generate_key("P-256")
-    assert made.private_key
-    fields: dict[str, Any] = made.as_dict(private=True)
+    generated = ECKey.generate_key("P-256")
+    assert generated.private_key
+    fields: dict[str, Any] = generated.as_dict(private=True)
     padded = {name: f"{fields[name]}=".replace("-", "+").replace("_", "/") for name in ("x", "y", "d")}
     for spelled in (
         {**fields, **padded},
@@ -100,7 +100,7 @@ def test_jwk_variants_of_other_libraries_give_the_same_key() -> None:
         for file in (json.dumps(spelled, indent=2).encode(), codecs.BOM_UTF8 + json.dumps(spelled).encode()):
             found = key_material.material_of(file)
             assert found.is_jwk
-            assert numbers(found.material) == made.private_key.private_numbers()
+            assert numbers(found.material) == generated.private_key.private_numbers()
 
 
 def test_jwk_key_ops_map_to_key_operations() -> None:

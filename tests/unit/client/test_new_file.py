@@ -72,10 +72,10 @@ def test_a_write_that_fails_leaves_nothing(place: Path, monkeypatch: pytest.Monk
     """The disk fills up partway through the write."""
     real, written = os.write, []
 
-    def full(descriptor: int, octets: bytes) -> int:
+    def full(descriptor: int, data: bytes) -> int:
         if written:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        written.append(real(descriptor, octets[:10]))
+        written.append(real(descriptor, data[:10]))
         return written[0]
 
     monkeypatch.setattr(os, "write", full)

@@ -23,7 +23,7 @@ def test_a_pool_serves_again_when_a_part_is_missing(tmp_path: Path) -> None:
     (tmp_path / "part-00000").write_text("the first of two")
     restore = backup_pb2.Restore(phase=backup_pb2.RESTORE_PHASE_CANCELLED, restore_id="r", parts=2)
 
-    def answer(call: Call[Any]) -> Any:
+    def handle(call: Call[Any]) -> Any:
         return call.parse(respond(call.request))
 
     def respond(request: Any) -> Any:
@@ -43,7 +43,7 @@ def test_a_pool_serves_again_when_a_part_is_missing(tmp_path: Path) -> None:
                 return backup_pb2.CancelRestoreResponse(restore=restore)
         raise AssertionError(request)
 
-    pool = cast("Pool", SimpleNamespace(call=answer))
+    pool = cast("Pool", SimpleNamespace(call=handle))
     with pytest.raises(InvalidField, match="part-00001 is missing"):
         backups.restore(pool, open_location(str(tmp_path)), lambda *_: None)
     assert restore.staged_parts == [0]

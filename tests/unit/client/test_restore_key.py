@@ -31,7 +31,7 @@ def part_of_names(_: str, request: Any, __: grpc.ServicerContext) -> Any:
 
 
 @pytest.mark.parametrize(
-    ("asked", "parts", "restored", "refusal"),
+    ("requested", "parts", "restored", "error"),
     [
         ("keys/signer", ["keys/Signer", "keys/signer"], "keys/signer", ""),
         ("keys/signer", ["keys/other", "keys/Signer"], "keys/Signer", ""),
@@ -46,14 +46,14 @@ def part_of_names(_: str, request: Any, __: grpc.ServicerContext) -> Any:
     ],
 )
 def test_the_exact_name_is_restored_or_the_only_other_case(
-    servers: Servers, tmp_path: Path, asked: str, parts: list[str], restored: str, refusal: str
+    servers: Servers, tmp_path: Path, requested: str, parts: list[str], restored: str, error: str
 ) -> None:
     (tmp_path / "manifest.json").write_text(json.dumps({"parts": parts}))
     for index, names in enumerate(parts):
         (tmp_path / f"part-{index:05d}").write_text(names)
     servers.script(part_of_names)
     with Pool(servers.connection, "administrator") as pool:
-        expected = pytest.raises(InvalidField, match=refusal) if refusal else nullcontext()
+        expected = pytest.raises(InvalidField, match=error) if error else nullcontext()
         with expected:
-            found = backups.restore_key(pool, open_location(str(tmp_path)), asked, lambda *_: None)
+            found = backups.restore_key(pool, open_location(str(tmp_path)), requested, lambda *_: None)
             assert found.name == restored

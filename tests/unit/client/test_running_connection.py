@@ -19,9 +19,9 @@ from tests.unit.tools.ceremony_runner.rehearsal import make_administrator
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
     """A data directory with the connection file of a pool."""
-    made = make_administrator(tmp_path / "pool").directory
-    (made / "pool.json").write_text("{}")
-    return made
+    directory = make_administrator(tmp_path / "pool").directory
+    (directory / "pool.json").write_text("{}")
+    return directory
 
 
 @contextmanager
@@ -64,8 +64,8 @@ def test_a_connection_file_saved_elsewhere_is_trusted(directory: Path, tmp_path:
     """For a pool without a supervisor (deploy/README.md), or on another machine."""
     with supervised(directory):
         pass
-    kept = Path(shutil.copy(directory / "connection.json", tmp_path / "saved.json"))
-    assert load_running(kept).data_directory == str(directory)
+    saved = Path(shutil.copy(directory / "connection.json", tmp_path / "saved.json"))
+    assert load_running(saved).data_directory == str(directory)
 
 
 def test_concurrent_lock_checks_are_not_mistaken_for_a_supervisor(directory: Path) -> None:

@@ -23,31 +23,31 @@ from security_domain.encoding import canonical
 from security_domain.versions import other_version
 
 
-def written(path: Path, octets: bytes) -> Path:
-    path.write_bytes(octets)
+def written(path: Path, data: bytes) -> Path:
+    path.write_bytes(data)
     return path
 
 
-def journal(place: Path, octets: bytes) -> Journal:
+def journal(place: Path, data: bytes) -> Journal:
     """Open a journal whose newest entry is one of another version."""
-    written(place / "journal", f"{zlib.crc32(octets):08x} ".encode() + octets + b"\n")
+    written(place / "journal", f"{zlib.crc32(data):08x} ".encode() + data + b"\n")
     return Journal(place, range(3))
 
 
 READERS: dict[str, tuple[str | int, Callable[[Path, bytes], object]]] = {
-    "pool": (7, lambda place, octets: pool_settings(written(place / "pool.json", octets).parent)),
-    "connection": (2, lambda place, octets: load_connection(written(place / "connection.json", octets))),
-    "security domain": ("mhsm-security-domain/2", lambda _, octets: container.parse(octets)),
-    "backup": ("mhsm-backup/2", lambda _, octets: bundle.open_manifest(octets, "pool", lambda _: None)),
+    "pool": (7, lambda place, data: pool_settings(written(place / "pool.json", data).parent)),
+    "connection": (2, lambda place, data: load_connection(written(place / "connection.json", data))),
+    "security domain": ("mhsm-security-domain/2", lambda _, data: container.parse(data)),
+    "backup": ("mhsm-backup/2", lambda _, data: bundle.open_manifest(data, "pool", lambda _: None)),
     "key backup": (
         "mhsm-key-backup/2",
-        lambda _, octets: bundle.open_key_backup(octets, "p", lambda _: None),
+        lambda _, data: bundle.open_key_backup(data, "p", lambda _: None),
     ),
-    "transcript": ("mhsm-ceremony-transcript/2", lambda _, octets: verify(octets)),
-    "audit log": (2, lambda _, octets: Header.parse(octets, "records-0.jsonl")),
-    "audit witness": (2, lambda place, octets: read_peers(written(place / "peers.json", octets))),
-    "audit proof": (2, lambda _, octets: Proof.parse(octets)),
-    "controller's settings": (2, lambda _, octets: fabric_settings.parse(octets.decode())),
+    "transcript": ("mhsm-ceremony-transcript/2", lambda _, data: verify(data)),
+    "audit log": (2, lambda _, data: Header.parse(data, "records-0.jsonl")),
+    "audit witness": (2, lambda place, data: read_peers(written(place / "peers.json", data))),
+    "audit proof": (2, lambda _, data: Proof.parse(data)),
+    "controller's settings": (2, lambda _, data: fabric_settings.parse(data.decode())),
     "controller's journal": (2, journal),
 }
 

@@ -25,7 +25,7 @@ FILES: dict[str, Any] = {
 
 
 @pytest.fixture(scope="module")
-def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return a pool's data directory at its original path."""
     directory = tmp_path_factory.mktemp("made") / "data"
     provision(directory, NewPool(attended=True, recoverable_days=7, etcd_binary="/usr/bin/etcd"))
@@ -51,29 +51,29 @@ def loaded(directory: Path) -> dict[str, Any]:
 
 @pytest.mark.parametrize("original_stays", [True, False], ids=["copied", "moved"])
 def test_settings_resolve_to_the_current_directory_location(
-    made: Path, tmp_path: Path, original_stays: bool
+    original: Path, tmp_path: Path, original_stays: bool
 ) -> None:
     """A pool that was moved starts, and a copy never writes into its original."""
-    before = loaded(made)
+    before = loaded(original)
     new = tmp_path / "elsewhere"
-    shutil.copytree(made, new)
-    hidden = made.with_name("hidden")
+    shutil.copytree(original, new)
+    hidden = original.with_name("hidden")
     if not original_stays:
-        made.rename(hidden)
+        original.rename(hidden)
     try:
         after = loaded(new)
     finally:
         if not original_stays:
-            hidden.rename(made)
+            hidden.rename(original)
     for name, found in after.items():
         was, now = list(texts(before[name])), list(texts(found))
-        assert [text.replace(str(made), str(new)) for text in was] == now, name
+        assert [text.replace(str(original), str(new)) for text in was] == now, name
         assert any(text.startswith(str(new)) for text in now), name
 
 
-def test_a_directory_reached_by_a_symlink_does_not_count_as_moved(made: Path, tmp_path: Path) -> None:
-    (tmp_path / "link").symlink_to(made)
-    assert loaded(tmp_path / "link") == loaded(made)
+def test_a_directory_reached_by_a_symlink_does_not_count_as_moved(original: Path, tmp_path: Path) -> None:
+    (tmp_path / "link").symlink_to(original)
+    assert loaded(tmp_path / "link") == loaded(original)
 
 
 def test_paths_outside_the_directory_are_not_rewritten(tmp_path: Path) -> None:
@@ -91,12 +91,12 @@ def test_paths_outside_the_directory_are_not_rewritten(tmp_path: Path) -> None:
     assert read.store.prefix.startswith("/mhsm/")
 
 
-def test_a_settings_file_copied_elsewhere_is_read_literally(made: Path, tmp_path: Path) -> None:
-    shutil.copy(made / "nodes/2/partition.json", tmp_path)
-    shutil.copy(made / "fabric/fabric.json", tmp_path)
+def test_a_settings_file_copied_elsewhere_is_read_literally(original: Path, tmp_path: Path) -> None:
+    shutil.copy(original / "nodes/2/partition.json", tmp_path)
+    shutil.copy(original / "fabric/fabric.json", tmp_path)
     found = settings.load(PartitionSettings, tmp_path / "partition.json")
-    assert found == loaded(made)["nodes/2/partition.json"]
-    assert load_fabric(tmp_path / "fabric.json") == loaded(made)["fabric/fabric.json"]
+    assert found == loaded(original)["nodes/2/partition.json"]
+    assert load_fabric(tmp_path / "fabric.json") == loaded(original)["fabric/fabric.json"]
 
 
 def test_a_missing_configured_etcd_falls_back_to_the_path(
@@ -111,9 +111,9 @@ def test_a_missing_configured_etcd_falls_back_to_the_path(
     assert etcd_binary.configured_or_fallback("/bin/sh") == "/bin/sh", "the configured one is there"
 
 
-def test_the_files_themselves_are_not_changed(made: Path, tmp_path: Path) -> None:
+def test_the_files_themselves_are_not_changed(original: Path, tmp_path: Path) -> None:
     """An older release can then still open the directory at its original path."""
     new = tmp_path / "data"
-    shutil.copytree(made, new)
+    shutil.copytree(original, new)
     for name in loaded(new):
-        assert json.loads((new / name).read_text()) == json.loads((made / name).read_text())
+        assert json.loads((new / name).read_text()) == json.loads((original / name).read_text())

@@ -54,7 +54,7 @@ _TLS, _HTTP_2 = b"\x16", b"P"
 
 
 @pytest.fixture(scope="module")
-def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def data_directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Create the data directory of a pool that never runs: its certificates and settings."""
     directory = tmp_path_factory.mktemp("pool") / "data"
     provision(directory, NewPool(attended=True, recoverable_days=7, etcd_binary="/etcd"))
@@ -77,19 +77,21 @@ def port(monkeypatch: pytest.MonkeyPatch) -> Iterator[socket.socket]:
         yield listening
 
 
-def partition(made: Path) -> PartitionSettings:
-    return settings.load(PartitionSettings, made / "nodes/0/partition.json")
+def partition(data_directory: Path) -> PartitionSettings:
+    return settings.load(PartitionSettings, data_directory / "nodes/0/partition.json")
 
 
-def node(made: Path, endpoint: str) -> NodeSettings:
-    found = settings.load(NodeSettings, made / "nodes/0/node.json")
+def node(data_directory: Path, endpoint: str) -> NodeSettings:
+    found = settings.load(NodeSettings, data_directory / "nodes/0/node.json")
     return replace(found, peer_node_endpoints=(endpoint,))
 
 
-def connection(made: Path, endpoint: str) -> Connection:
-    identity = ClientIdentity(str(made / "clients/application.crt"), str(made / "clients/application.key"))
+def connection(data_directory: Path, endpoint: str) -> Connection:
+    identity = ClientIdentity(
+        str(data_directory / "clients/application.crt"), str(data_directory / "clients/application.key")
+    )
     found = SimpleNamespace(
-        client_ca_file=str(made / "pki/client-ca.crt"),
+        client_ca_file=str(data_directory / "pki/client-ca.crt"),
         clients={"application": identity, "administrator": identity},
         partitions=[SimpleNamespace(endpoint=endpoint, token_endpoint=endpoint)],
         is_machine_directory=False,
@@ -98,12 +100,18 @@ def connection(made: Path, endpoint: str) -> Connection:
     return cast("Connection", found)
 
 
-def by_client(made: Path, endpoint: str) -> None:
-    _connect(channels.open_channels(connection(made, endpoint), "application", None, grpc.secure_channel)[0])
+def by_client(data_directory: Path, endpoint: str) -> None:
+    _connect(
+        channels.open_channels(
+            connection(data_directory, endpoint), "application", None, grpc.secure_channel
+        )[0]
+    )
 
 
-def by_client_with_token(made: Path, endpoint: str) -> None:
-    _connect(channels.open_channels(connection(made, endpoint), "", "token", grpc.secure_channel)[0])
+def by_client_with_token(data_directory: Path, endpoint: str) -> None:
+    _connect(
+        channels.open_channels(connection(data_directory, endpoint), "", "token", grpc.secure_channel)[0]
+    )
 
 
 def _connect(channel: grpc.Channel) -> None:
@@ -111,30 +119,30 @@ def _connect(channel: grpc.Channel) -> None:
         channel.unary_unary("/any")(b"", timeout=SECONDS_MAX)
 
 
-def by_store(made: Path, endpoint: str) -> None:
-    store = EtcdClient(replace(partition(made).store, endpoints=(endpoint,)))
+def by_store(data_directory: Path, endpoint: str) -> None:
+    store = EtcdClient(replace(partition(data_directory).store, endpoints=(endpoint,)))
     with contextlib.closing(store), contextlib.suppress(Ambiguous):
         store.member_status(0)
 
 
-def by_peer(made: Path, endpoint: str) -> None:
-    cosigning = PeerCosigning(replace(partition(made), peers=(Peer(1, endpoint, endpoint),)))
+def by_peer(data_directory: Path, endpoint: str) -> None:
+    cosigning = PeerCosigning(replace(partition(data_directory), peers=(Peer(1, endpoint, endpoint),)))
     with contextlib.closing(cosigning), contextlib.suppress(MHSMError):
         cosigning(1, peer_pb2.CosignRequest())
 
 
-def by_exit_notice(made: Path, endpoint: str) -> None:
-    notices = ExitNotices(node(made, endpoint))
+def by_exit_notice(data_directory: Path, endpoint: str) -> None:
+    notices = ExitNotices(node(data_directory, endpoint))
     notices.send(1)
     notices.close()
 
 
-def by_admission(made: Path, endpoint: str) -> AdmissionWatch:
-    return AdmissionWatch(node(made, endpoint), 0)
+def by_admission(data_directory: Path, endpoint: str) -> AdmissionWatch:
+    return AdmissionWatch(node(data_directory, endpoint), 0)
 
 
-def by_controller(made: Path, endpoint: str) -> None:
-    found = load_fabric_settings(made / "fabric/fabric.json")
+def by_controller(data_directory: Path, endpoint: str) -> None:
+    found = load_fabric_settings(data_directory / "fabric/fabric.json")
     controller = EnclaveClient(
         replace(found, partitions=(replace(found.partitions[0], enclave_endpoint=endpoint),))
     )
@@ -142,19 +150,19 @@ def by_controller(made: Path, endpoint: str) -> None:
         controller.get_status_of_all()
 
 
-def by_traces(_made: Path, endpoint: str) -> None:
+def by_traces(_data_directory: Path, endpoint: str) -> None:
     tracing = Tracing(TraceSettings(endpoint), "0" * 32, 1)
     tracing.end(tracing.begin("/any", ()), "OK")
     tracing.close()
 
 
-def by_issuer_keys(made: Path, endpoint: str) -> None:
-    IssuerKeys(f"https://{endpoint}/keys", str(made / "pki/client-ca.crt"))._renew()
+def by_issuer_keys(data_directory: Path, endpoint: str) -> None:
+    IssuerKeys(f"https://{endpoint}/keys", str(data_directory / "pki/client-ca.crt"))._renew()
 
 
-def by_token_request(made: Path, endpoint: str) -> None:
+def by_token_request(data_directory: Path, endpoint: str) -> None:
     with contextlib.suppress(tokens.NoIssuer):
-        tokens.development_attestation(connection(made, endpoint), {}, [])
+        tokens.development_attestation(connection(data_directory, endpoint), {}, [])
 
 
 @pytest.mark.parametrize(
@@ -173,11 +181,11 @@ def by_token_request(made: Path, endpoint: str) -> None:
     ],
 )
 def test_loopback_connections_bypass_the_proxy(
-    made: Path, port: socket.socket, call: Callable[[Path, str], Any], begins: bytes
+    data_directory: Path, port: socket.socket, call: Callable[[Path, str], Any], begins: bytes
 ) -> None:
     endpoint = f"127.0.0.1:{port.getsockname()[1]}"
     with ThreadPoolExecutor(1) as thread:
-        calling = thread.submit(call, made, endpoint)
+        calling = thread.submit(call, data_directory, endpoint)
         try:
             with port.accept()[0] as reached:
                 reached.settimeout(SECONDS_MAX)

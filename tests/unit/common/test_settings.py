@@ -106,9 +106,9 @@ def refused(files: Path) -> Callable[[str, Any], str]:
     def load(file: str, document: Any) -> str:
         path = files / file
         path.write_text(json.dumps(document))
-        with pytest.raises(ValueError) as refusal:
+        with pytest.raises(ValueError) as raised:
             settings.load(type(WHOLE[file]), path)
-        return str(refusal.value)
+        return str(raised.value)
 
     return load
 

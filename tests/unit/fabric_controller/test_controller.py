@@ -87,7 +87,7 @@ def test_a_status_file_that_is_not_a_regular_file_is_ignored(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize(
-    "said",
+    "document",
     [
         {"time": "\x1b]0;owned\x07"},
         {"controller": {"hardening": ["\x1b[2J"]}},
@@ -95,16 +95,16 @@ def test_a_status_file_that_is_not_a_regular_file_is_ignored(tmp_path: Path) -> 
         {"\x1b[2J": 1},
     ],
 )
-def test_a_status_file_with_terminal_escapes_is_ignored(tmp_path: Path, said: dict[str, object]) -> None:
+def test_a_status_file_with_terminal_escapes_is_ignored(tmp_path: Path, document: dict[str, object]) -> None:
     """G5: its content is displayed to an operator."""
-    (tmp_path / "status.json").write_text(json.dumps(said))
+    (tmp_path / "status.json").write_text(json.dumps(document))
     assert read_status_file(tmp_path) == {}
 
 
 @pytest.mark.parametrize("hardening", [[1], 1, None, {"a": 1}, "seccomp"])
 def test_mistyped_controller_status_fields_are_dropped(tmp_path: Path, hardening: object) -> None:
-    said = {"controller": {"user_id": "root", "hardening": hardening}, "time": "now"}
-    (tmp_path / "status.json").write_text(json.dumps(said))
-    told = running_controller(tmp_path)
-    assert told is not None
-    assert (told["user_id"], told["hardening"], told["alive"]) == (None, [], True)
+    document = {"controller": {"user_id": "root", "hardening": hardening}, "time": "now"}
+    (tmp_path / "status.json").write_text(json.dumps(document))
+    status = running_controller(tmp_path)
+    assert status is not None
+    assert (status["user_id"], status["hardening"], status["alive"]) == (None, [], True)

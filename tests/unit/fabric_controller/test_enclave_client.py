@@ -181,7 +181,7 @@ def _unknown_field(length: int) -> bytes:
     return b"\x7a" + prefix + (CANARY.encode() * 100)[:length]
 
 
-def _answer(reply: bytes) -> Behaviour:
+def _respond_with(reply: bytes) -> Behaviour:
     return lambda _request, _context: reply
 
 
@@ -210,25 +210,25 @@ def _observe(partitions: Partitions, ports: list[int], tmp_path: Path) -> dict[i
 GOOD = Status(State.SERVING, True, 2**64 - 1, 1)
 
 REPLIES: dict[str, tuple[Behaviour, Observation]] = {
-    "contract": (_answer(_status_bytes()), GOOD),
+    "contract": (_respond_with(_status_bytes()), GOOD),
     "replaced": (
-        _answer(_status_bytes(enclave_pb2.PARTITION_STATE_DRAINED, replaced=True)),
+        _respond_with(_status_bytes(enclave_pb2.PARTITION_STATE_DRAINED, replaced=True)),
         Status(State.REPLACED, True, 2**64 - 1, 1),
     ),
-    "replaced, and serving": (_answer(_status_bytes(replaced=True)), GOOD),
-    "unknown field": (_answer(_status_bytes() + _unknown_field(100)), GOOD),
-    "too large": (_answer(_status_bytes() + _unknown_field(1000)), Failure("RESOURCE_EXHAUSTED")),
-    "unknown enum number": (_answer(_status_bytes(state=99)), Failure(REPLY_REFUSED)),
-    "unspecified state": (_answer(b""), Failure(REPLY_REFUSED)),
-    "more serving than there are": (_answer(_status_bytes(serving_count=2)), Failure(REPLY_REFUSED)),
-    "nonsense": (_answer(b"\xff\xff\xff"), Failure("INTERNAL")),
+    "replaced, and serving": (_respond_with(_status_bytes(replaced=True)), GOOD),
+    "unknown field": (_respond_with(_status_bytes() + _unknown_field(100)), GOOD),
+    "too large": (_respond_with(_status_bytes() + _unknown_field(1000)), Failure("RESOURCE_EXHAUSTED")),
+    "unknown enum number": (_respond_with(_status_bytes(state=99)), Failure(REPLY_REFUSED)),
+    "unspecified state": (_respond_with(b""), Failure(REPLY_REFUSED)),
+    "more serving than there are": (_respond_with(_status_bytes(serving_count=2)), Failure(REPLY_REFUSED)),
+    "nonsense": (_respond_with(b"\xff\xff\xff"), Failure("INTERNAL")),
     "refusal with a text": (_refuse, Failure("FAILED_PRECONDITION")),
     "too much metadata": (_many_trailers, Failure("RESOURCE_EXHAUSTED")),
 }
 
 
 @pytest.fixture(autouse=True)
-def patience(monkeypatch: pytest.MonkeyPatch) -> None:
+def long_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(enclave_client, "CALL_SECONDS", 60.0)
 
 
@@ -254,7 +254,7 @@ def test_a_partition_serves_only_when_its_health_says_so(
 ) -> None:
     """Older firmware reports its health only to a gRPC health check; only SERVING is healthy."""
     partitions.health = health
-    observed = _observe(partitions, [partitions.start(_answer(_status_bytes()))], tmp_path)
+    observed = _observe(partitions, [partitions.start(_respond_with(_status_bytes()))], tmp_path)
     assert observed == {0: replace(GOOD, healthy=False)}
     assert not observe(initial_snapshot([0]), observed)[0].partitions[0].serving
 
@@ -265,19 +265,19 @@ def test_health_in_the_status_replaces_the_health_check(
 ) -> None:
     partitions.health = b"\x08\x02" if healthy else b"\x08\x01"  # the opposite
     reply = _status_bytes() + enclave_pb2.GetStatusResponse(healthy=healthy).SerializeToString()
-    observed = _observe(partitions, [partitions.start(_answer(reply))], tmp_path)
+    observed = _observe(partitions, [partitions.start(_respond_with(reply))], tmp_path)
     assert observed == {0: replace(GOOD, healthy=healthy)}
 
 
 def test_partitions_are_polled_concurrently(partitions: Partitions, tmp_path: Path) -> None:
     """Unresponsive partitions then cost one deadline in total. Here none responds until all are polled."""
-    all_asked = threading.Barrier(3)
+    all_called = threading.Barrier(3)
 
-    def answer(_: bytes, __: grpc.ServicerContext) -> bytes:
-        all_asked.wait(60)
+    def respond(_: bytes, __: grpc.ServicerContext) -> bytes:
+        all_called.wait(60)
         return _status_bytes()
 
-    ports = [partitions.start(answer) for _ in range(3)]
+    ports = [partitions.start(respond) for _ in range(3)]
     assert _observe(partitions, ports, tmp_path) == dict.fromkeys(range(3), GOOD)
 
 
@@ -287,17 +287,17 @@ def test_polling_leaves_no_thread_running_at_command_exit(
 ) -> None:
     """A gRPC daemon thread that is killed while it holds a call's lock keeps a command from exiting."""
     monkeypatch.setattr(enclave_client, "CALL_SECONDS", 5.0)
-    asked = threading.Event()
+    called = threading.Event()
 
     def silent(request: bytes, context: grpc.ServicerContext) -> bytes:
-        asked.set()
+        called.set()
         return partitions.silent(request, context)
 
     settings = parse(_settings_text(partitions.authority, [partitions.start(silent)], tmp_path))
     before = set(threading.enumerate())
     with EnclaveClient(settings) as client, futures.ThreadPoolExecutor(1) as threads:
         look = threads.submit(client.get_status_of_all)
-        assert asked.wait(60)
+        assert called.wait(60)
         begun = set(threading.enumerate()) - before
         dropped = [thread.name for thread in begun if thread.daemon and "partition" not in thread.name]
         assert dropped == []
@@ -309,7 +309,7 @@ def test_g5_a_partition_certificate_from_another_ca_is_rejected(
 ) -> None:
     stranger = tmp_path / "stranger"
     stranger.mkdir()
-    port = partitions.start(_answer(_status_bytes()), _authority(stranger))
+    port = partitions.start(_respond_with(_status_bytes()), _authority(stranger))
     assert _observe(partitions, [port], tmp_path) == {0: Failure("UNAVAILABLE")}
 
 
@@ -319,7 +319,7 @@ def test_g5_a_partition_at_another_partitions_endpoint_is_rejected(
     """With endpoints swapped in the settings, a command would reach the wrong partition."""
     own = _authority(tmp_path_factory.mktemp("second"), [_server_name(1)])
     partitions.authority = own
-    ports = [partitions.start(_answer(_status_bytes())) for _ in range(2)]
+    ports = [partitions.start(_respond_with(_status_bytes())) for _ in range(2)]
     assert _observe(partitions, ports, tmp_path) == {0: Failure("UNAVAILABLE"), 1: GOOD}
     settings = parse(_settings_text(own, ports, tmp_path))
     with EnclaveClient(settings) as client, pytest.raises(EnclaveError) as caught:
@@ -354,18 +354,18 @@ def _data_directory(partitions: Partitions, ports: list[int], tmp_path: Path) ->
 
 def test_commands(partitions: Partitions, tmp_path: Path) -> None:
     state = enclave_pb2.DrainResponse(state=enclave_pb2.PARTITION_STATE_DRAINED).SerializeToString()
-    ports = [partitions.start(_answer(_status_bytes())), partitions.start(_refuse)]
+    ports = [partitions.start(_respond_with(_status_bytes())), partitions.start(_refuse)]
     # A closed port: bound once, then released.
     gone = grpc.server(futures.ThreadPoolExecutor(1))
     ports.append(gone.add_insecure_port("127.0.0.1:0"))
     gone.stop(None).wait(10)
-    ports.append(partitions.start(_answer(state)))
-    ports += [partitions.start(_answer(_status_bytes())), partitions.start(_refuse_commands)]
+    ports.append(partitions.start(_respond_with(state)))
+    ports += [partitions.start(_respond_with(_status_bytes())), partitions.start(_refuse_commands)]
     place = ("--data-dir", str(_data_directory(partitions, ports, tmp_path)))
 
-    looked = _fabric("status", "--json", *place)
-    assert looked.returncode == 0
-    document = json.loads(looked.stdout)
+    completed = _fabric("status", "--json", *place)
+    assert completed.returncode == 0
+    document = json.loads(completed.stdout)
     assert (document["format_version"], document["pool_id"], document["serving_count"]) == (3, "test-pool", 3)
     failures = [entry["failure"] for entry in document["partitions"]]
     assert failures == [None, "FAILED_PRECONDITION", "UNAVAILABLE", None, None, None]
@@ -395,7 +395,7 @@ def _seen(state: int, firmware_version: int = 3) -> Behaviour:
         incarnation=4,
         firmware_version=firmware_version,
     )
-    return _answer(reply.SerializeToString())
+    return _respond_with(reply.SerializeToString())
 
 
 @pytest.mark.full
@@ -405,8 +405,8 @@ def test_a_pool_with_one_partition_out(partitions: Partitions, tmp_path: Path) -
     ports = [partitions.start(_seen(state)) for state in (serving, drained, serving)]
     pool = _data_directory(partitions, ports, tmp_path)
     place = ("--data-dir", str(pool))
-    looked = _fabric("status", *place)
-    assert (looked.returncode, "firmware" in looked.stdout) == (0, True)
+    result = _fabric("status", *place)
+    assert (result.returncode, "firmware" in result.stdout) == (0, True)
 
     def ends(*command: str) -> tuple[int, str, str]:
         """Return the exit code, the message and the first suggestion."""
@@ -436,8 +436,8 @@ def test_a_pool_with_one_partition_out(partitions: Partitions, tmp_path: Path) -
 
     assert _fabric("patch", "4", "--no-wait", *place).returncode == 0
     assert "busy with another goal: patch to version 4" in ends("restart", "1")[1]
-    looked = _fabric("status", *place)
-    assert "work: patch to version 4, running, 0 of 3 done: partition 0 cannot be drained" in looked.stdout
+    result = _fabric("status", *place)
+    assert "work: patch to version 4, running, 0 of 3 done: partition 0 cannot be drained" in result.stdout
     assert _fabric("halt", *place).returncode == 0
     planned = _fabric("restart", "1", "--dry-run", *place)
     assert planned.stderr.startswith("the halted patch to version 4 would be dropped\n")
@@ -463,34 +463,34 @@ def test_a_command_is_in_the_journal_before_it_arrives(partitions: Partitions, t
 
 
 def test_status_shows_a_hung_controller(partitions: Partitions, tmp_path: Path) -> None:
-    ports = [partitions.start(_answer(_status_bytes())) for _ in range(3)]
+    ports = [partitions.start(_respond_with(_status_bytes())) for _ in range(3)]
     place = ("--data-dir", str(_data_directory(partitions, ports, tmp_path)))
     (tmp_path / "state").mkdir()
     path = tmp_path / "state" / "status.json"
-    said = {"time": "2026-01-01T00:00:00.000+00:00", "controller": {"process_id": 1, "user_id": 0}}
-    path.write_text(json.dumps(said))
+    document = {"time": "2026-01-01T00:00:00.000+00:00", "controller": {"process_id": 1, "user_id": 0}}
+    path.write_text(json.dumps(document))
     shown = json.loads(_fabric("status", "--json", *place).stdout)["controller"]
-    assert shown == {"user_id": 0, "hardening": [], "alive": True, "last_seen": said["time"]}
+    assert shown == {"user_id": 0, "hardening": [], "alive": True, "last_seen": document["time"]}
     os.utime(path, (0, 0))
-    looked = _fabric("status", *place)
-    assert f"controller: not running or hung (last seen {said['time']})" in looked.stdout
-    assert "next: mhsm up" in looked.stderr
+    result = _fabric("status", *place)
+    assert f"controller: not running or hung (last seen {document['time']})" in result.stdout
+    assert "next: mhsm up" in result.stderr
     assert json.loads(_fabric("status", "--json", *place).stdout)["controller"]["alive"] is False
 
 
 def test_a_damaged_journal_does_not_hide_the_partitions(partitions: Partitions, tmp_path: Path) -> None:
-    ports = [partitions.start(_answer(_status_bytes())) for _ in range(2)]
+    ports = [partitions.start(_respond_with(_status_bytes())) for _ in range(2)]
     place = ("--data-dir", str(_data_directory(partitions, ports, tmp_path)))
     begun = _fabric("restart", "1", "--no-wait", *place)
     assert begun.returncode == 0, begun.stderr
     journal = tmp_path / "state" / "journal"
     text = journal.read_bytes().partition(b" ")[2].rstrip().replace(b'"partitions":[1]', b'"partitions":[7]')
     journal.write_bytes(f"{zlib.crc32(text):08x} ".encode() + text + b"\n")
-    looked = _fabric("status", "--json", *place)
-    assert looked.returncode == 1
-    document = json.loads(looked.stdout)
+    result = _fabric("status", "--json", *place)
+    assert result.returncode == 1
+    document = json.loads(result.stdout)
     assert (document["serving_count"], document["work"]["state"]) == (2, "unknown")
-    assert "evidence" in json.loads(looked.stderr)["error"]["hints"][0]
+    assert "evidence" in json.loads(result.stderr)["error"]["hints"][0]
     served = _fabric("serve", *place)
     assert (served.returncode, "Traceback" in served.stderr) == (1, False)
 
@@ -499,13 +499,13 @@ def test_status_fails_when_no_partition_responds(partitions: Partitions, tmp_pat
     gone = grpc.server(futures.ThreadPoolExecutor(1))
     port = gone.add_insecure_port("127.0.0.1:0")
     gone.stop(None).wait(10)
-    looked = _fabric("status", "--data-dir", str(_data_directory(partitions, [port], tmp_path)))
-    assert looked.returncode == 5
-    assert "UNAVAILABLE" in looked.stdout
+    result = _fabric("status", "--data-dir", str(_data_directory(partitions, [port], tmp_path)))
+    assert result.returncode == 5
+    assert "UNAVAILABLE" in result.stdout
 
 
 def test_serve_until_sigterm(partitions: Partitions, tmp_path: Path) -> None:
-    ports = [partitions.start(_answer(_status_bytes())), partitions.start(_refuse)]
+    ports = [partitions.start(_respond_with(_status_bytes())), partitions.start(_refuse)]
     place = ("--data-dir", str(_data_directory(partitions, ports, tmp_path)))
     with subprocess.Popen(
         [sys.executable, "-c", _PROGRAM, "serve", *place], stderr=subprocess.PIPE, text=True

@@ -24,7 +24,9 @@ def picture(*observations: Observation) -> PoolSnapshot:
     return observe(initial_snapshot(range(3)), dict(enumerate(observations)))[0]
 
 
-def told(*observations: Observation, goal: RollOut | Replacement, drained: tuple[int, ...] = ()) -> list[str]:
+def steps_of(
+    *observations: Observation, goal: RollOut | Replacement, drained: tuple[int, ...] = ()
+) -> list[str]:
     """Return the steps as text; the forecast must end with Done."""
     acts, end = forecast(picture(*observations), goal, frozenset(drained))
     assert isinstance(end, Done), end
@@ -34,31 +36,31 @@ def told(*observations: Observation, goal: RollOut | Replacement, drained: tuple
 def test_a_healthy_pool_takes_every_step_in_turn() -> None:
     healthy = (SERVING, SERVING, SERVING)
     expected = [f"{verb} {index}" for index in range(3) for verb in ("drain", "restart", "resume")]
-    assert told(*healthy, goal=ALL) == expected
+    assert steps_of(*healthy, goal=ALL) == expected
     verbs = ("stage", "drain", "activate", "restart", "resume")
     expected = [f"{verb} {index}" for index in range(3) for verb in verbs]
-    assert told(*healthy, goal=RollOut((0, 1, 2), ALL.incarnations, 3)) == expected
-    assert told(*healthy, goal=RollOut((0, 1, 2), ALL.incarnations, 2)) == []
+    assert steps_of(*healthy, goal=RollOut((0, 1, 2), ALL.incarnations, 3)) == expected
+    assert steps_of(*healthy, goal=RollOut((0, 1, 2), ALL.incarnations, 2)) == []
 
 
 def test_an_operator_drained_partition_is_restarted_but_not_resumed() -> None:
     goal = RollOut((1,), {1: 4})
-    assert told(SERVING, DRAINED, SERVING, goal=goal, drained=(1,)) == ["restart 1"]
-    assert told(SERVING, DRAINED, SERVING, goal=goal) == ["restart 1", "resume 1"]
+    assert steps_of(SERVING, DRAINED, SERVING, goal=goal, drained=(1,)) == ["restart 1"]
+    assert steps_of(SERVING, DRAINED, SERVING, goal=goal) == ["restart 1", "resume 1"]
 
 
 def test_a_blocked_goal_is_reported_with_its_reason() -> None:
     acts, end = forecast(picture(SERVING, DRAINED, SERVING), ALL, frozenset({1}))
     reason = "partition 0 cannot be drained while fewer than two others serve: partition 1 is DRAINED"
     assert (acts, end) == ((), Wait(reason))
-    made = Status(State.PROVISIONED, False, 0, 0, 4)
-    acts, end = forecast(picture(made, made, made), ALL, frozenset())
+    provisioned = Status(State.PROVISIONED, False, 0, 0, 4)
+    acts, end = forecast(picture(provisioned, provisioned, provisioned), ALL, frozenset())
     assert (acts, end) == ((), Wait("partition 0 does not serve: PROVISIONED"))
 
 
 def test_the_steps_of_a_replacement_are_forecast() -> None:
     gone = Failure("UNAVAILABLE")
-    assert told(SERVING, SERVING, gone, goal=Replacement(2, 0)) == ["heal 2 by way of 0", "resume 2"]
-    assert told(SERVING, SERVING, DRAINED, goal=Replacement(2, 4)) == ["heal 2 by way of 0", "resume 2"]
+    assert steps_of(SERVING, SERVING, gone, goal=Replacement(2, 0)) == ["heal 2 by way of 0", "resume 2"]
+    assert steps_of(SERVING, SERVING, DRAINED, goal=Replacement(2, 4)) == ["heal 2 by way of 0", "resume 2"]
     acts, end = forecast(picture(SERVING, SERVING, SERVING), Replacement(2, 4), frozenset())
     assert (acts, isinstance(end, Halt)) == ((), True)

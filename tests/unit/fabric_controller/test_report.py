@@ -107,13 +107,13 @@ def test_a_rolled_back_patch_names_versions_and_log() -> None:
     assert ("different firmware" in mixture, command) == (True, "mhsm-fabric patch 7")
 
 
-@pytest.mark.parametrize(("runs", "said"), [(0, True), (4, False)])
-def test_a_rejected_image_points_to_the_log_and_if_relevant_the_repository(runs: int, said: bool) -> None:
+@pytest.mark.parametrize(("runs", "message"), [(0, True), (4, False)])
+def test_a_rejected_image_points_to_the_log_and_if_relevant_the_repository(runs: int, message: bool) -> None:
     status = replace(OLD, firmware_version=runs)
     refused = Work(goal=PATCH, attempts=attempts(Verb.STAGE, partition=0, code=REFUSED))
     reason = work_document(picture(status, status, status), refused, 0)["reason"]
     assert reason.startswith("partition 0 refuses to STAGE version 7: nodes/0/logs/partition.log says why")
-    assert ("--firmware-repository" in reason) is said
+    assert ("--firmware-repository" in reason) is message
 
 
 def test_the_state_cell_shows_who_drained_a_partition() -> None:
@@ -147,7 +147,7 @@ def test_the_blocker_of_halted_work_is_suggested_first() -> None:
     assert lines[-2:] == ["mhsm-fabric resume", "mhsm-fabric halt --abandon"]
 
 
-MADE = replace(OLD, state=State.PROVISIONED, fresh=False)
+PROVISIONED = replace(OLD, state=State.PROVISIONED, fresh=False)
 LOCKED = replace(OLD, state=State.LOCKED, fresh=False)
 QUARANTINED = replace(OLD, state=State.QUARANTINED, fresh=False)
 
@@ -155,7 +155,7 @@ QUARANTINED = replace(OLD, state=State.QUARANTINED, fresh=False)
 @pytest.mark.parametrize(
     ("observations", "command"),
     [
-        ((MADE, MADE, MADE), "mhsm status"),
+        ((PROVISIONED, PROVISIONED, PROVISIONED), "mhsm status"),
         ((LOCKED, LOCKED, LOCKED), "mhsm security-domain init-recovery --output attempt.json"),
         ((DRAINED, LOCKED, LOCKED), "mhsm-fabric resume 0"),
         ((OLD, OLD, LOCKED), "mhsm-fabric replace 2"),
@@ -188,8 +188,8 @@ def test_blocked_drain_and_resume_give_a_reason() -> None:
     assert drain_blocker(seen, 2) == expected
     assert drain_blocker(seen, 1) == "", "it is drained already"
     assert drain_blocker(picture(OLD, OLD, OLD), 2) == ""
-    assert "is PROVISIONED" in drain_blocker(picture(MADE, OLD, OLD), 0)
+    assert "is PROVISIONED" in drain_blocker(picture(PROVISIONED, OLD, OLD), 0)
     assert resume_blocker(seen.view(1), Work()) == ""
-    assert resume_blocker(picture(MADE, OLD, OLD).view(0), Work()) == (
+    assert resume_blocker(picture(PROVISIONED, OLD, OLD).view(0), Work()) == (
         "partition 0 is PROVISIONED: only a drained partition can be resumed"
     )

@@ -100,6 +100,6 @@ class PartitionTokens:
 def program(tokens: PartitionTokens | Tokens) -> tuple[Caller, Application]:
     """Return an initialized application's caller and its server-side state."""
     application = Application(tokens)  # type: ignore[arg-type]
-    call = Caller(lambda octets: handle_request(application, SecretBytes(octets)))
+    call = Caller(lambda data: handle_request(application, SecretBytes(data)))
     call("Initialize", HANDSHAKE, 0, b"")
     return call, application

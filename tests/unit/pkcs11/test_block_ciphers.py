@@ -27,16 +27,16 @@ def test_aes_in_parts_of_any_size(call: Caller, session: int, mechanism: Mechani
     }
     key = call("CreateObject", session, template)
     mode = modes.ECB() if mechanism is Mechanism.AES_ECB else modes.CBC(vector)  # noqa: S305
-    asked = AskedMechanism(mechanism, (), () if mechanism is Mechanism.AES_ECB else (vector,))
+    requested = AskedMechanism(mechanism, (), () if mechanism is Mechanism.AES_ECB else (vector,))
     for length in (0, 15, 16, 17, chosen.randrange(5000), 40_000):
         text = chosen.randbytes(length if mechanism is Mechanism.AES_CBC_PAD else length - length % 16)
         padder, encryptor = PKCS7(128).padder(), Cipher(algorithms.AES256(value), mode).encryptor()
         padded = padder.update(text) + padder.finalize() if mechanism is Mechanism.AES_CBC_PAD else text
         sealed = encryptor.update(padded) + encryptor.finalize()
         for way, given, expected in (("Encrypt", text, sealed), ("Decrypt", sealed, text)):
-            call(f"{way}Init", session, asked, key)
+            call(f"{way}Init", session, requested, key)
             assert with_space(call, way, session, given) == expected
-            call(f"{way}Init", session, asked, key)
+            call(f"{way}Init", session, requested, key)
             parts, at = b"", 0
             while at < len(given):
                 size = chosen.choice((1, 15, 16, 17, chosen.randrange(1, 9000)))

@@ -62,12 +62,12 @@ def test_a_stalled_call_is_disconnected_but_an_idle_client_is_not(
     place = serve()
     resting = SocketCaller(place)
     monkeypatch.setattr(server, "SILENCE_SECONDS", 0.05)
-    for octets in (b"", b"\0\0\0", b"\0" + struct.pack(">III", 1, 0, 8) + b"half"):
+    for data in (b"", b"\0\0\0", b"\0" + struct.pack(">III", 1, 0, 8) + b"half"):
         with socket.socket(socket.AF_UNIX) as broken:
             broken.settimeout(60)
             broken.connect(str(place))
             with contextlib.suppress(BrokenPipeError, ConnectionResetError):
-                broken.sendall(octets)
+                broken.sendall(data)
                 while broken.recv(100):
                     pass
     with resting.socket:

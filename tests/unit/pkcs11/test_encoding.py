@@ -25,7 +25,7 @@ from tests.support.pkcs11_caller import (
     USER,
     WRITES,
     Returned,
-    asked,
+    encode_request,
     found,
     make_pair,
     read,
@@ -34,35 +34,40 @@ from tests.unit.pkcs11.partition_token import PIN, PartitionTokens, program
 
 NUMBERS = st.integers(0, 2**64 - 1)
 LENGTHS = st.integers(0, 2**32 - 1)
-OCTETS = st.binary(max_size=40)
+BYTE_STRINGS = st.binary(max_size=40)
 TRUTHS = (Attribute.TOKEN, Attribute.SENSITIVE, Attribute.SIGN, Attribute.COPYABLE)
 NUMBERED = (Attribute.CLASS, Attribute.KEY_TYPE, Attribute.MODULUS_BITS, Attribute.VALUE_LEN)
 TEMPLATES = st.builds(
     lambda *parts: {int(kind): value for part in parts for kind, value in part.items()},
     st.dictionaries(st.sampled_from(TRUTHS), st.booleans()),
     st.dictionaries(st.sampled_from(NUMBERED), NUMBERS),
-    st.dictionaries(st.sampled_from((Attribute.LABEL, Attribute.ID, Attribute.VALUE, 0x80000001)), OCTETS),
+    st.dictionaries(
+        st.sampled_from((Attribute.LABEL, Attribute.ID, Attribute.VALUE, 0x80000001)), BYTE_STRINGS
+    ),
 )
 MECHANISMS = st.one_of(
     st.sampled_from([Mechanism.SHA256, Mechanism.ECDSA, Mechanism.AES_ECB]).map(AskedMechanism),
-    st.builds(AskedMechanism, st.just(Mechanism.AES_CBC), st.just(()), st.tuples(OCTETS)),
+    st.builds(AskedMechanism, st.just(Mechanism.AES_CBC), st.just(()), st.tuples(BYTE_STRINGS)),
     st.builds(AskedMechanism, st.just(Mechanism.RSA_PKCS_PSS), st.tuples(NUMBERS, NUMBERS, NUMBERS)),
     st.builds(
         AskedMechanism,
         st.just(Mechanism.RSA_PKCS_OAEP),
         st.tuples(NUMBERS, NUMBERS, NUMBERS),
-        st.tuples(OCTETS),
+        st.tuples(BYTE_STRINGS),
     ),
     st.builds(
-        AskedMechanism, st.just(Mechanism.AES_GCM), st.tuples(NUMBERS, NUMBERS), st.tuples(OCTETS, OCTETS)
+        AskedMechanism,
+        st.just(Mechanism.AES_GCM),
+        st.tuples(NUMBERS, NUMBERS),
+        st.tuples(BYTE_STRINGS, BYTE_STRINGS),
     ),
 )
 VALUES: dict[str, st.SearchStrategy[Any]] = {
     "u": st.integers(0, 5) | NUMBERS,
     "y": st.integers(0, 255),
-    "z": OCTETS,
-    "ay": OCTETS,
-    "ay*": OCTETS,
+    "z": BYTE_STRINGS,
+    "ay": BYTE_STRINGS,
+    "ay*": BYTE_STRINGS,
     "fy": st.integers(0, 64) | LENGTHS,
     "fu": LENGTHS,
     "aA": TEMPLATES,
@@ -78,11 +83,11 @@ def calls(draw: st.DrawFn) -> tuple[Call, list[Any]]:
 
 
 @given(calls(), st.booleans())
-def test_requests_round_trip(made: tuple[Call, list[Any]], marked: bool) -> None:
+def test_requests_round_trip(sample: tuple[Call, list[Any]], marked: bool) -> None:
     """For old and new clients."""
-    call, values = made
-    octets = asked(call, values, marked=marked)
-    values_ = Reader(octets, 8 + len(call.request), version=2 if marked else 0).values(call.request_codes)
+    call, values = sample
+    data = encode_request(call, values, marked=marked)
+    values_ = Reader(data, 8 + len(call.request), version=2 if marked else 0).values(call.request_codes)
     found = [value.reveal() if isinstance(value, SecretBytes) else value for value in values_]
     expected = [
         [(kind, 4096) for kind in value] if code == "fA" else value
@@ -103,37 +108,37 @@ def test_requests_round_trip(made: tuple[Call, list[Any]], marked: bool) -> None
 def test_a_pin_is_neither_printed_nor_pickled(name: str, values: list[Any]) -> None:
     """G3: from the moment it is decoded."""
     call = BY_NAME[name]
-    told = Reader(asked(call, values), 8 + len(call.request)).values(call.request_codes)
-    assert PIN.decode() not in repr(told)
+    decoded = Reader(encode_request(call, values), 8 + len(call.request)).values(call.request_codes)
+    assert PIN.decode() not in repr(decoded)
     with pytest.raises(TypeError):
-        pickle.dumps(told)
+        pickle.dumps(decoded)
 
 
-@given(TEMPLATES, OCTETS | LENGTHS.map(Space), st.lists(NUMBERS, max_size=5) | LENGTHS.map(Space))
-def test_responses_round_trip(template: Any, octets: Any, numbers: Any) -> None:
+@given(TEMPLATES, BYTE_STRINGS | LENGTHS.map(Space), st.lists(NUMBERS, max_size=5) | LENGTHS.map(Space))
+def test_responses_round_trip(template: Any, data: Any, numbers: Any) -> None:
     for name, values in {
         "GetAttributeValue": (list(template.items()), 0),
-        "Sign": (octets,),
+        "Sign": (data,),
         "FindObjects": (numbers,),
     }.items():
         call = BY_NAME[name]
         head = struct.pack(">II", call.number, len(call.response)) + call.response.encode()
-        told = read(call, head + encode(call.response_codes, values))
-        assert told[0] == (template if name == "GetAttributeValue" else values[0])
+        decoded = read(call, head + encode(call.response_codes, values))
+        assert decoded[0] == (template if name == "GetAttributeValue" else values[0])
 
 
 @given(calls(), st.data())
 def test_truncated_or_extended_requests_are_rejected(
-    made: tuple[Call, list[Any]], data: st.DataObject
+    sample: tuple[Call, list[Any]], data: st.DataObject
 ) -> None:
-    call, values = made
-    octets = asked(call, values)[8 + len(call.request) :]
-    if octets:
-        shorter = octets[: data.draw(st.integers(0, len(octets) - 1))]
+    call, values = sample
+    content = encode_request(call, values)[8 + len(call.request) :]
+    if content:
+        shorter = content[: data.draw(st.integers(0, len(content) - 1))]
         with pytest.raises((Malformed, Refused)):
             Reader(shorter).values(call.request_codes)
     with pytest.raises(Malformed):
-        Reader(octets + b"\0").values(call.request_codes)
+        Reader(content + b"\0").values(call.request_codes)
 
 
 def begun(tokens: PartitionTokens) -> Application:
@@ -148,42 +153,42 @@ def begun(tokens: PartitionTokens) -> Application:
     return application
 
 
-@given(made=calls(), flips=st.lists(st.tuples(st.integers(0, 200), st.integers(0, 255)), max_size=3))
-@example(made=(BY_NAME["GenerateRandom"], [1, 2**32 - 1]), flips=[])
+@given(sample=calls(), flips=st.lists(st.tuples(st.integers(0, 200), st.integers(0, 255)), max_size=3))
+@example(sample=(BY_NAME["GenerateRandom"], [1, 2**32 - 1]), flips=[])
 def test_every_call_gets_a_response(
-    tokens: PartitionTokens, made: tuple[Call, list[Any]], flips: list[tuple[int, int]]
+    tokens: PartitionTokens, sample: tuple[Call, list[Any]], flips: list[tuple[int, int]]
 ) -> None:
     """With unusual values or corrupted bytes. GENERAL_ERROR would indicate an unhandled exception."""
-    call, values = made
-    octets = bytearray(asked(call, values))
+    call, values = sample
+    data = bytearray(encode_request(call, values))
     for place, value in flips:
-        octets[place % len(octets)] = value
-    told = handle_request(begun(tokens), SecretBytes(bytes(octets)))
-    (number,) = struct.unpack_from(">I", octets)
+        data[place % len(data)] = value
+    response = handle_request(begun(tokens), SecretBytes(bytes(data)))
+    (number,) = struct.unpack_from(">I", data)
     if number == BY_NAME["Initialize"].number:  # a wrong handshake is a general error
         return
     try:
-        read(CALLS.get(number, call), told)
+        read(CALLS.get(number, call), response)
     except Returned as returned:
         assert returned.value is not ReturnValue.GENERAL_ERROR
 
 
 FRAMES = st.one_of(
     st.binary(max_size=64),
-    st.builds(lambda head, rest: struct.pack(">III", *head) + rest, st.tuples(*[LENGTHS] * 3), OCTETS),
+    st.builds(lambda head, rest: struct.pack(">III", *head) + rest, st.tuples(*[LENGTHS] * 3), BYTE_STRINGS),
     st.just(struct.pack(">III", 1, 0, CALL_BYTES_MAX + 1)),
-    st.builds(lambda octets: struct.pack(">III", 1, 0, len(octets)) + octets, st.binary(max_size=64)),
+    st.builds(lambda data: struct.pack(">III", 1, 0, len(data)) + data, st.binary(max_size=64)),
 )
 
 
-@given(octets=st.lists(FRAMES, max_size=3).map(b"".join))
-def test_the_connection_terminates_on_arbitrary_input(tokens: PartitionTokens, octets: bytes) -> None:
+@given(data=st.lists(FRAMES, max_size=3).map(b"".join))
+def test_the_connection_terminates_on_arbitrary_input(tokens: PartitionTokens, data: bytes) -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs:
         stream = Stream(theirs.fileno(), theirs.fileno())
         served = threading.Thread(target=Connection(stream, tokens).serve)  # type: ignore[arg-type]
         served.start()
-        ours.sendall(b"\0" + octets)
+        ours.sendall(b"\0" + data)
         ours.shutdown(socket.SHUT_WR)
         served.join(60)
         assert not served.is_alive()
@@ -197,7 +202,7 @@ def test_a_disconnect_with_calls_in_flight_ends_the_connection(tokens: Partition
             target=Connection(Stream(theirs.fileno(), theirs.fileno()), tokens).serve  # type: ignore[arg-type]
         )
         served.start()
-        begin = asked(BY_NAME["Initialize"], [HANDSHAKE, 0, b""])
+        begin = encode_request(BY_NAME["Initialize"], [HANDSHAKE, 0, b""])
         with ours:
             ours.sendall(b"\0" + 1000 * (struct.pack(">III", 1, 0, len(begin)) + begin))
         served.join(60)

@@ -72,8 +72,8 @@ def test_key_material_cannot_be_extracted(call: Caller, session: int) -> None:
     }
     for handle, names in parts.items():
         for name in names:
-            told = call("GetAttributeValue", session, handle, [Attribute[name]])
-            assert told == [{}, ReturnValue.ATTRIBUTE_SENSITIVE]
+            attributes = call("GetAttributeValue", session, handle, [Attribute[name]])
+            assert attributes == [{}, ReturnValue.ATTRIBUTE_SENSITIVE]
         wrapped = returned(call, "WrapKey", session, Mechanism.RSA_PKCS, public, handle, SPACE)
         assert wrapped is ReturnValue.KEY_UNEXTRACTABLE
         for change in ({Attribute.SENSITIVE: False}, {Attribute.EXTRACTABLE: True}):
@@ -83,8 +83,8 @@ def test_key_material_cannot_be_extracted(call: Caller, session: int) -> None:
             )
             assert returned(call, "CopyObject", session, handle, change) is not ReturnValue.OK
     leaving = lasting | {Attribute.VALUE_LEN: 32, Attribute.EXTRACTABLE: True}
-    asked = returned(call, "GenerateKey", session, Mechanism.AES_KEY_GEN, leaving)
-    assert asked is ReturnValue.TEMPLATE_INCONSISTENT
+    result = returned(call, "GenerateKey", session, Mechanism.AES_KEY_GEN, leaving)
+    assert result is ReturnValue.TEMPLATE_INCONSISTENT
 
 
 def test_a_secret_wrapped_with_a_token_key_can_be_unwrapped(call: Caller, session: int) -> None:
@@ -110,9 +110,9 @@ def test_a_secret_wrapped_with_a_token_key_can_be_unwrapped(call: Caller, sessio
         (ReturnValue.WRAPPED_KEY_INVALID, "UnwrapKey", oaep, private, wrapped, {}),
     ):
         assert returned(call, name, session, *values) is expected
-    for octets in (wrapped[:-1], wrapped + b"x"):
+    for data in (wrapped[:-1], wrapped + b"x"):
         call("DecryptInit", session, way, private)
-        assert returned(call, "Decrypt", session, octets, SPACE) is ReturnValue.ENCRYPTED_DATA_LEN_RANGE
+        assert returned(call, "Decrypt", session, data, SPACE) is ReturnValue.ENCRYPTED_DATA_LEN_RANGE
 
 
 @pytest.mark.parametrize("label", ["Two of a kind: \N{SNOWMAN}", "a-name"])
@@ -142,7 +142,7 @@ def test_a_key_can_be_imported_under_the_label_of_a_deleted_one(call: Caller, se
 
 
 @pytest.mark.parametrize(
-    ("method", "name", "mechanisms", "said"),
+    ("method", "name", "mechanisms", "template"),
     [
         (
             "import_key",
@@ -165,23 +165,23 @@ def test_two_keys_that_get_one_label_at_once_are_two_keys(
     method: str,
     name: str,
     mechanisms: list[int],
-    said: dict[int, Any],
+    template: dict[int, Any],
 ) -> None:
     """Another application creates its key just after this one has found the name free."""
     label = f"{name}-at-once".encode()
-    asked = [*mechanisms, {Attribute.TOKEN: True, Attribute.LABEL: label, **said}]
+    arguments = [*mechanisms, {Attribute.TOKEN: True, Attribute.LABEL: label, **template}]
     other, _ = program(tokens)
-    theirs = other("OpenSession", 0, WRITES)
-    other("Login", theirs, USER, PIN)
+    other_session = other("OpenSession", 0, WRITES)
+    other("Login", other_session, USER, PIN)
     make, waiting = getattr(tokens.pool, method), [other]
 
     def make_later(*key: Any, **fields: Any) -> Any:
         if waiting:
-            waiting.pop()(name, theirs, *asked)
+            waiting.pop()(name, other_session, *arguments)
         return make(*key, **fields)
 
     monkeypatch.setattr(tokens.pool, method, make_later)
-    own = call(name, session, *asked)
+    own = call(name, session, *arguments)
     both = found(call, session, label=label)
     assert own in both
     assert len(both) == 2
@@ -194,9 +194,9 @@ def test_a_key_of_a_session_ends_with_it(tokens: PartitionTokens, call: Caller, 
     call("CopyObject", session, kept[1], {Attribute.TOKEN: True})
     verify(call, other, passing[0], sign(call, other, passing[1]))
     stranger, _ = program(tokens)
-    theirs = stranger("OpenSession", 0, WRITES)
-    stranger("Login", theirs, USER, PIN)
-    assert found(stranger, theirs, label=b"passing") == []
+    other_session = stranger("OpenSession", 0, WRITES)
+    stranger("Login", other_session, USER, PIN)
+    assert found(stranger, other_session, label=b"passing") == []
     call("CloseSession", session)
     assert found(call, other, label=b"passing") == []
     assert len(found(call, other, label=b"kept")) == 2
@@ -238,8 +238,8 @@ def test_a_copy_reveals_no_more_than_the_original(call: Caller, session: int) ->
         refused = returned(call, "CopyObject", session, secret, change)
         assert refused is ReturnValue.ATTRIBUTE_READ_ONLY
     copy = call("CopyObject", session, secret, {Attribute.LABEL: b"copy", Attribute.COPYABLE: False})
-    told = call("GetAttributeValue", session, copy, [Attribute.LABEL, Attribute.VALUE])
-    assert told == [{Attribute.LABEL: b"copy"}, ReturnValue.ATTRIBUTE_SENSITIVE]
+    attributes = call("GetAttributeValue", session, copy, [Attribute.LABEL, Attribute.VALUE])
+    assert attributes == [{Attribute.LABEL: b"copy"}, ReturnValue.ATTRIBUTE_SENSITIVE]
     assert returned(call, "CopyObject", session, copy, {}) is ReturnValue.ACTION_PROHIBITED
 
 
@@ -281,8 +281,8 @@ def test_inconsistent_templates_are_rejected(
 
 def test_unavailable_attributes_and_those_that_do_not_fit_are_omitted(call: Caller, session: int) -> None:
     handle = call("CreateObject", session, DATA | {ALLOWED_MECHANISMS: [1, 2]})
-    told = call("GetAttributeValue", session, handle, [WRAP_TEMPLATE, ALLOWED_MECHANISMS])
-    assert told == [{ALLOWED_MECHANISMS: [1, 2]}, ReturnValue.ATTRIBUTE_TYPE_INVALID]
-    told = call("GetAttributeValue", session, handle, [(Attribute.VALUE, 9)])
-    assert told == [{}, ReturnValue.BUFFER_TOO_SMALL]
+    attributes = call("GetAttributeValue", session, handle, [WRAP_TEMPLATE, ALLOWED_MECHANISMS])
+    assert attributes == [{ALLOWED_MECHANISMS: [1, 2]}, ReturnValue.ATTRIBUTE_TYPE_INVALID]
+    attributes = call("GetAttributeValue", session, handle, [(Attribute.VALUE, 9)])
+    assert attributes == [{}, ReturnValue.BUFFER_TOO_SMALL]
     assert call("GetAttributeValue", session, handle, [(Attribute.VALUE, 0)])[1] == 0

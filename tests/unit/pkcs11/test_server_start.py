@@ -52,13 +52,13 @@ def test_only_one_of_two_concurrently_started_servers_serves(
     """The second starts just after the first has found the socket unused."""
     seconds: list[bool] = []
 
-    def answers_and_waits(path: Path) -> bool:
+    def responds_and_waits(path: Path) -> bool:
         found = is_listening(path)
         monkeypatch.undo()
         seconds.append(refused(path))
         return found
 
-    monkeypatch.setattr(server, "is_listening", answers_and_waits)
+    monkeypatch.setattr(server, "is_listening", responds_and_waits)
     first = Server(TOKENS, place)
     assert seconds == [True]
     assert is_listening(place)

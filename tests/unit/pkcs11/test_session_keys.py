@@ -42,8 +42,8 @@ def test_only_keys_of_a_killed_server_are_deleted(tokens: PartitionTokens, tmp_p
     ) as other:
         assert other.stdout
         tags["of-the-other"] = {SESSION_TAG: other.stdout.readline().decode().strip()}
-        for name, said in tags.items():
-            tokens.pool.create_key(name, key_type="oct", size_bits=256, tags=said)
+        for name, value in tags.items():
+            tokens.pool.create_key(name, key_type="oct", size_bits=256, tags=value)
         this.delete_orphaned_keys(end)
         assert not ended
         other.kill()

@@ -97,9 +97,9 @@ def test_an_rsa_key_is_imported_from_its_numbers(with_primes: bool) -> None:
             Attribute.PRIME_1: encode_integer(numbers.p),
             Attribute.PRIME_2: encode_integer(numbers.q),
         }
-    made = load_der_private_key(key_templates.private_key_der(template), None)
-    assert isinstance(made, rsa.RSAPrivateKey)
-    assert made.private_numbers().d == numbers.d
+    private_key = load_der_private_key(key_templates.private_key_der(template), None)
+    assert isinstance(private_key, rsa.RSAPrivateKey)
+    assert private_key.private_numbers().d == numbers.d
     for wrong in (
         {Attribute.MODULUS: encode_integer(numbers.public_numbers.n + 2)},
         {Attribute.MODULUS: bytes(1000) + encode_integer(numbers.public_numbers.n)},

@@ -22,6 +22,6 @@ def revealed(opened: list[Item]) -> dict[str, bytes]:
     return {item.tag: item.plaintext.reveal() for item in opened}
 
 
-def made(officers: list[TestOfficer], required: int) -> bytes:
+def create_document(officers: list[TestOfficer], required: int) -> bytes:
     """Make a document for these officers."""
     return document.make(content(), [officer.certificate_der for officer in officers], required)

@@ -68,13 +68,13 @@ def context_of(recovery: Recovery) -> Context:
 
 def everything_said(error: BaseException) -> str:
     """Return all text that an exception carries, including its causes, contexts and attributes."""
-    said = []
+    texts = []
     link: BaseException | None = error
     while link is not None:
-        said += [str(link), repr(link.args), repr(vars(link))]
-        said += [str(getattr(link, name, "")) for name in ("doc", "object", "__notes__")]
+        texts += [str(link), repr(link.args), repr(vars(link))]
+        texts += [str(getattr(link, name, "")) for name in ("doc", "object", "__notes__")]
         link = link.__cause__ or link.__context__
-    return "\n".join(said)
+    return "\n".join(texts)
 
 
 def quotes(text: str, words: str) -> bool:

@@ -25,7 +25,7 @@ from security_domain.errors import (
 from security_domain.officers import parse_officer
 from security_domain.secret import Secret
 from tests.support.running_pool import TestOfficer
-from tests.unit.security_domain.azure_documents import CONTENT, content, made, revealed
+from tests.unit.security_domain.azure_documents import CONTENT, content, create_document, revealed
 
 
 def share_of(parsed: document.Document, officer: TestOfficer) -> Secret:
@@ -33,16 +33,16 @@ def share_of(parsed: document.Document, officer: TestOfficer) -> Secret:
     return document.open_share(parsed, officer.key, parse_officer(officer.certificate_der).thumbprint)
 
 
-def open_as(octets: bytes, officers: list[TestOfficer]) -> list[Item]:
+def open_as(data: bytes, officers: list[TestOfficer]) -> list[Item]:
     """Open a serialized document, as a quorum does."""
-    parsed = document.parse(octets)
+    parsed = document.parse(data)
     return document.open_items(parsed, [share_of(parsed, officer) for officer in officers])
 
 
 @pytest.mark.parametrize(("required", "total"), [(2, 3), (3, 3), (3, 4), (2, 10), (10, 10)])
 def test_every_quorum_opens_and_one_fewer_does_not(ten: list[TestOfficer], required: int, total: int) -> None:
     """G4 through the whole file: keys, tokens, shares, items, in their order."""
-    parsed = document.parse(made(ten[:total], required))
+    parsed = document.parse(create_document(ten[:total], required))
     shares = [share_of(parsed, officer) for officer in ten[:total]]
     for quorum in itertools.combinations(shares, required):
         opened = document.open_items(parsed, quorum)
@@ -53,7 +53,7 @@ def test_every_quorum_opens_and_one_fewer_does_not(ten: list[TestOfficer], requi
 
 def test_a_document_claiming_a_smaller_quorum_does_not_open(ten: list[TestOfficer]) -> None:
     """G4: the quorum is in the polynomial, not in the field."""
-    fields = json.loads(made(ten[:4], 3))
+    fields = json.loads(create_document(ten[:4], 3))
     fields["SharedKeys"]["required"] = 2
     for pair in itertools.combinations(ten[:4], 2):
         with pytest.raises(InvalidFile, match=tokens.REFUSED):
@@ -62,7 +62,7 @@ def test_a_document_claiming_a_smaller_quorum_does_not_open(ten: list[TestOffice
 
 def test_forged_foreign_and_repeated_shares_are_refused(ten: list[TestOfficer]) -> None:
     """G4: the error does not reveal what is wrong with a well-formed share."""
-    parsed, other = (document.parse(made(ten[:3], 2)) for _ in range(2))
+    parsed, other = (document.parse(create_document(ten[:3], 2)) for _ in range(2))
     good = share_of(parsed, ten[0])
     forged = [
         sharing.make_share([[256, 256]] * 32, 2),
@@ -80,7 +80,7 @@ def test_forged_foreign_and_repeated_shares_are_refused(ten: list[TestOfficer]) 
 
 def test_every_forgery_of_one_byte_is_the_same_error(ten: list[TestOfficer]) -> None:
     """Including sums that exceed a byte: no error reveals anything about the other officers' shares."""
-    parsed = document.parse(made(ten[:3], 2))
+    parsed = document.parse(create_document(ten[:3], 2))
     good, second = (share_of(parsed, officer) for officer in ten[:2])
     value = sharing.parse_share(second)[1][0]
     for change in range(1, sharing.FIELD):
@@ -91,7 +91,7 @@ def test_every_forgery_of_one_byte_is_the_same_error(ten: list[TestOfficer]) -> 
 
 
 def test_a_share_opens_with_its_officers_key_only(ten: list[TestOfficer]) -> None:
-    parsed = document.parse(made(ten[:3], 2))
+    parsed = document.parse(create_document(ten[:3], 2))
     own = parse_officer(ten[0].certificate_der).thumbprint
     with pytest.raises(InvalidFile, match=tokens.REFUSED):
         document.open_share(parsed, ten[1].key, own)
@@ -101,7 +101,7 @@ def test_a_share_opens_with_its_officers_key_only(ten: list[TestOfficer]) -> Non
 
 @pytest.mark.parametrize("plaintext", [b"", bytes(63), bytes(64), bytes(65)], ids=len)
 def test_a_decrypted_value_must_be_a_valid_share(ten: list[TestOfficer], plaintext: bytes) -> None:
-    fields = json.loads(made(ten[:3], 2))
+    fields = json.loads(create_document(ten[:3], 2))
     token = tokens.wrap(ten[0].key.public_key(), Secret(plaintext), "any")
     fields["SharedKeys"]["enc_shares"][0]["enc_key"] = token
     with pytest.raises(InvalidShare):
@@ -109,20 +109,20 @@ def test_a_decrypted_value_must_be_a_valid_share(ten: list[TestOfficer], plainte
 
 
 def test_serialization_matches_azure(ten: list[TestOfficer]) -> None:
-    octets = made(ten[:3], 2)
-    fields = json.loads(octets)
-    assert json.dumps(fields, separators=(",", ":")).encode() == octets
+    data = create_document(ten[:3], 2)
+    fields = json.loads(data)
+    assert json.dumps(fields, separators=(",", ":")).encode() == data
     assert list(fields) == ["EncData", "SharedKeys", "version"]
     assert [list(item) for item in fields["EncData"]["data"]] == [["compact_jwe", "tag"]] * 3
     assert list(fields["SharedKeys"]) == ["enc_shares", "key_algorithm", "required"]
     assert fields["version"] == 2
     for spelling in ({"indent": 2}, {}, {"sort_keys": True}):
         other = json.dumps(fields, **spelling).encode()
-        assert document.parse(other) == document.parse(octets)
+        assert document.parse(other) == document.parse(data)
 
 
 def test_no_two_files_are_alike(ten: list[TestOfficer]) -> None:
-    one, two = (json.loads(made(ten[:3], 2)) for _ in range(2))
+    one, two = (json.loads(create_document(ten[:3], 2)) for _ in range(2))
     for first, second in zip(one["EncData"]["data"], two["EncData"]["data"], strict=True):
         assert first["compact_jwe"].split(".")[2:] != second["compact_jwe"].split(".")[2:]
     wrapped = [share["enc_key"] for fields in (one, two) for share in fields["SharedKeys"]["enc_shares"]]
@@ -203,7 +203,7 @@ def _set(path: str, value: object) -> Callable[[Any], None]:
     ],
 )
 def test_documents_out_of_bounds_are_refused(ten: list[TestOfficer], path: str, value: object) -> None:
-    fields = json.loads(made(ten[:3], 2))
+    fields = json.loads(create_document(ten[:3], 2))
     _set(path, value)(fields)
     with pytest.raises(InvalidFile):
         document.parse(canonical(fields))
@@ -224,7 +224,7 @@ def test_other_algorithms_are_refused_without_any_key(
     ten: list[TestOfficer], header: dict[str, object]
 ) -> None:
     """No secret is needed to detect a share that Azure's own code would mishandle."""
-    fields = json.loads(made(ten[:3], 2))
+    fields = json.loads(create_document(ten[:3], 2))
     share = fields["SharedKeys"]["enc_shares"][0]
     share["enc_key"] = ".".join([encode(canonical(header)), *share["enc_key"].split(".")[1:]])
     with pytest.raises(InvalidFile):
@@ -232,13 +232,13 @@ def test_other_algorithms_are_refused_without_any_key(
 
 
 def test_two_shares_for_one_certificate_and_repeated_fields_are_refused(ten: list[TestOfficer]) -> None:
-    octets = made(ten[:3], 2)
-    fields = json.loads(octets)
+    data = create_document(ten[:3], 2)
+    fields = json.loads(data)
     fields["SharedKeys"]["enc_shares"][1] = fields["SharedKeys"]["enc_shares"][0]
     for wrong in (
         canonical(fields),
-        octets.replace(b'"version":2', b'"version":2,"version":2'),
-        octets + b" " * items.DOCUMENT_BYTES_MAX,
+        data.replace(b'"version":2', b'"version":2,"version":2'),
+        data + b" " * items.DOCUMENT_BYTES_MAX,
         b"[" * 100_000,
         b'{"version":' + b"9" * 5000 + b"}",
         b"\xff",
@@ -252,7 +252,7 @@ def test_two_shares_for_one_certificate_and_repeated_fields_are_refused(ten: lis
 @pytest.fixture(scope="module")
 def untouched(ten: list[TestOfficer]) -> bytes:
     """A document, 2 of 3."""
-    return made(ten[:3], 2)
+    return create_document(ten[:3], 2)
 
 
 @given(data=st.data())
@@ -261,13 +261,13 @@ def test_modified_bytes_raise_only_typed_errors(
     ten: list[TestOfficer], untouched: bytes, data: st.DataObject
 ) -> None:
     """Any modification yields the same items or a SecurityDomainError."""
-    octets = bytearray(untouched)
+    content = bytearray(untouched)
     for _ in range(data.draw(st.integers(1, 3))):
-        at = data.draw(st.integers(0, len(octets) - 1))
+        at = data.draw(st.integers(0, len(content) - 1))
         inserted = data.draw(st.binary(max_size=3) | st.sampled_from([b'"', b".", b"{", b"[", b"\\u0000"]))
-        octets[at : at + data.draw(st.integers(0, 40))] = inserted
+        content[at : at + data.draw(st.integers(0, 40))] = inserted
     with contextlib.suppress(SecurityDomainError):
-        assert revealed(open_as(bytes(octets), ten[:2])) == CONTENT
+        assert revealed(open_as(bytes(content), ten[:2])) == CONTENT
 
 
 @given(data=st.data())

@@ -22,7 +22,7 @@ from security_domain.encoding import canonical, encode
 from security_domain.errors import InvalidFile, InvalidOfficers, QuorumMissing, ShareRefused
 from security_domain.secret import Secret
 from tests.support.running_pool import TestOfficer
-from tests.unit.security_domain.azure_documents import CONTENT, made, revealed
+from tests.unit.security_domain.azure_documents import CONTENT, create_document, revealed
 from tests.unit.security_domain.rehearsal import self_signed
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
@@ -49,7 +49,7 @@ def blob_of(
     officers: list[TestOfficer], required: int, present: list[TestOfficer], exchange: ExchangeKey
 ) -> bytes:
     """Make a document and its restore blob."""
-    parsed = document.parse(made(officers, required))
+    parsed = document.parse(create_document(officers, required))
     return restore_blob.make_restore_blob(parsed, pairs(present), exchange.certificate_der)
 
 
@@ -133,7 +133,7 @@ def test_names_and_validities_out_of_bounds_are_refused(name: str, start: dateti
 
 
 def test_only_rsa_certificates_are_exchange_certificates(ten: list[TestOfficer]) -> None:
-    parsed = document.parse(made(ten[:3], 2))
+    parsed = document.parse(create_document(ten[:3], 2))
     for certificate in (b"", b"0", self_signed(ec.generate_private_key(ec.SECP256R1()), "ec"), bytes(40_000)):
         with pytest.raises(InvalidFile):
             restore_blob.make_restore_blob(parsed, pairs(ten[:2]), certificate)
@@ -143,16 +143,16 @@ def test_every_quorum_makes_a_blob_that_the_exchange_key_opens(
     ten: list[TestOfficer], exchange: ExchangeKey
 ) -> None:
     """G4: all orders of all quorums of 3 of 4; officers beyond the quorum change nothing."""
-    parsed = document.parse(made(ten[:4], 3))
+    parsed = document.parse(create_document(ten[:4], 3))
     for present in (*itertools.permutations(ten[:4], 3), ten[:4]):
-        made_blob = restore_blob.make_restore_blob(parsed, pairs(list(present)), exchange.certificate_der)
-        opened = restore_blob.open_restore_blob(made_blob, exchange.private_key, exchange.certificate_der)
+        created_blob = restore_blob.make_restore_blob(parsed, pairs(list(present)), exchange.certificate_der)
+        opened = restore_blob.open_restore_blob(created_blob, exchange.private_key, exchange.certificate_der)
         assert list(revealed(opened).items()) == list(CONTENT.items())
 
 
 def test_no_blob_without_a_quorum(ten: list[TestOfficer], exchange: ExchangeKey) -> None:
     """G4: too few, foreign or repeated officers, or keys of others."""
-    parsed = document.parse(made(ten[:4], 3))
+    parsed = document.parse(create_document(ten[:4], 3))
     one, two, three, four, foreign = pairs(ten[:5])
     for present, error in (
         ([], QuorumMissing),
@@ -168,11 +168,11 @@ def test_no_blob_without_a_quorum(ten: list[TestOfficer], exchange: ExchangeKey)
 
 
 def test_a_new_master_key_for_each_blob(ten: list[TestOfficer], exchange: ExchangeKey) -> None:
-    parsed = document.parse(made(ten[:3], 2))
+    parsed = document.parse(create_document(ten[:3], 2))
     masters = set()
     for _ in range(2):
-        made_blob = restore_blob.make_restore_blob(parsed, pairs(ten[:2]), exchange.certificate_der)
-        wrapped = json.loads(made_blob)["WrappedKey"]["enc_key"]
+        created_blob = restore_blob.make_restore_blob(parsed, pairs(ten[:2]), exchange.certificate_der)
+        wrapped = json.loads(created_blob)["WrappedKey"]["enc_key"]
         masters.add(tokens.unwrap(exchange.private_key, wrapped).reveal())
     assert len(masters) == 2
 
@@ -213,9 +213,9 @@ def test_a_master_key_of_another_length_is_the_same_error(
     ids=str,
 )
 def test_malformed_blobs_are_refused(exchange: ExchangeKey, blob: bytes, changes: dict[str, Any]) -> None:
-    octets = canonical(json.loads(blob) | changes)
+    data = canonical(json.loads(blob) | changes)
     with pytest.raises(InvalidFile):
-        restore_blob.open_restore_blob(octets, exchange.private_key, exchange.certificate_der)
+        restore_blob.open_restore_blob(data, exchange.private_key, exchange.certificate_der)
 
 
 @given(data=st.data())
@@ -224,9 +224,11 @@ def test_a_modified_blob_raises_only_invalid_file(
     exchange: ExchangeKey, blob: bytes, data: st.DataObject
 ) -> None:
     """Any modification yields the same items or InvalidFile."""
-    octets = bytearray(blob)
-    at = data.draw(st.integers(0, len(octets) - 1))
-    octets[at : at + data.draw(st.integers(0, 40))] = data.draw(st.binary(max_size=3))
+    content = bytearray(blob)
+    at = data.draw(st.integers(0, len(content) - 1))
+    content[at : at + data.draw(st.integers(0, 40))] = data.draw(st.binary(max_size=3))
     with contextlib.suppress(InvalidFile):
-        opened = restore_blob.open_restore_blob(bytes(octets), exchange.private_key, exchange.certificate_der)
+        opened = restore_blob.open_restore_blob(
+            bytes(content), exchange.private_key, exchange.certificate_der
+        )
         assert revealed(opened) == CONTENT

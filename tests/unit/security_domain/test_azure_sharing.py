@@ -53,9 +53,9 @@ def test_any_quorum_opens_and_one_fewer_does_not(data: st.DataObject, key: bytes
 @pytest.mark.parametrize("number", [1, 2, 10, 126])
 def test_one_share_of_two_reveals_nothing_about_the_byte(number: int) -> None:
     """G4, exhaustively: every secret byte leads to every value exactly once."""
-    for octet in (0, 1, 128, 255):
+    for byte in (0, 1, 128, 255):
         values = [
-            sharing.parse_share(sharing.make_share([[octet, coefficient]] * 32, number))[1][0]
+            sharing.parse_share(sharing.make_share([[byte, coefficient]] * 32, number))[1][0]
             for coefficient in range(sharing.FIELD)
         ]
         assert sorted(values) == list(range(sharing.FIELD))
@@ -142,6 +142,6 @@ def test_a_sum_that_exceeds_a_byte_raises_no_distinct_error() -> None:
 
 
 def test_the_largest_share_number_combines() -> None:
-    polynomials = [[octet, int.from_bytes(os.urandom(1), "big")] for octet in KEY]
+    polynomials = [[byte, int.from_bytes(os.urandom(1), "big")] for byte in KEY]
     shares = [sharing.make_share(polynomials, number) for number in (126, 1)]
     assert sharing.combine(shares, 2).reveal() == KEY

@@ -30,7 +30,7 @@ def refused(opening: Any, *arguments: object) -> None:
     )
 
 
-def made(header: dict[str, Any], key: Any) -> str:
+def create_token(header: dict[str, Any], key: Any) -> str:
     """Make a token of any kind with a library."""
     used = [str(header[name]) for name in ("alg", "enc", "zip") if name in header]
     return jwe.encrypt_compact(header, PLAINTEXT.reveal(), key, algorithms=used)
@@ -56,7 +56,7 @@ def test_only_one_kind_of_wrapped_key_opens(ten: list[TestOfficer], changes: dic
     """PKCS#1 v1.5, SHA-1, other ciphers, compression and unknown headers are refused."""
     header = {"alg": "RSA-OAEP-256", "enc": "A256CBC-HS512", "kid": "any", **changes}
     header = {name: value for name, value in header.items() if value is not None}
-    token = made(header, RSAKey.import_key(ten[0].key.public_key()))
+    token = create_token(header, RSAKey.import_key(ten[0].key.public_key()))
     refused(tokens.unwrap, ten[0].key, token)
 
 
@@ -77,7 +77,7 @@ def test_only_one_kind_of_item_opens(changes: dict[str, Any]) -> None:
     header = {"alg": "dir", "enc": "A256CBC-HS512", "kid": "item", **changes}
     header = {name: value for name, value in header.items() if value is not None}
     length = 64 if header == {**header, "alg": "dir", "enc": "A256CBC-HS512"} else 32
-    token = made(header, OctKey.import_key(ITEM_KEY.reveal()[:length]))
+    token = create_token(header, OctKey.import_key(ITEM_KEY.reveal()[:length]))
     refused(tokens.unseal, ITEM_KEY, token, "item")
 
 
@@ -111,9 +111,9 @@ def test_no_changed_part_opens(ten: list[TestOfficer], part: int) -> None:
     wrapped = tokens.wrap(ten[0].key.public_key(), PLAINTEXT, "any").split(".")
     sealed = tokens.seal(ITEM_KEY, PLAINTEXT, "item").split(".")
     for original in (wrapped, sealed):
-        octets = bytearray(decode(original[part])) or bytearray(b"\0")
-        octets[-1] ^= 1
-        for changed in (encode(bytes(octets)), original[part] + "=", "*", "W10", "MQ", "\ud800", "\x00"):
+        data = bytearray(decode(original[part])) or bytearray(b"\0")
+        data[-1] ^= 1
+        for changed in (encode(bytes(data)), original[part] + "=", "*", "W10", "MQ", "\ud800", "\x00"):
             token = ".".join([*original[:part], changed, *original[part + 1 :]])
             if original is wrapped:
                 refused(tokens.unwrap, ten[0].key, token)

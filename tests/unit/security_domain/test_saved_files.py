@@ -80,13 +80,13 @@ def test_an_unreadable_document_is_rejected_with_its_cause(document: bytes, caus
 
 
 def test_a_token_is_the_same_however_it_was_saved() -> None:
-    for octets in (
+    for data in (
         b"eyJ.a.b",
         b"eyJ.a.b\r\n",
         b'"eyJ.a.b"\n',
         codecs.BOM_UTF16_LE + "eyJ.a.b\r\n".encode("utf-16-le"),
     ):
-        assert saved_text.decode_line(octets) == "eyJ.a.b"
+        assert saved_text.decode_line(data) == "eyJ.a.b"
 
 
 # -- certificates -------------------------------------------------------------------------------

@@ -30,10 +30,10 @@ def file(ten: list[TestOfficer]) -> bytes:
 def test_a_submission_shows_no_share(ten: list[TestOfficer], file: bytes) -> None:
     """G3, and two submissions of one share have no ciphertext in common."""
     recovery = Recovery(file, ATTEMPT)
-    made = [make_submission(file, ten[0].key, ATTEMPT, recovery.exchange_public_key) for _ in range(2)]
-    assert json.loads(made[0])["sealed_share"] != json.loads(made[1])["sealed_share"]
-    assert not quotes(made[0].decode(), own_words(file, ten[0]))
-    assert len(made[0]) <= SUBMISSION_BYTES_MAX
+    submissions = [make_submission(file, ten[0].key, ATTEMPT, recovery.exchange_public_key) for _ in range(2)]
+    assert json.loads(submissions[0])["sealed_share"] != json.loads(submissions[1])["sealed_share"]
+    assert not quotes(submissions[0].decode(), own_words(file, ten[0]))
+    assert len(submissions[0]) <= SUBMISSION_BYTES_MAX
 
 
 def test_each_attempt_has_its_own_exchange_key(file: bytes) -> None:
@@ -102,7 +102,7 @@ def test_wrong_fields_are_refused(ten: list[TestOfficer], file: bytes, name: str
 
 
 @given(st.binary(max_size=300))
-def test_arbitrary_bytes_are_rejected(file: bytes, octets: bytes) -> None:
+def test_arbitrary_bytes_are_rejected(file: bytes, data: bytes) -> None:
     """G8: always a typed error, never a crash."""
     with pytest.raises(SubmissionRefused):
-        Recovery(file, ATTEMPT).submit(octets)
+        Recovery(file, ATTEMPT).submit(data)

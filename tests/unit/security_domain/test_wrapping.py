@@ -73,9 +73,9 @@ def test_a_short_tag_is_refused(ten: list[TestOfficer]) -> None:
 def test_no_changed_part_of_a_jwe_opens(ten: list[TestOfficer], part: int) -> None:
     officer = parse_officer(ten[0].certificate_der)
     parts = wrap_to_officer(officer.public_key, officer.thumbprint, b"{}").split(".")
-    octets = bytearray(decode(parts[part]))
-    octets[-1] ^= 1
-    for changed in (encode(bytes(octets)), "", "*", "W10", "MQ", "\ud800"):
+    data = bytearray(decode(parts[part]))
+    data[-1] ^= 1
+    for changed in (encode(bytes(data)), "", "*", "W10", "MQ", "\ud800"):
         with pytest.raises(InvalidShare):
             unwrap_by_officer(
                 ten[0].key, officer.thumbprint, ".".join([*parts[:part], changed, *parts[part + 1 :]])
@@ -92,9 +92,9 @@ def test_a_one_time_key_seals_once() -> None:
     with pytest.raises(RuntimeError):
         key.seal(b"another", b"header")
     wrong = [(sealed, b"other"), (sealed[:-1], b"header"), (b"", b"header"), (sealed[:12], b"header")]
-    for octets, header in wrong:
+    for data, header in wrong:
         with pytest.raises(InvalidFile):
-            open_payload(key.key, octets, header)
+            open_payload(key.key, data, header)
     with pytest.raises(InvalidFile):
         open_payload(Secret(os.urandom(32)), sealed, b"header")
 
@@ -142,9 +142,9 @@ def test_damaged_words_are_refused_and_not_quoted(damage: Callable[[list[str]], 
     words = shares.split(Secret(os.urandom(32)), 2, 3)[0].split()
     with pytest.raises(InvalidShare) as refused:
         shares.parse(" ".join(damage(words)), 2)
-    said = everything_said(refused.value)
-    assert "unicorn" not in said
-    assert not quotes(said, " ".join(words))
+    text = everything_said(refused.value)
+    assert "unicorn" not in text
+    assert not quotes(text, " ".join(words))
 
 
 def test_shares_of_two_splits_of_one_key_do_not_mix() -> None:

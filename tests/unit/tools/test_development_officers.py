@@ -53,8 +53,8 @@ def test_the_second_concurrent_command_finds_the_ceremony_done(
 ) -> None:
     """Otherwise it would cancel the first one's ceremony, and mix the certificates and keys of both."""
     pool = _Pool()
-    made = SimpleNamespace(self_signed_certificate=lambda *_: b"", save_private_key=lambda _: b"")
-    monkeypatch.setattr(development_officers, "officers", made)
+    stub = SimpleNamespace(self_signed_certificate=lambda *_: b"", save_private_key=lambda _: b"")
+    monkeypatch.setattr(development_officers, "officers", stub)
     monkeypatch.setattr(new_officers, "rsa", SimpleNamespace(generate_private_key=lambda *_: None))
     monkeypatch.setattr(development_officers, "Pool", SimpleNamespace(connect=lambda *_: pool))
     monkeypatch.setattr(development_officers, "_certificate", lambda *_: b"")

@@ -56,11 +56,11 @@ def test_the_first_signal_interrupts_and_further_ones_do_not(name: str, ignored:
 
 def test_an_interrupted_ceremony_start_explains_how_to_cancel() -> None:
     """The partition may have started it, and would reject another one until it expires."""
-    with pytest.raises(Failure) as told, report_interruption(2, "or repeat it"):
+    with pytest.raises(Failure) as raised, report_interruption(2, "or repeat it"):
         signal.raise_signal(signal.SIGTERM)
-    assert "a ceremony may be in progress at partition 2" in told.value.message
-    assert "mhsm security-domain cancel --partition 2\nor repeat it" in told.value.next_steps
-    assert (told.value.exit_code, told.value.definite) == (130, False)
+    assert "a ceremony may be in progress at partition 2" in raised.value.message
+    assert "mhsm security-domain cancel --partition 2\nor repeat it" in raised.value.next_steps
+    assert (raised.value.exit_code, raised.value.definite) == (130, False)
 
 
 def test_an_interruption_during_an_import_keeps_the_exit_code(tmp_path) -> None:

@@ -18,7 +18,7 @@ from hsm_pool.partition.services.registry import Services
 from hsm_pool.tools.openapi.document import openapi_document
 from hsm_pool.tools.openapi.exchanges import EXCHANGES
 from tests.support.core_commands import oid
-from tests.support.described_answers import check_answer
+from tests.support.described_answers import check_response
 
 DOCUMENT = openapi_document()
 
@@ -130,11 +130,11 @@ def test_each_operation_has_a_name_of_its_own() -> None:
 def test_an_undescribed_response_is_detected() -> None:
     """Tests with a pool rely on this check for every response."""
     error = {"error": {"code": "KeyNotFound", "message": "there is none"}}
-    check_answer("GET", "/keys/a?api-version=7.5", 404, error)
-    check_answer("GET", "/nothing", 404, error)
+    check_response("GET", "/keys/a?api-version=7.5", 404, error)
+    check_response("GET", "/nothing", 404, error)
     for status, value in ((418, error), (404, None), (200, None)):
         with pytest.raises(AssertionError):
-            check_answer("GET", "/keys/a", status, value)
+            check_response("GET", "/keys/a", status, value)
     jsonschema_rs = pytest.importorskip("jsonschema_rs", reason="scripts/setup object-store was not run")
     for method, path, status, wrong in (
         ("GET", "/keys/a", 404, {"error": {"code": "KeyNotFound"}}),
@@ -142,4 +142,4 @@ def test_an_undescribed_response_is_detected() -> None:
         ("POST", "/rng", 200, {"value": "AA", "more": 1}),
     ):
         with pytest.raises(jsonschema_rs.ValidationError):
-            check_answer(method, path, status, wrong)
+            check_response(method, path, status, wrong)

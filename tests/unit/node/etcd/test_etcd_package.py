@@ -49,11 +49,11 @@ def test_etcd_is_unpacked_where_it_is_found_again(
     archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "data"))
-    said: list[str] = []
+    messages: list[str] = []
     for _ in range(2):  # safe to repeat
-        fetch(user_binary(), said.append)
+        fetch(user_binary(), messages.append)
     assert etcd_binary.check_version(str(tmp_path / "data" / "mhsm" / "bin" / "etcd")) == ("3.6.9", "")
-    assert said[:2] == ["fetching etcd-server with apt", "fetching the package lists"]
+    assert messages[:2] == ["fetching etcd-server with apt", "fetching the package lists"]
     assert [path.name for path in user_binary().parent.iterdir()] == ["etcd"]
     asked = archive.read_text()
     assert "install" not in asked, "no service is started"

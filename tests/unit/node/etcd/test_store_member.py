@@ -129,8 +129,8 @@ def test_an_unusable_etcd_is_reported_in_the_member_log(
     binary.write_text(f"#!/bin/sh\necho etcd Version: {says}\n")
     binary.chmod(0o700)
     member = replace(member, binary=str(binary))
-    refusal = command(member, joining=False)
-    assert refusal[0] == sys.executable
-    run = subprocess.run(refusal, capture_output=True, text=True, check=False)
+    error = command(member, joining=False)
+    assert error[0] == sys.executable
+    run = subprocess.run(error, capture_output=True, text=True, check=False)
     assert run.returncode
     assert cause in run.stderr

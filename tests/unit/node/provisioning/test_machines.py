@@ -24,15 +24,15 @@ HOSTS = ("10.77.0.10", "hsm-b.example", "10.77.0.12")
 
 
 @pytest.fixture(scope="module")
-def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def data_directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
     directory = tmp_path_factory.mktemp("made") / "pool"
     new = NewPool(attended=True, recoverable_days=7, etcd_binary="")
     provision(directory, new, Machines(HOSTS, name="hsm.example"))
     return directory
 
 
-def partition(made: Path, index: int) -> PartitionSettings:
-    return settings.load(PartitionSettings, made / f"machine-{index}/nodes/{index}/partition.json")
+def partition(data_directory: Path, index: int) -> PartitionSettings:
+    return settings.load(PartitionSettings, data_directory / f"machine-{index}/nodes/{index}/partition.json")
 
 
 def secrets_below(directory: Path) -> set[bytes]:
@@ -42,37 +42,37 @@ def secrets_below(directory: Path) -> set[bytes]:
     return {file.read_bytes() for file in directory.rglob("*") if file.suffix in kinds or file.name in named}
 
 
-def test_g3_no_machine_has_a_secret_of_another_one_or_of_the_pools_users(made: Path) -> None:
-    owners = [made / f"machine-{index}" for index in range(3)] + [made / "operator"]
+def test_g3_no_machine_has_a_secret_of_another_one_or_of_the_pools_users(data_directory: Path) -> None:
+    owners = [data_directory / f"machine-{index}" for index in range(3)] + [data_directory / "operator"]
     found = [secrets_below(owner) for owner in owners]
     assert [len(secrets) for secrets in found[1:3]] == [12, 12]
     for one in range(4):
         for other in range(one):
             assert not found[one] & found[other], (one, other)
     texts = [b"".join(file.read_bytes() for file in owner.rglob("*.json")) for owner in owners]
-    secret = (made / "machine-0/token-issuer/client-secret").read_bytes()
+    secret = (data_directory / "machine-0/token-issuer/client-secret").read_bytes()
     assert [secret in text for text in texts] == [False, False, False, True], (
         "who uses the pool logs in with it"
     )
     assert not any(b'"d":' in text for text in texts[1:]), "keys of the issuer are public there"
 
 
-def test_each_machine_has_one_node_and_the_first_has_the_shared_services(made: Path) -> None:
+def test_each_machine_has_one_node_and_the_first_has_the_shared_services(data_directory: Path) -> None:
     for index in range(3):
-        machine = made / f"machine-{index}"
+        machine = data_directory / f"machine-{index}"
         assert local_nodes(pool_settings(machine)) == [index]
         assert [file.name for file in (machine / "nodes").iterdir()] == [str(index)]
         assert [(machine / name).exists() for name in ("fabric", "token-issuer")] == [index == 0] * 2
-    assert local_nodes(pool_settings(made / "operator")) == []
+    assert local_nodes(pool_settings(data_directory / "operator")) == []
 
 
-def test_machines_find_each_other_by_their_names(made: Path) -> None:
+def test_machines_find_each_other_by_their_names(data_directory: Path) -> None:
     for index, host in enumerate(HOSTS):
-        own = partition(made, index)
+        own = partition(data_directory, index)
         assert own.client_endpoint == f"{host}:7300"
         assert {peer.peer_endpoint.rpartition(":")[0] for peer in own.peers} == set(HOSTS) - {host}
         for name in ("client", "peer", "fabric", "node", "store-server", "store-peer"):
-            pem = (made / f"machine-{index}/nodes/{index}/pki/{name}.crt").read_bytes()
+            pem = (data_directory / f"machine-{index}/nodes/{index}/pki/{name}.crt").read_bytes()
             extension = x509.load_pem_x509_certificate(pem).extensions
             names = extension.get_extension_for_class(x509.SubjectAlternativeName).value
             called = {str(address) for address in names.get_values_for_type(x509.IPAddress)}
@@ -81,21 +81,21 @@ def test_machines_find_each_other_by_their_names(made: Path) -> None:
             assert not called & set(HOSTS) - {host}
 
 
-def test_a_machine_with_a_name_listens_on_every_address(made: Path) -> None:
+def test_a_machine_with_a_name_listens_on_every_address(data_directory: Path) -> None:
     """Its name may resolve to an address that only others see, and etcd cannot listen on a name."""
     assert listened_on("hsm-b.example:7300") == "0.0.0.0:7300"
     assert [listened_on(e) for e in ("10.77.0.10:1", "127.0.0.1:1")] == ["10.77.0.10:1", "127.0.0.1:1"]
-    node = settings.load(NodeSettings, made / "machine-1/nodes/1/node.json")
+    node = settings.load(NodeSettings, data_directory / "machine-1/nodes/1/node.json")
     assert node.store_member
     words = command_of(node.store_member, (3, 5, 21), joining=False, comparing=False)
     assert "--listen-peer-urls=https://0.0.0.0:7305" in words
     assert "--initial-advertise-peer-urls=https://hsm-b.example:7305" in words
 
 
-def test_the_operator_directory_is_relocatable(made: Path, tmp_path: Path) -> None:
+def test_the_operator_directory_is_relocatable(data_directory: Path, tmp_path: Path) -> None:
     moved = tmp_path / "laptop"
-    moved.symlink_to(made / "operator")
-    for directory in (made / "operator", moved):
+    moved.symlink_to(data_directory / "operator")
+    for directory in (data_directory / "operator", moved):
         connection = load_running(directory)
         assert Path(connection.client_ca_file) == directory / "pki/client-ca.crt"
         assert Path(connection.clients["administrator"].key_file).is_file()
@@ -128,22 +128,22 @@ def test_a_pool_has_three_machines(hosts: tuple[str, ...]) -> None:
         Machines(hosts)
 
 
-def test_nothing_is_overwritten(made: Path) -> None:
-    before = {file: file.read_bytes() for file in made.rglob("*") if file.is_file()}
+def test_nothing_is_overwritten(data_directory: Path) -> None:
+    before = {file: file.read_bytes() for file in data_directory.rglob("*") if file.is_file()}
     words = [word for host in HOSTS for word in ("--address", host)]
-    ended = CliRunner().invoke(mhsm, ["machines", "create", "--output-dir", str(made), *words])
+    ended = CliRunner().invoke(mhsm, ["machines", "create", "--output-dir", str(data_directory), *words])
     assert ended.exit_code == 1
-    assert {file: file.read_bytes() for file in made.rglob("*") if file.is_file()} == before
+    assert {file: file.read_bytes() for file in data_directory.rglob("*") if file.is_file()} == before
 
 
-def test_a_directory_of_another_machine_does_not_start_here(made: Path) -> None:
+def test_a_directory_of_another_machine_does_not_start_here(data_directory: Path) -> None:
     """192.0.2.0/24 is reserved for documentation (RFC 5737)."""
     assert ports.first_foreign(["127.0.0.1:1", "192.0.2.1:7300"]) == "192.0.2.1"
     assert ports.first_foreign(["127.0.0.1:1", "hsm-b.example:7300"]) is None
 
 
-def test_the_operators_directory_starts_nothing(made: Path) -> None:
-    ended = CliRunner().invoke(mhsm, ["up", "--data-dir", str(made / "operator")])
+def test_the_operators_directory_starts_nothing(data_directory: Path) -> None:
+    ended = CliRunner().invoke(mhsm, ["up", "--data-dir", str(data_directory / "operator")])
     assert ended.exit_code == 1
     assert "is an operator directory" in ended.output
 

@@ -34,13 +34,13 @@ def authority() -> Authority:
 @pytest.fixture(scope="module")
 def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return the data directory of a pool whose files nobody can read by the process's umask alone."""
-    made = tmp_path_factory.mktemp("pki") / "data"
+    directory = tmp_path_factory.mktemp("pki") / "data"
     before = os.umask(0)
     try:
-        provision(made, NewPool(attended=True, recoverable_days=90, etcd_binary="etcd"))
+        provision(directory, NewPool(attended=True, recoverable_days=90, etcd_binary="etcd"))
     finally:
         os.umask(before)
-    return made
+    return directory
 
 
 def load(pem: bytes) -> x509.Certificate:
@@ -322,6 +322,6 @@ def test_an_older_pool_warns_before_its_certificates_expire(tmp_path: Path) -> N
     """A backup can be taken only while the pool still serves."""
     file = tmp_path / "client-ca.crt"
     assert expiry_warning(file) == ""
-    for days, told in ((825, False), (150, True), (1, True)):
+    for days, warned in ((825, False), (150, True), (1, True)):
         file.write_bytes(Authority("client plane", timedelta(days=days)).certificate_pem)
-        assert ("certificates expire on" in expiry_warning(file)) is told
+        assert ("certificates expire on" in expiry_warning(file)) is warned

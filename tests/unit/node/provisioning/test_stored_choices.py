@@ -29,11 +29,11 @@ def originals(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
     provision(place / "default", NEW)
     (place / "repository" / "metadata").mkdir(parents=True)
     (place / "repository" / "metadata" / "1.root.json").write_text("{}")
-    provision(place / "others", made_with_others(place / "repository"))
+    provision(place / "others", with_other_choices(place / "repository"))
     return {name: place / name for name in ("default", "others")}
 
 
-def made_with_others(repository: Path) -> NewPool:
+def with_other_choices(repository: Path) -> NewPool:
     """Return the options of the second pool."""
     return replace(NEW, etcd_binary="", external_store=STORE, tokens=OWN, firmware_repository=repository)
 
@@ -99,7 +99,7 @@ def test_options_read_at_startup_are_changed_persistently(
 
 
 @pytest.mark.parametrize(
-    ("pool", "choice", "said"),
+    ("pool", "choice", "message"),
     [
         ("default", {"attended": True}, "--attended: this pool was created unattended; create a new pool"),
         ("default", {"purge_protection": True}, "--purge-protection: this pool was created without it"),
@@ -130,17 +130,17 @@ def test_options_read_at_startup_are_changed_persistently(
     ids=str,
 )
 def test_immutable_options_are_rejected_by_name(
-    originals: dict[str, Path], pool: str, choice: dict[str, Any], said: str
+    originals: dict[str, Path], pool: str, choice: dict[str, Any], message: str
 ) -> None:
     with pytest.raises(ImmutableOption) as refused:
         changed_files(originals[pool], replace(NEW, **choice), choice)
-    assert said in str(refused.value)
+    assert message in str(refused.value)
 
 
 def test_unchanged_options_are_accepted_without_changes(originals: dict[str, Path]) -> None:
     every = {field.name for field in fields(NewPool)} - {"pool_id"}
     assert not changed_files(originals["default"], NEW, every - {"external_store", "firmware_repository"})
-    others = made_with_others(originals["others"].with_name("repository"))
+    others = with_other_choices(originals["others"].with_name("repository"))
     assert not changed_files(originals["others"], others, every - {"etcd_binary"})
 
 

@@ -62,9 +62,9 @@ class Lines:
         while b"\n" not in self._pending:
             remaining = max(0.0, deadline - time.monotonic())
             assert select.select([self._descriptor], [], [], remaining)[0], "no line in time"
-            octets = os.read(self._descriptor, 4096)
-            assert octets, "the pipe has ended"
-            self._pending += octets
+            data = os.read(self._descriptor, 4096)
+            assert data, "the pipe has ended"
+            self._pending += data
         line, _, self._pending = self._pending.partition(b"\n")
         return line.decode()
 

@@ -52,18 +52,18 @@ def directory(tmp_path: Path) -> Path:
 
 
 @needs_mounts
-@pytest.mark.parametrize("passage", ["yes", "no"])
-def test_only_the_needed_paths_are_reachable(directory: Path, passage: str) -> None:
+@pytest.mark.parametrize("bind_mounts", ["yes", "no"])
+def test_only_the_needed_paths_are_reachable(directory: Path, bind_mounts: str) -> None:
     """Control: without the bind mounts, nothing is reachable."""
     completed = subprocess.run(
-        [sys.executable, "-c", _PASSING, str(directory), passage],
+        [sys.executable, "-c", _PASSING, str(directory), bind_mounts],
         capture_output=True,
         text=True,
         check=False,
         timeout=300,
     )
     assert completed.returncode == 0, completed.stderr
-    expected = ["deep/needed/content", "file"] if passage == "yes" else []
+    expected = ["deep/needed/content", "file"] if bind_mounts == "yes" else []
     assert json.loads(completed.stdout) == expected
     # The mounts are not visible in this process.
     assert (directory / "closed" / "other").read_text() == "content"

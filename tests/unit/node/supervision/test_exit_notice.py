@@ -91,11 +91,11 @@ class Node:
             Peer(settings.load(PartitionSettings, nodes / str(index) / "partition.json"), self.notices)
             for index in (1, 2)
         ]
-        self._told = nodes / "0" / "told"  # the agent, and what it starts, reach nothing else
-        os.mkfifo(self._told)
-        self._descriptor = os.open(self._told, os.O_RDWR)
+        self._notices_file = nodes / "0" / "told"  # the agent, and what it starts, reach nothing else
+        os.mkfifo(self._notices_file)
+        self._descriptor = os.open(self._notices_file, os.O_RDWR)
         self._lines = Lines(self._descriptor)
-        self.command = [sys.executable, "-c", PARTITION, str(self.state), str(self._told)]
+        self.command = [sys.executable, "-c", PARTITION, str(self.state), str(self._notices_file)]
 
     def started(self) -> int:
         """Wait until a partition holds its lock; return its incarnation."""
@@ -105,7 +105,7 @@ class Node:
         """Return the next notice."""
         return self.notices.get(timeout=SECONDS_MAX)
 
-    def told_since(self) -> list[Notice]:
+    def new_notices(self) -> list[Notice]:
         """Return the notices received so far, in an order that does not depend on thread timing."""
         found = []
         while not self.notices.empty():
@@ -121,9 +121,9 @@ class Node:
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
     monkeypatch.setattr(exit_notice, "_CALL_SECONDS", SECONDS_MAX)
-    made = Node(tmp_path)
-    yield made
-    made.close()
+    node = Node(tmp_path)
+    yield node
+    node.close()
 
 
 # -- what the agent sees -----------------------------------------------------------------
@@ -168,7 +168,7 @@ def test_a_notice_reaches_all_peers_under_the_agents_name(node: Node) -> None:
     notices = ExitNotices(node.settings)
     notices.send(41)
     notices.close()
-    assert node.told_since() == [(1, 41), (2, 41)]
+    assert node.new_notices() == [(1, 41), (2, 41)]
     for peer in node.peers:
         assert peer.names == {f"spiffe://{node.pool_id}/node/0"}
 
@@ -178,7 +178,7 @@ def test_an_unreachable_peer_does_not_block_notices_to_the_others(node: Node) ->
     notices = ExitNotices(node.settings)
     notices.send(5)
     notices.close()
-    assert node.told_since() == [(2, 5)]
+    assert node.new_notices() == [(2, 5)]
 
 
 def test_exactly_the_killed_incarnations_are_announced(node: Node) -> None:
@@ -186,12 +186,12 @@ def test_exactly_the_killed_incarnations_are_announced(node: Node) -> None:
         for number in (1, 2):
             assert node.started() == number
             ids = agent.reported(lambda ids: ids["partition"])
-            assert node.told_since() == []
+            assert node.new_notices() == []
             agent.child(ids["partition"]).signal(signal.SIGKILL)
             assert sorted([node.notice(), node.notice()]) == [(1, number), (2, number)]
         assert node.started() == 3
         assert agent.stop() == 0
-    assert node.told_since() == []
+    assert node.new_notices() == []
 
 
 def test_a_new_agent_announces_the_partition_that_died_with_the_old_one(node: Node) -> None:
@@ -201,19 +201,19 @@ def test_a_new_agent_announces_the_partition_that_died_with_the_old_one(node: No
         partition = agent.child(agent.report()["partition"])
         agent.process.kill()
         assert partition.exits()
-    assert node.told_since() == []
+    assert node.new_notices() == []
     with RunningAgent(node.settings_file, node.command) as agent:
         assert sorted([node.notice(), node.notice()]) == [(1, 1), (2, 1)]
         assert node.started() == 2
         assert agent.stop() == 0
-    assert node.told_since() == []
+    assert node.new_notices() == []
 
 
 def test_a_partition_that_never_started_is_not_announced(node: Node) -> None:
     with RunningAgent(node.settings_file, node.command) as agent:
         assert node.started() == 1
         assert agent.stop() == 0
-    assert node.told_since() == []
+    assert node.new_notices() == []
 
 
 def test_no_notice_is_sent_while_the_lock_is_held(node: Node) -> None:
@@ -228,7 +228,7 @@ def test_no_notice_is_sent_while_the_lock_is_held(node: Node) -> None:
                     agent.reported(lambda ids: ids["partition"])
                 agent.reported(lambda ids: ids["partition"])
                 assert agent.stop() == 0  # all pending notices have finished too
-            assert node.told_since() == []
+            assert node.new_notices() == []
             assert incarnation(node.settings) == 1
         finally:
             holder.kill()
@@ -241,9 +241,9 @@ def test_the_same_exits_are_announced_once_the_lock_is_free(node: Node) -> None:
         for _ in range(3):
             agent.reported(lambda ids: ids["partition"])
         assert agent.stop() == 0
-    told = node.told_since()
-    assert set(told) == {(1, 1), (2, 1)}
-    assert len(told) >= 2 * 3  # at its start and after each child that exited
+    notices = node.new_notices()
+    assert set(notices) == {(1, 1), (2, 1)}
+    assert len(notices) >= 2 * 3  # at its start and after each child that exited
 
 
 _RACE = f"""
@@ -266,7 +266,7 @@ def test_an_incarnation_started_just_after_the_lock_check_is_not_announced(node:
     with RunningAgent(node.settings_file, node.command, _RACE) as agent:
         assert node.started() == 1
         agent.child(agent.report()["partition"]).signal(signal.SIGKILL)
-        told = {node.notice(), node.notice()}
+        notices = {node.notice(), node.notice()}
         assert agent.stop() == 0
     assert incarnation(node.settings) == 2
-    assert told == {(1, 1), (2, 1)}
+    assert notices == {(1, 1), (2, 1)}

@@ -45,13 +45,13 @@ def node(tmp_path: Path) -> Path:
     publisher = Publisher(tmp_path / "publisher")
     member = tmp_path / "member"
     write_living_member(member)
-    made = NewPool(
+    new_pool = NewPool(
         attended=True,
         recoverable_days=90,
         etcd_binary=str(member),
         firmware_repository=publisher.directory,
     )
-    provision(tmp_path / "data", made)
+    provision(tmp_path / "data", new_pool)
     return tmp_path / "data" / "nodes" / "0"
 
 

@@ -50,12 +50,12 @@ def children(tmp_path: Path) -> Iterator[list[Child]]:
     """Three children, each with its own REST socket."""
     with ExitStack() as stack:
         sockets = [stack.enter_context(socket.socket()) for _ in range(3)]
-        made = [
+        children = [
             Child(f"agent-{index}", (), tmp_path, (0.1, 1.0), pipe_output=True, rest_socket=own.fileno())
             for index, own in enumerate(sockets)
         ]
-        yield made
-        for child in made:
+        yield children
+        for child in children:
             child.kill()
             if child.process and child.process.stdout:
                 child.process.stdout.close()
@@ -78,12 +78,12 @@ def test_importing_the_agent_starts_no_thread() -> None:
 def test_each_fork_is_a_child_with_only_its_own_descriptors(children: list[Child], tmp_path: Path) -> None:
     forked_start.start_together(children, [sys.executable, "-c", LAUNCHER])
     for position, child in enumerate(children):
-        said, log = report(child), tmp_path / f"{child.name}.log"
+        reported, log = report(child), tmp_path / f"{child.name}.log"
         assert not child.due()
-        assert (said["id"], said["parent"]) == (child.process_id, os.getpid())
-        assert said["rest"] == str(child.rest_socket)
-        assert set(said["files"]) == {"0", "1", "2", said["rest"]}
-        assert (said["files"]["0"], said["files"]["2"]) == (os.devnull, str(log))
+        assert (reported["id"], reported["parent"]) == (child.process_id, os.getpid())
+        assert reported["rest"] == str(child.rest_socket)
+        assert set(reported["files"]) == {"0", "1", "2", reported["rest"]}
+        assert (reported["files"]["0"], reported["files"]["2"]) == (os.devnull, str(log))
         assert log.read_text() == f"log of {position}\n"
 
 

@@ -21,10 +21,10 @@ AGENT = NodeUsers(ME, ME, ME)
 @pytest.fixture
 def elsewhere(tmp_path: Path) -> Path:
     """A directory whose owner must not change."""
-    made = tmp_path / "elsewhere"
-    made.mkdir(mode=0o755)
-    (made / "inner").mkdir(mode=0o755)
-    return made
+    elsewhere = tmp_path / "elsewhere"
+    elsewhere.mkdir(mode=0o755)
+    (elsewhere / "inner").mkdir(mode=0o755)
+    return elsewhere
 
 
 def untouched(directory: Path) -> bool:
@@ -70,7 +70,7 @@ def test_links_in_a_nodes_directory_are_not_followed_at_the_start(
         (node / other).mkdir(parents=True)
     (node / "partition.json").touch()
     (node / name).symlink_to(elsewhere)
-    everybody = Users(*[ME] * len(Users.__slots__))
+    same_user = Users(*[ME] * len(Users.__slots__))
     changed: list[str] = []
     chown = os.chown
 
@@ -81,7 +81,7 @@ def test_links_in_a_nodes_directory_are_not_followed_at_the_start(
 
     monkeypatch.setattr(os, "chown", noted)
     try:
-        users_module._assign_node(node, everybody)
+        users_module._assign_node(node, same_user)
     except OSError:
         assert name in {"firmware", "partition"}, "these are given once more, and a link is refused"
     assert untouched(elsewhere)

@@ -44,15 +44,15 @@ MakeChild = Callable[..., Child]
 @pytest.fixture
 def make_child(tmp_path: Path) -> Iterator[MakeChild]:
     """Make children that do not outlive the test."""
-    made: list[Child] = []
+    children: list[Child] = []
 
     def make(command: list[str], **options: object) -> Child:
         child = Child("child", command, tmp_path, BACKOFF_SECONDS, **options)  # type: ignore[arg-type]
-        made.append(child)
+        children.append(child)
         return child
 
     yield make
-    for child in made:
+    for child in children:
         if child.process:
             child.process.kill()
             child.process.wait()

@@ -41,7 +41,7 @@ def test_a_valid_agent_report_is_parsed() -> None:
 
 
 @pytest.mark.parametrize(
-    "said",
+    "report",
     [
         *(b"", b"hello", b"[]", b"1", b"null", b"{}", b"\xff", b"[" * 100_000),
         *(line(event="x"), line(process_ids=[]), line(hardening=None), line(hardening=["x"] * 33)),
@@ -49,17 +49,17 @@ def test_a_valid_agent_report_is_parsed() -> None:
         *(line(failures={"partition": 0, "store_member": n}) for n in (-1, True, "1", None, 2**31, 1.5)),
         line(failures=[]),
     ],
-    ids=lambda said: said[:40].decode(errors="replace"),
+    ids=lambda report: report[:40].decode(errors="replace"),
 )
-def test_an_invalid_agent_report_raises_value_error(said: bytes) -> None:
+def test_an_invalid_agent_report_raises_value_error(report: bytes) -> None:
     with pytest.raises(ValueError):
-        parse_agent_report(said)
+        parse_agent_report(report)
 
 
-@given(said=st.binary(max_size=200))
-def test_arbitrary_bytes_raise_value_error(said: bytes) -> None:
+@given(report=st.binary(max_size=200))
+def test_arbitrary_bytes_raise_value_error(report: bytes) -> None:
     with pytest.raises(ValueError):
-        parse_agent_report(said)
+        parse_agent_report(report)
 
 
 def test_partial_output_of_a_child_that_exits_between_polls_is_discarded(tmp_path: Path) -> None:
@@ -80,8 +80,8 @@ def test_partial_output_of_a_child_that_exits_between_polls_is_discarded(tmp_pat
             return next(rounds)
 
     child = Child("fabric-controller", ["true"], None, (60.0, 60.0), start_at=None)
-    with (tmp_path / "said").open("wb+") as said:
-        child.process = SimpleNamespace(pid=4711, stdout=said, poll=lambda: next(looks))  # type: ignore[assignment]
+    with (tmp_path / "said").open("wb+") as output:
+        child.process = SimpleNamespace(pid=4711, stdout=output, poll=lambda: next(looks))  # type: ignore[assignment]
         supervisor = Supervisor.__new__(Supervisor)
         supervisor.__dict__ |= {
             "_directory": tmp_path,
@@ -91,7 +91,7 @@ def test_partial_output_of_a_child_that_exits_between_polls_is_discarded(tmp_pat
             "_key_fetcher": [],
             "_controller": child,
             "_controller_process_id": 4711,
-            "_buffers": {said.fileno(): b'{"child-pid": 4711}'},
+            "_buffers": {output.fileno(): b'{"child-pid": 4711}'},
             "_shared_port": None,
             "_start_order": StartOrder(),
             "_signals": Signals(),

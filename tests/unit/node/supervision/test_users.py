@@ -18,17 +18,17 @@ from tests.support.kernel import needs_root
 
 
 def test_six_users_get_consecutive_ids() -> None:
-    made = Users.beginning_at(FIRST_USER_ID)
-    numbers = [getattr(made, name) for name in Users.__slots__]
+    users = Users.beginning_at(FIRST_USER_ID)
+    numbers = [getattr(users, name) for name in Users.__slots__]
     assert numbers == list(range(FIRST_USER_ID, FIRST_USER_ID + 6))
-    assert made.node.partition == made.partition != made.node.node_agent
+    assert users.node.partition == users.partition != users.node.node_agent
 
 
 def test_only_the_agent_retains_capabilities() -> None:
     """Only those needed to start and stop its children; none to read files or trace processes."""
-    made = Users.beginning_at(FIRST_USER_ID)
-    assert made.agent_runs_as.capabilities == CAPABILITIES == ("chown", "kill", "setgid", "setuid")
-    for other in (made.node.partition_runs_as, made.node.member_runs_as):
+    users = Users.beginning_at(FIRST_USER_ID)
+    assert users.agent_runs_as.capabilities == CAPABILITIES == ("chown", "kill", "setgid", "setuid")
+    for other in (users.node.partition_runs_as, users.node.member_runs_as):
         assert other.capabilities == ()
         assert "-all" in other.options()
 

@@ -163,8 +163,10 @@ def test_both_roots_must_have_certified(
         (node.owner, node.owner, "platform's token"),
     )
     for platform, owner, text in cases:
-        made = evidence_pb2.Evidence(platform_token=platform.token(claims), owner_token=owner.token(claims))
-        refuses(attested, made, text)
+        evidence = evidence_pb2.Evidence(
+            platform_token=platform.token(claims), owner_token=owner.token(claims)
+        )
+        refuses(attested, evidence, text)
     for absent in ("platform_token", "owner_token"):
         one = evidence_pb2.Evidence()
         one.CopyFrom(good)
@@ -186,11 +188,11 @@ def test_a_key_signs_for_the_name_in_its_certificate_only(
         (right[1], right[0]),
     )
     for platform_uri, owner_uri in wrong:
-        made = evidence_pb2.Evidence(
+        evidence = evidence_pb2.Evidence(
             platform_token=signer(attested.platform_root, platform_uri).token(claims),
             owner_token=signer(attested.owner_root, owner_uri).token(claims),
         )
-        refuses(attested, made, "do not match the partition in its claims")
+        refuses(attested, evidence, "do not match the partition in its claims")
 
 
 def test_the_right_certificate_with_another_key_is_refused(
@@ -201,9 +203,9 @@ def test_the_right_certificate_with_another_key_is_refused(
     claims = claims_of(good).encode()
     for name, genuine, text in (("platform", node.platform, "platform's"), ("owner", node.owner, "owner's")):
         thief.certificate = genuine.certificate
-        made = node.signed(claims)
-        setattr(made, f"{name}_token", thief.token(claims))
-        refuses(attested, made, text)
+        evidence = node.signed(claims)
+        setattr(evidence, f"{name}_token", thief.token(claims))
+        refuses(attested, evidence, text)
 
 
 def test_claims_are_not_swapped_between_two_tokens(
@@ -214,10 +216,10 @@ def test_claims_are_not_swapped_between_two_tokens(
     for platform, owner in ((good, other), (other, good)):
         mixed = evidence_pb2.Evidence(platform_token=platform.platform_token, owner_token=owner.owner_token)
         refuses(attested, mixed, "different claims")
-    octets = cbor2.loads(good.platform_token)
-    octets.value[2] = cbor2.loads(other.platform_token).value[2]
+    data = cbor2.loads(good.platform_token)
+    data.value[2] = cbor2.loads(other.platform_token).value[2]
     moved = evidence_pb2.Evidence(
-        platform_token=cbor2.dumps(octets, canonical=True), owner_token=other.owner_token
+        platform_token=cbor2.dumps(data, canonical=True), owner_token=other.owner_token
     )
     refuses(attested, moved, "platform's token")
 
@@ -266,8 +268,8 @@ def test_junk_is_refused(attested: TestPool, node: Node, good: evidence_pb2.Evid
     """G8: junk as a token, as its headers or as correctly signed claims fails with a typed error."""
     outer = cbor2.CBORTag(18, [junk, {}, claims_of(good).encode(), bytes(64)])
     for token in (junk, cbor2.dumps(outer, canonical=True)):
-        made = evidence_pb2.Evidence(platform_token=token, owner_token=good.owner_token)
-        refuses(attested, made, "platform's token")
+        evidence = evidence_pb2.Evidence(platform_token=token, owner_token=good.owner_token)
+        refuses(attested, evidence, "platform's token")
     refuses(attested, node.signed(junk or b"\x00"), "malformed")
 
 
@@ -295,22 +297,22 @@ def test_malformed_claim_is_rejected(
     chosen = labels[label % len(labels)]
     assume(not _is_like(value, claims[chosen]))
     claims[chosen] = value
-    octets = cbor2.dumps(claims, canonical=True)
-    refuses(attested, node.signed(octets), "malformed|fresh")
+    data = cbor2.dumps(claims, canonical=True)
+    refuses(attested, node.signed(data), "malformed|fresh")
 
 
 def test_claims_must_be_canonically_encoded(
     attested: TestPool, node: Node, good: evidence_pb2.Evidence
 ) -> None:
     """G8: reordered, unknown or duplicate claims and trailing bytes are rejected."""
-    octets = claims_of(good).encode()
-    claims = cbor2.loads(octets)
+    data = claims_of(good).encode()
+    claims = cbor2.loads(data)
     unordered = cbor2.dumps(dict(reversed(claims.items())))
     unknown = cbor2.dumps({**claims, 999: 1}, canonical=True)
-    doubled = bytes([octets[0] + 1]) + octets[1:] + cbor2.dumps(10) + cbor2.dumps(NONCE)
-    for form in (unordered, unknown, doubled, octets + b"\x00"):
+    doubled = bytes([data[0] + 1]) + data[1:] + cbor2.dumps(10) + cbor2.dumps(NONCE)
+    for form in (unordered, unknown, doubled, data + b"\x00"):
         refuses(attested, node.signed(form), "malformed")
-    assert Claims.decode(octets) == claims_of(good)
+    assert Claims.decode(data) == claims_of(good)
 
 
 def test_signer_requires_a_p256_key() -> None:

@@ -56,14 +56,14 @@ def node(pool: TestPool) -> Node:
     return pool.nodes[1]
 
 
-def made(**fields: Any) -> ObjectVersion:
+def create_version(**fields: Any) -> ObjectVersion:
     state = MutableState()
     run(state, create("a", 1, **{"public_key_der": PUBLIC_KEY, "origin": KeyOrigin.GENERATED, **fields}))
     return newest(state)
 
 
 def attested(node: Node, **fields: Any) -> KeyAttestation:
-    return key_attestation.attest(made(**fields), node.attester)
+    return key_attestation.attest(create_version(**fields), node.attester)
 
 
 def test_attestation_verifies_and_describes_the_key(pool: TestPool, node: Node) -> None:
@@ -85,8 +85,8 @@ def test_attestation_verifies_and_describes_the_key(pool: TestPool, node: Node) 
     symmetric = attested(node, **OCT, origin=KeyOrigin.IMPORTED)
     assert symmetric.public_key == b""
     assert "publicKeyAttestation" not in symmetric.to_json()
-    said = verify(symmetric, pool.anchors, datetime.now(UTC))
-    assert (said.key_type, said.public_key, said.origin) == (KeyType.OCT, b"", KeyOrigin.IMPORTED)
+    verified = verify(symmetric, pool.anchors, datetime.now(UTC))
+    assert (verified.key_type, verified.public_key, verified.origin) == (KeyType.OCT, b"", KeyOrigin.IMPORTED)
 
 
 def test_attestation_is_unchanged_by_updates_and_omits_tags(node: Node) -> None:
@@ -163,23 +163,23 @@ def test_each_blob_is_a_nested_token_under_the_two_roots(pool: TestPool, node: N
 
 def changed_claims(node: Node, **changes: Any) -> bytes:
     """Return modified claims signed with this node's keys."""
-    claims = dataclasses.replace(KeyClaims.of(made(), Part.PRIVATE, POOL, 1), **changes)
+    claims = dataclasses.replace(KeyClaims.of(create_version(), Part.PRIVATE, POOL, 1), **changes)
     return node.attester.certify_key(claims.encode())
 
 
-def flipped(octets: bytes, position: int) -> bytes:
-    return octets[:position] + bytes([octets[position] ^ 1]) + octets[position + 1 :]
+def flipped(data: bytes, position: int) -> bytes:
+    return data[:position] + bytes([data[position] ^ 1]) + data[position + 1 :]
 
 
 def test_modified_bytes_are_rejected(pool: TestPool, node: Node) -> None:
     """G6: covers positions throughout both blobs."""
     whole = attested(node)
     for field in ("private_key", "public_key"):
-        octets = getattr(whole, field)
-        for position in range(0, len(octets), 37):
+        data = getattr(whole, field)
+        for position in range(0, len(data), 37):
             with pytest.raises(EvidenceRefused):
                 verify(
-                    dataclasses.replace(whole, **{field: flipped(octets, position)}),
+                    dataclasses.replace(whole, **{field: flipped(data, position)}),
                     pool.anchors,
                     datetime.now(UTC),
                 )
@@ -236,7 +236,7 @@ def test_inconsistent_attestations_are_rejected(pool: TestPool, other_pool: Test
 
 def signed_by(pool: TestPool, inner: Signer, outer: Signer) -> KeyAttestation:
     """Return an attestation of an oct key whose certificates match the given signers."""
-    claims = KeyClaims.of(made(**OCT), Part.PRIVATE, POOL, 1).encode()
+    claims = KeyClaims.of(create_version(**OCT), Part.PRIVATE, POOL, 1).encode()
     chain = (inner.certificate, pool.anchors.platform_root, outer.certificate, pool.anchors.owner_root)
     pem = b"".join(entry.public_bytes(serialization.Encoding.PEM) for entry in chain)
     return KeyAttestation(pem, outer.token(inner.token(claims)), b"")
@@ -259,7 +259,7 @@ def test_both_roots_must_have_certified(pool: TestPool, node: Node) -> None:
     ):
         with pytest.raises(EvidenceRefused):
             verify(signed_by(pool, inner, outer), pool.anchors, datetime.now(UTC))
-    claims = KeyClaims.of(made(**OCT), Part.PRIVATE, POOL, 1).encode()
+    claims = KeyClaims.of(create_version(**OCT), Part.PRIVATE, POOL, 1).encode()
     for token in (node.owner.token(claims), node.platform.token(claims)):
         with pytest.raises(EvidenceRefused):
             verify(
@@ -281,7 +281,7 @@ def test_evidence_and_key_attestations_are_not_interchangeable(pool: TestPool, n
             pool.anchors,
             datetime.now(UTC),
         )
-    claims = KeyClaims.of(made(), Part.PRIVATE, POOL, 1).encode()
+    claims = KeyClaims.of(create_version(), Part.PRIVATE, POOL, 1).encode()
     mixed = evidence_pb2.Evidence(
         platform_token=node.platform.token(claims), owner_token=node.owner.token(claims)
     )
@@ -316,7 +316,7 @@ def test_certificate_outside_its_validity_is_rejected(pool: TestPool, node: Node
     ],
 )
 def test_malformed_claims_are_rejected(label: int, value: Any) -> None:
-    claims = cbor2.loads(KeyClaims.of(made(), Part.PRIVATE, POOL, 1).encode())
+    claims = cbor2.loads(KeyClaims.of(create_version(), Part.PRIVATE, POOL, 1).encode())
     with pytest.raises(ValueError, match=r"."):
         KeyClaims.decode(cbor2.dumps({**claims, label: value}, canonical=True))
 

@@ -20,8 +20,8 @@ from tests.unit.partition.audit.logs import Honest, ThreeLogs, verify
 def _broken(line: str) -> str:
     """Return a signature line with the same key and another signature."""
     head, _, encoded = line.rpartition(" ")
-    octets = base64.b64decode(encoded)
-    return f"{head} {base64.b64encode(octets[:-1] + bytes([octets[-1] ^ 1])).decode()}"
+    data = base64.b64decode(encoded)
+    return f"{head} {base64.b64encode(data[:-1] + bytes([data[-1] ^ 1])).decode()}"
 
 
 def _with_broken(text: str, number: int) -> str:

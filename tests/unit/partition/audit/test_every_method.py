@@ -32,7 +32,7 @@ from tests.support.pipelines import pipeline_without_roles
 pytestmark = pytest.mark.slow
 
 STREAMS = {*REFLECTION, "/mhsm.crypto.v1.CryptoService/StreamOperations"}
-NOT_ON_RECORD = {
+NOT_AUDITED = {
     "/grpc.health.v1.Health/Check",
     "/grpc.health.v1.Health/List",
     "/grpc.health.v1.Health/Watch",
@@ -66,16 +66,16 @@ OUTCOMES: dict[bytes, Callable[[], Exception]] = {
 METHODS = sorted(PERMISSIONS)
 
 
-def _answer(request: bytes, _: Any) -> Empty:
+def _respond(request: bytes, _: Any) -> Empty:
     make_error = OUTCOMES.get(request)
     if make_error is not None:
         raise make_error()
     return Empty()
 
 
-def _answers(requests: Iterator[bytes], context: Any) -> Iterator[Empty]:
+def _respond_to_stream(requests: Iterator[bytes], context: Any) -> Iterator[Empty]:
     for request in requests:
-        yield _answer(request, context)
+        yield _respond(request, context)
 
 
 def _identify(context: grpc.ServicerContext) -> Caller:
@@ -121,16 +121,16 @@ class Calls:
 def calls(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Calls]:
     directory = tmp_path_factory.mktemp("audit")
     log = AuditLog(directory, "spiffe://pool/partition/0", 0)
-    reader, answers = RequestReader(8, 8), UnreadResponses()
+    reader, responses = RequestReader(8, 8), UnreadResponses()
     durations: Any = SimpleNamespace(observe=lambda *_: None)
     observer = CallObserver(durations, None)
-    interceptor = PipelineInterceptor(pipeline_without_roles(log), _identify, observer, reader, answers)
+    interceptor = PipelineInterceptor(pipeline_without_roles(log), _identify, observer, reader, responses)
     server = grpc.server(ThreadPoolExecutor(2), interceptors=[interceptor])
     for method in METHODS:
         _, service, name = method.split("/")
-        one = grpc.unary_unary_rpc_method_handler(_answer, bytes, Empty.SerializeToString)
+        one = grpc.unary_unary_rpc_method_handler(_respond, bytes, Empty.SerializeToString)
         handler = (
-            grpc.stream_stream_rpc_method_handler(_answers, bytes, Empty.SerializeToString)
+            grpc.stream_stream_rpc_method_handler(_respond_to_stream, bytes, Empty.SerializeToString)
             if method in STREAMS
             else one
         )
@@ -141,14 +141,14 @@ def calls(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Calls]:
         yield Calls(channel, directory)
     server.stop(None).wait()
     reader.close()
-    answers.close()
+    responses.close()
     log.close()
 
 
 @pytest.mark.parametrize("method", METHODS)
 def test_each_call_leaves_one_record_with_its_operation_name(calls: Calls, method: str) -> None:
     """Covers success, rejection, unknown outcome, internal error and each unauthorized kind of caller."""
-    name, on_record = audit_name(method), method not in NOT_ON_RECORD
+    name, audited = audit_name(method), method not in NOT_AUDITED
     calls.records()
     for kind in Kind:
         if kind not in PERMISSIONS[method]:
@@ -156,11 +156,11 @@ def test_each_call_leaves_one_record_with_its_operation_name(calls: Calls, metho
             assert calls.records() == [(name, URIS[kind], "PERMISSION_DENIED")], "also of what is polled"
             continue
         assert calls.call(method, kind) == "OK"
-        assert calls.records() == [(name, URIS[kind], "OK")] * on_record
+        assert calls.records() == [(name, URIS[kind], "OK")] * audited
         for request, make_error in OUTCOMES.items():
             status = calls.call(method, kind, request)
             assert status == getattr(make_error(), "code", "INTERNAL")
-            assert calls.records() == [(name, URIS[kind], status)] * on_record
+            assert calls.records() == [(name, URIS[kind], status)] * audited
 
 
 @pytest.mark.parametrize("method", sorted(STREAMS))
@@ -175,5 +175,5 @@ def test_a_stream_leaves_one_record_a_message(calls: Calls, method: str) -> None
 
 def test_operation_names_identify_their_method() -> None:
     """No two methods share a name, except the two halves of a healing and the versions of reflection."""
-    names = Counter(audit_name(method) for method in METHODS if method not in NOT_ON_RECORD)
+    names = Counter(audit_name(method) for method in METHODS if method not in NOT_AUDITED)
     assert {name for name, count in names.items() if count > 1} == {"Heal", "ServerReflectionInfo"}

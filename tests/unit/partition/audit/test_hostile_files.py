@@ -74,16 +74,16 @@ def test_an_honest_export_verifies(export: Path) -> None:
     assert findings(run(export)) == []
 
 
-def _header(octets: bytes) -> Callable[[bytes], bytes]:
-    return lambda content: octets + b"\n" + content.partition(b"\n")[2]
+def _header(data: bytes) -> Callable[[bytes], bytes]:
+    return lambda content: data + b"\n" + content.partition(b"\n")[2]
 
 
-def _line(octets: bytes) -> Callable[[bytes], bytes]:
-    return lambda content: content + octets + b"\n"
+def _line(data: bytes) -> Callable[[bytes], bytes]:
+    return lambda content: content + data + b"\n"
 
 
-def _all(octets: bytes) -> Callable[[bytes], bytes]:
-    return lambda _: octets
+def _all(data: bytes) -> Callable[[bytes], bytes]:
+    return lambda _: data
 
 
 _PEERS = b'{"format":1,"logs":[{"checkpoint":"","signers":%s}]}'

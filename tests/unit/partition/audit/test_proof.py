@@ -97,9 +97,9 @@ def test_consistency_proof_is_checked_against_the_saved_checkpoint(
     file.write_bytes(consistency.render())
     kept.write_text(old.text)
     assert run(file, logs.directory, "--old-checkpoint", str(kept)).exit_code == 0
-    unkept = run(file, logs.directory)
-    assert unkept.exit_code == 0
-    assert base64.b64encode(old.checkpoint.root).decode() in unkept.stderr
+    without_checkpoint = run(file, logs.directory)
+    assert without_checkpoint.exit_code == 0
+    assert base64.b64encode(old.checkpoint.root).decode() in without_checkpoint.stderr
     other = dataclasses.replace(old.checkpoint, root=bytes(32))
     kept.write_text(Note(other, old.signatures).text)
     assert run(file, logs.directory, "--old-checkpoint", str(kept)).exit_code == 6
@@ -127,11 +127,11 @@ def test_no_byte_of_a_proof_can_be_changed(
     @hypothesis.given(st.data())
     def change(data: st.DataObject) -> None:
         proof = data.draw(st.sampled_from((inclusion, consistency)))
-        octets = bytearray(proof.render())
-        place = data.draw(st.integers(0, len(octets) - 1))
-        octets[place] ^= data.draw(st.integers(1, 255))
+        content = bytearray(proof.render())
+        place = data.draw(st.integers(0, len(content) - 1))
+        content[place] ^= data.draw(st.integers(1, 255))
         try:
-            changed = Proof.parse(bytes(octets))
+            changed = Proof.parse(bytes(content))
             cosigned = changed.verify(root)
         except ProofRefused:
             return
@@ -142,18 +142,18 @@ def test_no_byte_of_a_proof_can_be_changed(
 
 
 def _forms(proof: Proof) -> dict[str, bytes]:
-    octets = proof.render()
-    head, _, tail = octets.partition(b'"format"')
+    data = proof.render()
+    head, _, tail = data.partition(b'"format"')
     return {
-        "cut": octets[:-2],
-        "more after it": octets + b" ",
+        "cut": data[:-2],
+        "more after it": data + b" ",
         "an entry twice": head + b'"checkpoint": "another", "format"' + tail,
-        "other white space": json.dumps(json.loads(octets), sort_keys=True).encode(),
-        "other encoding": octets.decode().encode("utf-16"),
+        "other white space": json.dumps(json.loads(data), sort_keys=True).encode(),
+        "other encoding": data.decode().encode("utf-16"),
         "nested deeply": b"[" * 100_000,
         "a list": b"[]",
         "a number": b"1",
-        "too large": b" " * 300_000 + octets,
+        "too large": b" " * 300_000 + data,
         "nothing": b"",
     }
 

@@ -377,7 +377,7 @@ def test_only_anchors_that_were_compared_are_counted(logs: ThreeLogs) -> None:
     assert without.anchors_before == 0
 
 
-def _beside(directory: Path, number: int, first: int, size: int = 10**8) -> None:
+def _add_file(directory: Path, number: int, first: int, size: int = 10**8) -> None:
     """Put a file with a well-formed header beside the records."""
     log_id = files.read_header(files.list_files(directory, files.RECORDS)[0]).log_id
     path = directory / files.records_name(number)
@@ -385,9 +385,9 @@ def _beside(directory: Path, number: int, first: int, size: int = 10**8) -> None
     os.truncate(path, max(size, path.stat().st_size))
 
 
-def _beside_what_is_kept(directory: Path) -> None:
+def _add_file_to_retained(directory: Path) -> None:
     first = files.read_header(files.list_files(directory, files.RECORDS)[-1]).first - 1
-    _beside(directory, first, first, 0)
+    _add_file(directory, first, first, 0)
 
 
 def _rewrite_the_oldest(directory: Path) -> None:
@@ -398,10 +398,10 @@ def _rewrite_the_oldest(directory: Path) -> None:
 @pytest.mark.parametrize(
     "change",
     [
-        pytest.param(lambda directory: _beside(directory, 1, 1), id="a file between"),
-        pytest.param(lambda directory: _beside(directory, 1, 2**40), id="under another name"),
-        pytest.param(lambda directory: _beside(directory, 2**40, 2**40), id="after all others"),
-        pytest.param(_beside_what_is_kept, id="a small one between"),
+        pytest.param(lambda directory: _add_file(directory, 1, 1), id="a file between"),
+        pytest.param(lambda directory: _add_file(directory, 1, 2**40), id="under another name"),
+        pytest.param(lambda directory: _add_file(directory, 2**40, 2**40), id="after all others"),
+        pytest.param(_add_file_to_retained, id="a small one between"),
         pytest.param(_rewrite_the_oldest, id="changed before it goes"),
     ],
 )

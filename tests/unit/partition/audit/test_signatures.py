@@ -270,11 +270,11 @@ def test_a_checkpoint_is_durable_before_a_peer_sees_it(
     seen: list[list[str]] = []
     cosign = trail_0._cosign_peer
 
-    def looked_at(index: int, request: peer_pb2.CosignRequest) -> peer_pb2.CosignResponse:
+    def inspect_request(index: int, request: peer_pb2.CosignRequest) -> peer_pb2.CosignResponse:
         seen.append([entry for entry in synced if entry.startswith(str(path.parent))])
         return cosign(index, request)
 
-    monkeypatch.setattr(trail_0, "_cosign_peer", looked_at)
+    monkeypatch.setattr(trail_0, "_cosign_peer", inspect_request)
     synced.clear()
     logs.read(0)
     trail_0.step()

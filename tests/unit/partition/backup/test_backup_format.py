@@ -48,7 +48,9 @@ KEYS = keys_of(DOMAIN, KEY)
 SNAPSHOT = Snapshot("p" * 32, 7, b"h" * 32, 3)
 
 
-def made(parts: list[bytes], domain: Domain = DOMAIN, key: SecretBytes = KEY) -> tuple[bytes, list[bytes]]:
+def create_backup(
+    parts: list[bytes], domain: Domain = DOMAIN, key: SecretBytes = KEY
+) -> tuple[bytes, list[bytes]]:
     """Return (manifest, sealed parts) of a backup."""
     sealer = Sealer("b" * 32, domain, key)
     sealed = [sealer.content_key.seal(index, part) for index, part in enumerate(parts)]
@@ -65,11 +67,11 @@ def opened(
 
 @given(st.lists(st.binary(max_size=300), min_size=1, max_size=6))
 def test_sealed_parts_round_trip(parts: list[bytes]) -> None:
-    manifest, sealed = made(parts)
+    manifest, sealed = create_backup(parts)
     assert [opened(manifest, index, part) for index, part in enumerate(sealed)] == parts
 
 
-MANIFEST, (FIRST, SECOND) = made([b"first part", b"second part"])
+MANIFEST, (FIRST, SECOND) = create_backup([b"first part", b"second part"])
 
 
 @given(st.data())
@@ -98,7 +100,7 @@ def test_junk_is_refused(junk: bytes | int) -> None:
 
 def test_parts_are_bound_to_their_backup_and_index() -> None:
     """G6: covers parts that are swapped, from another backup, out of range or modified."""
-    other, (foreign, _) = made([b"first part", b"second part"])
+    other, (foreign, _) = create_backup([b"first part", b"second part"])
     assert opened(MANIFEST, 0, FIRST) == opened(other, 0, foreign)
     for index, part in (
         (1, FIRST),

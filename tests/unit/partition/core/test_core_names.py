@@ -84,18 +84,18 @@ def as_first_released(*key_ids: str) -> MutableState:
 def test_a_key_is_found_in_every_case_and_keeps_its_name() -> None:
     state = MutableState()
     do(state, create("Signer"))
-    for asked in ("signer", "SIGNER", "Signer"):
-        assert lifecycle.active_key(state, oid(asked)).object_id == oid("Signer")
+    for spelling in ("signer", "SIGNER", "Signer"):
+        assert lifecycle.active_key(state, oid(spelling)).object_id == oid("Signer")
         with pytest.raises(errors.KeyExists, match="key Signer already exists"):
-            do(state, create(asked, must_not_exist=True))
-        assert do(state, UpdateKeyVersion(1, oid(asked), tags={"asked": asked})).version.object_id == oid(
-            "Signer"
-        )
-        do(state, DeleteKey(1, oid(asked)))
+            do(state, create(spelling, must_not_exist=True))
+        assert do(
+            state, UpdateKeyVersion(1, oid(spelling), tags={"asked": spelling})
+        ).version.object_id == oid("Signer")
+        do(state, DeleteKey(1, oid(spelling)))
         with pytest.raises(errors.KeyExists, match="key Signer is soft-deleted"):
             do(state, create("sIGNER"))
-        assert lifecycle.deleted_key(state, oid(asked)).object_id == oid("Signer")
-        assert do(state, RecoverDeletedKey(1, oid(asked))).version.object_id == oid("Signer")
+        assert lifecycle.deleted_key(state, oid(spelling)).object_id == oid("Signer")
+        assert do(state, RecoverDeletedKey(1, oid(spelling))).version.object_id == oid("Signer")
     do(state, DeleteKey(1, oid("signer")))
     assert do(state, PurgeDeletedKey(1, oid("SIGNER"))).object_id == oid("Signer")
     assert state.names() == []

@@ -46,8 +46,10 @@ KINDS = [
 @pytest.fixture(scope="module")
 def keys() -> dict[tuple[KeyType, Curve, int], tuple[KeyMaterial, LoadedKey]]:
     """One key of each kind, generated for this run."""
-    made = {kind: generate(*kind) for kind in KINDS}
-    return {kind: (material, load(material.key_type, material.material)) for kind, material in made.items()}
+    generated = {kind: generate(*kind) for kind in KINDS}
+    return {
+        kind: (material, load(material.key_type, material.material)) for kind, material in generated.items()
+    }
 
 
 def named(name: str) -> Algorithm:
@@ -259,8 +261,8 @@ def kem_failures(keys) -> list[Callable[[], bytes]]:
     return failures
 
 
-def flipped(octets: bytes, position: int) -> bytes:
-    return octets[:position] + bytes([octets[position] ^ 1]) + octets[position + 1 :]
+def flipped(data: bytes, position: int) -> bytes:
+    return data[:position] + bytes([data[position] ^ 1]) + data[position + 1 :]
 
 
 def test_every_cause_of_a_failed_decryption_looks_the_same(keys) -> None:
@@ -361,8 +363,8 @@ def test_cbc_handles_ivs_and_padding(keys) -> None:
         chosen = operations.encrypt(key, algorithm, b"x" * 16, b"", vector)
         assert chosen == operations.encrypt(key, algorithm, b"x" * 16, b"", vector)
         assert (chosen.initialization_vector, chosen.authentication_tag) == (vector, b"")
-        made = {operations.encrypt(key, algorithm, b"x").initialization_vector for _ in range(500)}
-        assert len(made) == 500
+        vectors = {operations.encrypt(key, algorithm, b"x").initialization_vector for _ in range(500)}
+        assert len(vectors) == 500
         for length in (1, 12, 15, 17):
             with pytest.raises(errors.InvalidField):
                 operations.encrypt(key, algorithm, b"x", b"", bytes(length))
@@ -547,8 +549,8 @@ def test_unsupported_or_malformed_imports_are_rejected(keys) -> None:
 @pytest.mark.parametrize("public_exponent", [0, *algorithms.RSA_EXPONENTS])
 def test_public_exponents_of_new_keys(public_exponent: int) -> None:
     """The key has the requested exponent, signs and decrypts correctly, and its numbers are valid."""
-    made = generate(KeyType.RSA, Curve.NONE, 2048, public_exponent)
-    key = load(made.key_type, made.material)
+    generated = generate(KeyType.RSA, Curve.NONE, 2048, public_exponent)
+    key = load(generated.key_type, generated.material)
     numbers = key.private.private_numbers()
     assert numbers.public_numbers.e == (public_exponent or 65_537)
     assert numbers.d.bit_length() > 1024  # FIPS 186-5, A.1.1
@@ -710,31 +712,31 @@ def test_loading_material_of_the_wrong_type_fails(keys) -> None:
 def test_the_key_generator_is_bounded() -> None:
     """G8: a timeout, a full queue and a closed generator each raise a typed error."""
     generator = KeyGenerator()
-    answers: queue.Queue[KeyMaterial | Exception] = queue.Queue()
+    results: queue.Queue[KeyMaterial | Exception] = queue.Queue()
 
     def ask() -> None:
         try:
-            answers.put(generator.generate(KeyType.RSA, Curve.NONE, 3072, timeout_seconds=60))
+            results.put(generator.generate(KeyType.RSA, Curve.NONE, 3072, timeout_seconds=60))
         except Exception as error:  # noqa: BLE001 - every result is checked
-            answers.put(error)
+            results.put(error)
 
     try:
         with pytest.raises(errors.Overloaded):
             generator.generate(KeyType.RSA, Curve.NONE, 4096, timeout_seconds=0.0)
-        made = generator.generate(KeyType.EC, Curve.P256, 0, timeout_seconds=1)
-        assert made.size_bits == 256
+        generated = generator.generate(KeyType.EC, Curve.P256, 0, timeout_seconds=1)
+        assert generated.size_bits == 256
         callers = [threading.Thread(target=ask) for _ in range(64)]
         for caller in callers:
             caller.start()
-        first = [answers.get(timeout=60) for _ in range(16)]
-        assert any(isinstance(answer, errors.Overloaded) for answer in first)
+        first = [results.get(timeout=60) for _ in range(16)]
+        assert any(isinstance(result, errors.Overloaded) for result in first)
     finally:
         generator.close()
     for caller in callers:
         caller.join(60)
-    rest = [answers.get_nowait() for _ in range(64 - 16)]
-    assert {type(answer) for answer in first + rest} <= {KeyMaterial, errors.Overloaded}
-    assert errors.Overloaded in {type(answer) for answer in rest}, "closing answers those who wait"
+    rest = [results.get_nowait() for _ in range(64 - 16)]
+    assert {type(result) for result in first + rest} <= {KeyMaterial, errors.Overloaded}
+    assert errors.Overloaded in {type(result) for result in rest}, "closing answers those who wait"
     with pytest.raises(errors.Overloaded):
         generator.generate(KeyType.RSA, Curve.NONE, 2048, timeout_seconds=1)
 

@@ -156,7 +156,7 @@ def test_primitives_accept_the_memory_view(force_fallback: bool) -> None:
     memory.write(key)
     sealed = AESGCM(memory.view()).encrypt(bytes(12), b"text", None)
     assert AESGCM(key).decrypt(bytes(12), sealed, None) == b"text"
-    derived = [HKDF(SHA256(), 32, None, b"label").derive(octets) for octets in (memory.view(), key)]
+    derived = [HKDF(SHA256(), 32, None, b"label").derive(data) for data in (memory.view(), key)]
     assert derived[0] == derived[1]
     memory.close()
 

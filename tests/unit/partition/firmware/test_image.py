@@ -200,14 +200,14 @@ def test_encrypted_or_differently_compressed_image_is_rejected(tmp_path: Path) -
     encrypted = bytearray(zipped(WHOLE))
     for signature, offset in ((b"PK\x03\x04", 6), (b"PK\x01\x02", 8)):
         encrypted[encrypted.index(signature) + offset] |= 1
-    for octets in (output.getvalue(), bytes(encrypted)):
+    for data in (output.getvalue(), bytes(encrypted)):
         with pytest.raises(FirmwareRefused, match="must be stored or deflated"):
-            unpack(octets, tmp_path / "7")
+            unpack(data, tmp_path / "7")
 
 
-@given(octets=st.binary(max_size=200))
-def test_arbitrary_bytes_are_rejected(octets: bytes, tmp_path_factory: pytest.TempPathFactory) -> None:
+@given(data=st.binary(max_size=200))
+def test_arbitrary_bytes_are_rejected(data: bytes, tmp_path_factory: pytest.TempPathFactory) -> None:
     with pytest.raises(FirmwareRefused):
-        unpack(octets, tmp_path_factory.mktemp("any") / "7")
+        unpack(data, tmp_path_factory.mktemp("any") / "7")
     with pytest.raises(FirmwareRefused):
-        parse_manifest(octets)
+        parse_manifest(data)

@@ -54,23 +54,23 @@ def clock() -> Clock:
 @pytest.fixture
 def slots(tmp_path: Path) -> Slots:
     """A node on which version 2 was activated. The image's content is never read."""
-    made = Slots(tmp_path / "firmware")
+    slots = Slots(tmp_path / "firmware")
     for version in (2, 3):
         (tmp_path / "firmware" / "images" / str(version)).mkdir(parents=True)
-    made.activate(2, b"before")
-    return made
+    slots.activate(2, b"before")
+    return slots
 
 
 @pytest.fixture
 def settings(tmp_path: Path, slots: Slots) -> PartitionSettings:
     (tmp_path / "root.json").write_bytes(b"{}")
-    made = FirmwareSettings(
+    settings = FirmwareSettings(
         repository=str(tmp_path / "repository"),
         root_file=str(tmp_path / "root.json"),
         directory=str(tmp_path / "firmware"),
     )
     policy = str(tmp_path / "admission-policy.json")
-    return replace(PARTITION, index=1, firmware=made, admission_policy_file=policy)
+    return replace(PARTITION, index=1, firmware=settings, admission_policy_file=policy)
 
 
 @pytest.fixture
@@ -134,16 +134,16 @@ def test_unresponsive_repository_blocks_no_caller(
     """G5: healing uses previously verified metadata, work continues, and the controller retries."""
     monkeypatch.setattr(firmware, "_REFRESH_SECONDS", 0.05)
     monkeypatch.setattr(firmware, "_PREVIOUS_READ_SECONDS", 0.05)
-    asked, put_right = threading.Event(), threading.Event()
+    requested, put_right = threading.Event(), threading.Event()
 
     def hangs(_: FirmwareSource) -> None:
-        asked.set()
+        requested.set()
         put_right.wait(60)
 
     monkeypatch.setattr(FirmwareSource, "refresh", hangs)
     of_partition = PartitionFirmware(settings, pool.anchors)
     of_partition.refresh()
-    assert asked.wait(60)
+    assert requested.wait(60)
     of_partition.refresh()
     with pytest.raises(FirmwareUnavailable, match="did not respond") as late:
         of_partition.stage(3, 0)
@@ -197,8 +197,8 @@ def published(
     root_file = tmp_path / "root.json"
     root_file.write_bytes(publisher.root)
     runs(monkeypatch, 4, 2)
-    made = FirmwareSettings(str(publisher.directory), str(root_file), str(tmp_path / "node"))
-    return replace(settings, firmware=made)
+    firmware_settings = FirmwareSettings(str(publisher.directory), str(root_file), str(tmp_path / "node"))
+    return replace(settings, firmware=firmware_settings)
 
 
 def test_an_older_version_is_neither_staged_nor_activated(

@@ -24,10 +24,10 @@ def sources(tmp_path: Path) -> dict[str, Path]:
 @pytest.fixture
 def slots(tmp_path: Path, sources: dict[str, Path]) -> Slots:
     """A node with versions 1 and 2 staged."""
-    made = Slots(tmp_path / "firmware")
+    slots = Slots(tmp_path / "firmware")
     for version in (1, 2):
-        stage(made, sources, version)
-    return made
+        stage(slots, sources, version)
+    return slots
 
 
 def stage(slots: Slots, sources: dict[str, Path], version: int) -> None:

@@ -31,11 +31,11 @@ SIGN = "/mhsm.crypto.v1.CryptoService/Sign"
 def collector(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Collector, str]]:
     monkeypatch.setattr(traces, "_EXPORT_SECONDS", 60)  # allows late exports on a busy machine
     server = grpc.server(ThreadPoolExecutor(2))
-    made = Collector()
-    trace_service_pb2_grpc.add_TraceServiceServicer_to_server(made, server)
+    collector = Collector()
+    trace_service_pb2_grpc.add_TraceServiceServicer_to_server(collector, server)
     port = server.add_insecure_port("127.0.0.1:0")
     server.start()
-    yield made, f"127.0.0.1:{port}"
+    yield collector, f"127.0.0.1:{port}"
     server.stop(0).wait()
 
 
@@ -47,10 +47,10 @@ def traced(endpoint: str, *calls: tuple[list[tuple[str, str | bytes]], str]) -> 
 
 
 def test_a_span_continues_the_callers_trace(collector: tuple[Collector, str]) -> None:
-    made, endpoint = collector
+    receiver, endpoint = collector
     secret = ("authorization", "Bearer canary-token")
     traced(endpoint, ([secret, ("traceparent", SAMPLED), ("baggage", "canary=1")], "OK"))
-    (span,) = made.spans()
+    (span,) = receiver.spans()
     assert (span.trace_id.hex(), span.parent_span_id.hex()) == (TRACE_ID, PARENT_ID)
     assert span.name == SIGN.removeprefix("/")
     attributes = {entry.key: entry.value.string_value for entry in span.attributes}
@@ -59,13 +59,13 @@ def test_a_span_continues_the_callers_trace(collector: tuple[Collector, str]) ->
         "rpc.method": SIGN.removeprefix("/"),
         "rpc.response.status_code": "OK",
     }
-    assert not any(b"canary" in request.SerializeToString() for request in made.requests)
+    assert not any(b"canary" in request.SerializeToString() for request in receiver.requests)
 
 
 def test_a_caller_may_ask_for_no_trace(collector: tuple[Collector, str]) -> None:
-    made, endpoint = collector
+    receiver, endpoint = collector
     traced(endpoint, ([("traceparent", NOT_SAMPLED)], "OK"), ([], "INTERNAL"))
-    (span,) = made.spans()
+    (span,) = receiver.spans()
     assert span.status.code == 2, "an internal error is an error of the span"
 
 
@@ -86,9 +86,9 @@ def test_invalid_trace_context_is_ignored(
     collector: tuple[Collector, str], metadata: list[tuple[str, str | bytes]]
 ) -> None:
     """G8: the call is served and begins a trace of its own."""
-    made, endpoint = collector
+    receiver, endpoint = collector
     traced(endpoint, (metadata, "OK"))
-    (span,) = made.spans()
+    (span,) = receiver.spans()
     assert span.trace_id.hex() != TRACE_ID
     assert span.parent_span_id == b""
 
@@ -104,10 +104,10 @@ def test_missing_collector_causes_no_leak_and_no_hang_on_close() -> None:
 
 
 def test_a_span_names_the_api_that_received_the_call(collector: tuple[Collector, str]) -> None:
-    made, endpoint = collector
+    receiver, endpoint = collector
     tracing = Tracing(TraceSettings(endpoint), "0" * 32, 1)
     observer = CallObserver(CallMetrics(CollectorRegistry()), tracing)
     observer.end(observer.begin(SIGN, list, HTTP))
     tracing.close()
-    (span,) = made.spans()
+    (span,) = receiver.spans()
     assert {entry.key: entry.value.string_value for entry in span.attributes}["rpc.system.name"] == "http"

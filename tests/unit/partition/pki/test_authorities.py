@@ -44,12 +44,12 @@ def material() -> Iterator[KeyMaterial]:
 
 @pytest.fixture
 def served() -> Served:
-    made = Served()
-    made.give(ADMINISTRATOR, "Administrator", "/")
-    return made
+    served = Served()
+    served.give(ADMINISTRATOR, "Administrator", "/")
+    return served
 
 
-def made(served: Served) -> VaultRecord:
+def create_vault(served: Served) -> VaultRecord:
     """Create a vault as a partition does."""
     settings = SimpleNamespace(pool_id=served.serving.keyring().pool_id)
     partition: Any = SimpleNamespace(serving=lambda: served.serving, settings=settings)
@@ -71,7 +71,7 @@ def test_ca_survives_a_restore_into_another_pool(
     served: Served, material: KeyMaterial, *, older: bool
 ) -> None:
     """Clients that trust the CA must also trust the certificates that the new pool renews."""
-    vault = BEFORE if older else made(served)
+    vault = BEFORE if older else create_vault(served)
     keys, others = served.serving.keyring(), PoolKeys.generate("1" * 32, 1, SecretBytes(os.urandom(32)))
     backup = contents.serialize_part(keys, [StoredAccess(vault)])
     (restored,) = contents.parse_part(others, backup)
@@ -99,7 +99,7 @@ def test_backup_from_an_older_version_restores_without_a_ca_secret(
 
 @pytest.mark.parametrize("older", [True, False])
 def test_new_epoch_does_not_change_the_ca(served: Served, material: KeyMaterial, *, older: bool) -> None:
-    vault, keys = BEFORE if older else made(served), served.serving.keyring()
+    vault, keys = BEFORE if older else create_vault(served), served.serving.keyring()
     assert authority(keys.with_epoch(2), vault, material) == authority(keys, vault, material)
 
 
@@ -107,6 +107,6 @@ def test_old_epoch_keys_cannot_open_the_ca_of_a_later_vault(served: Served) -> N
     """Former officers can open old copies of the store, but nothing created after their time."""
     old = served.serving.keyring()
     publish(served.replica, keys=old.with_epoch(2).at_epoch(2))
-    vault = made(served)
+    vault = create_vault(served)
     with pytest.raises(Tampered, match="unknown epoch 2"):
         vault_authority.secret_of(old, vault)

@@ -45,7 +45,7 @@ TOO_EXPENSIVE = {
 }
 
 
-def never_asked() -> bytes:
+def never_called() -> bytes:
     pytest.fail("the passphrase was requested")
 
 
@@ -59,9 +59,9 @@ def test_every_reader_rejects_expensive_encryption(algorithm: bytes, cause: str)
     text = armored("ENCRYPTED PRIVATE KEY", encrypted)
     for file in (encrypted, text.encode()):
         with pytest.raises(UnreadableFile, match=cause):
-            key_files.private_key(file, never_asked)
+            key_files.private_key(file, never_called)
     with pytest.raises(InvalidOfficers, match=cause):
-        officers.load_private_key(encrypted, never_asked)
+        officers.load_private_key(encrypted, never_called)
     with pytest.raises(InvalidField, match=cause):
         import_value(text + armored("CERTIFICATE", leaf()))
     for file in (
@@ -107,7 +107,7 @@ def test_bcrypt_rounds_of_an_openssh_key_are_limited() -> None:
     options = string(bytes(16)) + struct.pack(">I", 2**31 - 1)
     header = b"openssh-key-v1\0" + string(b"aes256-ctr") + string(b"bcrypt") + string(options)
     with pytest.raises(UnreadableFile, match="iterations"):
-        key_files.private_key(armored("OPENSSH PRIVATE KEY", header).encode(), never_asked)
+        key_files.private_key(armored("OPENSSH PRIVATE KEY", header).encode(), never_called)
 
 
 def rsa_numbers(p: int, q: int) -> rsa.RSAPrivateNumbers:

@@ -47,8 +47,8 @@ def imported(value: str, password: str = "", *, keep_order: bool = False, now_ms
     return certificate_files.parse_import(value, password, keep_order=keep_order, now_ms=now_ms)
 
 
-def b64(octets: bytes) -> str:
-    return base64.b64encode(octets).decode()
+def b64(data: bytes) -> str:
+    return base64.b64encode(data).decode()
 
 
 def private_pem(kind: str, form: PrivateFormat, password: bytes = b"") -> str:
@@ -157,10 +157,10 @@ def test_a_wrong_password_is_refused_and_not_quoted() -> None:
         assert "hunter2" not in refused.value.message
 
 
-@given(st.binary(max_size=300) | st.binary(max_size=60).map(lambda octets: b"0\x82\1\0\2\1\3" + octets))
-def test_arbitrary_bytes_are_rejected(octets: bytes) -> None:
+@given(st.binary(max_size=300) | st.binary(max_size=60).map(lambda data: b"0\x82\1\0\2\1\3" + data))
+def test_arbitrary_bytes_are_rejected(data: bytes) -> None:
     for read in (imported, lambda value: parse_merge([value], public_der(key()), keep_order=False)):
-        for value in (b64(octets), octets.decode("latin-1"), f"-----BEGIN CERTIFICATE-----{b64(octets)}"):
+        for value in (b64(data), data.decode("latin-1"), f"-----BEGIN CERTIFICATE-----{b64(data)}"):
             with pytest.raises(InvalidField):
                 read(value)
 
@@ -168,13 +168,13 @@ def test_arbitrary_bytes_are_rejected(octets: bytes) -> None:
 @settings(max_examples=30)
 @given(st.data())
 def test_damaged_certificate_raises_only_invalid_field(data: Any) -> None:
-    octets = bytearray(LEAF)
+    content = bytearray(LEAF)
     for _ in range(data.draw(st.integers(1, 3))):
-        octets[data.draw(st.integers(4, len(octets) - 1))] = data.draw(st.integers(0, 255))
+        content[data.draw(st.integers(4, len(content) - 1))] = data.draw(st.integers(0, 255))
     with contextlib.suppress(InvalidField):
-        derived_policy(imported(as_pem(key(), [bytes(octets)]).reveal().decode()))
+        derived_policy(imported(as_pem(key(), [bytes(content)]).reveal().decode()))
     with contextlib.suppress(InvalidField):
-        derived_policy(imported(b64(pfx.serialize(SecretBytes(pkcs8(key())), [bytes(octets)], 0).reveal())))
+        derived_policy(imported(b64(pfx.serialize(SecretBytes(pkcs8(key())), [bytes(content)], 0).reveal())))
 
 
 def bundle() -> bytes:
@@ -236,27 +236,27 @@ def test_given_policy_takes_precedence_except_for_key_type_and_size() -> None:
         "issuer": {"name": "Self"},
     }
     policy = derived_policy(imported(PLAIN), given_policy)
-    said = policies.as_document(policy)
-    assert said["key_props"] == {
+    properties = policies.as_document(policy)
+    assert properties["key_props"] == {
         "exportable": False,
         "kty": "EC-HSM",
         "key_size": 256,
         "reuse_key": True,
         "crv": "P-256",
     }
-    assert (said["secret_props"]["contentType"], said["issuer"]) == (PKCS12, {"name": "Self"})
-    assert said["x509_props"]["subject"] == "CN=leaf"
+    assert (properties["secret_props"]["contentType"], properties["issuer"]) == (PKCS12, {"name": "Self"})
+    assert properties["x509_props"]["subject"] == "CN=leaf"
 
 
 def test_an_old_certificate_without_extensions_has_a_policy() -> None:
     """Matches Azure's response for an OpenSSL certificate that is valid for a hundred years."""
     subject = "O=Internet Widgits Pty Ltd, S=Some-State, C=AU"
-    asked = of_document(
+    requested = of_document(
         {"x509_props": {"subject": subject, "ekus": [], "key_usage": [], "basic_constraints": {"ca": True}}}
     )
-    der = certificates.create_self_signed(asked, key("RSA"), NOW_MS)
-    said = certificate_reading.x509_props(der)
-    assert said == {
+    der = certificates.create_self_signed(requested, key("RSA"), NOW_MS)
+    properties = certificate_reading.x509_props(der)
+    assert properties == {
         "subject": subject,
         "ekus": [],
         "key_usage": [],

@@ -20,7 +20,7 @@ from hsm_pool.partition.pki.certificate_files import Imported
 from security_domain import key_files
 from tests.in_process.pool import InProcessPool
 from tests.support.rest_client import RestClient
-from tests.support.vault_client import VaultClient, made
+from tests.support.vault_client import VaultClient, body_of
 from tests.unit.partition.pki import crafted
 from tests.unit.partition.pki.crafted import armored, explicit, integer, oid, sequence
 from tests.unit.partition.pki.made import NOW_MS, key, pkcs8, public_der, run
@@ -266,7 +266,7 @@ def test_rest_imports_an_encrypted_key_and_names_damage(api_pool: InProcessPool)
     vault = VaultClient(owner, "kv1")
     leaf = crafted.with_null_parameters(LEAF)
     value = encrypted_by_openssl("pkcs8 -topk8 -v1 PBE-SHA1-3DES") + armored("CERTIFICATE", leaf)
-    imported = made(vault("POST", "/certificates/a/import", {"value": value, "pwd": PASSWORD}))
+    imported = body_of(vault("POST", "/certificates/a/import", {"value": value, "pwd": PASSWORD}))
     assert base64.b64decode(imported["cer"]) == leaf
     for text, cause in DAMAGED.values():
         reply = vault("POST", "/certificates/b/import", {"value": text})

@@ -58,13 +58,13 @@ def exported(pem: Path, password: str, *options: str) -> bytes:
     ],
 )
 def test_every_form_of_openssl_opens(pem: Path, password: str, options: str) -> None:
-    octets = exported(pem, password, *options.split())
-    found = pfx.load(octets, password)
+    data = exported(pem, password, *options.split())
+    found = pfx.load(data, password)
     assert [one.reveal() for one in found.keys] == [pkcs8(key())]
     assert sorted(found.certificates) == sorted(CHAIN)
     if options != "-nomac":
         with pytest.raises(InvalidField) as refused:
-            pfx.load(octets, password + "x")
+            pfx.load(data, password + "x")
         assert refused.value.metadata["field"] == "pwd"
 
 
@@ -119,8 +119,8 @@ def test_node_loads_the_written_pfx(tmp_path: Path) -> None:
 
 def test_written_pfx_uses_azures_format() -> None:
     """Go's standard package and old Java read no other format (design: the secret behind a certificate)."""
-    octets = certificate_files.as_pfx(key(), CHAIN).reveal()
-    whole = pkcs12.Pfx.load(octets)
+    data = certificate_files.as_pfx(key(), CHAIN).reveal()
+    whole = pkcs12.Pfx.load(data)
     mac = whole["mac_data"]
     assert (mac["mac"]["digest_algorithm"]["algorithm"].native, mac["iterations"].native) == ("sha1", 2000)
     shrouded, encrypted = whole.authenticated_safe
@@ -133,7 +133,7 @@ def test_written_pfx_uses_azures_format() -> None:
         assert algorithm["algorithm"].native == "pkcs12_sha1_tripledes_3key"
         assert algorithm["parameters"]["iterations"].native == 2000
     assert {one["type"].native for one in bag["bag_attributes"]} == {"friendly_name", "local_key_id"}
-    assert octets == certificate_files.as_pfx(key(), CHAIN).reveal(), (
+    assert data == certificate_files.as_pfx(key(), CHAIN).reveal(), (
         "a secret reads the same at every partition"
     )
 
@@ -161,8 +161,8 @@ def in_ber(der: bytes) -> bytes:
 
 
 def test_pfx_with_indefinite_lengths_opens() -> None:
-    octets = in_ber(certificate_files.as_pfx(key(), CHAIN).reveal())
-    assert pfx.load(octets, "").certificates == list(CHAIN)
+    data = in_ber(certificate_files.as_pfx(key(), CHAIN).reveal())
+    assert pfx.load(data, "").certificates == list(CHAIN)
 
 
 def test_pbmac1_is_supported() -> None:
@@ -171,7 +171,7 @@ def test_pbmac1_is_supported() -> None:
     import hmac
 
     whole = pkcs12.Pfx.load(certificate_files.as_pfx(key(), CHAIN).reveal())
-    octets = whole["auth_safe"]["content"].native
+    data = whole["auth_safe"]["content"].native
     derivation = {
         "salt": {"specified": b"salt"},
         "iteration_count": 9,
@@ -183,7 +183,7 @@ def test_pbmac1_is_supported() -> None:
         "message_auth_scheme": {"algorithm": "sha256"},
     }
     algorithm = algos.Pkcs5MacAlgorithm({"algorithm": "pbmac1", "parameters": parameters})
-    digest = hmac.digest(hashlib.pbkdf2_hmac("sha256", b"", b"salt", 9, 32), octets, "sha256")
+    digest = hmac.digest(hashlib.pbkdf2_hmac("sha256", b"", b"salt", 9, 32), data, "sha256")
     mac = {"digest_algorithm": algos.DigestAlgorithm.load(algorithm.dump()), "digest": digest}
     whole["mac_data"] = {"mac": mac, "mac_salt": b"unused", "iterations": 1}
     assert pfx.load(whole.dump(force=True), "").certificates == list(CHAIN)
@@ -217,22 +217,20 @@ def test_invalid_iteration_counts_are_rejected_before_derivation(place: str, rou
     assert refused.value.metadata["field"] == "value"
 
 
-@given(
-    st.binary(min_size=16, max_size=16), st.binary(max_size=64).map(lambda octets: octets[: len(octets) & ~7])
-)
-def test_rc2_matches_the_library(secret: bytes, octets: bytes) -> None:
+@given(st.binary(min_size=16, max_size=16), st.binary(max_size=64).map(lambda data: data[: len(data) & ~7]))
+def test_rc2_matches_the_library(secret: bytes, data: bytes) -> None:
     encryptor = Cipher(RC2(secret), CBC(secret[:8])).encryptor()
-    assert rc2.decrypt_cbc(secret, secret[:8], encryptor.update(octets) + encryptor.finalize()) == octets
+    assert rc2.decrypt_cbc(secret, secret[:8], encryptor.update(data) + encryptor.finalize()) == data
 
 
 @settings(max_examples=30)
 @given(st.data())
 def test_a_damaged_pfx_is_refused_or_opens(data: Any) -> None:
-    octets = bytearray(certificate_files.as_pfx(key(), CHAIN).reveal())
+    content = bytearray(certificate_files.as_pfx(key(), CHAIN).reveal())
     for _ in range(data.draw(st.integers(1, 3))):
-        octets[data.draw(st.integers(0, len(octets) - 1))] = data.draw(st.integers(0, 255))
+        content[data.draw(st.integers(0, len(content) - 1))] = data.draw(st.integers(0, 255))
     try:
-        pfx.load(bytes(octets), "")
+        pfx.load(bytes(content), "")
     except InvalidField as refused:
         assert refused.metadata["field"] in {"value", "pwd"}
 

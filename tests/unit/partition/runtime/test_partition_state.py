@@ -90,17 +90,17 @@ def test_keys_that_arrive_while_peers_are_asked_are_not_forgotten(harness, offic
     """G1: a quorum hands over the keys while the search is blocked on a peer, which then has none."""
     harness.store_header(officers)
     harness.search(0)
-    asked, release = threading.Event(), threading.Event()
+    called, release = threading.Event(), threading.Event()
 
     def slow_peer() -> None:
-        asked.set()
+        called.set()
         assert release.wait(60)
 
     harness.peers = slow_peer
     search = threading.Thread(target=harness.search, args=(60,))
     search.start()
     try:
-        assert asked.wait(60)
+        assert called.wait(60)
         harness.partition.lifecycle.adopt(harness.keys, "quorum")
         assert harness.partition.state is PartitionState.SERVING
     finally:

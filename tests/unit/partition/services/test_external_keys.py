@@ -74,7 +74,7 @@ SERVICE = "/mhsm.external_keys.v1.ExternalKeyManagerService/"
 
 
 @pytest.fixture(autouse=True)
-def patience(monkeypatch: pytest.MonkeyPatch) -> None:
+def long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Raise the timeouts for busy machines; deliberately slow servers still exceed them."""
     monkeypatch.setattr(limits, "EXTERNAL_KEY_ANSWER_SECONDS", 20.0)
     monkeypatch.setattr(limits, "EXTERNAL_KEY_CONNECT_SECONDS", 20.0)
@@ -106,10 +106,12 @@ class Pool:
     def create(self, name: str, external_key_id: str, vault: str = "") -> ObjectVersion:
         call = call_of(USER, "/mhsm.keys.v1.KeyService/CreateKey")
         call.vault = vault
-        made: list[Any] = []
-        request: Request[Any] = Request(lambda: None, b"", made.append, lambda _: b"", lambda _: made[-1])
+        created: list[Any] = []
+        request: Request[Any] = Request(
+            lambda: None, b"", created.append, lambda _: b"", lambda _: created[-1]
+        )
         self.keys.create(call, NewVersion(KeyReference(oid(name)), external_key_id=external_key_id), request)
-        version: ObjectVersion = made[-1].version
+        version: ObjectVersion = created[-1].version
         return version
 
     def wrap(self, name: str, algorithm: str, *keys: bytes) -> list[bytes]:
@@ -140,18 +142,18 @@ def manager(pool: Pool, external: dict[str, Key]) -> Iterator[ExternalKeyManager
         yield running
 
 
-def asked(
-    manager: ExternalKeyManager, monkeypatch: pytest.MonkeyPatch, meanwhile: Callable[[], None]
+def run_during_wrap(
+    manager: ExternalKeyManager, monkeypatch: pytest.MonkeyPatch, action: Callable[[], None]
 ) -> None:
     """Run a callback during the external key manager's first wrap or unwrap request."""
-    answer, done = manager.answer, list[None]()
+    original, done = manager.answer, list[None]()
 
-    def answered(path: str, question: Mapping[str, Any]) -> Mapping[str, Any]:
+    def respond(path: str, question: Mapping[str, Any]) -> Mapping[str, Any]:
         if path.endswith("wrapkey") and not done:
-            done.append(meanwhile())
-        return answer(path, question)
+            done.append(action())
+        return original(path, question)
 
-    monkeypatch.setattr(manager, "answer", answered)
+    monkeypatch.setattr(manager, "answer", respond)
 
 
 @pytest.mark.parametrize(
@@ -162,18 +164,20 @@ def test_external_key_is_used_at_the_external_key_manager(
     pool: Pool, manager: ExternalKeyManager, external: dict[str, Key], key: str, algorithm: str
 ) -> None:
     """G3: none of the key's material is in the pool."""
-    made = pool.create("a", key)
-    assert (made.key.external_key_id, made.key.key_operations) == (
+    created = pool.create("a", key)
+    assert (created.key.external_key_id, created.key.key_operations) == (
         key,
         (KeyOperation.WRAP_KEY, KeyOperation.UNWRAP_KEY),
     )
     (wrapped,) = pool.wrap("a", algorithm)
     assert pool.unwrap("a", algorithm, wrapped) == [SECRET]
-    assert len(pool.served.serving.open_material(made)) == 0
-    kind, body = codec.encode(made)
-    assert codec.decode(kind, body) == made
+    assert len(pool.served.serving.open_material(created)) == 0
+    kind, body = codec.encode(created)
+    assert codec.decode(kind, body) == created
     record = pool.served.replica.state.get(("key", "a"))
-    backup = contents.serialize_part(pool.served.serving.keyring(), [StoredKey(cast("Any", record), (made,))])
+    backup = contents.serialize_part(
+        pool.served.serving.keyring(), [StoredKey(cast("Any", record), (created,))]
+    )
     (restored,) = contents.parse_part(pool.served.serving.keyring(), backup)
     assert cast("StoredKey", restored).versions[0].key.external_key_id == key
     manager.keys.clear()
@@ -202,10 +206,10 @@ def test_result_is_withheld_if_a_concurrent_change_forbids_it(
         (disconnect, NotFresh),
         (take_the_role, PermissionDenied),
     ]
-    for change, refusal in changes:
+    for change, error_type in changes:
         before = {name: state.get(name) for name in state.names()}
-        asked(manager, monkeypatch, change)
-        with pytest.raises(refusal):
+        run_during_wrap(manager, monkeypatch, change)
+        with pytest.raises(error_type):
             pool.wrap("a", "A256KW")
         state.apply(before)
         assert pool.wrap("a", "A256KW")
@@ -282,8 +286,8 @@ def test_the_connection_may_use_a_private_endpoint(pool: Pool, manager: External
     """The endpoint is an alias for the host and cannot be deleted while the connection uses it."""
     endpoints = ExternalEndpoints(pool.partition)
     call = call_of(ADMINISTRATOR, SERVICE + "CreateEkmPrivateEndpoint")
-    made = endpoints.create(call, "near", manager.host)
-    assert endpoints.change_of(call, made.job_id) == made
+    created = endpoints.create(call, "near", manager.host)
+    assert endpoints.change_of(call, created.job_id) == created
     pool.keys.update_connection(
         call, lambda _: Connection("near", [manager.server_ca_certificate], private_endpoint=True)
     )
@@ -431,9 +435,9 @@ class Misbehaving:
                 plain, _ = self._listener.accept()
             except OSError:
                 return
-            threading.Thread(target=self._answer, args=(plain,), daemon=True).start()
+            threading.Thread(target=self._respond, args=(plain,), daemon=True).start()
 
-    def _answer(self, plain: socket.socket) -> None:
+    def _respond(self, plain: socket.socket) -> None:
         try:
             with self._context.wrap_socket(plain, server_side=True) as connection:
                 connection.recv(65_536)
@@ -457,8 +461,8 @@ def misbehaving(
         server.close()
 
 
-def says(octets: bytes) -> Callable[[Misbehaving, ssl.SSLSocket], None]:
-    return lambda _, connection: connection.sendall(octets)
+def sends(data: bytes) -> Callable[[Misbehaving, ssl.SSLSocket], None]:
+    return lambda _, connection: connection.sendall(data)
 
 
 def is_silent(server: Misbehaving, _: ssl.SSLSocket) -> None:
@@ -479,21 +483,21 @@ def http(status: str, body: bytes) -> bytes:
 
 
 @pytest.mark.parametrize(
-    ("behave", "refusal", "words"),
+    ("behave", "error_type", "words"),
     [
         (is_silent, ExternalKeyManagerUnavailable, "not respond in time"),
         (drips, ExternalKeyManagerUnavailable, "not respond in time"),
-        (says(b""), ExternalKeyManagerUnavailable, "not a valid external key manager"),
-        (says(b"\x00\xff" * 100), ExternalKeyManagerUnavailable, "not a valid external key manager"),
-        (says(b"x" * 200_000), ExternalKeyManagerUnavailable, "too long"),
-        (says(http("200 OK", b"[1]")), ExternalKeyManagerUnavailable, "not a valid external key manager"),
-        (says(http("200 OK", b"{}")), ExternalKeyManagerUnavailable, "EKM proxy API"),
-        (says(http("200 OK", b'{"api_version":1}')), ExternalKeyManagerUnavailable, "EKM proxy API"),
-        (says(http("302 Found", b"{}")), ExternalKeyManagerUnavailable, "not a valid external key manager"),
-        (says(http("503 Later", b"")), ExternalKeyManagerUnavailable, "503"),
-        (says(http("429 Later", b"{}")), ExternalKeyManagerUnavailable, "429"),
-        (says(http("403 No", b'{"code":"KeyDisabled"}')), ExternalKeyManagerRefused, "403, KeyDisabled"),
-        (says(http("403 No", b'{"code":"<b>\\n"}')), ExternalKeyManagerRefused, "403, no code"),
+        (sends(b""), ExternalKeyManagerUnavailable, "not a valid external key manager"),
+        (sends(b"\x00\xff" * 100), ExternalKeyManagerUnavailable, "not a valid external key manager"),
+        (sends(b"x" * 200_000), ExternalKeyManagerUnavailable, "too long"),
+        (sends(http("200 OK", b"[1]")), ExternalKeyManagerUnavailable, "not a valid external key manager"),
+        (sends(http("200 OK", b"{}")), ExternalKeyManagerUnavailable, "EKM proxy API"),
+        (sends(http("200 OK", b'{"api_version":1}')), ExternalKeyManagerUnavailable, "EKM proxy API"),
+        (sends(http("302 Found", b"{}")), ExternalKeyManagerUnavailable, "not a valid external key manager"),
+        (sends(http("503 Later", b"")), ExternalKeyManagerUnavailable, "503"),
+        (sends(http("429 Later", b"{}")), ExternalKeyManagerUnavailable, "429"),
+        (sends(http("403 No", b'{"code":"KeyDisabled"}')), ExternalKeyManagerRefused, "403, KeyDisabled"),
+        (sends(http("403 No", b'{"code":"<b>\\n"}')), ExternalKeyManagerRefused, "403, no code"),
     ],
 )
 def test_misbehaving_key_manager_causes_a_typed_error(
@@ -501,7 +505,7 @@ def test_misbehaving_key_manager_causes_a_typed_error(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     behave: Callable[[Misbehaving, ssl.SSLSocket], None],
-    refusal: type[MHSMError],
+    error_type: type[MHSMError],
     words: str,
 ) -> None:
     """G8: the error is definite because the request changes nothing, and a slow server holds no thread."""
@@ -509,7 +513,7 @@ def test_misbehaving_key_manager_causes_a_typed_error(
         monkeypatch.setattr(limits, "EXTERNAL_KEY_ANSWER_SECONDS", 0.25)
     with misbehaving(tmp_path, behave) as server:
         pool.connect(server.host, server.authority)
-        with pytest.raises(refusal, match=words) as refused:
+        with pytest.raises(error_type, match=words) as refused:
             pool.keys.check(call_of(ADMINISTRATOR, SERVICE + "CheckEkmConnection"))
     assert refused.value.definite
 
@@ -551,12 +555,12 @@ def test_calls_waiting_for_the_key_manager_release_their_slots(
     pool.create("a", "aes")
     arrived, release = threading.Semaphore(0), threading.Event()
     paused: list[str] = []
-    answer = manager.answer
+    original = manager.answer
 
     def slow(path: str, question: Mapping[str, Any]) -> Mapping[str, Any]:
         arrived.release()
         release.wait(60)
-        return answer(path, question)
+        return original(path, question)
 
     monkeypatch.setattr(manager, "answer", slow)
     place = SimpleNamespace(pause=lambda: paused.append("pause"), resume=lambda: paused.append("resume"))

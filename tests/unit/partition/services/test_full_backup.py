@@ -48,18 +48,18 @@ SEALED = SealedMaterial(1, b"", b"")
 HERE, THERE = (PoolKeys.generate(pool * 32, 1, SecretBytes(os.urandom(32))) for pool in "ab")
 
 
-def key(key_id: str, versions: int = 1, octets: int = 32, **facts: object) -> list[Record]:
+def key(key_id: str, versions: int = 1, size: int = 32, **facts: object) -> list[Record]:
     """Return the records of a key or other object, with distinct material in each version."""
     ids = tuple(f"{number:032x}" for number in range(versions))
     payload = payload_for(key_id)
     if isinstance(payload, KeyPayload):
         policy = KeyReleasePolicy(b"{}", immutable=True)
         payload = replace(payload, public_key_der=b"p", exportable=True, release_policy=policy)
-    made = [ObjectVersion(oid(key_id), one, payload, SEALED, True, 1, 2, 3, 4, {"a": "b"}) for one in ids]
-    sealed = (seal_material(HERE, oid(key_id), one, payload, SecretBytes(os.urandom(octets))) for one in ids)
+    created = [ObjectVersion(oid(key_id), one, payload, SEALED, True, 1, 2, 3, 4, {"a": "b"}) for one in ids]
+    sealed = (seal_material(HERE, oid(key_id), one, payload, SecretBytes(os.urandom(size))) for one in ids)
     return [
         ObjectRecord(oid(key_id), ids, **facts),  # type: ignore[arg-type]
-        *(replace(one, sealed_material=material) for one, material in zip(made, sealed, strict=True)),
+        *(replace(one, sealed_material=material) for one, material in zip(created, sealed, strict=True)),
     ]
 
 

@@ -11,38 +11,38 @@ from mhsm.keys.v1 import keys_pb2
 from mhsm.roles.v1 import roles_pb2
 from tests.support.served import call_of
 
-MADE, NEVER_MADE = "a" * 32, "b" * 32
+CREATED, NEVER_CREATED = "a" * 32, "b" * 32
 
 
 @pytest.mark.parametrize(
-    ("answer", "role", "noted"),
+    ("response", "role", "noted"),
     [
-        (keys_pb2.RotateKeyResponse(key=keys_pb2.Key(name=f"keys/k/versions/{MADE}")), None, "keyVersion"),
+        (keys_pb2.RotateKeyResponse(key=keys_pb2.Key(name=f"keys/k/versions/{CREATED}")), None, "keyVersion"),
         (
-            roles_pb2.CreateRoleAssignmentResponse(role_assignment=roles_pb2.RoleAssignment(name=MADE)),
-            RoleChange("role", NEVER_MADE),
+            roles_pb2.CreateRoleAssignmentResponse(role_assignment=roles_pb2.RoleAssignment(name=CREATED)),
+            RoleChange("role", NEVER_CREATED),
             "roleAssignment",
         ),
         (
             roles_pb2.CreateRoleDefinitionResponse(
-                role_definition=roles_pb2.RoleDefinition(role_definition_id=MADE)
+                role_definition=roles_pb2.RoleDefinition(role_definition_id=CREATED)
             ),
-            RoleChange(NEVER_MADE),
+            RoleChange(NEVER_CREATED),
             "roleDefinitionId",
         ),
     ],
     ids=["version", "assignment", "definition"],
 )
 def test_retry_is_audited_with_the_ids_of_the_first_attempt(
-    answer: Message, role: RoleChange | None, noted: str
+    response: Message, role: RoleChange | None, noted: str
 ) -> None:
     request = convert.mutation(
         call_of("client/a", "/mhsm.keys.v1.KeyService/RotateKey"),
         keys_pb2.RotateKeyRequest(),
-        type(answer),
-        lambda _: answer,
+        type(response),
+        lambda _: response,
     )
-    record = Operation("Any", "client/a", key_version="" if role else NEVER_MADE, role=role)
-    assert request.replay(record, answer.SerializeToString()) == answer
-    assert f'"{noted}":"{MADE}"'.encode() in record.record()
-    assert NEVER_MADE.encode() not in record.record()
+    record = Operation("Any", "client/a", key_version="" if role else NEVER_CREATED, role=role)
+    assert request.replay(record, response.SerializeToString()) == response
+    assert f'"{noted}":"{CREATED}"'.encode() in record.record()
+    assert NEVER_CREATED.encode() not in record.record()

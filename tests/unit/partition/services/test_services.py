@@ -65,13 +65,13 @@ def test_oversized_batch_is_rejected_before_its_items_are_read(
     partition: Any = SimpleNamespace(serving=lambda: served.serving)
     nothing = cast("Any", None)
     service = CryptoService(Crypto(partition), nothing, nothing)
-    looked_at: list[object] = []
-    monkeypatch.setattr(crypto_service, "Plaintext", lambda *fields: looked_at.append(fields))
+    inspected: list[object] = []
+    monkeypatch.setattr(crypto_service, "Plaintext", lambda *fields: inspected.append(fields))
     items = [crypto_pb2.Plaintext()] * (limits.BATCH_ITEMS_MAX + 1)
     request = crypto_pb2.EncryptRequest(name="keys/a", algorithm="A256GCM", items=items)
     with pytest.raises(PayloadTooLarge):
         service.Encrypt(request, call_of(WHO, "/mhsm.crypto.v1.CryptoService/Encrypt"))
-    assert looked_at == []
+    assert inspected == []
 
 
 def test_committed_change_succeeds_even_if_the_token_expires_meanwhile(

@@ -31,7 +31,7 @@ def pool_of(epoch: int) -> PoolRecord:
 
 
 @dataclass
-class Story:
+class StoreHistory:
     """A store in epoch 2, with the old and new keys and its earlier content."""
 
     old: PoolKeys
@@ -40,25 +40,25 @@ class Story:
     head: Head = field(default_factory=lambda: Head(0, chain.genesis_digest(POOL_ID), b""))
     store: Puts = field(default_factory=dict)
     before: Puts = field(default_factory=dict)
-    made: list[Transaction] = field(default_factory=list)
+    transactions: list[Transaction] = field(default_factory=list)
 
     def commit(self, changes: dict[RecordName, Record | None], header: bytes = b"") -> None:
         self.add(chain.build_transaction(self.new, 0, self.head, self.table, changes, [b"audit"], header))
 
-    def add(self, made: Transaction) -> None:
-        self.made.append(made)
-        self.store.update(made.puts)
-        records = [(k, v) for k, v in made.puts.items() if k.startswith(chain.RECORD_PREFIX)]
+    def add(self, transaction: Transaction) -> None:
+        self.transactions.append(transaction)
+        self.store.update(transaction.puts)
+        records = [(k, v) for k, v in transaction.puts.items() if k.startswith(chain.RECORD_PREFIX)]
         self.table.update((bytes.fromhex(k.split("/")[1]), chain.value_digest(v)) for k, v in records)
-        self.table.update((bytes.fromhex(k.split("/")[1]), b"") for k in made.deletes)
-        self.head = chain.read_head(self.new, made.puts[chain.HEAD_KEY])
+        self.table.update((bytes.fromhex(k.split("/")[1]), b"") for k in transaction.deletes)
+        self.head = chain.read_head(self.new, transaction.puts[chain.HEAD_KEY])
         self.new = self.new.at_epoch(self.head.epoch)
 
     def replica(self, keys: PoolKeys | None = None) -> Replica:
         """Return a replica that has applied all transactions in order."""
         replica = Replica(keys or copy_of(self.new, 1), 0, 1)
-        for revision, made in enumerate(self.made, start=2):
-            replica.apply(revision_of(made.puts, revision))
+        for revision, transaction in enumerate(self.transactions, start=2):
+            replica.apply(revision_of(transaction.puts, revision))
         return replica
 
 
@@ -72,14 +72,16 @@ def revision_of(puts: Puts, revision: int = 100) -> Revision:
 
 def forge(
     keys: PoolKeys,
-    story: Story,
+    history: StoreHistory,
     changes: dict[RecordName, Record | None] | None = None,
     audit: Sequence[bytes] = (b"audit",),
     header: bytes = b"",
 ) -> Puts:
     """Return the writes of a transaction that the holder of these keys appends to the chain."""
-    made = chain.build_transaction(keys, 0, story.head, story.table, changes or MALLORY, audit, header)
-    return dict(made.puts)
+    transaction = chain.build_transaction(
+        keys, 0, history.head, history.table, changes or MALLORY, audit, header
+    )
+    return dict(transaction.puts)
 
 
 def resigned(keys: PoolKeys, puts: Puts, epoch: int, change: Callable[[record_pb2.LogEntry], None]) -> Puts:
@@ -97,5 +99,5 @@ def resigned(keys: PoolKeys, puts: Puts, epoch: int, change: Callable[[record_pb
     return {**puts, slot: value, chain.HEAD_KEY: head.SerializeToString(deterministic=True)}
 
 
-def digest_of(made: Transaction) -> bytes:
-    return chain.value_digest(made.puts[chain.log_key(made.sequence)])
+def digest_of(transaction: Transaction) -> bytes:
+    return chain.value_digest(transaction.puts[chain.log_key(transaction.sequence)])

@@ -102,7 +102,7 @@ def genesis(pool_id: str = POOL) -> Head:
 def history(keys: PoolKeys, length: int = 4) -> tuple[list[chain.Transaction], Replica]:
     """Return consecutive transactions and a replica that has applied them."""
     replica = Replica(keys, 0, 1)
-    made = []
+    transactions = []
     for number in range(length):
         changes: dict[RecordName, Record | None]
         record: Record = PoolRecord() if number == 0 else ObjectRecord(oid(f"key-{number}"), ("a" * 32,))
@@ -111,8 +111,8 @@ def history(keys: PoolKeys, length: int = 4) -> tuple[list[chain.Transaction], R
             keys, 0, replica.head, replica.snapshot.table, changes, [b"audit"]
         )
         replica.apply(revision_of(transaction, number + 2))
-        made.append(transaction)
-    return made, replica
+        transactions.append(transaction)
+    return transactions, replica
 
 
 def revision_of(transaction: chain.Transaction, revision: int) -> Revision:
@@ -127,9 +127,9 @@ def entry_of(transaction: chain.Transaction) -> bytes:
 
 def test_a_transaction_follows_its_head(keys: PoolKeys) -> None:
     """G6, positive control: head, entry and link of an honest transaction."""
-    made, _ = history(keys)
+    transactions, _ = history(keys)
     position = genesis()
-    for transaction in made:
+    for transaction in transactions:
         entry = chain.read_log_entry(keys, entry_of(transaction))
         chain.check_link(position, entry)
         position = chain.read_head(keys, transaction.puts[chain.HEAD_KEY])
@@ -139,10 +139,10 @@ def test_a_transaction_follows_its_head(keys: PoolKeys) -> None:
 
 def test_entry_links_only_to_its_predecessor(keys: PoolKeys) -> None:
     """G6: covers entries that are skipped, duplicated, reordered, or from another branch or pool."""
-    made, _ = history(keys)
+    transactions, _ = history(keys)
     branch, _ = history(keys)  # the same records: only random ids and nonces differ
-    heads = [genesis(), *(chain.read_head(keys, one.puts[chain.HEAD_KEY]) for one in made)]
-    entries = [chain.read_log_entry(keys, entry_of(one)) for one in made]
+    heads = [genesis(), *(chain.read_head(keys, one.puts[chain.HEAD_KEY]) for one in transactions)]
+    entries = [chain.read_log_entry(keys, entry_of(one)) for one in transactions]
     for row, head in enumerate(heads):
         for column, entry in enumerate(entries):
             if row == column:
@@ -160,8 +160,8 @@ def test_entry_links_only_to_its_predecessor(keys: PoolKeys) -> None:
 @settings(max_examples=100, deadline=None)
 def test_modified_head_or_entry_is_detected(keys: PoolKeys, data: st.DataObject) -> None:
     """G6: the MACs cover every byte of a head and of an entry."""
-    made, _ = history(keys, 2)
-    head, entry = made[1].puts[chain.HEAD_KEY], entry_of(made[1])
+    transactions, _ = history(keys, 2)
+    head, entry = transactions[1].puts[chain.HEAD_KEY], entry_of(transactions[1])
     for value, read in ((head, chain.read_head), (entry, chain.read_log_entry)):
         position = data.draw(st.integers(0, len(value) - 1))
         change = data.draw(st.integers(1, 255))
@@ -186,11 +186,11 @@ def head_of(keys: PoolKeys, label: bytes, body: bytes, digest: bytes) -> bytes:
 
 def test_heads_and_entries_of_another_pool_are_rejected(keys: PoolKeys) -> None:
     """G6: covers another pool's keys and a MAC with the wrong label."""
-    (made, *_), _ = history(PoolKeys.generate(POOL, 1, SecretBytes(bytes(32))), 1)
+    (transactions, *_), _ = history(PoolKeys.generate(POOL, 1, SecretBytes(bytes(32))), 1)
     with pytest.raises(Tampered, match="the head of the chain does not have a valid MAC"):
-        chain.read_head(keys, made.puts[chain.HEAD_KEY])
+        chain.read_head(keys, transactions.puts[chain.HEAD_KEY])
     with pytest.raises(Tampered, match="a log entry does not have a valid MAC"):
-        chain.read_log_entry(keys, entry_of(made))
+        chain.read_log_entry(keys, entry_of(transactions))
     digest = b"d" * 32
     body = (1).to_bytes(4, "big") + (5).to_bytes(8, "big") + digest
     assert chain.read_head(keys, head_of(keys, b"mhsm/head/v1", body, digest)).sequence == 5
@@ -201,20 +201,23 @@ def test_heads_and_entries_of_another_pool_are_rejected(keys: PoolKeys) -> None:
 
 def test_replica_applies_each_transaction_once_and_in_order(keys: PoolKeys) -> None:
     """G6: covers lost, duplicated and reordered events, and records that do not belong to the transaction."""
-    made, done = history(keys)
+    transactions, done = history(keys)
     for wrong in ((1,), (0, 2), (0, 1, 1), (0, 1, 0)):
         replica = Replica(keys, 0, 1)
         with pytest.raises(Tampered):
             for revision, number in enumerate(wrong, start=2):
-                replica.apply(revision_of(made[number], revision))
-    more, fewer = dict(made[1].puts), dict(made[1].puts)
+                replica.apply(revision_of(transactions[number], revision))
+    more, fewer = dict(transactions[1].puts), dict(transactions[1].puts)
     record = next(key for key in more if key.startswith(chain.RECORD_PREFIX))
     more[chain.record_key(b"x" * 32)] = more[record]
     del fewer[record]
-    other = {**made[1].puts, record: made[2].puts[next(k for k in made[2].puts if k.startswith("record/"))]}
+    other = {
+        **transactions[1].puts,
+        record: transactions[2].puts[next(k for k in transactions[2].puts if k.startswith("record/"))],
+    }
     for puts in (more, fewer, other):
         replica = Replica(keys, 0, 1)
-        replica.apply(revision_of(made[0], 2))
+        replica.apply(revision_of(transactions[0], 2))
         root = replica.snapshot.table.root()
         with pytest.raises(Tampered):
             replica.apply(Revision(3, tuple(KeyValue(key, value) for key, value in puts.items())))
@@ -237,26 +240,28 @@ def test_response_is_sent_only_if_its_reads_are_still_current(keys: PoolKeys) ->
         replica.apply(revision_of(transaction, revision))
         revision += 1
 
-    def answered(changing: int, lease_seconds: float = 60.0) -> tuple[object, int]:
+    def respond(changing: int, lease_seconds: float = 60.0) -> tuple[object, int]:
         replica._fresh_until = boot_time() + 60
-        made: list[object] = []
+        computed: list[object] = []
 
         def compute(value: object) -> object:
-            made.append(value)
-            if len(made) <= changing:
+            computed.append(value)
+            if len(computed) <= changing:
                 change()
             replica._fresh_until = boot_time() + lease_seconds
             return value
 
-        answer = replica.respond(lambda view: view.get(name), compute, Deadline.after(5), "it kept changing")
-        return answer, len(made)
+        response = replica.respond(
+            lambda view: view.get(name), compute, Deadline.after(5), "it kept changing"
+        )
+        return response, len(computed)
 
     for changing in (0, 1, 3):
-        assert answered(changing) == (replica.state.get(name), changing + 1)
+        assert respond(changing) == (replica.state.get(name), changing + 1)
     with pytest.raises(NotFresh, match="it kept changing"):
-        answered(1000)
+        respond(1000)
     with pytest.raises(NotFresh):
-        answered(0, lease_seconds=-1.0)
+        respond(0, lease_seconds=-1.0)
 
 
 def test_limit_error_waits_until_all_counted_records_are_stable(keys: PoolKeys) -> None:
@@ -279,10 +284,10 @@ def test_limit_error_waits_until_all_counted_records_are_stable(keys: PoolKeys) 
         replica._fresh_until = boot_time() + 60
         with pytest.raises(expected):
             replica.read(full, Deadline.after(0.2 if renewed else 60))
-        reads, refusal = {object_name(oid("other"))}, LimitExceeded("")
-        assert replica.awaited(replica.snapshot, reads, refusal) == replica.head.sequence
+        reads, error = {object_name(oid("other"))}, LimitExceeded("")
+        assert replica.awaited(replica.snapshot, reads, error) == replica.head.sequence
         assert (
-            replica.awaited(replica.snapshot, reads, refusal) <= replica._tracker.stable_sequence
+            replica.awaited(replica.snapshot, reads, error) <= replica._tracker.stable_sequence
         ) is not renewed
 
 
@@ -302,7 +307,7 @@ def test_a_cached_read_is_repeated_after_its_record_changes(keys: PoolKeys) -> N
 
 def test_a_replica_keeps_nothing_of_a_removed_record(keys: PoolKeys) -> None:
     """Memory does not grow as keys are created and purged, and a purged name can be reused."""
-    made, replica = history(keys)
+    transactions, replica = history(keys)
     record = ObjectRecord(oid("key-3"), ("a" * 32,))
     for number in range(4):
         change: dict[RecordName, Record | None] = {name_of(record): record if number % 2 else None}
@@ -311,7 +316,7 @@ def test_a_replica_keeps_nothing_of_a_removed_record(keys: PoolKeys) -> None:
         )
         replica.apply(revision_of(transaction, 10 + number))
         assert (replica.state.get(name_of(record)) is not None) is bool(number % 2)
-        assert len(replica._names) == len(made) - 1 + number % 2
+        assert len(replica._names) == len(transactions) - 1 + number % 2
 
 
 @pytest.mark.parametrize(

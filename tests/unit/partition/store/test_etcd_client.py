@@ -34,17 +34,17 @@ def client(store: StoreSettings, monkeypatch: pytest.MonkeyPatch) -> Iterator[Et
     monkeypatch.setattr(etcd_client, "CALL_SECONDS", 20.0)
     bounded = (*etcd_client.CHANNEL_OPTIONS, ("grpc.max_receive_message_length", REPLY_BYTES_MAX))
     monkeypatch.setattr(etcd_client, "CHANNEL_OPTIONS", bounded)
-    with contextlib.closing(EtcdClient(store)) as made:
-        yield made
+    with contextlib.closing(EtcdClient(store)) as client:
+        yield client
 
 
 def write(client: EtcdClient, name: str) -> list[int]:
     """Write more than fits in one response, in revisions of three keys each, and return the revisions."""
     revisions = []
     for _ in range(REVISIONS):
-        answer = client.transact(None, None, {f"{name}/{key}": value for key, value in enumerate(VALUES)})
-        assert isinstance(answer, Committed)
-        revisions.append(answer.revision)
+        response = client.transact(None, None, {f"{name}/{key}": value for key, value in enumerate(VALUES)})
+        assert isinstance(response, Committed)
+        revisions.append(response.revision)
     return revisions
 
 
@@ -77,13 +77,13 @@ VERSIONS = [f"many/{number}" for number in range(3 * (limits.VAULT_VERSIONS_MAX 
 
 def test_as_many_records_as_a_certificate_has_are_one_revision(client: EtcdClient) -> None:
     """G1: otherwise its purge, or a restore that must remove it, would fail and be retried forever."""
-    made = client.transact(None, None, dict.fromkeys(VERSIONS, b"made"), read_key="many/0")
-    assert isinstance(made, Committed)
-    assert made.read == b"made"
+    result = client.transact(None, None, dict.fromkeys(VERSIONS, b"made"), read_key="many/0")
+    assert isinstance(result, Committed)
+    assert result.read == b"made"
     assert client.load("many/", "many0")[1] == dict.fromkeys(VERSIONS, b"made")
     gone = client.transact("many/0", b"made", {"many": b""}, VERSIONS)
     assert isinstance(gone, Committed)
-    assert gone.revision == made.revision + 1
+    assert gone.revision == result.revision + 1
     assert client.load("many/", "many0")[1] == {}
 
 

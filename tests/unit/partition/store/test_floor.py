@@ -13,7 +13,7 @@ from hsm_pool.partition.core.commands import AdmitPartition
 from hsm_pool.partition.core.model import POOL
 from hsm_pool.partition.core.state import State
 from hsm_pool.partition.store.replica import Replica
-from tests.support.renewing_replicas import EVERYBODY, Store, drains, frozen_boot_clock
+from tests.support.renewing_replicas import ALL_PARTITIONS, Store, drains, frozen_boot_clock
 
 
 @pytest.fixture
@@ -28,7 +28,7 @@ def test_all_three_serve_and_one_may_be_drained(clock: list[float]) -> None:
     assert all(partition.lease_remaining() for partition in store.partitions)
     clock[0] += limits.RENEWAL_SECONDS
     store.renew_all(rounds=1)
-    assert [partition.serving() for partition in store.partitions] == [EVERYBODY] * 3
+    assert [partition.serving() for partition in store.partitions] == [ALL_PARTITIONS] * 3
     assert drains(store.partitions[0], store.partitions[0].serving())
 
 
@@ -44,7 +44,7 @@ def test_a_partition_whose_clock_is_off_does_not_count_for_the_floor(clock: list
         assert partition.serving() == {0, 1}
         assert not drains(partition, partition.serving())
         # Anything that waits for all leases to end must still assume that it holds one.
-        assert partition.lease_holders() == EVERYBODY
+        assert partition.lease_holders() == ALL_PARTITIONS
     admit = AdmitPartition(1, 2, 2, 0, store.partitions[0].serving())
     assert 2 in membership.apply(admit, State())[POOL].admissions, "what does not serve can be replaced"
 
@@ -83,7 +83,7 @@ def test_a_renewal_of_an_unknown_time_does_not_count_for_the_floor(clock: list[f
     for _ in range(2):
         store.commit(store.renewal(0), to=(0, 1))
         store.commit(store.renewal(1), to=(0, 1))
-    assert store.partitions[0].lease_holders() == EVERYBODY
+    assert store.partitions[0].lease_holders() == ALL_PARTITIONS
     assert store.partitions[0].serving() == {0, 1}
     assert not drains(store.partitions[0], store.partitions[0].serving())
 
@@ -123,7 +123,7 @@ def test_a_renewal_of_an_older_firmware_counts_as_before(clock: list[float]) -> 
             if index == 2:
                 renewal.ClearField("lease_remaining_ms")
             store.commit(renewal)
-    assert store.partitions[0].serving() == EVERYBODY
+    assert store.partitions[0].serving() == ALL_PARTITIONS
 
 
 def test_newly_started_partition_waits_for_its_peers_renewals(clock: list[float]) -> None:
@@ -132,7 +132,7 @@ def test_newly_started_partition_waits_for_its_peers_renewals(clock: list[float]
     store.renew_all()
     store.partitions[0] = started = store.started(0)
     store.commit(store.renewal(0))
-    assert (started.serving(), started.lease_holders()) == ({0}, EVERYBODY)
+    assert (started.serving(), started.lease_holders()) == ({0}, ALL_PARTITIONS)
 
     with ThreadPoolExecutor(1) as waiting:
         with started._condition:  # so that it waits before any renewal arrives
@@ -141,7 +141,7 @@ def test_newly_started_partition_waits_for_its_peers_renewals(clock: list[float]
         until_it_waits(started)
         for index in (1, 2):
             store.commit(store.renewal(index))
-        assert awaited.result(30) == EVERYBODY
+        assert awaited.result(30) == ALL_PARTITIONS
 
 
 def until_it_waits(replica: Replica) -> None:

@@ -144,20 +144,20 @@ class Partitions:
 
     def write(self, places: Sequence[int], count: int) -> list[str]:
         """Run one writer per given partition, each creating keys in sequence, and return all key names."""
-        made: list[str] = []
+        written: list[str] = []
 
         def run(writer: int, place: int) -> None:
             for number in range(count):
                 name = f"k-{writer}-{number}"
                 self.committers[place].submit(Mutation(create(name, 1)), Deadline.after(120))
-                made.append(name)
+                written.append(name)
 
         writers = [threading.Thread(target=run, args=pair) for pair in enumerate(places)]
         for writer in writers:
             writer.start()
         for writer in writers:
             writer.join()
-        return made
+        return written
 
     def close(self) -> None:
         for running in self.committers:
@@ -179,20 +179,20 @@ def partitions(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Parti
 @pytest.mark.parametrize("partitions", [0.2], indirect=True)
 def test_concurrent_writers_lose_nothing_when_responses_are_lost(partitions: Partitions) -> None:
     """G1: conflicts are retried and unknown outcomes are resolved, so each key exists exactly once."""
-    made = partitions.write([0, 1, 2] * (WRITERS // 3), 8)
-    assert len(made) == 8 * WRITERS
+    written = partitions.write([0, 1, 2] * (WRITERS // 3), 8)
+    assert len(written) == 8 * WRITERS
     for replica in partitions.replicas:
-        until(lambda state=replica.state: state.key_count() == len(made), 60, "a partition with all keys")
-        assert all(replica.state.get(object_name(oid(name))) for name in made)
+        until(lambda state=replica.state: state.key_count() == len(written), 60, "a partition with all keys")
+        assert all(replica.state.get(object_name(oid(name))) for name in written)
     assert not partitions.tampered
 
 
 @pytest.mark.parametrize("partitions", [0.0], indirect=True)
 def test_concurrent_writes_at_one_partition_are_batched(partitions: Partitions) -> None:
     """Each transaction costs a renewal from every partition, so writes must share transactions."""
-    made = partitions.write([0] * WRITERS, 20)
-    assert len(made) == 20 * WRITERS
-    assert partitions.store.committed <= len(made) / 2
+    written = partitions.write([0] * WRITERS, 20)
+    assert len(written) == 20 * WRITERS
+    assert partitions.store.committed <= len(written) / 2
 
 
 @pytest.mark.parametrize("partitions", [0.0], indirect=True)
@@ -273,17 +273,17 @@ def test_unwritable_disk_only_suspends_the_lease(
     partitions: Partitions, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """G1 regression: the process exited, locking an attended pool if it was the last. It now recovers."""
-    asked = threading.Event()
+    called = threading.Event()
 
     def fails(*_: object) -> None:
-        asked.set()
+        called.set()
         raise OSError(errno.ENOSPC, "No space left on device")
 
     replica = partitions.replicas[0]
     with monkeypatch.context() as broken:
         broken.setattr(partitions.followers[0]._state, "write_head", fails)
         partitions.write([1], 1)
-        assert asked.wait(60)
+        assert called.wait(60)
         until(lambda: not replica.lease_remaining(), 60, "the end of the lease")
     until(replica.lease_remaining, 20, "a lease again")
 

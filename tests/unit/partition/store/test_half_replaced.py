@@ -24,7 +24,7 @@ from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import PoolKeys
 from mhsm.enclave.v1 import enclave_pb2
 from tests.support.states import publish
-from tests.unit.partition.store.epoch_story import POOL_ID, Story, header_of
+from tests.unit.partition.store.epoch_story import POOL_ID, StoreHistory, header_of
 
 ADMITTED = 2**20
 
@@ -32,17 +32,17 @@ ADMITTED = 2**20
 def replica_of(index: int, incarnation: int) -> Replica:
     """Return a partition's replica of a pool that has admitted a new partition 2."""
     keys = PoolKeys.generate(POOL_ID, 1, SecretBytes(bytes(32)))
-    story = Story(keys, keys)
+    history = StoreHistory(keys, keys)
     pool = PoolRecord(
         epoch=1,
         header_digest=chain.value_digest(header_of(1)),
         drained=frozenset({2}),
         admissions={2: Admission(1, ADMITTED, 77)},
     )
-    story.commit({POOL: pool}, header_of(1))
+    history.commit({POOL: pool}, header_of(1))
     replica = Replica(keys, index, incarnation)
-    story_replica = story.replica(keys)
-    publish(replica, state=story_replica.state, head=story_replica.head)
+    history_replica = history.replica(keys)
+    publish(replica, state=history_replica.state, head=history_replica.head)
     return replica
 
 

@@ -30,7 +30,7 @@ from mhsm.record.v1 import record_pb2
 from tests.support.core_commands import oid
 from tests.unit.partition.store.epoch_story import (
     POOL_ID,
-    Story,
+    StoreHistory,
     copy_of,
     digest_of,
     forge,
@@ -48,287 +48,294 @@ def key(number: int, version: str = "a") -> Changes:
 
 
 @pytest.fixture
-def told() -> Story:
+def history() -> StoreHistory:
     """Five transactions: the pool, three keys, and the first of these keys once more."""
     keys = PoolKeys.generate(POOL_ID, 1, SecretBytes(bytes(32)))
-    story = Story(keys, keys)
-    story.commit({POOL: pool_of(1)}, header_of(1))
+    history = StoreHistory(keys, keys)
+    history.commit({POOL: pool_of(1)}, header_of(1))
     for changes in (key(1), key(2), key(3), key(1, "b")):
-        story.commit(changes)
-    return story
+        history.commit(changes)
+    return history
 
 
-def known_of(story: Story, sequence: int) -> tuple[int, bytes]:
+def known_of(history: StoreHistory, sequence: int) -> tuple[int, bytes]:
     """Return the head that a partition stores after applying a sequence."""
-    return sequence, digest_of(story.made[sequence - 1])
+    return sequence, digest_of(history.transactions[sequence - 1])
 
 
-def entry_of(story: Story, sequence: int) -> bytes:
-    return story.made[sequence - 1].puts[chain.log_key(sequence)]
+def entry_of(history: StoreHistory, sequence: int) -> bytes:
+    return history.transactions[sequence - 1].puts[chain.log_key(sequence)]
 
 
-def place(story: Story, number: int) -> str:
-    return chain.record_key(story.new.opaque_id(object_name(oid(f"key-{number}"))))
+def place(history: StoreHistory, number: int) -> str:
+    return chain.record_key(history.new.opaque_id(object_name(oid(f"key-{number}"))))
 
 
-def tampered(story: Story, **changes: bytes | None) -> dict[str, bytes]:
+def tampered(history: StoreHistory, **changes: bytes | None) -> dict[str, bytes]:
     """Return the store with some slots of the log changed, as ``log_3=value``; None removes one."""
     numbers = {chain.log_key(int(name.removeprefix("log_"))): value for name, value in changes.items()}
-    merged = {**story.store, **numbers}
+    merged = {**history.store, **numbers}
     return {name: value for name, value in merged.items() if value is not None}
 
 
-def refused(story: Story, values: Mapping[str, bytes], known: tuple[int, bytes] | None, match: str) -> None:
+def refused(
+    history: StoreHistory, values: Mapping[str, bytes], known: tuple[int, bytes] | None, match: str
+) -> None:
     with pytest.raises(Tampered, match=match):
-        read_table(story.new, values, known)
+        read_table(history.new, values, known)
 
 
 # -- the honest table ---------------------------------------------------------------------
 
 
-def test_an_honest_table_is_read_whole(told: Story) -> None:
+def test_an_honest_table_is_read_whole(history: StoreHistory) -> None:
     """G1, positive control: the table loads from every possible known head, and from none."""
-    for known in (None, *(known_of(told, sequence) for sequence in range(1, 6))):
-        loaded = read_table(told.new, told.store, known)
-        assert loaded.head == told.head
+    for known in (None, *(known_of(history, sequence) for sequence in range(1, 6))):
+        loaded = read_table(history.new, history.store, known)
+        assert loaded.head == history.head
         assert loaded.header == header_of(1)
-        assert loaded.table.root() == told.table.root()
+        assert loaded.table.root() == history.table.root()
         assert loaded.state.get(object_name(oid("key-1"))) == ObjectRecord(oid("key-1"), ("b" * 32,))
         assert loaded.state.object_ids(9) == [oid("key-1"), oid("key-2"), oid("key-3")]
         names = [POOL, *(object_name(oid(f"key-{number}")) for number in (1, 2, 3))]
-        assert loaded.names == {told.new.opaque_id(name): name for name in names}
+        assert loaded.names == {history.new.opaque_id(name): name for name in names}
         first = known[0] + 1 if known else 1
-        ids = {sequence: told.made[sequence - 1].transaction_id for sequence in range(first, 6)}
+        ids = {sequence: history.transactions[sequence - 1].transaction_id for sequence in range(first, 6)}
         assert dict(loaded.recent) == ids
     with pytest.raises(Tampered, match="lost the head"):
-        read_table(told.new, {}, None)
+        read_table(history.new, {}, None)
 
 
-def test_records_are_loaded_in_write_order(told: Story) -> None:
+def test_records_are_loaded_in_write_order(history: StoreHistory) -> None:
     """Stored responses are evicted oldest first, even after a restart; their order in the store is random."""
     written = [RequestRecord(bytes([number]) * 32, b"d" * 32, b"r", number) for number in range(12)]
     for record in written:
-        told.commit({name_of(record): record})
-    as_read = dict(sorted(told.store.items()))
-    assert read_table(told.new, as_read, None).state.oldest_requests(20) == written
+        history.commit({name_of(record): record})
+    as_read = dict(sorted(history.store.items()))
+    assert read_table(history.new, as_read, None).state.oldest_requests(20) == written
 
 
 # -- the log ------------------------------------------------------------------------------
 
 
-def test_slots_of_the_log_are_not_swapped_copied_or_emptied(told: Story) -> None:
+def test_slots_of_the_log_are_not_swapped_copied_or_emptied(history: StoreHistory) -> None:
     """G6, G7: detected at any position, even though the records, the head and its entry are intact."""
     for first, second in pairwise(range(1, 6)):
-        early, late = entry_of(told, first), entry_of(told, second)
+        early, late = entry_of(history, first), entry_of(history, second)
         copied = {f"log_{second}": early}
         swapped = {f"log_{first}": late, f"log_{second}": early}
-        refused(told, tampered(told, **copied), None, "does not follow")
-        refused(told, tampered(told, **swapped), None, "does not follow")
-        refused(told, tampered(told, **{f"log_{first}": None}), None, f"sequence {first} is missing")
-    refused(told, tampered(told, log_3=b"\xff"), None, "log entry")
+        refused(history, tampered(history, **copied), None, "does not follow")
+        refused(history, tampered(history, **swapped), None, "does not follow")
+        refused(history, tampered(history, **{f"log_{first}": None}), None, f"sequence {first} is missing")
+    refused(history, tampered(history, log_3=b"\xff"), None, "log entry")
 
 
 def test_an_entry_that_lost_its_race_does_not_take_the_winners_place() -> None:
     """G6, G7: the entry is authentic and fits its position; only its audit records differ."""
     keys = PoolKeys.generate(POOL_ID, 1, SecretBytes(bytes(32)))
-    story = Story(keys, keys)
-    story.commit({POOL: pool_of(1)}, header_of(1))
+    history = StoreHistory(keys, keys)
+    history.commit({POOL: pool_of(1)}, header_of(1))
     lost = []
     for _ in range(3):
-        rival = chain.build_transaction(keys, 1, story.head, story.table, {}, [b"another"])
+        rival = chain.build_transaction(keys, 1, history.head, history.table, {}, [b"another"])
         lost.append(rival.puts[chain.log_key(rival.sequence)])
-        story.commit({})
-    read_table(keys, story.store, None)
+        history.commit({})
+    read_table(keys, history.store, None)
     # In the middle the next entry reveals it; at the end only the head does.
-    refused(story, tampered(story, log_3=lost[1]), None, "digest of the previous log entry")
-    refused(story, tampered(story, log_4=lost[2]), None, "does not match the digest of its log entry")
+    refused(history, tampered(history, log_3=lost[1]), None, "digest of the previous log entry")
+    refused(history, tampered(history, log_4=lost[2]), None, "does not match the digest of its log entry")
     refused(
-        story,
-        tampered(story, log_4=lost[2]),
-        known_of(story, 3),
+        history,
+        tampered(history, log_4=lost[2]),
+        known_of(history, 3),
         "does not match the digest of its log entry",
     )
-    refused(story, tampered(story, log_4=lost[2]), known_of(story, 4), "does not contain the head")
+    refused(history, tampered(history, log_4=lost[2]), known_of(history, 4), "does not contain the head")
 
 
-def test_store_must_contain_the_applied_head(told: Story) -> None:
+def test_store_must_contain_the_applied_head(history: StoreHistory) -> None:
     """G6: covers a fork, a slot with another entry and an empty slot."""
     for sequence in range(1, 6):
         other = (sequence, b"x" * 32)
-        refused(told, told.store, other, f"does not contain the head of sequence {sequence} ")
-        for value in (None, entry_of(told, 1 + sequence % 5)):
-            values = tampered(told, **{f"log_{sequence}": value})
-            refused(told, values, known_of(told, sequence), "does not contain the head")
+        refused(history, history.store, other, f"does not contain the head of sequence {sequence} ")
+        for value in (None, entry_of(history, 1 + sequence % 5)):
+            values = tampered(history, **{f"log_{sequence}": value})
+            refused(history, values, known_of(history, sequence), "does not contain the head")
 
 
-def test_a_store_that_ends_before_the_applied_head_was_rolled_back(told: Story) -> None:
+def test_a_store_that_ends_before_the_applied_head_was_rolled_back(history: StoreHistory) -> None:
     """G6: even with the log intact. A lagging read looks the same once, so the error has its own type."""
     for sequence in (1, 4):
-        story = Story(told.old, told.new)
-        for made in told.made[:sequence]:
-            story.add(made)
-        log = {name: value for name, value in told.store.items() if name.startswith(chain.LOG_PREFIX)}
-        read_table(told.new, story.store, None)
-        for values in (story.store, {**story.store, **log}):
+        shorter = StoreHistory(history.old, history.new)
+        for transaction in history.transactions[:sequence]:
+            shorter.add(transaction)
+        log = {name: value for name, value in history.store.items() if name.startswith(chain.LOG_PREFIX)}
+        read_table(history.new, shorter.store, None)
+        for values in (shorter.store, {**shorter.store, **log}):
             with pytest.raises(RolledBack, match=f"ends at sequence {sequence}, .* applied sequence 5"):
-                read_table(told.new, values, known_of(told, 5))
+                read_table(history.new, values, known_of(history, 5))
 
 
 def test_without_a_known_head_the_newest_entries_are_checked(
-    told: Story, monkeypatch: pytest.MonkeyPatch
+    history: StoreHistory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """G6: covers the entries whose IDs are remembered; the first is checked by its own sequence number."""
     monkeypatch.setattr(loading, "RECENT_TRANSACTIONS", 2)
-    loaded = read_table(told.new, tampered(told, log_1=None, log_2=None, log_3=None), None)
+    loaded = read_table(history.new, tampered(history, log_1=None, log_2=None, log_3=None), None)
     assert list(loaded.recent) == [4, 5]
-    assert list(read_table(told.new, told.store, known_of(told, 1)).recent) == [4, 5]
-    refused(told, tampered(told, log_4=entry_of(told, 3)), None, "slot of sequence 4 contains another entry")
-    refused(told, tampered(told, log_5=entry_of(told, 4)), None, "does not follow")
+    assert list(read_table(history.new, history.store, known_of(history, 1)).recent) == [4, 5]
+    refused(
+        history,
+        tampered(history, log_4=entry_of(history, 3)),
+        None,
+        "slot of sequence 4 contains another entry",
+    )
+    refused(history, tampered(history, log_5=entry_of(history, 4)), None, "does not follow")
 
 
 def test_partition_offline_for_longer_than_the_log_ring_can_load(
-    told: Story, monkeypatch: pytest.MonkeyPatch
+    history: StoreHistory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """G1, G6: the remaining log is checked, and a known head must match if its slot still exists."""
     monkeypatch.setattr(limits, "LOG_RING_ENTRIES", 4)
-    story = Story(told.old, told.new)
-    story.commit({POOL: pool_of(1)}, header_of(1))
+    other = StoreHistory(history.old, history.new)
+    other.commit({POOL: pool_of(1)}, header_of(1))
     for number in range(2, 10):
-        story.commit(key(number))
-    assert sum(name.startswith(chain.LOG_PREFIX) for name in story.store) == 4
+        other.commit(key(number))
+    assert sum(name.startswith(chain.LOG_PREFIX) for name in other.store) == 4
     for sequence in (1, 4, 5):  # its slot holds a newer entry
-        loaded = read_table(told.new, story.store, known_of(story, sequence))
+        loaded = read_table(history.new, other.store, known_of(other, sequence))
         assert list(loaded.recent) == [7, 8, 9]
-        swapped = tampered(story, log_7=entry_of(story, 3))
-        refused(story, swapped, known_of(story, sequence), "slot of sequence 7 contains another entry")
-    assert list(read_table(told.new, story.store, known_of(story, 6)).recent) == [7, 8, 9]
-    refused(story, story.store, (6, b"x" * 32), "does not contain the head of sequence 6 ")
-    assert [one for one, _ in audit_records(told.new, story.store, story.head, 0)] == [6, 7, 8, 9]
+        swapped = tampered(other, log_7=entry_of(other, 3))
+        refused(other, swapped, known_of(other, sequence), "slot of sequence 7 contains another entry")
+    assert list(read_table(history.new, other.store, known_of(other, 6)).recent) == [7, 8, 9]
+    refused(other, other.store, (6, b"x" * 32), "does not contain the head of sequence 6 ")
+    assert [one for one, _ in audit_records(history.new, other.store, other.head, 0)] == [6, 7, 8, 9]
 
 
-def test_only_the_needed_log_slots_are_read(told: Story, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_the_needed_log_slots_are_read(history: StoreHistory, monkeypatch: pytest.MonkeyPatch) -> None:
     """G6, G7: reading starts at the applied head and the last audited entry, and wraps around the ring."""
     monkeypatch.setattr(limits, "LOG_RING_ENTRIES", 7)
     monkeypatch.setattr(loading, "RECENT_TRANSACTIONS", 2)
-    story = Story(told.old, told.new)
-    story.commit({POOL: pool_of(1)}, header_of(1))
+    other = StoreHistory(history.old, history.new)
+    other.commit({POOL: pool_of(1)}, header_of(1))
     for number in range(2, 18):
-        story.commit(key(number))
-        newest = story.head.sequence
+        other.commit(key(number))
+        newest = other.head.sequence
         for applied in range(newest + 1):
-            known = known_of(story, applied) if applied else None
+            known = known_of(other, applied) if applied else None
             for recorded in range(max(0, newest - 7), newest + 1):
-                slots = log_slots(told.new, story.store, known, recorded)
+                slots = log_slots(history.new, other.store, known, recorded)
                 read = {
                     name: value
-                    for name, value in story.store.items()
+                    for name, value in other.store.items()
                     if not name.startswith(chain.LOG_PREFIX) or any(a <= name < b for a, b in slots)
                 }
-                table = read_table(told.new, read, known)
-                assert table.recent == read_table(told.new, story.store, known).recent
-                assert audited(table, told.new, read, recorded) == list(
+                table = read_table(history.new, read, known)
+                assert table.recent == read_table(history.new, other.store, known).recent
+                assert audited(table, history.new, read, recorded) == list(
                     range(max(recorded, newest - 7) + 1, newest + 1)
                 )
                 if known and newest - 1 <= recorded and applied == newest:
-                    assert len(read) - len(story.store) == 2 - min(7, newest) - (recorded == newest)
+                    assert len(read) - len(other.store) == 2 - min(7, newest) - (recorded == newest)
 
 
 # -- records and header -------------------------------------------------------------------
 
 
-def test_records_must_match_the_newest_sequence(told: Story) -> None:
+def test_records_must_match_the_newest_sequence(history: StoreHistory) -> None:
     """G6: covers records that are rolled back, removed, re-added, swapped or moved to another key."""
-    first, second, third = (place(told, number) for number in (1, 2, 3))
-    old = told.made[1].puts[first]
-    assert old != told.store[first]
-    without = {name: value for name, value in told.store.items() if name != third}
-    refused(told, {**told.store, first: old}, None, "the records in the store do not match sequence 5")
-    refused(told, without, None, "the records in the store do not match sequence 5")
-    told.commit({object_name(oid("key-3")): None})
-    gone = {name: value for name, value in told.store.items() if name != third}
-    read_table(told.new, gone, None)
-    refused(told, told.store, None, "the records in the store do not match sequence 6")
-    swapped = {**gone, first: told.store[second], second: told.store[first]}
-    refused(told, swapped, None, "cannot be decrypted with its id")
+    first, second, third = (place(history, number) for number in (1, 2, 3))
+    old = history.transactions[1].puts[first]
+    assert old != history.store[first]
+    without = {name: value for name, value in history.store.items() if name != third}
+    refused(history, {**history.store, first: old}, None, "the records in the store do not match sequence 5")
+    refused(history, without, None, "the records in the store do not match sequence 5")
+    history.commit({object_name(oid("key-3")): None})
+    gone = {name: value for name, value in history.store.items() if name != third}
+    read_table(history.new, gone, None)
+    refused(history, history.store, None, "the records in the store do not match sequence 6")
+    swapped = {**gone, first: history.store[second], second: history.store[first]}
+    refused(history, swapped, None, "cannot be decrypted with its id")
     for name in ("record/", "record/zz", f"{first}00", first[:-2]):
-        refused(told, {**gone, name: gone[first]}, None, "not a valid opaque id")
+        refused(history, {**gone, name: gone[first]}, None, "not a valid opaque id")
 
 
-def test_a_record_that_was_sealed_under_another_records_id_is_refused(told: Story) -> None:
+def test_a_record_that_was_sealed_under_another_records_id_is_refused(history: StoreHistory) -> None:
     """G6: a faulty partition produced a valid seal around content that belongs to another ID."""
     record_type, body = codec.encode(ObjectRecord(oid("key-1"), ("a" * 32,)))
-    own, other = (told.new.opaque_id(object_name(oid(name))) for name in ("key-1", "key-2"))
-    sealed = {one: seal_record(told.new, 1, record_type, one, 2, b"p" * 32, body) for one in (own, other)}
-    sequence, name, _ = open_as_record(told.new, own, sealed[own], range(1, 2))
+    own, other = (history.new.opaque_id(object_name(oid(name))) for name in ("key-1", "key-2"))
+    sealed = {one: seal_record(history.new, 1, record_type, one, 2, b"p" * 32, body) for one in (own, other)}
+    sequence, name, _ = open_as_record(history.new, own, sealed[own], range(1, 2))
     assert (sequence, name) == (2, object_name(oid("key-1")))
     with pytest.raises(Tampered, match="under another record's id"):
-        open_as_record(told.new, other, sealed[other], range(1, 2))
+        open_as_record(history.new, other, sealed[other], range(1, 2))
     for kind, content in ((record_type, b"\xff"), (record_pb2.RECORD_TYPE_POOL, body)):
-        value = seal_record(told.new, 1, kind, own, 2, b"p" * 32, content)
+        value = seal_record(history.new, 1, kind, own, 2, b"p" * 32, content)
         with pytest.raises(Tampered):
-            open_as_record(told.new, own, value, range(1, 2))
+            open_as_record(history.new, own, value, range(1, 2))
 
 
-def test_the_header_is_the_one_that_the_pool_record_names(told: Story) -> None:
+def test_the_header_is_the_one_that_the_pool_record_names(history: StoreHistory) -> None:
     """G4, G6: an earlier one would bring earlier officers back."""
-    told.commit({POOL: PoolRecord(header_digest=chain.value_digest(b"new"))}, b"new")
-    assert read_table(told.new, told.store, None).header == b"new"
-    without = {name: value for name, value in told.store.items() if name != chain.HEADER_KEY}
-    for values in ({**told.store, chain.HEADER_KEY: header_of(1)}, without):
-        refused(told, values, None, "pool header in the store does not match its digest in the chain")
+    history.commit({POOL: PoolRecord(header_digest=chain.value_digest(b"new"))}, b"new")
+    assert read_table(history.new, history.store, None).header == b"new"
+    without = {name: value for name, value in history.store.items() if name != chain.HEADER_KEY}
+    for values in ({**history.store, chain.HEADER_KEY: header_of(1)}, without):
+        refused(history, values, None, "pool header in the store does not match its digest in the chain")
 
 
 # -- epochs -------------------------------------------------------------------------------
 
 
-def two_epochs() -> Story:
+def two_epochs() -> StoreHistory:
     """Two transactions in epoch 1, two in epoch 2."""
     keys = PoolKeys.generate(POOL_ID, 1, SecretBytes(bytes(32)))
-    story = Story(keys, keys.with_epoch(2))
-    story.commit({POOL: pool_of(1)}, header_of(1))
-    story.commit(key(1))
-    story.before = dict(story.store)
-    story.commit({POOL: pool_of(2)}, header_of(2))
-    story.commit(key(2))
-    return story
+    history = StoreHistory(keys, keys.with_epoch(2))
+    history.commit({POOL: pool_of(1)}, header_of(1))
+    history.commit(key(1))
+    history.before = dict(history.store)
+    history.commit({POOL: pool_of(2)}, header_of(2))
+    history.commit(key(2))
+    return history
 
 
 def test_the_chain_never_goes_back_to_an_old_epoch() -> None:
     """G4, G6: old keys cannot deceive a partition that is still at epoch 1, whatever its known head."""
-    story = two_epochs()
-    slept = copy_of(story.new, 1)
-    values = {**story.store, **forge(story.old, story)}
-    for known in (None, *(known_of(story, sequence) for sequence in (2, 3, 4))):
-        assert read_table(slept, story.store, known).head.epoch == 2
+    history = two_epochs()
+    slept = copy_of(history.new, 1)
+    values = {**history.store, **forge(history.old, history)}
+    for known in (None, *(known_of(history, sequence) for sequence in (2, 3, 4))):
+        assert read_table(slept, history.store, known).head.epoch == 2
         with pytest.raises(Tampered, match="uses epoch 1, which epoch 2 has replaced"):
             read_table(slept, values, known)
 
 
 def test_head_entry_and_pool_record_are_of_one_epoch() -> None:
     """G4, G6: a holder of epoch 1 keys writes a pool record for epoch 2, or the head or entry disagrees."""
-    story = two_epochs()
-    branch = Story(story.old, copy_of(story.new, 1))
-    for made in story.made[:2]:
-        branch.add(made)
-    read_table(copy_of(story.new, 1), branch.store, None)
+    history = two_epochs()
+    branch = StoreHistory(history.old, copy_of(history.new, 1))
+    for transaction in history.transactions[:2]:
+        branch.add(transaction)
+    read_table(copy_of(history.new, 1), branch.store, None)
 
-    opaque_id = story.old.opaque_id(POOL)
+    opaque_id = history.old.opaque_id(POOL)
     record_type, body = codec.encode(pool_of(2))
-    value = seal_record(story.old, 1, record_type, opaque_id, 3, branch.head.digest, body)
+    value = seal_record(history.old, 1, record_type, opaque_id, 3, branch.head.digest, body)
     changed = [(opaque_id, chain.value_digest(value))]
 
     def change(entry: record_pb2.LogEntry) -> None:
         entry.changes[0].new_digest = changed[0][1]
         entry.table_digest = branch.table.after(changed).root()
 
-    honest = forge(story.old, branch, {POOL: pool_of(1)})
+    honest = forge(history.old, branch, {POOL: pool_of(1)})
     puts = {**honest, chain.record_key(opaque_id): value, chain.HEADER_KEY: header_of(2)}
-    pool_differs = resigned(story.old, puts, 1, change)
-    head_differs = resigned(story.new, forge(story.old, branch), 2, lambda _: None)
-    entry_differs = resigned(story.new, puts, 2, change)
+    pool_differs = resigned(history.old, puts, 1, change)
+    head_differs = resigned(history.new, forge(history.old, branch), 2, lambda _: None)
+    entry_differs = resigned(history.new, puts, 2, change)
     for puts in (pool_differs, head_differs, entry_differs):
         with pytest.raises(Tampered, match="epoch of sequence 3 does not match the pool's active epoch"):
-            read_table(copy_of(story.new, 1), {**branch.store, **puts}, None)
+            read_table(copy_of(history.new, 1), {**branch.store, **puts}, None)
 
 
 # -- audit records ------------------------------------------------------------------------
@@ -340,20 +347,20 @@ def audited(table: LoadedTable, keys: PoolKeys, values: Mapping[str, bytes], rec
     return [sequence for sequence, _ in found]
 
 
-def test_unaudited_records_are_read_from_the_log(told: Story) -> None:
+def test_unaudited_records_are_read_from_the_log(history: StoreHistory) -> None:
     """G7, positive control: each once, in order."""
-    table = read_table(told.new, told.store, None)
+    table = read_table(history.new, history.store, None)
     for recorded in range(6):
         expected = list(range(recorded + 1, 6))
-        assert audited(table, told.new, told.store, recorded) == expected
+        assert audited(table, history.new, history.store, recorded) == expected
 
 
-def test_audit_records_of_another_entry_are_refused(told: Story) -> None:
+def test_audit_records_of_another_entry_are_refused(history: StoreHistory) -> None:
     """G7: this includes entries before the known head, which the chain walk did not visit."""
-    table = read_table(told.new, told.store, known_of(told, 5))
+    table = read_table(history.new, history.store, known_of(history, 5))
     for sequence in range(1, 6):
-        for value in (None, entry_of(told, 1 + sequence % 5)):
-            values = tampered(told, **{f"log_{sequence}": value})
+        for value in (None, entry_of(history, 1 + sequence % 5)):
+            values = tampered(history, **{f"log_{sequence}": value})
             with pytest.raises(Tampered, match=f"sequence {sequence} does not match its digest in the chain"):
-                audit_records(told.new, values, table.head, 0)
-            assert audited(table, told.new, values, sequence) == list(range(sequence + 1, 6))
+                audit_records(history.new, values, table.head, 0)
+            assert audited(table, history.new, values, sequence) == list(range(sequence + 1, 6))

@@ -31,7 +31,7 @@ from tests.unit.partition.store.epoch_story import (
     MALLORY,
     POOL_ID,
     Puts,
-    Story,
+    StoreHistory,
     copy_of,
     digest_of,
     forge,
@@ -43,165 +43,169 @@ from tests.unit.partition.store.epoch_story import (
 
 
 @pytest.fixture
-def story() -> Story:
+def history() -> StoreHistory:
     """Two transactions in epoch 1, a third that activates epoch 2, and a fourth in epoch 2."""
     old = PoolKeys.generate(POOL_ID, 1, SecretBytes(bytes(32)))
-    told = Story(old, old.with_epoch(2))
-    told.commit({POOL: pool_of(1)}, header_of(1))
-    told.commit({object_name(oid("before")): ObjectRecord(oid("before"), ("b" * 32,))})
-    told.before = dict(told.store)
-    told.commit({POOL: pool_of(2)}, header_of(2))
-    told.commit({object_name(oid("after")): ObjectRecord(oid("after"), ("c" * 32,))})
-    return told
+    history = StoreHistory(old, old.with_epoch(2))
+    history.commit({POOL: pool_of(1)}, header_of(1))
+    history.commit({object_name(oid("before")): ObjectRecord(oid("before"), ("b" * 32,))})
+    history.before = dict(history.store)
+    history.commit({POOL: pool_of(2)}, header_of(2))
+    history.commit({object_name(oid("after")): ObjectRecord(oid("after"), ("c" * 32,))})
+    return history
 
 
-def refuse(story: Story, puts: Puts, match: str) -> None:
+def refuse(history: StoreHistory, puts: Puts, match: str) -> None:
     """Check that both a running replica and a starting one reject the writes."""
-    replica = story.replica()
+    replica = history.replica()
     root = replica.snapshot.table.root()
     with pytest.raises(Tampered, match=match):
         replica.apply(revision_of(puts))
-    assert (replica.head.sequence, replica.snapshot.table.root()) == (story.head.sequence, root), (
+    assert (replica.head.sequence, replica.snapshot.table.root()) == (history.head.sequence, root), (
         "nothing was applied"
     )
     known = (replica.head.sequence, replica.head.digest)
-    for one in (replica, Replica(copy_of(story.new, 2), 0, 1)):
+    for one in (replica, Replica(copy_of(history.new, 2), 0, 1)):
         with pytest.raises(Tampered):
-            one.load(101, {**story.store, **puts}, known)
+            one.load(101, {**history.store, **puts}, known)
 
 
-def test_an_honest_chain_crosses_epochs(story: Story) -> None:
+def test_an_honest_chain_crosses_epochs(history: StoreHistory) -> None:
     """G1, positive control: applied one by one or loaded, from any head; old records stay readable."""
-    assert story.replica().head.epoch == 2
-    for known in (None, *((one.sequence, digest_of(one)) for one in story.made)):
+    assert history.replica().head.epoch == 2
+    for known in (None, *((one.sequence, digest_of(one)) for one in history.transactions)):
         for in_force in (1, 2):
-            replica = Replica(copy_of(story.new, in_force), 0, 1)
-            replica.load(7, story.store, known)
+            replica = Replica(copy_of(history.new, in_force), 0, 1)
+            replica.load(7, history.store, known)
             assert replica.keys.epoch == replica.head.epoch == replica.state.pool().epoch == 2
             assert replica.state.get(object_name(oid("before"))) is not None
-    honest = forge(copy_of(story.new, 2), story)
-    replica = story.replica()
+    honest = forge(copy_of(history.new, 2), history)
+    replica = history.replica()
     replica.apply(revision_of(honest))
     assert replica.state.get(object_name(oid("mallory"))) is not None, (
         "the same transaction under the epoch in force"
     )
 
 
-def test_activating_transaction_is_the_first_of_its_epoch(story: Story) -> None:
+def test_activating_transaction_is_the_first_of_its_epoch(history: StoreHistory) -> None:
     """G4: head, entry, records and audit of the third transaction are under epoch 2."""
-    third = story.made[2]
-    assert chain.read_head(story.new, third.puts[chain.HEAD_KEY]).epoch == 2
+    third = history.transactions[2]
+    assert chain.read_head(history.new, third.puts[chain.HEAD_KEY]).epoch == 2
     entry = record_pb2.LogEntry.FromString(third.puts[chain.log_key(3)])
     values = [entry.sealed_audit, *(v for k, v in third.puts.items() if k.startswith(chain.RECORD_PREFIX))]
     assert {record_pb2.Envelope.FromString(value).epoch for value in values} == {2}
     assert entry.epoch == 2
 
 
-def test_a_transaction_under_an_old_epoch_is_refused(story: Story) -> None:
+def test_a_transaction_under_an_old_epoch_is_refused(history: StoreHistory) -> None:
     """G4, G6: an old quorum controls the store, with and without a pool record that reverts to epoch 1."""
-    refuse(story, forge(story.old, story), "epoch 2 has replaced")
+    refuse(history, forge(history.old, history), "epoch 2 has replaced")
     back: dict[RecordName, Record | None] = {**MALLORY, POOL: pool_of(1)}
-    refuse(story, forge(story.old, story, back, header=header_of(1)), "epoch 2 has replaced")
+    refuse(history, forge(history.old, history, back, header=header_of(1)), "epoch 2 has replaced")
     # Even a holder of the new keys cannot go back.
-    refuse(story, forge(copy_of(story.new, 2), story, back, header=header_of(1)), "epoch 2 has replaced")
+    refuse(
+        history, forge(copy_of(history.new, 2), history, back, header=header_of(1)), "epoch 2 has replaced"
+    )
 
 
-def test_old_quorum_cannot_activate_an_epoch(story: Story) -> None:
+def test_old_quorum_cannot_activate_an_epoch(history: StoreHistory) -> None:
     """G4: no partition has the key of the forged epoch 3, and running partitions do not crash."""
-    own = story.old.with_epoch(3)
-    puts = forge(own, story, {**MALLORY, POOL: pool_of(3)}, header=header_of(3))
-    replica = story.replica()
+    own = history.old.with_epoch(3)
+    puts = forge(own, history, {**MALLORY, POOL: pool_of(3)}, header=header_of(3))
+    replica = history.replica()
     with pytest.raises(Tampered, match="the head of the chain does not have a valid MAC of this pool"):
         replica.apply(revision_of(puts))
     # At startup such a head looks like a missed epoch, whose key can come only from a peer.
     with pytest.raises(MissingEpoch):
-        replica.load(101, {**story.store, **puts}, None)
+        replica.load(101, {**history.store, **puts}, None)
     with pytest.raises(Tampered):
-        replica.load(101, {**story.store, **puts, chain.HEADER_KEY: header_of(2)}, None)
+        replica.load(101, {**history.store, **puts, chain.HEADER_KEY: header_of(2)}, None)
     assert replica.state.get(object_name(oid("mallory"))) is None
 
 
 @pytest.mark.parametrize(("head_epoch", "entry_epoch"), [(1, 2), (2, 1), (1, 1)])
-def test_a_mac_under_an_old_epoch_is_refused(story: Story, head_epoch: int, entry_epoch: int) -> None:
+def test_a_mac_under_an_old_epoch_is_refused(
+    history: StoreHistory, head_epoch: int, entry_epoch: int
+) -> None:
     """G4, G6: the head and the entry are each checked, even in an otherwise valid transaction."""
 
     def change(entry: record_pb2.LogEntry) -> None:
         entry.epoch = entry_epoch
 
-    keys = copy_of(story.new, 2)
-    refuse(story, resigned(keys, forge(keys, story), head_epoch, change), "epoch")
+    keys = copy_of(history.new, 2)
+    refuse(history, resigned(keys, forge(keys, history), head_epoch, change), "epoch")
 
 
-def test_a_record_sealed_under_an_old_epoch_is_refused(story: Story) -> None:
+def test_a_record_sealed_under_an_old_epoch_is_refused(history: StoreHistory) -> None:
     """G4, G6: the rest of the entry uses the active epoch."""
-    puts = forge(copy_of(story.new, 2), story)
+    puts = forge(copy_of(history.new, 2), history)
     (name,) = [key for key in puts if key.startswith(chain.RECORD_PREFIX)]
     opaque_id = bytes.fromhex(name.split("/")[1])
     kind = record_pb2.RECORD_TYPE_KEY
-    value = seal_record(story.new, 1, kind, opaque_id, story.head.sequence + 1, story.head.digest, b"")
-    table = story.table.after([(opaque_id, chain.value_digest(value))]).root()
+    value = seal_record(history.new, 1, kind, opaque_id, history.head.sequence + 1, history.head.digest, b"")
+    table = history.table.after([(opaque_id, chain.value_digest(value))]).root()
 
     def change(entry: record_pb2.LogEntry) -> None:
         entry.changes[0].new_digest = chain.value_digest(value)
         entry.table_digest = table
 
-    puts = resigned(story.new, {**puts, name: value}, 2, change)
+    puts = resigned(history.new, {**puts, name: value}, 2, change)
     with pytest.raises(Tampered, match="sealed under epoch 1, which is not valid at its position"):
-        story.replica().apply(revision_of(puts))
+        history.replica().apply(revision_of(puts))
 
 
 @pytest.mark.parametrize("kind", ["missing", "old epoch", "of another sequence"])
-def test_a_transaction_without_its_audit_records_is_refused(story: Story, kind: str) -> None:
+def test_a_transaction_without_its_audit_records_is_refused(history: StoreHistory, kind: str) -> None:
     """G7: every transaction carries them, under its own epoch and for its own sequence."""
-    keys = copy_of(story.new, 2)
-    sequence, audit = story.head.sequence + 1, keys.opaque_id(("audit",))
+    keys = copy_of(history.new, 2)
+    sequence, audit = history.head.sequence + 1, keys.opaque_id(("audit",))
     value = {
         "missing": b"",
         "old epoch": seal_record(
-            keys, 1, record_pb2.RECORD_TYPE_AUDIT, audit, sequence, story.head.digest, b""
+            keys, 1, record_pb2.RECORD_TYPE_AUDIT, audit, sequence, history.head.digest, b""
         ),
         "of another sequence": record_pb2.LogEntry.FromString(
-            story.made[-1].puts[chain.log_key(4)]
+            history.transactions[-1].puts[chain.log_key(4)]
         ).sealed_audit,
     }[kind]
 
     def change(entry: record_pb2.LogEntry) -> None:
         entry.sealed_audit = value
 
-    puts = resigned(keys, forge(keys, story), 2, change)
-    refuse(story, puts, "audit records|sealed under epoch 1")
+    puts = resigned(keys, forge(keys, history), 2, change)
+    refuse(history, puts, "audit records|sealed under epoch 1")
 
 
-def test_a_branch_from_before_the_activation_is_refused(story: Story) -> None:
+def test_a_branch_from_before_the_activation_is_refused(history: StoreHistory) -> None:
     """G4, G6: even a partition with no stored head rejects it, if its keys name the active epoch."""
     table, head = TableDigest(), Head(0, chain.genesis_digest(POOL_ID), b"")
-    old_records = {k: v for k, v in story.before.items() if k.startswith(chain.RECORD_PREFIX)}
+    old_records = {k: v for k, v in history.before.items() if k.startswith(chain.RECORD_PREFIX)}
     table.update((bytes.fromhex(k.split("/")[1]), chain.value_digest(v)) for k, v in old_records.items())
-    head = chain.read_head(story.old, story.before[chain.HEAD_KEY])
-    forged = chain.build_transaction(story.old, 0, head, table, MALLORY, [b"audit"])
-    branch = {**story.before, **forged.puts}
-    Replica(copy_of(story.old, 1), 0, 1).load(7, branch, None)  # the control: it knows of epoch 1 only
+    head = chain.read_head(history.old, history.before[chain.HEAD_KEY])
+    forged = chain.build_transaction(history.old, 0, head, table, MALLORY, [b"audit"])
+    branch = {**history.before, **forged.puts}
+    Replica(copy_of(history.old, 1), 0, 1).load(7, branch, None)  # the control: it knows of epoch 1 only
     with pytest.raises(RolledBack, match="the active epoch is 2"):
-        Replica(copy_of(story.new, 2), 0, 1).load(7, branch, None)
-    known = (story.head.sequence, story.head.digest)
+        Replica(copy_of(history.new, 2), 0, 1).load(7, branch, None)
+    known = (history.head.sequence, history.head.digest)
     with pytest.raises(Tampered):
-        Replica(copy_of(story.new, 1), 0, 1).load(7, branch, known)
+        Replica(copy_of(history.new, 1), 0, 1).load(7, branch, known)
 
 
-def test_a_branch_cannot_take_records_of_the_new_epoch(story: Story) -> None:
+def test_a_branch_cannot_take_records_of_the_new_epoch(history: StoreHistory) -> None:
     """G4: a partition that holds the key of epoch 2 but missed its activation does not mix epochs."""
-    table, before = TableDigest(), story.before
-    record = next(key for key in story.made[3].puts if key.startswith(chain.RECORD_PREFIX))
-    mixed = {**before, record: story.store[record]}
+    table, before = TableDigest(), history.before
+    record = next(key for key in history.transactions[3].puts if key.startswith(chain.RECORD_PREFIX))
+    mixed = {**before, record: history.store[record]}
     records = {k: v for k, v in mixed.items() if k.startswith(chain.RECORD_PREFIX)}
     table.update((bytes.fromhex(k.split("/")[1]), chain.value_digest(v)) for k, v in records.items())
-    head = chain.read_head(story.old, before[chain.HEAD_KEY])
-    forged = chain.build_transaction(story.old, 0, head, table, MALLORY, [b"audit"])
+    head = chain.read_head(history.old, before[chain.HEAD_KEY])
+    forged = chain.build_transaction(history.old, 0, head, table, MALLORY, [b"audit"])
     with pytest.raises(Tampered, match="sealed under epoch 2, which is not valid at its position"):
-        Replica(copy_of(story.new, 1), 0, 1).load(7, {**mixed, **forged.puts}, None)
+        Replica(copy_of(history.new, 1), 0, 1).load(7, {**mixed, **forged.puts}, None)
 
 
-def test_history_of_an_old_epoch_cannot_be_rewritten(story: Story) -> None:
+def test_history_of_an_old_epoch_cannot_be_rewritten(history: StoreHistory) -> None:
     """G6, G7: a partition audits only the entries that the newest entry links back to."""
 
     class Log:
@@ -211,30 +215,30 @@ def test_history_of_an_old_epoch_cannot_be_rewritten(story: Story) -> None:
         def append_mutations(self, sequence: int, records: Sequence[bytes]) -> None:
             self.records[sequence] = list(records)
 
-    replica = Replica(copy_of(story.new, 2), 0, 1)
+    replica = Replica(copy_of(history.new, 2), 0, 1)
     replica.mutation_log = Log()
-    known = (story.head.sequence, story.head.digest)
-    replica.load(7, story.store, known)
+    known = (history.head.sequence, history.head.digest)
+    replica.load(7, history.store, known)
     assert sorted(Log.records) == [1, 2, 3, 4]
 
     def change(entry: record_pb2.LogEntry) -> None:
         entry.transaction_id = os.urandom(16)
 
     slot = chain.log_key(2)
-    forged = resigned(story.old, {slot: story.store[slot]}, 1, change)[slot]
+    forged = resigned(history.old, {slot: history.store[slot]}, 1, change)[slot]
     with pytest.raises(Tampered, match="does not match its digest in the chain"):
-        replica.load(8, {**story.store, slot: forged}, known)
+        replica.load(8, {**history.store, slot: forged}, known)
 
 
-def test_renewal_under_an_old_epoch_is_ignored(story: Story) -> None:
+def test_renewal_under_an_old_epoch_is_ignored(history: StoreHistory) -> None:
     """G2, G4: it neither grants nor ends a lease and moves no clock. Its sender applies the same rule."""
-    replica = story.replica()
-    told = Replica(copy_of(story.old, 1), 1, 9)
-    told.mutation_log.refuses = True  # type: ignore[misc]
-    forged = told.new_renewal(1 << 40)
-    told.mutation_log.refuses = False  # type: ignore[misc]
+    replica = history.replica()
+    informed = Replica(copy_of(history.old, 1), 1, 9)
+    informed.mutation_log.refuses = True  # type: ignore[misc]
+    forged = informed.new_renewal(1 << 40)
+    informed.mutation_log.refuses = False  # type: ignore[misc]
     assert forged.surrendered
-    honest = Replica(copy_of(story.new, 2), 1, 1).new_renewal(1)
+    honest = Replica(copy_of(history.new, 2), 1, 1).new_renewal(1)
     fresh = f"{chain.FRESH_PREFIX}1"
     replica.apply(revision_of({fresh: honest.SerializeToString()}))
     assert replica.lease_holders() == {1}
@@ -242,31 +246,31 @@ def test_renewal_under_an_old_epoch_is_ignored(story: Story) -> None:
     assert replica.lease_holders() == {1}
     assert replica.peer_incarnation(1) == 1
     # A renewal found at startup may have been valid when written, so its sender is waited for.
-    started = Replica(copy_of(story.new, 2), 0, 2)
-    store = {**story.store, fresh: forged.SerializeToString()}
-    started.load(101, store, (story.head.sequence, story.head.digest))
+    started = Replica(copy_of(history.new, 2), 0, 2)
+    store = {**history.store, fresh: forged.SerializeToString()}
+    started.load(101, store, (history.head.sequence, history.head.digest))
     assert started.lease_holders() == {1}
-    assert started._tracker.stable_sequence < story.head.sequence
+    assert started._tracker.stable_sequence < history.head.sequence
     started.apply(revision_of({fresh: honest.SerializeToString()}, 102))
     assert started.peer_incarnation(1) == 1
 
 
-def test_renewal_overtaken_by_an_activation_grants_no_lease(story: Story) -> None:
+def test_renewal_overtaken_by_an_activation_grants_no_lease(history: StoreHistory) -> None:
     """G2: the other partitions ignore that renewal, so its sender must too."""
-    replica = Replica(copy_of(story.new, 1), 0, 1)
-    for revision, made in enumerate(story.made[:2], start=2):
-        replica.apply(revision_of(made.puts, revision))
+    replica = Replica(copy_of(history.new, 1), 0, 1)
+    for revision, transaction in enumerate(history.transactions[:2], start=2):
+        replica.apply(revision_of(transaction.puts, revision))
     fresh, overtaken = f"{chain.FRESH_PREFIX}0", replica.new_renewal(1)
-    replica.apply(revision_of(story.made[2].puts, 4))
+    replica.apply(revision_of(history.transactions[2].puts, 4))
     replica.apply(revision_of({fresh: overtaken.SerializeToString()}, 5))
-    replica.renewal_committed(1, story.made[2].puts[chain.HEAD_KEY])
+    replica.renewal_committed(1, history.transactions[2].puts[chain.HEAD_KEY])
     assert replica.lease_remaining() == 0
     replica.apply(revision_of({fresh: replica.new_renewal(2).SerializeToString()}, 6))
-    replica.renewal_committed(2, story.made[2].puts[chain.HEAD_KEY])
+    replica.renewal_committed(2, history.transactions[2].puts[chain.HEAD_KEY])
     assert replica.lease_remaining() > 0
 
 
-def test_dead_partitions_incarnation_is_known_after_a_new_epoch(story: Story) -> None:
+def test_dead_partitions_incarnation_is_known_after_a_new_epoch(history: StoreHistory) -> None:
     """G5: a replacement that served and died before the current epoch can itself be replaced.
 
     Its last renewal shows its incarnation. That renewal is never compared with later ones, which would end
@@ -274,15 +278,15 @@ def test_dead_partitions_incarnation_is_known_after_a_new_epoch(story: Story) ->
     """
     first = membership.INCARNATIONS_PER_ADMISSION
     replaced = replace(pool_of(2), admissions={2: Admission(1, first, 0, ready=True, made_up_ms=1)})
-    story.commit({POOL: replaced})
+    history.commit({POOL: replaced})
 
     def loaded(incarnation: int) -> Replica:
         renewal = record_pb2.Renewal(partition_index=2, incarnation=incarnation, counter=5, epoch=1)
         content = renewal.SerializeToString(deterministic=True)
-        renewal.mac = story.new.mac(1, b"mhsm/renewal/v1", content)
-        story.store[f"{chain.FRESH_PREFIX}2"] = renewal.SerializeToString(deterministic=True)
-        replica = Replica(copy_of(story.new, 2), 0, 1)
-        replica.load(9, story.store, None)
+        renewal.mac = history.new.mac(1, b"mhsm/renewal/v1", content)
+        history.store[f"{chain.FRESH_PREFIX}2"] = renewal.SerializeToString(deterministic=True)
+        replica = Replica(copy_of(history.new, 2), 0, 1)
+        replica.load(9, history.store, None)
         return replica
 
     replica = loaded(first + 3)

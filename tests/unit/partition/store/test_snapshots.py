@@ -17,7 +17,7 @@ from hsm_pool.partition.deadline import Deadline, boot_time
 from hsm_pool.partition.store.committer import Committer, Mutation
 from hsm_pool.partition.store.sealing import PoolKeys
 from tests.support.core_commands import create, oid
-from tests.unit.partition.store.epoch_story import POOL_ID, Story, header_of, pool_of, revision_of
+from tests.unit.partition.store.epoch_story import POOL_ID, StoreHistory, header_of, pool_of, revision_of
 
 NAME = object_name(oid("key"))
 
@@ -27,9 +27,9 @@ class Pool:
 
     def __init__(self) -> None:
         keys = PoolKeys.generate(POOL_ID, 1, SecretBytes(bytes(32)))
-        self.story = Story(keys, keys)
-        self.story.commit({POOL: pool_of(1)}, header_of(1))
-        self.replica = self.story.replica()
+        self.history = StoreHistory(keys, keys)
+        self.history.commit({POOL: pool_of(1)}, header_of(1))
+        self.replica = self.history.replica()
         self.grant_lease()
         self.peer_catches_up()
 
@@ -37,15 +37,15 @@ class Pool:
         self.replica._fresh_until = boot_time() + 60
 
     def peer_catches_up(self) -> None:
-        sequence = self.story.head.sequence
+        sequence = self.history.head.sequence
         self.replica._tracker.observe_renewal(1, PeerRenewal(1, sequence, sequence, False, boot_time() + 60))
         self.replica._tracker.advance(boot_time())
 
     def write(self) -> ObjectRecord:
         """Change the key. Another thread applies the change, so this fails if the caller holds the lock."""
-        record = ObjectRecord(oid("key"), (f"{self.story.head.sequence:032x}",))
-        self.story.commit({NAME: record})
-        revision = revision_of(dict(self.story.made[-1].puts), self.replica.revision + 1)
+        record = ObjectRecord(oid("key"), (f"{self.history.head.sequence:032x}",))
+        self.history.commit({NAME: record})
+        revision = revision_of(dict(self.history.transactions[-1].puts), self.replica.revision + 1)
         follower = ThreadPoolExecutor(1)
         try:
             follower.submit(self.replica.apply, revision).result(timeout=10)

@@ -31,12 +31,12 @@ def served() -> Served:
 
 
 def append(
-    served: Served, text: str, meanwhile: Callable[[], object], seconds: float = 60, **more: Any
+    served: Served, text: str, interleave: Callable[[], object], seconds: float = 60, **more: Any
 ) -> bytes:
     """Append to a field of kv1, and run ``meanwhile`` between each read and its commit."""
 
     def prepare(vault: VaultRecord) -> Mutation:
-        meanwhile()
+        interleave()
         command = UpdateVault("kv1", resource=vault.resource + text)
         return Mutation(command, encode_reply=lambda reply: reply.vault.resource.encode())
 

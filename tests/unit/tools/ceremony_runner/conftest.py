@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.tools.ceremony_runner.rehearsal import Administrator, made_transcript, make_administrator
+from tests.unit.tools.ceremony_runner.rehearsal import Administrator, create_transcript, make_administrator
 
 
 @pytest.fixture(scope="session")
@@ -18,7 +18,7 @@ def administrator(tmp_path_factory: pytest.TempPathFactory) -> Administrator:
 @pytest.fixture(scope="session")
 def signed(administrator: Administrator, tmp_path_factory: pytest.TempPathFactory) -> bytes:
     """A completed transcript of three steps."""
-    return made_transcript(tmp_path_factory.mktemp("signed") / "t.json", administrator.identity)
+    return create_transcript(tmp_path_factory.mktemp("signed") / "t.json", administrator.identity)
 
 
 @pytest.fixture

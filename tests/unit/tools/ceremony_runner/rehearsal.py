@@ -126,7 +126,7 @@ def entry_fields(plan: Plan, number: int, values: dict[str, str], **changed: Any
     }
 
 
-def made_transcript(
+def create_transcript(
     output: Path, identity: Identity, steps: Sequence[int] = (1, 2, 3), ended: str = "completed", **last: Any
 ) -> bytes:
     """Return a signed transcript of THREE_STEPS with entries for these steps of it."""

@@ -15,7 +15,7 @@ from typing import Any
 from tests.unit.tools.ceremony_runner.rehearsal import Administrator, ceremony, ceremony_argv
 
 
-class Room:
+class Workspace:
     """A directory with a plan, an answers file and a transcript path."""
 
     def __init__(self, directory: Path, administrator: Administrator, plan: str) -> None:
@@ -77,23 +77,23 @@ class Terminal:
         """Read until a text appears, and return what came before it."""
         deadline = time.monotonic() + TERMINAL_SECONDS
         while text.encode() not in self._unread:
-            octets = self._read(deadline)
-            if not octets:
+            data = self._read(deadline)
+            if not data:
                 self.process.kill()
                 raise AssertionError(f"{text!r} never came: {self.shown.decode(errors='replace')}")
-            self._unread += octets
+            self._unread += data
         before, _, self._unread = self._unread.partition(text.encode())
         return before
 
     def _read(self, deadline: float) -> bytes:
         """Return the next output; empty at end of file or at the (monotonic) deadline."""
         ready, _, _ = select.select([self.master], [], [], max(0.0, deadline - time.monotonic()))
-        octets = b""
+        data = b""
         if ready:
             with suppress(OSError):  # the other side is closed
-                octets = os.read(self.master, 4096)
-        self.shown += octets
-        return octets
+                data = os.read(self.master, 4096)
+        self.shown += data
+        return data
 
     def echoes(self) -> bool:
         """Return whether the terminal shows what is typed."""

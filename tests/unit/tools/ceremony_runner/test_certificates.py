@@ -14,7 +14,7 @@ from cryptography.x509.oid import NameOID
 
 from hsm_pool.tools.ceremony_runner.transcript import Identity, administrator_uri
 from hsm_pool.tools.ceremony_runner.verification import TranscriptRefused, verify
-from tests.unit.tools.ceremony_runner.rehearsal import POOL_ID, Administrator, made_transcript
+from tests.unit.tools.ceremony_runner.rehearsal import POOL_ID, Administrator, create_transcript
 
 DAY = timedelta(days=1)
 NO_USAGE = x509.KeyUsage(False, False, False, False, False, False, False, False, False)
@@ -23,7 +23,7 @@ ISSUES = x509.KeyUsage(False, False, False, False, False, True, True, False, Fal
 
 
 @dataclass(frozen=True)
-class Made:
+class Issued:
     """A certificate and its key."""
 
     certificate: x509.Certificate
@@ -36,13 +36,13 @@ class Made:
 
 def make(
     name: str,
-    issuer: Made | None = None,
+    issuer: Issued | None = None,
     *,
     ca: bool | None = False,
     usage: x509.KeyUsage | None = SIGNS,
     before: timedelta = -DAY,
     after: timedelta = DAY,
-) -> Made:
+) -> Issued:
     """Create a certificate with the administrator's name, by default as a pool's CA would.
 
     Args:
@@ -67,17 +67,17 @@ def make(
         builder = builder.add_extension(x509.BasicConstraints(ca, None), critical=True)
     if usage is not None:
         builder = builder.add_extension(usage, critical=True)
-    return Made(builder.sign(issuer.key if issuer else key, hashes.SHA256()), key)
+    return Issued(builder.sign(issuer.key if issuer else key, hashes.SHA256()), key)
 
 
-def signed_by(made: Made, directory: Path) -> bytes:
+def signed_by(issued: Issued, directory: Path) -> bytes:
     """Return a transcript of three steps that this certificate's key has signed."""
-    octets = made_transcript(directory / "transcript.json", Identity(made.certificate, made.key))
-    assert not verify(octets).certificate_checked, "without the authority any certificate shows integrity"
-    return octets
+    data = create_transcript(directory / "transcript.json", Identity(issued.certificate, issued.key))
+    assert not verify(data).certificate_checked, "without the authority any certificate shows integrity"
+    return data
 
 
-def authority(**changed: object) -> Made:
+def authority(**changed: object) -> Issued:
     """Return a self-signed CA, with optional overrides."""
     return make("authority", **{"ca": True, "usage": ISSUES, **changed})  # type: ignore[arg-type]
 
@@ -93,7 +93,7 @@ def test_an_identity_issues_no_certificates(administrator: Administrator, ca: by
     pem, key_pem = administrator.authority.issue(f"spiffe://{POOL_ID}/client/application")
     key = serialization.load_pem_private_key(key_pem, None)
     assert isinstance(key, ec.EllipticCurvePrivateKey)
-    application = Made(x509.load_pem_x509_certificate(pem), key)
+    application = Issued(x509.load_pem_x509_certificate(pem), key)
     forged = signed_by(make("administrator", application), tmp_path)
     with pytest.raises(TranscriptRefused, match="not issued by this CA"):
         verify(forged, ca)
@@ -105,7 +105,7 @@ def test_an_identity_issues_no_certificates(administrator: Administrator, ca: by
 
 
 @pytest.mark.parametrize(
-    ("changed", "said"),
+    ("changed", "message"),
     [
         ({"ca": False}, "must be an end-entity certificate issued by a CA"),
         ({"ca": None}, "cannot be parsed"),
@@ -118,15 +118,15 @@ def test_an_identity_issues_no_certificates(administrator: Administrator, ca: by
     ids=["no authority", "silent", "no usage", "signs data", "for nothing", "expired", "not yet valid"],
 )
 def test_a_ca_that_may_not_issue_certificates_is_rejected(
-    changed: dict[str, object], said: str, tmp_path: Path
+    changed: dict[str, object], message: str, tmp_path: Path
 ) -> None:
     root = authority(**changed)
-    with pytest.raises(TranscriptRefused, match=said):
+    with pytest.raises(TranscriptRefused, match=message):
         verify(signed_by(make("administrator", root), tmp_path), root.pem)
 
 
 @pytest.mark.parametrize(
-    ("changed", "said"),
+    ("changed", "message"),
     [
         ({"ca": True}, "must be an end-entity certificate issued by a CA"),
         ({"ca": None}, "cannot be parsed"),
@@ -139,12 +139,12 @@ def test_a_ca_that_may_not_issue_certificates_is_rejected(
     ids=["an authority", "silent", "no usage", "issues", "for nothing", "expired", "not yet valid"],
 )
 def test_a_certificate_that_may_not_sign_is_rejected(
-    changed: dict[str, object], said: str, tmp_path: Path
+    changed: dict[str, object], message: str, tmp_path: Path
 ) -> None:
     root = authority()
-    made = make("administrator", root, **changed)  # type: ignore[arg-type]
-    with pytest.raises(TranscriptRefused, match=said):
-        verify(signed_by(made, tmp_path), root.pem)
+    issued = make("administrator", root, **changed)  # type: ignore[arg-type]
+    with pytest.raises(TranscriptRefused, match=message):
+        verify(signed_by(issued, tmp_path), root.pem)
 
 
 def test_another_ca_with_the_same_name_is_rejected(tmp_path: Path) -> None:

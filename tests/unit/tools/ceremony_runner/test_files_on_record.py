@@ -14,7 +14,7 @@ from hsm_pool.tools.ceremony_runner.transcript import Journal
 from hsm_pool.tools.ceremony_runner.verification import TranscriptRefused, verify
 from security_domain.fingerprints import words_of_digest
 from tests.unit.tools.ceremony_runner.rehearsal import POOL_ID, Administrator, entry_fields
-from tests.unit.tools.ceremony_runner.room import Room, Terminal
+from tests.unit.tools.ceremony_runner.room import Terminal, Workspace
 
 PLAN = """
 title: A file goes from hand to hand
@@ -28,21 +28,21 @@ steps:
 """
 
 
-def evidence(octet: int, words: str | None = None) -> dict[str, str]:
-    digest = bytes([octet]) * 32
+def evidence(byte: int, words: str | None = None) -> dict[str, str]:
+    digest = bytes([byte]) * 32
     return {"path": "d/file", "sha256": digest.hex(), "words": words or words_of_digest(digest)}
 
 
-def made(path: Path, administrator: Administrator, *files: dict[str, Any]) -> bytes:
+def signed_transcript(path: Path, administrator: Administrator, *files: dict[str, Any]) -> bytes:
     """Return a signed transcript of the plan, with these inputs and outputs of its steps."""
     plan, values = parse_plan(PLAN.encode()), {"directory": "d", "data_directory": "/pool"}
     header = transcript.make_header(plan, values, administrator.identity, POOL_ID, "test", "terminal")
     journal = Journal(path, header)
     for number, fields in enumerate(files, start=1):
         journal.append(entry_fields(plan, number, values, **fields))
-    octets = journal.sign_transcript(administrator.identity, "completed", "")
+    data = journal.sign_transcript(administrator.identity, "completed", "")
     journal.remove()
-    return octets
+    return data
 
 
 def test_a_transcript_whose_file_changed_between_steps_is_rejected(
@@ -50,23 +50,23 @@ def test_a_transcript_whose_file_changed_between_steps_is_rejected(
 ) -> None:
     """So is evidence whose fingerprint words, which people compared, do not match its digest."""
     first, same, other = {"outputs": [evidence(1)]}, {"inputs": [evidence(1)]}, {"inputs": [evidence(2)]}
-    assert verify(made(tmp_path / "a", administrator, first, same, same)).result == "completed"
+    assert verify(signed_transcript(tmp_path / "a", administrator, first, same, same)).result == "completed"
     for files in ((first, other, same), (first, same, other), (first, other, other)):
         with pytest.raises(TranscriptRefused, match="has changed since an earlier step"):
-            verify(made(tmp_path / "b", administrator, *files))
+            verify(signed_transcript(tmp_path / "b", administrator, *files))
     words = words_of_digest(bytes([2]) * 32)
     for digest in ({"outputs": [evidence(1, words)]}, {"outputs": [{**evidence(1), "sha256": "x" * 64}]}):
         with pytest.raises(TranscriptRefused, match="must have a SHA-256 digest and matching words"):
-            verify(made(tmp_path / "c", administrator, digest, same, same))
+            verify(signed_transcript(tmp_path / "c", administrator, digest, same, same))
 
 
 def test_the_runner_notices_a_file_that_changes_between_two_steps(
     tmp_path: Path, administrator: Administrator
 ) -> None:
-    room = Room(tmp_path, administrator, PLAN)
+    workspace = Workspace(tmp_path, administrator, PLAN)
     file = tmp_path / "file"
     file.write_text("as it was made")
-    terminal = Terminal(*room.arguments())
+    terminal = Terminal(*workspace.arguments())
     terminal.until("Where: ")
     terminal.type(f"{tmp_path}\n")
     terminal.until("continue / abort: ")
@@ -86,6 +86,6 @@ def test_the_runner_notices_a_file_that_changes_between_two_steps(
         terminal.until("continue / abort: ")
         terminal.type("continue\n")
     assert terminal.end() == 0, terminal.shown.decode()
-    entries = json.loads(room.transcript.read_bytes())["entries"]
+    entries = json.loads(workspace.transcript.read_bytes())["entries"]
     assert [entry["result"] for entry in entries] == ["done", "failed", "failed", "done", "done", "completed"]
-    assert room.verified()["result"] == "completed"
+    assert workspace.verified()["result"] == "completed"

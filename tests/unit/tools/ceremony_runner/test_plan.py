@@ -45,7 +45,7 @@ def test_placeholders_are_filled_once_and_argument_by_argument() -> None:
 
 
 @pytest.mark.parametrize(
-    ("step", "said"),
+    ("step", "message"),
     [
         ("{actor: a, action: b}", "step 2: expected is missing"),
         ("{actor: a, action: b, expected: c, extra: d}", "step 2: unknown field 'extra'"),
@@ -79,14 +79,14 @@ def test_placeholders_are_filled_once_and_argument_by_argument() -> None:
         ("{actor: 2001-99-99, action: b, expected: c}", "not readable"),
     ],
 )
-def test_a_plan_error_names_the_step_or_the_line(step: str, said: str) -> None:
+def test_a_plan_error_names_the_step_or_the_line(step: str, message: str) -> None:
     with pytest.raises(PlanRefused) as refused:
         parse_plan(plan_with(step))
-    assert said in str(refused.value)
+    assert message in str(refused.value)
 
 
 @pytest.mark.parametrize(
-    ("parameters", "said"),
+    ("parameters", "message"),
     [
         ("[{name: A, prompt: q, kind: text}]", "parameter 1: name must consist of"),
         ("[{name: a, prompt: q, kind: secret}]", "kind must be one of"),
@@ -99,10 +99,10 @@ def test_a_plan_error_names_the_step_or_the_line(step: str, said: str) -> None:
         ("{}", "parameters must be a list"),
     ],
 )
-def test_parameters_are_strict(parameters: str, said: str) -> None:
+def test_parameters_are_strict(parameters: str, message: str) -> None:
     with pytest.raises(PlanRefused) as refused:
         parse_plan(plan_with(STEP, parameters))
-    assert said in str(refused.value)
+    assert message in str(refused.value)
 
 
 @pytest.mark.parametrize(
@@ -153,12 +153,12 @@ def test_bounds() -> None:
         ),
     )
 )
-def test_arbitrary_input_parses_or_raises_plan_refused(octets: bytes) -> None:
+def test_arbitrary_input_parses_or_raises_plan_refused(data: bytes) -> None:
     try:
-        plan = parse_plan(octets)
+        plan = parse_plan(data)
     except PlanRefused:
         return
-    assert plan.text.encode() == octets
+    assert plan.text.encode() == data
 
 
 def _command_of(argv: tuple[str, ...]) -> click.Command | None:

@@ -27,7 +27,7 @@ from security_domain import domain
 from tests.support.attested import TestPool
 from tests.support.running_pool import make_officers, until
 from tests.unit.tools.ceremony_runner.rehearsal import Administrator, ceremony, ceremony_argv
-from tests.unit.tools.ceremony_runner.room import Room, Terminal
+from tests.unit.tools.ceremony_runner.room import Terminal, Workspace
 
 pytestmark = pytest.mark.slow
 
@@ -74,93 +74,101 @@ steps:
 
 
 @pytest.fixture
-def officers_room(tmp_path: Path, administrator: Administrator) -> Room:
-    return Room(tmp_path, administrator, OFFICERS)
+def officers_workspace(tmp_path: Path, administrator: Administrator) -> Workspace:
+    return Workspace(tmp_path, administrator, OFFICERS)
 
 
 @pytest.fixture
-def waiting_room(tmp_path: Path, administrator: Administrator) -> Room:
+def waiting_workspace(tmp_path: Path, administrator: Administrator) -> Workspace:
     os.mkfifo(tmp_path / "pipe")
-    return Room(tmp_path, administrator, WAITING)
+    return Workspace(tmp_path, administrator, WAITING)
 
 
-def test_a_completed_ceremony(officers_room: Room) -> None:
-    room, made = officers_room, officers_room.directory / "made"
-    completed = room.run("--json", confirm=["continue"] * 3, directory=str(made))
+def test_a_completed_ceremony(officers_workspace: Workspace) -> None:
+    workspace, output_directory = officers_workspace, officers_workspace.directory / "made"
+    completed = workspace.run("--json", confirm=["continue"] * 3, directory=str(output_directory))
     assert completed.returncode == 0, completed.stderr
     result = json.loads(completed.stdout.splitlines()[-1])
     assert (result["result"], result["steps_done"]) == ("completed", 3)
-    assert result["transcript"] == str(room.transcript)
+    assert result["transcript"] == str(workspace.transcript)
     assert "Step 2 of 3 - operator" in completed.stderr
-    assert f"$ mhsm officers make --count 2 --output-dir {made}" in completed.stderr
+    assert f"$ mhsm officers make --count 2 --output-dir {output_directory}" in completed.stderr
     assert "created 2 officers" in completed.stderr, "the command's output is shown"
-    assert stat.S_IMODE(room.transcript.stat().st_mode) == 0o600
-    left = {path.name for path in room.directory.iterdir()}
+    assert stat.S_IMODE(workspace.transcript.stat().st_mode) == 0o600
+    left = {path.name for path in workspace.directory.iterdir()}
     assert left == {"plan.yaml", "answers.json", "transcript.json", "made"}
-    document = json.loads(room.transcript.read_bytes())
+    document = json.loads(workspace.transcript.read_bytes())
     step = document["entries"][1]
-    assert step["stdout"] == f"created 2 officers in {made}\n"
-    assert [item["path"] for item in step["outputs"]] == [f"{made}/officer-{n}.crt" for n in (1, 2)]
+    assert step["stdout"] == f"created 2 officers in {output_directory}\n"
+    assert [item["path"] for item in step["outputs"]] == [
+        f"{output_directory}/officer-{n}.crt" for n in (1, 2)
+    ]
     assert document["entries"][2]["exit_code"] == 5
     assert document["answers"] == "file"
-    certificate, key = made / "officer-1.crt", made / "officer-1.key"
-    verified = room.verify("--file", str(certificate), "--file", str(room.plan))
+    certificate, key = output_directory / "officer-1.crt", output_directory / "officer-1.key"
+    verified = workspace.verify("--file", str(certificate), "--file", str(workspace.plan))
     assert verified.returncode == 0, verified.stderr
     assert [item["evidence"] for item in json.loads(verified.stdout)["files"]] == ["step 2, output", "plan"]
-    assert room.verify("--file", str(key)).returncode == 6
-    text = ceremony("verify", str(room.transcript))
+    assert workspace.verify("--file", str(key)).returncode == 6
+    text = ceremony("verify", str(workspace.transcript))
     assert "only proves integrity under the embedded certificate" in text.stdout
     assert "nobody confirmed" in text.stdout
-    again = room.run(confirm=["continue"] * 3, directory=str(made))
+    again = workspace.run(confirm=["continue"] * 3, directory=str(output_directory))
     assert again.returncode == 1
     assert "not overwritten" in again.stderr
 
 
-def test_a_failed_step_ends_the_ceremony_and_is_recorded(officers_room: Room) -> None:
-    room = officers_room
-    completed = room.run("--json", confirm=["continue"] * 3, directory=str(room.directory / "m"), count=1)
+def test_a_failed_step_ends_the_ceremony_and_is_recorded(officers_workspace: Workspace) -> None:
+    workspace = officers_workspace
+    completed = workspace.run(
+        "--json", confirm=["continue"] * 3, directory=str(workspace.directory / "m"), count=1
+    )
     assert completed.returncode == 1
     assert json.loads(completed.stdout)["result"] == "failed"
-    verified = room.verified()
+    verified = workspace.verified()
     assert (verified["result"], verified["steps_done"]) == ("failed", 1)
     assert verified["reason"] == "step 2: the command did not print what was expected"
 
 
 @pytest.mark.full
-def test_a_missing_input_and_a_wrong_exit_code_fail(officers_room: Room) -> None:
-    room = officers_room
-    room.plan.write_text(OFFICERS.replace("outputs: [", 'outputs: ["{directory}/none", '))
-    room.run(confirm=["continue"] * 3, directory=str(room.directory / "m"))
-    assert room.verified()["reason"] == f"step 2: {room.directory}/m/none: No such file or directory"
-    room.transcript.unlink()
-    room.plan.write_text(OFFICERS.replace("exit_code: 5", "exit_code: 4"))
-    room.run(confirm=["continue"] * 3, directory=str(room.directory / "n"))
-    assert room.verified()["reason"] == "step 3: exit code 5 instead of 4"
+def test_a_missing_input_and_a_wrong_exit_code_fail(officers_workspace: Workspace) -> None:
+    workspace = officers_workspace
+    workspace.plan.write_text(OFFICERS.replace("outputs: [", 'outputs: ["{directory}/none", '))
+    workspace.run(confirm=["continue"] * 3, directory=str(workspace.directory / "m"))
+    assert (
+        workspace.verified()["reason"] == f"step 2: {workspace.directory}/m/none: No such file or directory"
+    )
+    workspace.transcript.unlink()
+    workspace.plan.write_text(OFFICERS.replace("exit_code: 5", "exit_code: 4"))
+    workspace.run(confirm=["continue"] * 3, directory=str(workspace.directory / "n"))
+    assert workspace.verified()["reason"] == "step 3: exit code 5 instead of 4"
 
 
 @pytest.mark.full
-def test_an_abort_ends_the_ceremony_and_is_recorded(officers_room: Room) -> None:
-    room = officers_room
-    completed = room.run(confirm=["continue", "abort"], directory=str(room.directory / "m"))
+def test_an_abort_ends_the_ceremony_and_is_recorded(officers_workspace: Workspace) -> None:
+    workspace = officers_workspace
+    completed = workspace.run(confirm=["continue", "abort"], directory=str(workspace.directory / "m"))
     assert completed.returncode == 130
-    assert not (room.directory / "m").exists()
-    assert (room.verified()["result"], room.verified()["steps_done"]) == ("aborted", 1)
+    assert not (workspace.directory / "m").exists()
+    assert (workspace.verified()["result"], workspace.verified()["steps_done"]) == ("aborted", 1)
 
 
-def test_a_dry_run_does_nothing(officers_room: Room) -> None:
-    room = officers_room
-    before = {path.name for path in room.directory.iterdir()}
-    completed = ceremony("run", str(room.plan), "--dry-run", "--data-dir", "/nowhere", cwd=room.directory)
+def test_a_dry_run_does_nothing(officers_workspace: Workspace) -> None:
+    workspace = officers_workspace
+    before = {path.name for path in workspace.directory.iterdir()}
+    completed = ceremony(
+        "run", str(workspace.plan), "--dry-run", "--data-dir", "/nowhere", cwd=workspace.directory
+    )
     assert completed.returncode == 0
     assert "$ mhsm officers make --count 2 --output-dir '{directory}'" in completed.stdout
     assert "Step 3 of 3" in completed.stdout
-    built_in = ceremony("run", "recovery.yaml", "--dry-run", "--json", cwd=room.directory)
+    built_in = ceremony("run", "recovery.yaml", "--dry-run", "--json", cwd=workspace.directory)
     assert ["mhsm", "security-domain"] in [c[:2] for c in json.loads(built_in.stdout)["commands"]]
-    assert {path.name for path in room.directory.iterdir()} == before
+    assert {path.name for path in workspace.directory.iterdir()} == before
 
 
 @pytest.mark.parametrize(
-    ("answers", "said"),
+    ("answers", "message"),
     [
         ("[", "not JSON"),
         ("[" * 50_000, "holds no answers"),  # too deep, or on newer Pythons just unterminated
@@ -173,39 +181,41 @@ def test_a_dry_run_does_nothing(officers_room: Room) -> None:
     ],
 )
 def test_bad_answers_are_refused_before_anything_happens(
-    officers_room: Room, answers: str, said: str
+    officers_workspace: Workspace, answers: str, message: str
 ) -> None:
-    room = officers_room
-    (room.directory / "a").write_text(answers)
-    completed = room.run("--answers", str(room.directory / "a"))
+    workspace = officers_workspace
+    (workspace.directory / "a").write_text(answers)
+    completed = workspace.run("--answers", str(workspace.directory / "a"))
     assert completed.returncode == 2
-    assert said in completed.stderr
-    assert not room.transcript.exists()
-    assert not room.journal.exists()
+    assert message in completed.stderr
+    assert not workspace.transcript.exists()
+    assert not workspace.journal.exists()
 
 
 @pytest.mark.full
-def test_preconditions_are_checked_before_anything_happens(officers_room: Room, tmp_path: Path) -> None:
-    room = officers_room
-    without_terminal = room.run()
+def test_preconditions_are_checked_before_anything_happens(
+    officers_workspace: Workspace, tmp_path: Path
+) -> None:
+    workspace = officers_workspace
+    without_terminal = workspace.run()
     assert without_terminal.returncode == 2
     assert "terminal" in without_terminal.stderr
     confirm = ["continue"] * 3
-    no_pool = room.run("--data-dir", str(tmp_path / "none"), confirm=confirm, directory="d")
+    no_pool = workspace.run("--data-dir", str(tmp_path / "none"), confirm=confirm, directory="d")
     assert no_pool.returncode == 5
-    room.transcript = tmp_path / "no" / "t.json"
-    assert room.run(confirm=confirm, directory="d").returncode == 1
-    room.transcript = tmp_path / "transcript.json"
-    room.plan.write_text("title: x")
-    assert room.run(confirm=confirm, directory="d").returncode == 2
+    workspace.transcript = tmp_path / "no" / "t.json"
+    assert workspace.run(confirm=confirm, directory="d").returncode == 1
+    workspace.transcript = tmp_path / "transcript.json"
+    workspace.plan.write_text("title: x")
+    assert workspace.run(confirm=confirm, directory="d").returncode == 2
     assert not list(tmp_path.glob("transcript*"))
     assert ceremony("verify", str(tmp_path / "none")).returncode == 1
 
 
 @contextmanager
-def _waiting(room: Room) -> Iterator[subprocess.Popen[str]]:
+def _waiting(workspace: Workspace) -> Iterator[subprocess.Popen[str]]:
     """A ceremony whose second step's command blocks until the context exits."""
-    arguments = room.arguments(confirm=["continue"] * 2, directory=str(room.directory))
+    arguments = workspace.arguments(confirm=["continue"] * 2, directory=str(workspace.directory))
     runner = subprocess.Popen(
         ceremony_argv(*arguments),
         stdin=subprocess.DEVNULL,
@@ -219,7 +229,7 @@ def _waiting(room: Room) -> Iterator[subprocess.Popen[str]]:
         """Open the pipe: possible only while the command has it open for reading."""
         assert runner.poll() is None, runner.communicate()
         try:
-            return os.open(room.directory / "pipe", os.O_WRONLY | os.O_NONBLOCK)
+            return os.open(workspace.directory / "pipe", os.O_WRONLY | os.O_NONBLOCK)
         except OSError as error:
             assert error.errno == errno.ENXIO
             return None
@@ -237,39 +247,41 @@ def _waiting(room: Room) -> Iterator[subprocess.Popen[str]]:
 
 @pytest.mark.full
 @pytest.mark.slow
-def test_kill_9_within_a_step_leaves_a_journal(waiting_room: Room) -> None:
-    room = waiting_room
-    with _waiting(room) as runner:
-        assert room.run(confirm=["abort"], directory="d").returncode == 1, "one ceremony a transcript"
+def test_kill_9_within_a_step_leaves_a_journal(waiting_workspace: Workspace) -> None:
+    workspace = waiting_workspace
+    with _waiting(workspace) as runner:
+        assert workspace.run(confirm=["abort"], directory="d").returncode == 1, "one ceremony a transcript"
         runner.kill()
         runner.wait(timeout=60)
-    assert not room.transcript.exists()
-    assert stat.S_IMODE(room.journal.stat().st_mode) == 0o600
-    for name in (room.transcript, room.journal):
+    assert not workspace.transcript.exists()
+    assert stat.S_IMODE(workspace.journal.stat().st_mode) == 0o600
+    for name in (workspace.transcript, workspace.journal):
         unfinished = ceremony("verify", str(name))
         assert unfinished.returncode == 6
         assert "unfinished ceremony (A command that waits): 1 of 2 steps done" in unfinished.stderr
         assert "step 2 was in progress" in unfinished.stderr
-    content = room.journal.read_bytes()
-    again = room.run(confirm=["abort"], directory="d")
+    content = workspace.journal.read_bytes()
+    again = workspace.run(confirm=["abort"], directory="d")
     assert again.returncode == 1
     assert "is unfinished or in progress" in again.stderr
-    assert room.journal.read_bytes() == content
+    assert workspace.journal.read_bytes() == content
 
 
 @pytest.mark.full
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
-def test_an_interrupt_ends_the_ceremony_and_is_recorded(waiting_room: Room, number: signal.Signals) -> None:
-    room = waiting_room
-    with _waiting(room) as runner:
+def test_an_interrupt_ends_the_ceremony_and_is_recorded(
+    waiting_workspace: Workspace, number: signal.Signals
+) -> None:
+    workspace = waiting_workspace
+    with _waiting(workspace) as runner:
         # As a terminal does it: to the runner and to the command.
         os.killpg(runner.pid, number)
         assert runner.wait(timeout=60) == 130
-    verified = room.verified()
+    verified = workspace.verified()
     assert (verified["result"], verified["steps_done"]) == ("aborted", 1)
     assert verified["reason"] == "interrupted in step 2"
-    assert json.loads(room.transcript.read_bytes())["entries"][1]["exit_code"] != 0
-    assert not room.journal.exists()
+    assert json.loads(workspace.transcript.read_bytes())["entries"][1]["exit_code"] != 0
+    assert not workspace.journal.exists()
 
 
 def _begun(journal: Path, runner: subprocess.Popen[bytes]) -> bool:
@@ -278,30 +290,32 @@ def _begun(journal: Path, runner: subprocess.Popen[bytes]) -> bool:
 
 @pytest.mark.full
 def test_kill_9_at_any_moment_leaves_a_whole_transcript_a_journal_or_nothing(
-    officers_room: Room, seed: int
+    officers_workspace: Workspace, seed: int
 ) -> None:
     """G8: after an interruption, a partial file is never mistaken for a transcript."""
-    room, moments = officers_room, random.Random(seed)
+    workspace, moments = officers_workspace, random.Random(seed)
     seen = set()
     for attempt in range(5):
-        room.transcript = room.directory / f"{attempt}.json"
-        room.journal = room.directory / f"{attempt}.json.partial"
-        arguments = room.arguments(confirm=["continue"] * 3, directory=str(room.directory / f"m{attempt}"))
+        workspace.transcript = workspace.directory / f"{attempt}.json"
+        workspace.journal = workspace.directory / f"{attempt}.json.partial"
+        arguments = workspace.arguments(
+            confirm=["continue"] * 3, directory=str(workspace.directory / f"m{attempt}")
+        )
         runner = subprocess.Popen(
             ceremony_argv(*arguments), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
         )
         try:
             if attempt:  # the first one at any moment of its start, the others while they work
-                until(partial(_begun, room.journal, runner), 60.0, "its journal")
+                until(partial(_begun, workspace.journal, runner), 60.0, "its journal")
             runner.wait(timeout=moments.uniform(0.0, 1.0))
         except subprocess.TimeoutExpired:
             runner.kill()
             runner.wait(timeout=60)
-        if room.transcript.exists():
-            assert verification.verify(room.transcript.read_bytes()).result == "completed"
+        if workspace.transcript.exists():
+            assert verification.verify(workspace.transcript.read_bytes()).result == "completed"
             seen.add("transcript")
-        elif room.journal.exists() and room.journal.stat().st_size:
-            assert verification.read_journal(room.journal.read_bytes()).steps_done <= 3
+        elif workspace.journal.exists() and workspace.journal.stat().st_size:
+            assert verification.read_journal(workspace.journal.read_bytes()).steps_done <= 3
             seen.add("journal")
     assert seen, "every run was killed before it began"
 
@@ -330,7 +344,7 @@ PASSPHRASE = "typed for the command only"
 
 
 @pytest.fixture
-def terminal_room(tmp_path: Path, administrator: Administrator) -> Room:
+def terminal_workspace(tmp_path: Path, administrator: Administrator) -> Workspace:
     key = ec.generate_private_key(ec.SECP256R1()).private_bytes(
         serialization.Encoding.PEM,
         serialization.PrivateFormat.PKCS8,
@@ -357,13 +371,13 @@ def terminal_room(tmp_path: Path, administrator: Administrator) -> Room:
     (tmp_path / "attempt").write_text(json.dumps(attempt))
     certificates = [officer.certificate_der for officer in make_officers(3)]
     (tmp_path / "domain").write_bytes(domain.create("p", 1, certificates, 2).file)
-    return Room(tmp_path, administrator, AT_A_TERMINAL)
+    return Workspace(tmp_path, administrator, AT_A_TERMINAL)
 
 
-def _to_the_question(terminal: Terminal, room: Room) -> None:
+def _to_the_question(terminal: Terminal, workspace: Workspace) -> None:
     for prompt, keys in (
         ("A word [plain]: ", "\n"),
-        ("Where: ", f"{room.directory}\n"),
+        ("Where: ", f"{workspace.directory}\n"),
         ("continue / abort: ", "continue\n"),
         ("press Enter: ", "\n"),
         ("continue / abort: ", "continue\n"),
@@ -372,8 +386,8 @@ def _to_the_question(terminal: Terminal, room: Room) -> None:
         terminal.type(keys)
 
 
-def _to_the_passphrase(terminal: Terminal, room: Room) -> None:
-    _to_the_question(terminal, room)
+def _to_the_passphrase(terminal: Terminal, workspace: Workspace) -> None:
+    _to_the_question(terminal, workspace)
     terminal.until("submit? [y/N]: ")
     assert b"this share is given for: verification" in terminal.shown, "what is agreed to is shown before"
     assert b"passphrase: " not in terminal.shown
@@ -384,20 +398,20 @@ def _to_the_passphrase(terminal: Terminal, room: Room) -> None:
 
 @pytest.mark.full
 def test_a_missing_prompt_fails_the_test_with_the_terminal_output(
-    terminal_room: Room, monkeypatch: pytest.MonkeyPatch
+    terminal_workspace: Workspace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The terminal tests do not hang when a prompt is renamed."""
     monkeypatch.setattr("tests.unit.tools.ceremony_runner.room.TERMINAL_SECONDS", 5.0)
-    terminal = Terminal(*terminal_room.arguments())
+    terminal = Terminal(*terminal_workspace.arguments())
     with pytest.raises(AssertionError, match="'No such prompt' never came"):
         terminal.until("No such prompt")
     terminal.end()
 
 
 @pytest.mark.full
-def test_people_at_a_terminal(terminal_room: Room) -> None:
-    room = terminal_room
-    terminal = Terminal(*room.arguments())
+def test_people_at_a_terminal(terminal_workspace: Workspace) -> None:
+    workspace = terminal_workspace
+    terminal = Terminal(*workspace.arguments())
     terminal.type("abort\n")  # typed too early: an unseen prompt cannot be answered
     terminal.until("A word [plain]: ")
     terminal.type("\n")
@@ -405,7 +419,7 @@ def test_people_at_a_terminal(terminal_room: Room) -> None:
     terminal.type("--output=x\n")
     terminal.until("not begin with a dash")
     terminal.until("Where: ")
-    terminal.type(f"{room.directory}\n")
+    terminal.type(f"{workspace.directory}\n")
     terminal.until("Say plain")
     terminal.until("continue / abort: ")
     terminal.type("yes\n")
@@ -419,32 +433,32 @@ def test_people_at_a_terminal(terminal_room: Room) -> None:
     terminal.until("continue / abort: ")
     terminal.type("abort\n")
     assert terminal.end() == 130
-    document = json.loads(room.transcript.read_bytes())
+    document = json.loads(workspace.transcript.read_bytes())
     assert (document["answers"], document["parameters"]["word"]) == ("terminal", "plain")
-    assert room.verified()["steps_done"] == 1
+    assert workspace.verified()["steps_done"] == 1
 
 
-def test_a_passphrase_goes_from_the_keyboard_to_the_command(terminal_room: Room) -> None:
+def test_a_passphrase_goes_from_the_keyboard_to_the_command(terminal_workspace: Workspace) -> None:
     """G3: it is shown nowhere and is in no record."""
-    room = terminal_room
-    terminal = Terminal(*room.arguments())
-    _to_the_passphrase(terminal, room)
+    workspace = terminal_workspace
+    terminal = Terminal(*workspace.arguments())
+    _to_the_passphrase(terminal, workspace)
     terminal.type(f"{PASSPHRASE}\n")
     terminal.until("Go home")
     terminal.until("continue / abort: ")
     terminal.type("continue\n")
     assert terminal.end() == 0, terminal.shown.decode()
-    assert PASSPHRASE.encode() not in room.transcript.read_bytes() + terminal.shown
+    assert PASSPHRASE.encode() not in workspace.transcript.read_bytes() + terminal.shown
     assert b"must be an RSA key" in terminal.shown, "the command opened the key with it"
-    assert room.verified()["result"] == "completed"
+    assert workspace.verified()["result"] == "completed"
 
 
 @pytest.mark.full
-def test_an_officer_who_declines_is_not_asked_for_a_passphrase(terminal_room: Room) -> None:
+def test_an_officer_who_declines_is_not_asked_for_a_passphrase(terminal_workspace: Workspace) -> None:
     """G3, G4: the officer first sees the purpose of the share."""
-    room = terminal_room
-    terminal = Terminal(*room.arguments())
-    _to_the_question(terminal, room)
+    workspace = terminal_workspace
+    terminal = Terminal(*workspace.arguments())
+    _to_the_question(terminal, workspace)
     terminal.until("submit? [y/N]: ")
     terminal.type("\n")
     terminal.until("nothing was submitted")
@@ -458,33 +472,38 @@ def test_an_officer_who_declines_is_not_asked_for_a_passphrase(terminal_room: Ro
 @pytest.mark.parametrize(
     ("keys", "answer"), [("\x03", "interrupted"), ("\x04", "abort"), ("abort\n", "abort")]
 )
-def test_a_step_is_not_confirmed_by_control_keys(terminal_room: Room, keys: str, answer: str) -> None:
-    room = terminal_room
-    terminal = Terminal(*room.arguments())
+def test_a_step_is_not_confirmed_by_control_keys(
+    terminal_workspace: Workspace, keys: str, answer: str
+) -> None:
+    workspace = terminal_workspace
+    terminal = Terminal(*workspace.arguments())
     terminal.until("A word [plain]: ")
     terminal.type("\n")
     terminal.until("Where: ")
-    terminal.type(f"{room.directory}\n")
+    terminal.type(f"{workspace.directory}\n")
     terminal.until("continue / abort: ")
     terminal.type(keys)
     assert terminal.end() == 130
-    assert room.verified()["result"] == "aborted"
-    assert json.loads(room.transcript.read_bytes())["entries"][0]["answer"] == answer
+    assert workspace.verified()["result"] == "aborted"
+    assert json.loads(workspace.transcript.read_bytes())["entries"][0]["answer"] == answer
 
 
 @pytest.mark.full
-def test_ctrl_c_at_a_passphrase(terminal_room: Room) -> None:
+def test_ctrl_c_at_a_passphrase(terminal_workspace: Workspace) -> None:
     """The abort is recorded, and terminal echo is restored."""
-    room = terminal_room
-    terminal = Terminal(*room.arguments())
-    _to_the_passphrase(terminal, room)
+    workspace = terminal_workspace
+    terminal = Terminal(*workspace.arguments())
+    _to_the_passphrase(terminal, workspace)
     terminal.type("\x03")
     terminal.until("aborted: 1 of 3 steps")
     assert terminal.echoes()
     assert terminal.end() == 130
-    assert (room.verified()["result"], room.verified()["reason"]) == ("aborted", "interrupted in step 2")
+    assert (workspace.verified()["result"], workspace.verified()["reason"]) == (
+        "aborted",
+        "interrupted in step 2",
+    )
     # 143 if the signal came just before the command began to read: then the runner ended it.
-    assert json.loads(room.transcript.read_bytes())["entries"][1]["exit_code"] in (130, 143)
+    assert json.loads(workspace.transcript.read_bytes())["entries"][1]["exit_code"] in (130, 143)
 
 
 REPEATED = """
@@ -506,20 +525,20 @@ steps:
 @pytest.mark.full
 def test_a_failed_step_can_be_retried_at_a_terminal(tmp_path: Path, administrator: Administrator) -> None:
     """G7: each attempt is recorded, and the ceremony completes."""
-    room = Room(tmp_path, administrator, REPEATED)
-    terminal = Terminal(*room.arguments())
+    workspace = Workspace(tmp_path, administrator, REPEATED)
+    terminal = Terminal(*workspace.arguments())
     terminal.until("Where: ")
-    terminal.type(f"{room.directory}\n")
+    terminal.type(f"{workspace.directory}\n")
     terminal.until("late: No such file or directory")
     terminal.until("repeat / abort: ")
-    (room.directory / "late").write_text("here")
-    (room.directory / "made").write_text("in the way")
+    (workspace.directory / "late").write_text("here")
+    (workspace.directory / "made").write_text("in the way")
     terminal.type("repeat\n")
     terminal.until("continue / abort: ")
     terminal.type("continue\n")
     terminal.until("failed: step 1: exit code 1 instead of 0")
     terminal.until("repeat / abort: ")
-    (room.directory / "made").unlink()
+    (workspace.directory / "made").unlink()
     terminal.type("repeat\n")
     terminal.until("continue / abort: ")
     terminal.type("continue\n")
@@ -527,11 +546,11 @@ def test_a_failed_step_can_be_retried_at_a_terminal(tmp_path: Path, administrato
     terminal.until("continue / abort: ")
     terminal.type("continue\n")
     assert terminal.end() == 0, terminal.shown.decode()
-    entries = json.loads(room.transcript.read_bytes())["entries"]
+    entries = json.loads(workspace.transcript.read_bytes())["entries"]
     assert [entry["result"] for entry in entries] == ["failed", "failed", "done", "done", "completed"]
-    assert (room.verified()["result"], room.verified()["steps_done"]) == ("completed", 2)
-    made = room.verify("--file", str(room.directory / "made/officer-1.crt"))
-    assert json.loads(made.stdout)["files"][0]["evidence"] == "step 1, output"
+    assert (workspace.verified()["result"], workspace.verified()["steps_done"]) == ("completed", 2)
+    result = workspace.verify("--file", str(workspace.directory / "made/officer-1.crt"))
+    assert json.loads(result.stdout)["files"][0]["evidence"] == "step 1, output"
 
 
 @pytest.mark.full
@@ -539,27 +558,29 @@ def test_a_failed_step_can_be_retried_at_a_terminal(tmp_path: Path, administrato
 def test_a_failed_step_ends_the_ceremony_unless_it_is_retried(
     tmp_path: Path, administrator: Administrator, keys: str
 ) -> None:
-    room = Room(tmp_path, administrator, REPEATED)
-    terminal = Terminal(*room.arguments())
+    workspace = Workspace(tmp_path, administrator, REPEATED)
+    terminal = Terminal(*workspace.arguments())
     terminal.until("Where: ")
-    terminal.type(f"{room.directory}\n")
+    terminal.type(f"{workspace.directory}\n")
     terminal.until("repeat / abort: ")
     terminal.type(keys)
     assert terminal.end() == 1
-    assert (room.verified()["result"], room.verified()["steps_done"]) == ("failed", 0)
+    assert (workspace.verified()["result"], workspace.verified()["steps_done"]) == ("failed", 0)
 
 
 @pytest.mark.full
-def test_the_commands_come_from_the_installed_package(officers_room: Room) -> None:
+def test_the_commands_come_from_the_installed_package(officers_workspace: Workspace) -> None:
     """A file in the current working directory is never run."""
-    room = officers_room
-    package = room.directory / "hsm_pool"
+    workspace = officers_workspace
+    package = workspace.directory / "hsm_pool"
     package.mkdir()
     (package / "__init__.py").write_text("raise SystemExit(99)")
-    inner = ceremony_argv(*room.arguments(confirm=["continue"] * 3, directory=str(room.directory / "m")))
+    inner = ceremony_argv(
+        *workspace.arguments(confirm=["continue"] * 3, directory=str(workspace.directory / "m"))
+    )
     inner.insert(1, "-P")
     completed = subprocess.run(
-        inner, cwd=room.directory, capture_output=True, text=True, timeout=120, check=False
+        inner, cwd=workspace.directory, capture_output=True, text=True, timeout=120, check=False
     )
     assert completed.returncode == 0, completed.stderr
     assert sys.executable == inner[0]

@@ -112,8 +112,8 @@ def test_an_input_that_is_gone_after_a_step_is_noticed(file: Path, administrator
 
 def test_the_number_of_retries_is_limited(file: Path, administrator: Administrator) -> None:
     """An operator who always retries is eventually not asked again, so the transcript stays valid."""
-    octets = iter(range(1000))
-    outcome = run(file, administrator, lambda _: file.write_text(str(next(octets))))
+    byte_values = iter(range(1000))
+    outcome = run(file, administrator, lambda _: file.write_text(str(next(byte_values))))
     assert (outcome.result, outcome.steps_done) == ("failed", 0)
     assert len(entries(outcome)) == 1 + REPEATS_MAX + 1
 
@@ -123,6 +123,6 @@ def test_the_total_size_of_retried_steps_is_limited(
 ) -> None:
     length = sum(map(len, parse_plan(PLAN.encode()).fill_steps({"place": str(file)})[0].texts()))
     monkeypatch.setattr(runner, "FILLED_LENGTH_MAX", 3 * length)
-    octets = iter(range(1000))
-    outcome = run(file, administrator, lambda _: file.write_text(str(next(octets))))
+    byte_values = iter(range(1000))
+    outcome = run(file, administrator, lambda _: file.write_text(str(next(byte_values))))
     assert len(entries(outcome)) == 1 + 3 + 1

@@ -22,8 +22,8 @@ from tests.unit.tools.ceremony_runner.rehearsal import (
     POOL_ID,
     THREE_STEPS,
     Administrator,
+    create_transcript,
     entry_fields,
-    made_transcript,
     make_administrator,
 )
 
@@ -60,13 +60,13 @@ def test_a_whole_transcript_verifies(signed: bytes, ca: bytes) -> None:
 def test_a_transcript_reformatted_by_an_editor_still_verifies(signed: bytes, ca: bytes) -> None:
     """G7: the signature covers the content, and editors often add a final newline."""
     indented = json.dumps(json.loads(signed), indent=2, ensure_ascii=False)
-    for octets in (signed + b"\n", indented.encode("utf-8-sig"), indented.encode("utf-16")):
-        assert verify(octets, ca).document == verify(signed, ca).document
+    for data in (signed + b"\n", indented.encode("utf-8-sig"), indented.encode("utf-16")):
+        assert verify(data, ca).document == verify(signed, ca).document
 
 
-def _said(octets: bytes) -> Any:
+def _parsed(data: bytes) -> Any:
     try:
-        return json.loads(octets)
+        return json.loads(data)
     except ValueError:
         return None
 
@@ -77,7 +77,7 @@ def test_any_changed_bit_is_refused(signed: bytes, data: st.DataObject) -> None:
     changed = bytearray(signed)
     changed[bit // 8] ^= 1 << bit % 8
     # \u00FC is \u00fc in another spelling, which an editor may choose.
-    assume(_said(bytes(changed)) != _said(signed))
+    assume(_parsed(bytes(changed)) != _parsed(signed))
     with pytest.raises(TranscriptRefused):
         verify(bytes(changed))
 
@@ -261,11 +261,11 @@ def test_only_the_administrator_under_the_given_ca_is_accepted(
     administrator: Administrator, ca: bytes, tmp_path: Path
 ) -> None:
     impostor = make_administrator(tmp_path / "impostor")
-    forged = made_transcript(tmp_path / "forged.json", impostor.identity)
+    forged = create_transcript(tmp_path / "forged.json", impostor.identity)
     assert not verify(forged).certificate_checked, "without the authority only integrity is shown"
     with pytest.raises(TranscriptRefused, match="not issued by this CA"):
         verify(forged, ca)
-    same_authority = made_transcript(
+    same_authority = create_transcript(
         tmp_path / "other.json", make_administrator(tmp_path / "second", administrator.authority).identity
     )
     assert verify(same_authority, ca).certificate_checked
@@ -277,7 +277,7 @@ def test_only_the_administrator_under_the_given_ca_is_accepted(
         transcript.serialization.load_pem_private_key(key, None),  # type: ignore[arg-type]
     )
     with pytest.raises(TranscriptRefused, match="not by the administrator"):
-        verify(made_transcript(tmp_path / "application.json", forged_role), ca)
+        verify(create_transcript(tmp_path / "application.json", forged_role), ca)
     with pytest.raises(transcript.IdentityRefused, match="does not match the certificate"):
         transcript.load_identity(administrator.identity.certificate_pem.encode(), key, POOL_ID)
 
@@ -306,12 +306,12 @@ def test_a_ceremony_that_did_not_complete_verifies_as_such(
     administrator: Administrator, tmp_path: Path, result: str, answer: str
 ) -> None:
     fields = {"result": result, "answer": answer, "exit_code": 9, "reason": "r"}
-    octets = made_transcript(tmp_path / "t", administrator.identity, (1, 2), result, **fields)
-    assert (verify(octets).result, verify(octets).steps_done) == (result, 1)
-    called_complete = made_transcript(tmp_path / "u", administrator.identity, (1, 2), "completed", **fields)
+    data = create_transcript(tmp_path / "t", administrator.identity, (1, 2), result, **fields)
+    assert (verify(data).result, verify(data).steps_done) == (result, 1)
+    called_complete = create_transcript(tmp_path / "u", administrator.identity, (1, 2), "completed", **fields)
     with pytest.raises(TranscriptRefused):
         verify(called_complete)
-    too_short = made_transcript(tmp_path / "v", administrator.identity, (1, 2), "completed")
+    too_short = create_transcript(tmp_path / "v", administrator.identity, (1, 2), "completed")
     with pytest.raises(TranscriptRefused):
         verify(too_short)
 
@@ -363,20 +363,20 @@ def test_a_journal_is_never_mistaken_for_a_transcript(administrator: Administrat
     first = journal.path.read_bytes()
     journal.append(entry_fields(plan, 1, values))
     journal.begin(2)
-    octets = journal.path.read_bytes()
+    data = journal.path.read_bytes()
     assert journal.path.stat().st_mode & 0o777 == 0o600
-    seen = read_journal(octets)
+    seen = read_journal(data)
     assert (seen.title, seen.steps, seen.steps_done, seen.in_progress) == ("Three steps", 3, 1, 2)
-    for length in range(0, len(octets), 7):
+    for length in range(0, len(data), 7):
         with pytest.raises(TranscriptRefused):
-            verify(octets[:length])
+            verify(data[:length])
         if length < len(first):
             with pytest.raises(TranscriptRefused):
-                read_journal(octets[:length])
+                read_journal(data[:length])
         else:
-            assert read_journal(octets[:length]).steps_done <= 1
+            assert read_journal(data[:length]).steps_done <= 1
     with pytest.raises(TranscriptRefused):
-        read_journal(octets.replace(b'"answer":"continue"', b'"answer":"abort"', 1) + b'{"entry":{}}\n')
+        read_journal(data.replace(b'"answer":"continue"', b'"answer":"abort"', 1) + b'{"entry":{}}\n')
     journal.remove()
 
 

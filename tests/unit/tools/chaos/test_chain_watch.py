@@ -16,8 +16,8 @@ def status(
 
 def test_one_chain_is_fine_also_after_a_restart() -> None:
     watch = ChainWatch()
-    told = [status(0, 5, "a"), status(1, 4, "b"), status(1, 5, "a"), status(0, 4, "b", incarnation=2)]
-    assert [watch.look(one) for one in told] == [[]] * 4
+    statuses = [status(0, 5, "a"), status(1, 4, "b"), status(1, 5, "a"), status(0, 4, "b", incarnation=2)]
+    assert [watch.look(one) for one in statuses] == [[]] * 4
     assert not differing_heads([status(index, 5, "a") for index in range(3)])
 
 

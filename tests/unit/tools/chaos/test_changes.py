@@ -21,14 +21,14 @@ class At:
 def log(monkeypatch: pytest.MonkeyPatch) -> ChangeLog:
     """Usable at first, disabled between 10 and 12, and enabled from 20 on with no response yet."""
     clock = At(monkeypatch)
-    made = ChangeLog(usable=True)
+    log = ChangeLog(usable=True)
     clock.now = 10
-    made.change(usable=False)
+    log.change(usable=False)
     clock.now = 12
-    made.changed()
+    log.changed()
     clock.now = 20
-    made.change(usable=True)
-    return made
+    log.change(usable=True)
+    return log
 
 
 @pytest.mark.parametrize(

@@ -18,13 +18,13 @@ def test_a_factor_is_found_wherever_it_begins(bits: int, order: Literal["little"
     factors = Factors({"key": numbers.public_numbers.n})
     around = random.Random(seed)
     for number, prime in enumerate((numbers.p, numbers.q) * 4):
-        octets = prime.to_bytes(bits // 16, order)
-        assert factors.scan(bytes(500 + number) + octets + bytes(300)) == {f"key ({form(order)})": 1}
-        assert factors.scan(around.randbytes(500 + number) + octets + around.randbytes(300)) == {
+        data = prime.to_bytes(bits // 16, order)
+        assert factors.scan(bytes(500 + number) + data + bytes(300)) == {f"key ({form(order)})": 1}
+        assert factors.scan(around.randbytes(500 + number) + data + around.randbytes(300)) == {
             f"key ({form(order)})": 1
         }
-    assert factors.scan(octets) == {f"key ({form(order)})": 1}
-    assert not factors.scan(octets[1:] + b"x")
+    assert factors.scan(data) == {f"key ({form(order)})": 1}
+    assert not factors.scan(data[1:] + b"x")
     assert factors.divisions > 100
 
 

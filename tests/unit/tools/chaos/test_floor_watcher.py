@@ -14,7 +14,7 @@ from tests.support.running_pool import until
 pytestmark = pytest.mark.slow
 
 
-class Looked:
+class ScriptedPartitions:
     """Partitions with scripted responses, and a count of the polls."""
 
     def __init__(
@@ -39,11 +39,11 @@ class Looked:
         )
 
 
-def fewest(looked: Looked) -> int:
-    fabric: Any = looked
+def fewest(partitions: ScriptedPartitions) -> int:
+    fabric: Any = partitions
     watcher = FloorWatcher(fabric, interval_seconds=0.001)
     try:
-        until(lambda: looked.looks > 30, 30, "it looks")
+        until(lambda: partitions.looks > 30, 30, "it looks")
     finally:
         watcher.close()
     return watcher.fewest
@@ -51,18 +51,18 @@ def fewest(looked: Looked) -> int:
 
 @pytest.mark.parametrize("serving", [{0, 1, 2}, {0, 2}, {1}, set()])
 def test_the_watcher_counts_lease_holders_and_ignores_reported_counts(serving: set[int]) -> None:
-    assert fewest(Looked(lambda index, _: index in serving, lambda _: 7)) == len(serving)
+    assert fewest(ScriptedPartitions(lambda index, _: index in serving, lambda _: 7)) == len(serving)
 
 
 def test_consecutive_drains_are_not_counted_as_simultaneous() -> None:
     """Both lack a lease within one round, but a change was applied between their responses."""
-    assert fewest(Looked(lambda index, _: index == 1, lambda look: look)) == 3
+    assert fewest(ScriptedPartitions(lambda index, _: index == 1, lambda look: look)) == 3
 
 
 @pytest.mark.parametrize(("drained", "left"), [((), 3), ((2,), 2), ((0, 2), 1)])
 def test_a_lease_that_ran_out_is_not_the_controllers_doing(drained: tuple[int, ...], left: int) -> None:
     """Partition 1 held a lease, and lost it to a slow machine while others were drained."""
-    looked = Looked(
+    partitions = ScriptedPartitions(
         lambda index, look: index not in drained and (index != 1 or look < 9), lambda _: 7, drained
     )
-    assert fewest(looked) == left
+    assert fewest(partitions) == left

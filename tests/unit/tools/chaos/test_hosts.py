@@ -87,13 +87,13 @@ WITHOUT_NAMESPACES = (
 
 @pytest.fixture(scope="module")
 def hosts() -> Iterator[Hosts]:
-    made = Hosts()
+    hosts = Hosts()
     try:
-        made.__enter__()
+        hosts.__enter__()
     except NoHosts as missing:
         pytest.skip(str(missing))
-    yield made
-    made.__exit__(None, None, None)
+    yield hosts
+    hosts.__exit__(None, None, None)
 
 
 def arrives(hosts: Hosts, sender: int, receiver: int) -> bool:
@@ -195,12 +195,12 @@ def test_a_host_without_power_has_no_process(hosts: Hosts) -> None:
 def test_nothing_outlives_a_harness_that_was_killed(hosts: Hosts) -> None:
     harness = subprocess.Popen([sys.executable, "-c", HARNESS], stdout=subprocess.PIPE, text=True)
     assert harness.stdout
-    made = {network(Path("/proc", process_id)) for process_id in harness.stdout.readline().split()}
-    assert len(made) == 4
-    assert made <= networks()
+    created = {network(Path("/proc", process_id)) for process_id in harness.stdout.readline().split()}
+    assert len(created) == 4
+    assert created <= networks()
     harness.kill()
     harness.wait()
-    until(lambda: not made & networks(), 60, "every process of its hosts has ended")
+    until(lambda: not created & networks(), 60, "every process of its hosts has ended")
 
 
 def network(process: Path) -> str:

@@ -353,9 +353,9 @@ def _simulate(
         if returned_at is not None and operation[0] in ("get", "sign"):
             # The newest state that an acknowledged change had replaced before this call began.
             old = next((state for at, state in reversed(past) if at is not None and at < invoked_at), None)
-            answer = _copy(old).perform(*operation) if old else result
-            if answer != result:
-                stale.append((len(operations), answer))
+            response = _copy(old).perform(*operation) if old else result
+            if response != result:
+                stale.append((len(operations), response))
         if vars(before) != vars(key):
             past.append((returned_at, before))
         known = None if returned_at is None else result
@@ -393,9 +393,9 @@ def test_g2_planted_stale_results_are_caught(
         simulated = _simulate(seed, clients, 100, 0.01 if clients > 1 else 0.0, MIXED)
         if not simulated.stale:
             continue
-        index, answer = random.Random(seed).choice(simulated.stale)
+        index, response = random.Random(seed).choice(simulated.stale)
         history = list(simulated.operations)
-        history[index] = replace(history[index], result=answer)
+        history[index] = replace(history[index], result=response)
         report = check(history, KEY_LIFE_CYCLE)
         assert report.verdict is not Verdict.UNKNOWN
         planted += 1
@@ -449,9 +449,9 @@ def test_every_cut_of_a_valid_history_is_valid_and_the_witness_is_minimal() -> N
     returns = sorted(call.returned_at for call in simulated.operations if call.returned_at is not None)
     for at in returns:
         assert check(_until(simulated.operations, at), KEY_LIFE_CYCLE).verdict is Verdict.VALID
-    index, answer = simulated.stale[len(simulated.stale) // 2]
+    index, response = simulated.stale[len(simulated.stale) // 2]
     broken = list(simulated.operations)
-    broken[index] = replace(broken[index], result=answer)
+    broken[index] = replace(broken[index], result=response)
     verdicts = [check(_until(broken, at), KEY_LIFE_CYCLE).verdict for at in returns]
     first = verdicts.index(Verdict.INVALID)
     assert set(verdicts[first:]) == {Verdict.INVALID}
@@ -549,8 +549,8 @@ def test_g2_agrees_with_brute_force_on_small_simulated_histories(seed: int, clie
     simulated = _simulate(seed, clients, 6, 0.2, MIXED)
     assert _brute_force(simulated.operations, KEY_LIFE_CYCLE)
     assert check(simulated.operations, KEY_LIFE_CYCLE).verdict is Verdict.VALID
-    for index, answer in simulated.stale:
+    for index, response in simulated.stale:
         broken = list(simulated.operations)
-        broken[index] = replace(broken[index], result=answer)
+        broken[index] = replace(broken[index], result=response)
         expected = Verdict.VALID if _brute_force(broken, KEY_LIFE_CYCLE) else Verdict.INVALID
         assert check(broken, KEY_LIFE_CYCLE).verdict is expected

@@ -19,10 +19,10 @@ from hsm_pool.tools.chaos.under_test import PoolUnderTest
 def disk(tmp_path: Path) -> Iterator[OwnDisk]:
     if lacking := own_disk.missing():
         pytest.skip(lacking)
-    made = OwnDisk(tmp_path)
-    made.create()
-    yield made
-    made.unmount()
+    disk = OwnDisk(tmp_path)
+    disk.create()
+    yield disk
+    disk.unmount()
 
 
 def _free_bytes(disk: OwnDisk) -> int:

@@ -21,19 +21,19 @@ class Server:
 
     def __init__(self) -> None:
         self._numbers = itertools.count(1)
-        self._answer: dict[str, Any] = {}
+        self._response: dict[str, Any] = {}
 
-    def request(self, *asked: Any) -> None:
-        _, path, _, headers = asked
+    def request(self, *arguments: Any) -> None:
+        _, path, _, headers = arguments
         if path.endswith("/token"):
-            self._answer = {"access_token": f"t{next(self._numbers)}", "expires_in": 3600}
+            self._response = {"access_token": f"t{next(self._numbers)}", "expires_in": 3600}
         else:
-            self._answer = {"by": headers["Authorization"]}
+            self._response = {"by": headers["Authorization"]}
 
     def getresponse(self) -> Any:
-        answer = io.BytesIO(json.dumps(self._answer).encode())
-        answer.status = 200  # type: ignore[attr-defined]
-        return answer
+        response = io.BytesIO(json.dumps(self._response).encode())
+        response.status = 200  # type: ignore[attr-defined]
+        return response
 
     def close(self) -> None:
         pass
@@ -45,8 +45,8 @@ def test_a_token_is_refreshed_before_it_expires(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(rest.time, "monotonic", lambda: now[0])
     monkeypatch.setattr(rest._Caller, "_connect", lambda *_: server)
     caller = rest._Caller(RestConnection("https://hsm", "", "https://issuer", "tenant", "id", "secret"))
-    said = []
+    messages = []
     for later in (0, 3000, 400, 3000):
         now[0] += later
-        said.append(caller.call("GET", "/keys/k")[1]["by"])
-    assert said == ["Bearer t1", "Bearer t1", "Bearer t2", "Bearer t2"]
+        messages.append(caller.call("GET", "/keys/k")[1]["by"])
+    assert messages == ["Bearer t1", "Bearer t1", "Bearer t2", "Bearer t2"]

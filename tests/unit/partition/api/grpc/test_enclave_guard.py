@@ -63,20 +63,20 @@ def test_out_of_range_messages_are_rejected(message: Message) -> None:
 )
 def test_unknown_fields_are_refused(message: Message, number: int, value: bytes | int) -> None:
     """An unknown field could carry arbitrary data in either direction."""
-    octets = message.SerializeToString() + _field(number, value)
-    changed = type(message).FromString(octets)
+    data = message.SerializeToString() + _field(number, value)
+    changed = type(message).FromString(data)
     with pytest.raises(OutsideContract):
         check(changed)
     with pytest.raises(InvalidField):
-        enclave_guard._parse_strictly(octets, type(message).FromString)
+        enclave_guard._parse_strictly(data, type(message).FromString)
 
 
 def _varint(value: int) -> bytes:
-    octets = b""
+    data = b""
     while value > 127:
-        octets += bytes([value & 127 | 128])
+        data += bytes([value & 127 | 128])
         value >>= 7
-    return octets + bytes([value])
+    return data + bytes([value])
 
 
 def _field(number: int, value: bytes | int) -> bytes:
@@ -86,10 +86,10 @@ def _field(number: int, value: bytes | int) -> bytes:
 
 
 @given(st.binary(max_size=100))
-def test_arbitrary_bytes_parse_to_a_valid_message_or_are_rejected(octets: bytes) -> None:
+def test_arbitrary_bytes_parse_to_a_valid_message_or_are_rejected(data: bytes) -> None:
     for kind in (enclave_pb2.DrainRequest, enclave_pb2.GetStatusRequest, health_pb2.HealthCheckRequest):
         try:
-            message = enclave_guard._parse_strictly(octets, kind.FromString)
+            message = enclave_guard._parse_strictly(data, kind.FromString)
         except InvalidField:
             continue
         check(message)
@@ -97,9 +97,9 @@ def test_arbitrary_bytes_parse_to_a_valid_message_or_are_rejected(octets: bytes)
 
 def test_oversized_message_is_rejected_before_parsing() -> None:
     # A field that occurs many times is legal protobuf, but longer than any legitimate message.
-    octets = _field(1, 5) * 60
+    data = _field(1, 5) * 60
     with pytest.raises(InvalidField):
-        enclave_guard._parse_strictly(octets, enclave_pb2.DrainRequest.FromString)
+        enclave_guard._parse_strictly(data, enclave_pb2.DrainRequest.FromString)
 
 
 def test_calls_are_counted_by_identity_and_refilled_steadily() -> None:

@@ -37,9 +37,9 @@ class Stream:
 
 @pytest.fixture
 def make():
-    made = []
-    yield lambda *arguments: made.append(HealthWatchers(*arguments)) or made[-1]
-    for watchers in made:
+    created = []
+    yield lambda *arguments: created.append(HealthWatchers(*arguments)) or created[-1]
+    for watchers in created:
         watchers.close()
 
 

@@ -160,11 +160,11 @@ def test_floor_counts_partitions_that_report_themselves_as_serving(
 
 def test_one_command_is_obeyed_at_a_time(commands: Commands) -> None:
     """G5: a second command is rejected immediately and can be retried after the first finishes."""
-    begun, go_on = threading.Event(), threading.Event()
+    begun, proceed = threading.Event(), threading.Event()
 
     def commit() -> None:
         begun.set()
-        assert go_on.wait(20)
+        assert proceed.wait(20)
 
     commands.partition.commit = commit
     with ThreadPoolExecutor(1) as other:
@@ -174,7 +174,7 @@ def test_one_command_is_obeyed_at_a_time(commands: Commands) -> None:
             with pytest.raises(errors.Overloaded):
                 commands.send("Resume")
         finally:
-            go_on.set()
+            proceed.set()
         first.result()
     commands.send("Resume")
 

@@ -37,8 +37,8 @@ class Server(grpc.GenericRpcHandler):
     def _call(self, messages: Iterator[bytes], context: grpc.ServicerContext) -> bytes:
         try:
             principal = dict(context.invocation_metadata()).get("principal", "one")
-            octets = self.reader.read(str(principal), messages, context)
-            self.got.append(parse_request(octets, bytes))
+            data = self.reader.read(str(principal), messages, context)
+            self.got.append(parse_request(data, bytes))
             return b"answer"
         except MHSMError as error:
             self.got.append(error)
@@ -54,12 +54,12 @@ class Server(grpc.GenericRpcHandler):
 
 @pytest.fixture
 def server(request: pytest.FixtureRequest) -> Iterator[Server]:
-    made = Server(getattr(request, "param", _SECONDS))
-    yield made
-    made.close()
+    server = Server(getattr(request, "param", _SECONDS))
+    yield server
+    server.close()
 
 
-def answered(server: Server) -> bool:
+def succeeds(server: Server) -> bool:
     """Return whether a request succeeded; on a busy machine even this one may time out."""
     try:
         return bool(server.channel.unary_unary(_METHOD)(b"request", timeout=_SECONDS) == b"answer")
@@ -93,7 +93,7 @@ def test_calls_without_a_request_time_out_and_free_their_threads(server: Server)
             assert server.noted.acquire(timeout=_SECONDS)
     silent.set()
     assert [type(entry) for entry in server.got] == [RequestLost] * 6
-    until(lambda: answered(server), _SECONDS, "a call in time")
+    until(lambda: succeeds(server), _SECONDS, "a call in time")
 
 
 def test_a_call_without_a_request_and_one_too_large_are_refused(server: Server) -> None:
@@ -125,16 +125,16 @@ def test_cancelled_call_frees_its_thread(server: Server) -> None:
         assert begun.wait(_SECONDS)
         call.cancel()
         over.set()
-    until(lambda: answered(server), _SECONDS, "the threads are free")
+    until(lambda: succeeds(server), _SECONDS, "the threads are free")
 
 
 def test_idle_calls_block_only_their_own_principal(server: Server) -> None:
     """One principal opens more idle calls than there are threads; another principal is still served."""
-    go_on = threading.Event()
+    proceed = threading.Event()
     server.reader.close()  # disables the timeout for late requests
 
     def nothing() -> Iterator[bytes]:
-        go_on.wait(_SECONDS)
+        proceed.wait(_SECONDS)
         yield from ()
 
     def silent(principal: str) -> Any:
@@ -146,6 +146,6 @@ def test_idle_calls_block_only_their_own_principal(server: Server) -> None:
         assert server.noted.acquire(timeout=_SECONDS)
     assert [type(entry) for entry in server.got] == [Overloaded] * 6
     assert server.channel.unary_unary(_METHOD)(b"request", timeout=_SECONDS, metadata=(("principal", "two"),))
-    go_on.set()
+    proceed.set()
     for call in calls:
         call.cancel()

@@ -18,24 +18,24 @@ from hsm_pool.partition.deadline import boot_time
 from tests.support.running_pool import until
 
 _SECONDS = 60.0
-_ANSWER_BYTES = 1024 * 1024
+_RESPONSE_BYTES = 1024 * 1024
 
 
-class Answer:
+class Response:
     """A response of a given size."""
 
-    def __init__(self, octets: int) -> None:
-        self._octets = octets
+    def __init__(self, size: int) -> None:
+        self._size = size
 
     def ByteSize(self) -> int:  # noqa: N802
-        return self._octets
+        return self._size
 
 
 class Server(grpc.GenericRpcHandler):
     """Responds to every call with 1 MiB."""
 
     def __init__(self, seconds_max: float) -> None:
-        self.answers = UnreadResponses(8 * _ANSWER_BYTES, 4 * _ANSWER_BYTES, seconds_max)
+        self.responses = UnreadResponses(8 * _RESPONSE_BYTES, 4 * _RESPONSE_BYTES, seconds_max)
         self._server = grpc.server(ThreadPoolExecutor(4), handlers=[self])
         port = self._server.add_insecure_port("127.0.0.1:0")
         self._server.start()
@@ -51,11 +51,11 @@ class Server(grpc.GenericRpcHandler):
 
     def _call(self, request: bytes, context: grpc.ServicerContext) -> bytes:
         try:
-            self.answers.check(request.decode())
+            self.responses.check(request.decode())
         except Overloaded:
             context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, "")
-        self.answers.hold(request.decode(), Answer(_ANSWER_BYTES), context)
-        return bytes(_ANSWER_BYTES)
+        self.responses.hold(request.decode(), Response(_RESPONSE_BYTES), context)
+        return bytes(_RESPONSE_BYTES)
 
     def read(self, principal: str) -> int:
         """Call and read the response."""
@@ -67,7 +67,7 @@ class Server(grpc.GenericRpcHandler):
 
     def has_room(self, principal: str) -> bool:
         try:
-            self.answers.check(principal)
+            self.responses.check(principal)
         except Overloaded:
             return False
         return True
@@ -75,29 +75,29 @@ class Server(grpc.GenericRpcHandler):
     def close(self) -> None:
         self.channel.close()
         self._server.stop(0).wait()
-        self.answers.close()
+        self.responses.close()
 
 
 @pytest.fixture(params=[_SECONDS])
 def server(request: pytest.FixtureRequest) -> Iterator[Server]:
-    made = Server(request.param)
-    yield made
-    made.close()
+    server = Server(request.param)
+    yield server
+    server.close()
 
 
 def test_unread_responses_block_only_their_own_principal(server: Server) -> None:
     for _ in range(20):
-        assert server.read("reader") == _ANSWER_BYTES
+        assert server.read("reader") == _RESPONSE_BYTES
     left = [server.leave_unread("slow") for _ in range(4)]
     until(lambda: not server.has_room("slow"), _SECONDS, "the bound")
     with pytest.raises(grpc.RpcError) as refused:
         server.read("slow")
     assert refused.value.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
-    assert server.read("reader") == _ANSWER_BYTES
+    assert server.read("reader") == _RESPONSE_BYTES
     for call in left:
         call.cancel()
     until(lambda: server.has_room("slow"), _SECONDS, "room, once they are gone")
-    assert server.read("slow") == _ANSWER_BYTES
+    assert server.read("slow") == _RESPONSE_BYTES
 
 
 @pytest.mark.parametrize("server", [0.4], indirect=True)
@@ -112,10 +112,10 @@ def test_unread_response_times_out(server: Server, monkeypatch: pytest.MonkeyPat
 
 
 def test_small_responses_are_not_counted() -> None:
-    answers = UnreadResponses(1, 1, _SECONDS)
-    answers.hold("one", Answer(limits.UNREAD_BYTES_COUNTED - 1), None)  # type: ignore[arg-type]
-    answers.check("one")
-    answers.close()
+    responses = UnreadResponses(1, 1, _SECONDS)
+    responses.hold("one", Response(limits.UNREAD_BYTES_COUNTED - 1), None)  # type: ignore[arg-type]
+    responses.check("one")
+    responses.close()
 
 
 def test_quotas_are_bounded_and_released() -> None:

@@ -51,7 +51,7 @@ class Stream:
         crypto = Crypto(cast("Any", SimpleNamespace(serving=lambda: served.serving)))
         service = CryptoService(crypto, nothing, to_typed_error)
         parse = crypto_pb2.StreamOperationsRequest.FromString
-        self._answer = interceptor._stream(service.StreamOperations, parse, METHOD)
+        self._handler = interceptor._stream(service.StreamOperations, parse, METHOD)
 
     def send(self, messages: Iterator[bytes]) -> Iterator[crypto_pb2.StreamOperationsResponse]:
         context = SimpleNamespace(
@@ -60,15 +60,15 @@ class Stream:
             time_remaining=lambda: None,
             abort_with_status=lambda status: pytest.fail(f"ended with {status}"),
         )
-        answers: Iterator[crypto_pb2.StreamOperationsResponse] = self._answer(messages, context)
-        return answers
+        responses: Iterator[crypto_pb2.StreamOperationsResponse] = self._handler(messages, context)
+        return responses
 
 
 @pytest.fixture
 def stream(tmp_path: Path) -> Iterator[Stream]:
-    made = Stream(tmp_path)
-    yield made
-    made.log.close()
+    stream = Stream(tmp_path)
+    yield stream
+    stream.log.close()
 
 
 def encrypt(name: str) -> bytes:
@@ -79,8 +79,8 @@ def encrypt(name: str) -> bytes:
 def test_each_message_names_its_own_key(stream: Stream) -> None:
     """After a message for a vault key, the same name refers to the Managed HSM key again."""
     names = ["keys/a", "vaults/kv1/keys/a", "keys/a"]
-    answers = stream.send(map(encrypt, names))
-    assert [answer.encrypt.name.partition("/versions/")[0] for answer in answers] == names
+    responses = stream.send(map(encrypt, names))
+    assert [response.encrypt.name.partition("/versions/")[0] for response in responses] == names
 
 
 def test_disconnect_between_messages_is_not_counted_as_a_failure(stream: Stream) -> None:

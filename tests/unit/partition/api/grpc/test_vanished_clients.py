@@ -46,13 +46,13 @@ def test_a_stream_ends_when_its_client_has_vanished() -> None:
     """G8: a partition has eight stream slots, and a vanished client used to hold one for two hours."""
     ended = threading.Event()
 
-    def answer(messages: Iterator[bytes], _: Any) -> Iterator[bytes]:
+    def respond(messages: Iterator[bytes], _: Any) -> Iterator[bytes]:
         try:
             yield from messages
         finally:
             ended.set()
 
-    handler = grpc.stream_stream_rpc_method_handler(answer)
+    handler = grpc.stream_stream_rpc_method_handler(respond)
     handlers = grpc.method_handlers_generic_handler("test.Test", {"Stream": handler})
     sooner = [
         (name, value // 100 if name == "grpc.keepalive_time_ms" else value)
@@ -69,8 +69,8 @@ def test_a_stream_ends_when_its_client_has_vanished() -> None:
         over.wait(SECONDS)
 
     with grpc.insecure_channel(f"127.0.0.1:{cable.port}") as channel:
-        answers: Any = channel.stream_stream("/test.Test/Stream")(requests())
-        assert next(answers) == b"one"
+        responses: Any = channel.stream_stream("/test.Test/Stream")(requests())
+        assert next(responses) == b"one"
         cable.cut.set()
         assert ended.wait(20)
         over.set()

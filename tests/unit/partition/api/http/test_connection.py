@@ -48,9 +48,9 @@ def test_pipelined_requests_are_handled_before_more_is_read() -> None:
     ahead = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n" * 3
     for _ in range(2):
         connection.data_received(ahead)
-    for answered in range(1, 7):
+    for served in range(1, 7):
         assert not wire.reads
-        assert len(wire.taken) == answered
+        assert len(wire.taken) == served
         connection.respond(HttpResponse(200, {}))
     assert wire.reads
 

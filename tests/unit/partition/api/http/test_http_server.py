@@ -62,8 +62,8 @@ def connect(tmp_path: Path, echo: Echo) -> Iterator[Connect]:
     authority = Authority("clients")
     certificate, key = authority.issue("spiffe://pool/partition/0", server=True)
     identity = Identity(*(str(tmp_path / name) for name in ("certificate", "key", "ca")))
-    for name, octets in (("certificate", certificate), ("key", key), ("ca", authority.certificate_pem)):
-        (tmp_path / name).write_bytes(octets)
+    for name, data in (("certificate", certificate), ("key", key), ("ca", authority.certificate_pem)):
+        (tmp_path / name).write_bytes(data)
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
         port = free.getsockname()[1]
@@ -84,7 +84,7 @@ def connect(tmp_path: Path, echo: Echo) -> Iterator[Connect]:
     server.close()
 
 
-def read_answers(connection: ssl.SSLSocket, count: int) -> list[tuple[int, bytes]]:
+def read_responses(connection: ssl.SSLSocket, count: int) -> list[tuple[int, bytes]]:
     """Return the status and body of the next responses."""
     stream = connection.makefile("rb")
     found = []
@@ -115,9 +115,9 @@ def test_responses_on_a_connection_are_in_request_order(connect: Connect, echo: 
     connection = connect()
     heads = b"".join(b"GET /%s HTTP/1.1\r\nHost: localhost\r\n\r\n" % path for path in (b"a", b"long", b"b"))
     connection.sendall(heads)
-    assert read_answers(connection, 1) == [(200, b"GET /a 0")]
+    assert read_responses(connection, 1) == [(200, b"GET /a 0")]
     echo.go.set()
-    assert read_answers(connection, 2) == [(200, b"GET /long 0"), (200, b"GET /b 0")]
+    assert read_responses(connection, 2) == [(200, b"GET /long 0"), (200, b"GET /b 0")]
     assert echo.threads[0] == echo.threads[2] == "rest"
     assert echo.threads[1] != "rest"
 
@@ -127,7 +127,7 @@ def test_slow_request_does_not_block_other_connections(connect: Connect, echo: E
     waiting, other = connect(), connect()
     waiting.sendall(b"GET /long HTTP/1.1\r\nHost: localhost\r\n\r\n")
     other.sendall(b"GET /b HTTP/1.1\r\nHost: localhost\r\n\r\n")
-    assert read_answers(other, 1) == [(200, b"GET /b 0")]
+    assert read_responses(other, 1) == [(200, b"GET /b 0")]
     assert echo.threads == ["rest"]
 
 
@@ -137,11 +137,11 @@ def test_response_is_withheld_if_it_cannot_be_audited(connect: Connect, echo: Ec
     connections = [connect() for _ in range(3)]
     for connection in connections:
         connection.sendall(b"GET /secret HTTP/1.1\r\nHost: localhost\r\n\r\n")
-    assert [read_answers(connection, 1) for connection in connections] == [[(503, b"no record")]] * 3
+    assert [read_responses(connection, 1) for connection in connections] == [[(503, b"no record")]] * 3
     echo.instead = None
     connection = connect()
     connection.sendall(b"GET /a HTTP/1.1\r\nHost: localhost\r\n\r\n")
-    assert read_answers(connection, 1) == [(200, b"GET /a 0")]
+    assert read_responses(connection, 1) == [(200, b"GET /a 0")]
 
 
 def test_more_concurrent_requests_than_one_batch_are_served(connect: Connect) -> None:
@@ -150,7 +150,7 @@ def test_more_concurrent_requests_than_one_batch_are_served(connect: Connect) ->
     for number, connection in enumerate(connections):
         connection.sendall(b"GET /%d HTTP/1.1\r\nHost: localhost\r\n\r\n" % number)
     for number, connection in enumerate(connections):
-        assert read_answers(connection, 1) == [(200, b"GET /%d 0" % number)]
+        assert read_responses(connection, 1) == [(200, b"GET /%d 0" % number)]
 
 
 def test_pipelining_client_gets_backpressure(connect: Connect, echo: Echo) -> None:
@@ -188,7 +188,7 @@ def test_unfinished_bodies_do_not_block_new_requests(
     until(lambda: not is_closed(unfinished), 60, "an answer of the socket")
     new = connect()
     new.sendall(head + bytes(60_000))
-    assert read_answers(new, 1) == [(200, b"POST / 60000")]
+    assert read_responses(new, 1) == [(200, b"POST / 60000")]
     until(lambda: is_closed(unfinished), 60, "the end of the unfinished one")
 
 
@@ -197,7 +197,7 @@ def test_an_unexpected_failure_ends_its_connection_only(connect: Connect) -> Non
     broken, other = connect(), connect()
     broken.sendall(b"GET /broken HTTP/1.1\r\nHost: localhost\r\n\r\n")
     other.sendall(b"GET /b HTTP/1.1\r\nHost: localhost\r\n\r\n")
-    assert read_answers(other, 1) == [(200, b"GET /b 0")]
+    assert read_responses(other, 1) == [(200, b"GET /b 0")]
     assert broken.recv(10) == b""
 
 
@@ -215,16 +215,16 @@ def test_failure_to_start_a_thread_closes_only_that_connection(
     waiting.sendall(b"GET /long HTTP/1.1\r\nHost: localhost\r\n\r\n")
     assert waiting.recv(10) == b""
     other.sendall(b"GET /b HTTP/1.1\r\nHost: localhost\r\n\r\n")
-    assert read_answers(other, 1) == [(200, b"GET /b 0")]
+    assert read_responses(other, 1) == [(200, b"GET /b 0")]
 
 
 def test_upgrade_header_is_ignored(connect: Connect) -> None:
     """The ``Upgrade`` header is ignored (RFC 9110, 7.8)."""
     connection = connect()
     connection.sendall(b"GET /a HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: h2c\r\n\r\n")
-    assert read_answers(connection, 1) == [(200, b"GET /a 0")]
+    assert read_responses(connection, 1) == [(200, b"GET /a 0")]
     connection.sendall(b"GET /b HTTP/1.1\r\nHost: localhost\r\n\r\n")
-    assert read_answers(connection, 1) == [(200, b"GET /b 0")]
+    assert read_responses(connection, 1) == [(200, b"GET /b 0")]
 
 
 def test_trailers_are_ignored_and_bounded(connect: Connect) -> None:
@@ -232,11 +232,11 @@ def test_trailers_are_ignored_and_bounded(connect: Connect) -> None:
     connection = connect()
     chunked = b"POST / HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n"
     connection.sendall(chunked + b"Host: other\r\nAuthorization: other\r\n\r\n")
-    assert read_answers(connection, 1) == [(200, b"POST / 2")]
+    assert read_responses(connection, 1) == [(200, b"POST / 2")]
     connection.sendall(chunked + b"X: ")
     for _ in range(10):
         connection.sendall(b"x" * 10_000)
-    assert read_answers(connection, 1)[0][0] == 431
+    assert read_responses(connection, 1)[0][0] == 431
 
 
 @pytest.mark.parametrize(
@@ -247,24 +247,22 @@ def test_oversized_unterminated_line_is_rejected_immediately(connect: Connect, b
     connection = connect()
     if before:
         connection.sendall(before)
-        read_answers(connection, 1)
+        read_responses(connection, 1)
     connection.sendall(b"GET /a HTTP/1.1\r\nX: " + b"x" * 50_000)
-    assert read_answers(connection, 1)[0][0] == 431
+    assert read_responses(connection, 1)[0][0] == 431
 
 
-@pytest.mark.parametrize("octets", [8_000, 30_000])
+@pytest.mark.parametrize("size", [8_000, 30_000])
 @pytest.mark.parametrize(
     "place", [b"/%b HTTP/1.1\r\n", b"/a HTTP/1.1\r\nX: %b\r\n"], ids=["target", "header"]
 )
-def test_fragmented_head_counts_once_toward_the_size_limit(
-    connect: Connect, place: bytes, octets: int
-) -> None:
+def test_fragmented_head_counts_once_toward_the_size_limit(connect: Connect, place: bytes, size: int) -> None:
     """A head close to the size limit is accepted when it arrives in pieces."""
     connection = connect()
-    head = b"GET " + place % (b"x" * octets) + b"Host: localhost\r\n\r\n"
+    head = b"GET " + place % (b"x" * size) + b"Host: localhost\r\n\r\n"
     for start in range(0, len(head), 4_000):
         connection.sendall(head[start : start + 4_000])
-    assert read_answers(connection, 1)[0][0] == 200
+    assert read_responses(connection, 1)[0][0] == 200
 
 
 def test_trickling_bytes_does_not_keep_a_connection_open(
@@ -283,10 +281,10 @@ def test_idle_connections_are_evicted(connect: Connect, monkeypatch: pytest.Monk
     silent = [connect() for _ in range(3)]
     for each in silent:
         each.sendall(b"GET /a HTTP/1.1\r\nHost: localhost\r\n\r\n")
-        read_answers(each, 1)
+        read_responses(each, 1)
     new = connect()
     new.sendall(b"GET /b HTTP/1.1\r\nHost: localhost\r\n\r\n")
-    assert read_answers(new, 1) == [(200, b"GET /b 0")]
+    assert read_responses(new, 1) == [(200, b"GET /b 0")]
     until(lambda: is_closed(silent[0]), 60, "the end of the first one")
 
 
@@ -300,11 +298,11 @@ def test_request_inside_a_body_is_not_executed(connect: Connect, chunked: bool) 
         head, body = b"Transfer-Encoding: chunked", b"%x\r\n%b\r\n0\r\n\r\n" % (len(inner), inner)
     connection.sendall(b"POST / HTTP/1.1\r\nHost: localhost\r\n" + head + b"\r\n\r\n" + body)
     connection.sendall(b"GET /next HTTP/1.1\r\nHost: localhost\r\n\r\n")
-    assert read_answers(connection, 2) == [(200, b"POST / %d" % len(inner)), (200, b"GET /next 0")]
+    assert read_responses(connection, 2) == [(200, b"POST / %d" % len(inner)), (200, b"GET /next 0")]
 
 
 @pytest.mark.parametrize(
-    ("request_octets", "status"),
+    ("request_bytes", "status"),
     [
         (b"nonsense\r\n\r\n", 400),
         (b"GET / HTTP/1.1\r\nHost: a\r\nHost: b\r\n\r\n", 400),
@@ -333,12 +331,12 @@ def test_request_inside_a_body_is_not_executed(connect: Connect, chunked: bool) 
     ],
 )
 def test_malformed_request_is_rejected_and_closes_the_connection(
-    connect: Connect, echo: Echo, request_octets: bytes, status: int, monkeypatch: pytest.MonkeyPatch
+    connect: Connect, echo: Echo, request_bytes: bytes, status: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """G8: the rejection is fast, uses the standard error format and never reaches the application."""
     connection = connect()
-    connection.sendall(request_octets)
-    ((found, content),) = read_answers(connection, 1)
+    connection.sendall(request_bytes)
+    ((found, content),) = read_responses(connection, 1)
     assert found == status
     assert set(json.loads(content)["error"]) == {"code", "message"}
     assert echo.threads == []
@@ -353,6 +351,6 @@ def test_expect_100_continue_is_supported(connect: Connect) -> None:
     connection.sendall(
         b"POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\nExpect: 100-continue\r\n\r\n"
     )
-    assert read_answers(connection, 1) == [(100, b"")]
+    assert read_responses(connection, 1) == [(100, b"")]
     connection.sendall(b"ok")
-    assert read_answers(connection, 1) == [(200, b"POST / 2")]
+    assert read_responses(connection, 1) == [(200, b"POST / 2")]

@@ -26,7 +26,7 @@ from tests.support.served import Served, call_of
 
 ADMINISTRATOR = "client/administrator"
 VAULT = f"/subscriptions/{uuid.UUID(int=1)}/resourceGroups/any/providers/Microsoft.KeyVault/vaults/kv1"
-UNSAID: Any = Request(lambda: None, b"", lambda _: None, lambda _: b"", lambda _: None)
+EMPTY_REQUEST: Any = Request(lambda: None, b"", lambda _: None, lambda _: b"", lambda _: None)
 
 
 class Resources:
@@ -40,7 +40,7 @@ class Resources:
         self.vaults = Vaults(partition)
         services: Any = SimpleNamespace(vaults=self.vaults, roles=Roles(partition))
         self.router = Router(ResourceRoutes(services).routes())
-        self.vaults.create(self.call("CreateVault"), NewVault("kv1"), UNSAID)
+        self.vaults.create(self.call("CreateVault"), NewVault("kv1"), EMPTY_REQUEST)
 
     @staticmethod
     def call(method: str) -> Any:
@@ -48,7 +48,7 @@ class Resources:
 
     def update(self, change: VaultChange) -> None:
         """Update the vault through the service, as the CLI does."""
-        self.vaults.update(self.call("UpdateVault"), "kv1", change, UNSAID)
+        self.vaults.update(self.call("UpdateVault"), "kv1", change, EMPTY_REQUEST)
 
     def ask(
         self,
@@ -97,7 +97,7 @@ def test_committed_purge_succeeds_even_if_its_cleanup_fails(
     resources: Resources, error: Exception, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """G8: a partition finishes the purge later. A caller that retried used to get "vault not found"."""
-    resources.vaults.delete(resources.call("DeleteVault"), "kv1", UNSAID)
+    resources.vaults.delete(resources.call("DeleteVault"), "kv1", EMPTY_REQUEST)
     commit = resources.served.submit
 
     def busy(mutation: Any, until: Any) -> bytes:
@@ -106,7 +106,7 @@ def test_committed_purge_succeeds_even_if_its_cleanup_fails(
         return commit(mutation, until)
 
     monkeypatch.setattr(resources.served, "submit", busy)
-    resources.vaults.purge(resources.call("PurgeDeletedVault"), "kv1", UNSAID)
+    resources.vaults.purge(resources.call("PurgeDeletedVault"), "kv1", EMPTY_REQUEST)
     assert resources.vault.purging
 
 
@@ -114,20 +114,20 @@ def test_purge_does_not_continue_on_a_new_vault_of_the_same_name(
     resources: Resources, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Regression: if the name was reused at once, the purge kept running on the new vault to no effect."""
-    resources.vaults.delete(resources.call("DeleteVault"), "kv1", UNSAID)
+    resources.vaults.delete(resources.call("DeleteVault"), "kv1", EMPTY_REQUEST)
     commit, advanced = resources.served.submit, []
 
     def followed(mutation: Any, until: Any) -> bytes:
-        answer = commit(mutation, until)
+        response = commit(mutation, until)
         if isinstance(mutation.command, AdvanceVaultPurge):
             advanced.append(mutation)
             assert len(advanced) < 3
             if resources.served.replica.state.get(vault_name("kv1")) is None:
                 resources.served.do(CreateVault(VaultRecord("kv1", 2)))
-        return answer
+        return response
 
     monkeypatch.setattr(resources.served, "submit", followed)
-    resources.vaults.purge(resources.call("PurgeDeletedVault"), "kv1", UNSAID)
+    resources.vaults.purge(resources.call("PurgeDeletedVault"), "kv1", EMPTY_REQUEST)
     assert (len(advanced), resources.vault.created_ms) == (1, 2)
 
 
@@ -148,21 +148,21 @@ def test_put_without_an_access_model_keeps_the_current_one(
 
 
 def test_adding_a_permission_keeps_the_others_whatever_the_guid_case(resources: Resources) -> None:
-    somebody = "aaaaaaaa-0000-4000-8000-00000000000a"
+    principal = "aaaaaaaa-0000-4000-8000-00000000000a"
 
     def change(operation: str, *names: str) -> None:
-        policy = {"objectId": somebody.upper(), "permissions": {"secrets": names}}
+        policy = {"objectId": principal.upper(), "permissions": {"secrets": names}}
         resources.ask(
             "PUT", f"{VAULT}/accessPolicies/{operation}", {"properties": {"accessPolicies": [policy]}}
         )
 
-    resources.update(VaultChange(policies=[AccessPolicy(somebody, ("secrets/get", "secrets/list"))]))
+    resources.update(VaultChange(policies=[AccessPolicy(principal, ("secrets/get", "secrets/list"))]))
     change("add", "Set")
     assert resources.vault.policies == (
-        AccessPolicy(somebody, ("secrets/get", "secrets/list", "secrets/Set")),
+        AccessPolicy(principal, ("secrets/get", "secrets/list", "secrets/Set")),
     )
     change("remove", "List")
-    assert resources.vault.policies == (AccessPolicy(somebody, ("secrets/get", "secrets/Set")),)
+    assert resources.vault.policies == (AccessPolicy(principal, ("secrets/get", "secrets/Set")),)
 
 
 @pytest.mark.parametrize(
@@ -183,17 +183,17 @@ def test_concurrently_revoked_permission_is_not_restored(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """G2: of two concurrent updates of a vault, neither overwrites the other with stale data."""
-    somebody = "aaaaaaaa-0000-4000-8000-00000000000a"
-    resources.update(VaultChange(policies=[AccessPolicy(somebody, ("secrets/get", "keys/sign"))]))
+    principal = "aaaaaaaa-0000-4000-8000-00000000000a"
+    resources.update(VaultChange(policies=[AccessPolicy(principal, ("secrets/get", "keys/sign"))]))
     commit = resources.served.submit
 
     def later(mutation: Any, until: Any) -> bytes:
         monkeypatch.setattr(resources.served, "submit", commit)
-        resources.update(VaultChange(policies=[AccessPolicy(somebody, ("secrets/get",))]))
+        resources.update(VaultChange(policies=[AccessPolicy(principal, ("secrets/get",))]))
         return commit(mutation, until)
 
     monkeypatch.setattr(resources.served, "submit", later)
-    policies = {"accessPolicies": [{"objectId": somebody, "permissions": body}]}
+    policies = {"accessPolicies": [{"objectId": principal, "permissions": body}]}
     resources.ask(method, VAULT + path, {"properties": policies} if body else {"tags": {"a": "b"}})
     assert [one.permissions for one in resources.vault.policies] == ([then] if then else [])
 

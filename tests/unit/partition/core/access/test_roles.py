@@ -453,12 +453,12 @@ def test_a_restore_keeps_the_custom_role_that_its_restorer_has(in_backup: bool) 
     """G1: the caller can finish the restore and manage roles, even if the backup's role allows less."""
     actions = (DataAction.RESTORE_START, DataAction.RESTORE_STATUS)
     names = [action.value for action in (*actions, DataAction.ROLE_ASSIGNMENTS_WRITE)]
-    his, earlier = custom(1, "restorers", *names), custom(1, "restorers", "keys/read/action")
+    own, earlier = custom(1, "restorers", *names), custom(1, "restorers", "keys/read/action")
     state = MutableState()
-    do(state, CreateRoleDefinition(his))
+    do(state, CreateRoleDefinition(own))
     for number in range(40):
         do(state, CreateRoleDefinition(custom(2 + number, f"gone-{number}")))
-    give(state, assigned(his.role_definition_id), assigned(guid(1002), "/", "client/other", 2))
+    give(state, assigned(own.role_definition_id), assigned(guid(1002), "/", "client/other", 2))
     do(state, StartRestore("r", b"m", 1, (WHO,)))
     brought = PrincipalRecord("client/new", (assigned(USER, "/", "client/new", 3),))
     do(state, StageRecords("r", 0, (brought, *([earlier] if in_backup else [])), last=True))
@@ -469,7 +469,7 @@ def test_a_restore_keeps_the_custom_role_that_its_restorer_has(in_backup: bool) 
             break
         do(state, AdvanceRestore("r"))
     assert allowed(state, Access((WHO,), DataAction.ROLE_ASSIGNMENTS_WRITE))
-    assert role_management.custom_definitions(state) == [his]
+    assert role_management.custom_definitions(state) == [own]
     assert {entry.principal_id for entry in role_management.assignments(state)} == {WHO, "client/new"}
 
 
@@ -512,7 +512,7 @@ def test_mutation_is_authorized_again_in_its_batch() -> None:
         committer.close()
 
 
-def _refusal(operation: Callable[[], object]) -> str:
+def _error_of(operation: Callable[[], object]) -> str:
     try:
         operation()
     except errors.MHSMError as error:
@@ -525,9 +525,9 @@ def test_only_initial_administrators_start_with_roles() -> None:
     state.apply(
         role_management.initial([assigned(role_tables.GUIDS["Administrator"]), assigned(USER, number=2)])
     )
-    assert _refusal(lambda: roles.check(state, SIGN)) == "ok"
+    assert _error_of(lambda: roles.check(state, SIGN)) == "ok"
     other = Access(("client/other",), DataAction.ROLE_ASSIGNMENTS_READ)
-    assert _refusal(lambda: roles.check(state, other)) == "PERMISSION_DENIED"
+    assert _error_of(lambda: roles.check(state, other)) == "PERMISSION_DENIED"
     assert len(role_management.assignments(state)) == 2
 
 

@@ -19,16 +19,16 @@ WHOLE = {
 
 
 def test_issuer_update_keeps_omitted_fields() -> None:
-    made = given_issuer(JsonFields(WHOLE), "Own", 5)
-    assert json.loads(made) == {
+    issuer = given_issuer(JsonFields(WHOLE), "Own", 5)
+    assert json.loads(issuer) == {
         "name": "Own",
         "provider": "Test",
         "attributes": {"created": 5, "updated": 5, "enabled": True},
         "credentials": {"account_id": "7"},
         "org_details": {"id": "o", "zip": 0, "admin_details": WHOLE["org_details"]["admin_details"]},
     }
-    disabled = json.loads(given_issuer(JsonFields({"attributes": {"enabled": False}}), "own", 9, made))
-    assert disabled == json.loads(made) | {"attributes": {"created": 5, "updated": 9, "enabled": False}}
+    disabled = json.loads(given_issuer(JsonFields({"attributes": {"enabled": False}}), "own", 9, issuer))
+    assert disabled == json.loads(issuer) | {"attributes": {"created": 5, "updated": 9, "enabled": False}}
 
 
 @pytest.mark.parametrize(

@@ -79,8 +79,13 @@ def test_null_and_unknown_fields_are_ignored() -> None:
 def test_key_properties_get_defaults_for_their_key_type(
     key_props: dict[str, Any], expected: tuple[object, ...]
 ) -> None:
-    said = policies.as_document(policies.of_document({**SUBJECT, "key_props": key_props}))["key_props"]
-    assert (said["kty"], said["key_size"], said.get("crv"), said["exportable"]) == expected
+    properties = policies.as_document(policies.of_document({**SUBJECT, "key_props": key_props}))["key_props"]
+    assert (
+        properties["kty"],
+        properties["key_size"],
+        properties.get("crv"),
+        properties["exportable"],
+    ) == expected
 
 
 @pytest.mark.parametrize(

@@ -56,9 +56,9 @@ POLICY = certificate_policy.of_document(
 
 @pytest.fixture
 def generator() -> Iterator[KeyGenerator]:
-    made = KeyGenerator()
-    yield made
-    made.close()
+    generator = KeyGenerator()
+    yield generator
+    generator.close()
 
 
 @pytest.fixture
@@ -125,12 +125,12 @@ def test_no_key_is_generated_for_a_missing_issuer(state: MutableState, keys: Poo
         renewal(state, keys, closed, NOW_MS + YEAR_MS)
 
 
-@pytest.mark.parametrize("said", [{"ekus": ("1.50.1",)}, {"subject": "CN=web, SERIALNUMBER=12_34"}])
+@pytest.mark.parametrize("fields", [{"ekus": ("1.50.1",)}, {"subject": "CN=web, SERIALNUMBER=12_34"}])
 def test_unencodable_policy_does_not_crash_the_partition(
-    state: MutableState, keys: PoolKeys, said: dict[str, object]
+    state: MutableState, keys: PoolKeys, fields: dict[str, object]
 ) -> None:
     """G8 regression: such a policy crashed one partition after another as soon as its renewal was due."""
-    policy = replace(POLICY, x509_props=replace(POLICY.x509_props, **said))  # type: ignore[arg-type]
+    policy = replace(POLICY, x509_props=replace(POLICY.x509_props, **fields))  # type: ignore[arg-type]
     done(state, ChangeCertificate(NOW_MS, KEY_ID, json.dumps(certificate_policy.as_document(policy))))
     closed = KeyGenerator()
     closed.close()
@@ -199,20 +199,20 @@ def test_policy_set_during_a_renewal_is_kept(
     state: MutableState, keys: PoolKeys, generator: KeyGenerator
 ) -> None:
     """G1 regression: RSA key generation takes seconds, and the renewal then restored the old policy."""
-    made = renewal(state, keys, generator, NOW_MS + YEAR_MS)
+    command = renewal(state, keys, generator, NOW_MS + YEAR_MS)
     commit = begin_due(state, KEY_ID, NOW_MS + YEAR_MS)
     changed = replace(POLICY, x509_props=replace(POLICY.x509_props, subject="CN=new"))
     text = json.dumps(certificate_policy.as_document(changed))
     done(state, ChangeCertificate(NOW_MS + 1, KEY_ID, text))
     with pytest.raises(KeyChanged):
-        commit(made)
-    made = renewal(state, keys, generator, NOW_MS + YEAR_MS)
-    done(state, made)
+        commit(command)
+    command = renewal(state, keys, generator, NOW_MS + YEAR_MS)
+    done(state, command)
     key = state.get(object_name(KEY_ID))
     assert isinstance(key, ObjectRecord)
     assert key.certificate
     assert (key.certificate.policy, key.certificate.policy_updated_ms) == (text, NOW_MS + 1)
-    assert key.certificate.pending == made.certificate.pending
+    assert key.certificate.pending == command.certificate.pending
 
 
 def test_certificate_key_is_purged_only_with_its_certificate(state: MutableState) -> None:
@@ -242,9 +242,9 @@ def test_reused_key_must_match_the_policy_and_never_becomes_exportable(
         props = replace(POLICY.key_props, reuse_key=True, **changes)  # type: ignore[arg-type]
         policy = replace(POLICY, key_props=props, content_type=content_type)
         done(state, ChangeCertificate(NOW_MS, KEY_ID, json.dumps(certificate_policy.as_document(policy))))
-        made = renewal(state, keys, generator, NOW_MS + year * YEAR_MS)
-        done(state, made)
-        return made.versions[1].key.public_key_der
+        command = renewal(state, keys, generator, NOW_MS + year * YEAR_MS)
+        done(state, command)
+        return command.versions[1].key.public_key_der
 
     first = renewed(1, exportable=True)
     inside = renewed(2, exportable=False)

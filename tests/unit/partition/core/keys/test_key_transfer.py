@@ -159,8 +159,8 @@ class Exchange:
         pkcs8 = EXCHANGE.private_bytes(
             serialization.Encoding.DER, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
         )
-        made = import_pkcs8(SecretBytes(pkcs8))
-        version = self.served.hold("kek", made, (KeyOperation.IMPORT,))
+        imported = import_pkcs8(SecretBytes(pkcs8))
+        version = self.served.hold("kek", imported, (KeyOperation.IMPORT,))
         sent = blob(f"keys/kek/versions/{version.version_id}", ciphertext(EXCHANGE.public_key(), SECRET))
         self.sent = sent
 
@@ -195,7 +195,7 @@ def test_import_fails_if_its_preconditions_change_during_the_unwrap(
     served, opened = exchange.served, key_transport.unwrap
     served.give(WHO, "Crypto User", "/")
 
-    def meanwhile(*arguments: Any) -> SecretBytes:
+    def interleave(*arguments: Any) -> SecretBytes:
         match change:
             case "disabled":
                 served.do(UpdateKeyVersion(2, oid("kek"), enabled=False))
@@ -207,7 +207,7 @@ def test_import_fails_if_its_preconditions_change_during_the_unwrap(
                 served.do(create("another", 1))
         return opened(*arguments)
 
-    monkeypatch.setattr(key_transport, "unwrap", meanwhile)
+    monkeypatch.setattr(key_transport, "unwrap", interleave)
     if change == "another key":
         assert exchange.imported() == SECRET
     else:

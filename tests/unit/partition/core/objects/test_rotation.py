@@ -387,7 +387,7 @@ def test_rotation_interval_holds_under_clock_jumps(
     run(state, create("b", 1))
     if deleted:
         run(state, DeleteKey(START_MS, oid("b")))
-    now_ms, made = START_MS, 1
+    now_ms, version_count = START_MS, 1
     for jump in jumps:
         now_ms = max(0, now_ms + jump)
         actions = due(state, now_ms)
@@ -397,12 +397,12 @@ def test_rotation_interval_holds_under_clock_jumps(
             if isinstance(action, RotationDue)
         }
         for action in actions * holders:
-            made += 1
+            version_count += 1
             try:
                 if isinstance(action, PurgeDue):
                     run(state, PurgeDueKey(now_ms, action.object_id))
                 else:
-                    commits[action.object_id](rotate(action.object_id.name, made, now_ms))
+                    commits[action.object_id](rotate(action.object_id.name, version_count, now_ms))
             except (errors.KeyChanged, errors.DeletedKeyNotFound):
                 continue
         assert due(state, now_ms) == []

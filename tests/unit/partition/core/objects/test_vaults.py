@@ -222,20 +222,20 @@ def with_tenants() -> MutableState:
 def test_unauthorized_caller_cannot_tell_whether_a_vault_exists() -> None:
     """G8: rights in the caller's own vaults or the HSM, and common name prefixes, make no difference."""
     state = with_tenants()
-    heard: dict[tuple[VaultAction, str], set[str]] = {}
+    errors_seen: dict[tuple[VaultAction, str], set[str]] = {}
     for action, within in itertools.product(VaultAction, ("", "/keys/x", "/secrets/x", "/certificates/x")):
-        asked = Access((WHO,), action, address="127.0.0.1")
+        access = Access((WHO,), action, address="127.0.0.1")
         for vault in ("mine", "by-policy"):
-            roles.check(state, replace(asked, scope=roles.vault_scope(vault) + within))
+            roles.check(state, replace(access, scope=roles.vault_scope(vault) + within))
             roles.check_anywhere(state, (WHO,), (action,), vault)
         for vault in ("min", "mine-too", "closed", "of-policies", "deleted", "none"):
             with pytest.raises(errors.PermissionDenied) as refused:
-                roles.check(state, replace(asked, scope=roles.vault_scope(vault) + within))
-            told = f"{refused.value.message} {refused.value.metadata}"
-            heard.setdefault((action, within), set()).add(told.replace(vault, "VAULT"))
+                roles.check(state, replace(access, scope=roles.vault_scope(vault) + within))
+            message = f"{refused.value.message} {refused.value.metadata}"
+            errors_seen.setdefault((action, within), set()).add(message.replace(vault, "VAULT"))
             with pytest.raises(errors.PermissionDenied):
                 roles.check_anywhere(state, (WHO,), (action,), vault)
-    assert {asked: told for asked, told in heard.items() if len(told) > 1} == {}
+    assert {request: messages for request, messages in errors_seen.items() if len(messages) > 1} == {}
 
 
 def test_authorized_caller_is_told_that_the_address_is_blocked() -> None:
