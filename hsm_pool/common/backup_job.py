@@ -22,5 +22,5 @@ class BackupJob:
     folder_url: str
     """The URL of the backup's folder; empty until the backup is complete."""
     error_reason: str
-    """Empty unless the job failed; then the reason of an error in :mod:`hsm_pool.errors`."""
+    """Empty unless the job failed; then the error's reason, or its code if it has no reason."""
     error_message: str

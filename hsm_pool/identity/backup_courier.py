@@ -98,7 +98,7 @@ class BackupCourier:
         try:
             job.folder_url = self._work(job.request)
         except MHSMError as error:
-            job.error = (error.reason, error.message)
+            job.error = (error.reason or error.code, error.message)  # a client-side error has no reason
         except OSError as error:
             job.error = ("STORAGE_UNAVAILABLE", str(error))
         except Exception as error:  # noqa: BLE001 - any exception fails the job

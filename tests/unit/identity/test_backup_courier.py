@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import time
 
-from hsm_pool.identity.backup_courier import JOB_SECONDS_MAX, _Job
+import pytest
+
+from hsm_pool.client.errors import CallIndefinite, CallRefused, PoolUnreachable
+from hsm_pool.errors import BackupRefused, MHSMError
+from hsm_pool.identity.backup_courier import JOB_SECONDS_MAX, BackupCourier, _Job
 
 
 class _EndsMeanwhile(_Job):
@@ -24,3 +28,24 @@ def test_a_job_that_finishes_during_a_status_check_is_not_failed() -> None:
     job = _EndsMeanwhile({}, begun=time.monotonic() - JOB_SECONDS_MAX / 2)
     assert job.status().status == "InProgress"
     assert job.status().status == "Succeeded"
+
+
+@pytest.mark.parametrize(
+    ("kind", "reason"),
+    [
+        (BackupRefused, "BACKUP_REFUSED"),
+        (PoolUnreachable, "UNAVAILABLE"),
+        (CallIndefinite, "UNAVAILABLE"),
+        (CallRefused, "UNKNOWN"),
+    ],
+)
+def test_a_job_fails_if_a_call_to_the_pool_fails(kind: type[MHSMError], reason: str) -> None:
+    """Errors that the client raises itself have no ErrorInfo reason, but must also fail the job."""
+
+    def work(_request: object) -> str:
+        raise kind("the cause")
+
+    job = _Job({}, begun=time.monotonic() - JOB_SECONDS_MAX / 2)
+    BackupCourier(work)._run(job)
+    status = job.status()
+    assert (status.status, status.error_reason, status.error_message) == ("Failed", reason, "the cause")
