@@ -6,7 +6,6 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Collection, Iterable
 from pathlib import Path
-from types import TracebackType
 from typing import Any, Self, TypeVar, Unpack
 
 import grpc
@@ -14,13 +13,7 @@ import grpc
 from hsm_pool.client import channels, streamed_calls, stubs
 from hsm_pool.client.async_call_stream import AsyncCallStream
 from hsm_pool.client.async_methods import AsyncMethods
-from hsm_pool.client.calls import (
-    ATTEMPT_SECONDS,
-    CALL_SECONDS,
-    LEASE_PAUSE_SECONDS,
-    LEASE_SECONDS,
-    Call,
-)
+from hsm_pool.client.calls import ATTEMPT_SECONDS, CALL_SECONDS, LEASE_PAUSE_SECONDS, LEASE_SECONDS, Call
 from hsm_pool.client.connection import Connection, load_running
 from hsm_pool.client.errors import CallIndefinite, PoolClosed, from_rpc
 from hsm_pool.client.fields import PoolOptions
@@ -78,9 +71,7 @@ class AsyncPool(AsyncMethods):
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self.close()
 
     async def stream(

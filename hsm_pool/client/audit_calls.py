@@ -9,7 +9,7 @@ import secrets
 import shutil
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from hsm_pool.client import stubs
 from hsm_pool.client.calls import Call
@@ -19,7 +19,6 @@ from hsm_pool.common.audit_export import PEERS_AFTER
 from hsm_pool.errors import MHSMError
 from mhsm.audit.v1 import audit_pb2
 
-T = TypeVar("T")
 Progress = Callable[[int, int], None]
 """Called with the number of bytes read and the number remaining on the current partition."""
 

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import secrets
 import ssl
 from pathlib import Path
 from typing import Final
 
 from hsm_pool.client.connection import Connection, RestConnection
-from hsm_pool.client.new_file import write_new_file
+from hsm_pool.common.atomic_write import write_atomically
 
 AZ_DIRECTORY: Final = "azure"
 """Subdirectory of the data directory that holds az's configuration and tokens for this pool."""
@@ -60,9 +59,5 @@ def write_authorities(file: Path, *pool_cas: Path) -> None:
     for certificate in map(Path.read_bytes, pool_cas):
         if certificate not in content:
             content += b"\n" + certificate
-    if file.is_file() and file.read_bytes() == content:
-        return
-    # Several commands may run at once, so each writes its own temporary file.
-    new = file.with_name(f".{file.name}.{secrets.token_hex(8)}.new")
-    write_new_file(new, content, _FILE_MODE)
-    new.replace(file)
+    if not file.is_file() or file.read_bytes() != content:
+        write_atomically(file, content, _FILE_MODE)

@@ -103,8 +103,7 @@ def restore_key_from_part(
 def backup_key(name: str) -> Call[bytes]:
     """Build a BackupKey call."""
     request = message(keys_pb2.BackupKeyRequest, name=name)
-    stub = stubs.key_service
-    return Call(stub, "BackupKey", request, "read", lambda response: response.backup)
+    return Call(stubs.key_service, "BackupKey", request, "read", lambda response: response.backup)
 
 
 def restore_key(backup: bytes, request_id: str | None = None, vault: str = "") -> Call[keys_pb2.Key]:
@@ -112,5 +111,4 @@ def restore_key(backup: bytes, request_id: str | None = None, vault: str = "") -
     request = message(
         keys_pb2.RestoreKeyRequest, backup=backup, request_id=request_id_or_new(request_id), vault=vault
     )
-    stub = stubs.key_service
-    return Call(stub, "RestoreKey", request, "mutation", lambda response: response.key)
+    return Call(stubs.key_service, "RestoreKey", request, "mutation", lambda response: response.key)

@@ -13,6 +13,7 @@ from typing import TypeVar
 from hsm_pool.client import backup_calls
 from hsm_pool.client.calls import Call
 from hsm_pool.client.locations import Location, local_path, open_location
+from hsm_pool.client.messages import request_id_or_new
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import BackupRefused, InvalidField, KeyExists, LimitExceeded, RestoreState
 from hsm_pool.limits import BACKUP_MANIFEST_BYTES_MAX, BACKUP_PART_BYTES_MAX, PARTITIONS
@@ -226,7 +227,7 @@ def restore_key(
         KeyExists: The pool already has the key, active or soft-deleted.
     """
     manifest = manifest_of(location)
-    request_id = request_id or str(uuid.uuid4())
+    request_id = request_id_or_new(request_id)
     parts = len(_field(manifest, MANIFEST, "parts", list))
 
     def restore_from_part(index: int, wanted: str) -> backup_pb2.RestoreKeyFromPartResponse:

@@ -443,8 +443,7 @@ def evidence(nonce: bytes) -> Call[evidence_pb2.Evidence]:
 
 
 def _ceremony(method: str, request: Any, parse: Callable[[Any], T]) -> Call[T]:
-    stub = stubs.security_domain_service
-    return Call(stub, method, request, "ceremony", parse)
+    return Call(stubs.security_domain_service, method, request, "ceremony", parse)
 
 
 def download_security_domain(

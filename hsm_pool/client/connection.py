@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from hsm_pool.common.moved_directory import is_same_file
 from security_domain.versions import other_version
 
 CONNECTION_FORMAT = 1
@@ -189,7 +190,7 @@ def load_running(path: Path) -> Connection:
     written_in = Path(connection.data_directory)
     if path.is_file() and path.name != FILE:
         return connection  # a saved copy, for a pool that has no supervisor or is on another machine
-    if _is_same(home, written_in):
+    if is_same_file(home, written_in):
         if is_locked(lock) is False:
             raise NoConnection("the pool is not running: its supervisor has exited")
     elif (home / "pool.json").is_file() and written_in.is_dir():
@@ -197,13 +198,6 @@ def load_running(path: Path) -> Connection:
             f"the pool in {home} is not running: it is a copy of {written_in} and has not been started itself"
         )
     return connection
-
-
-def _is_same(first: Path, other: Path) -> bool:
-    try:
-        return first.samefile(other)
-    except OSError:
-        return False
 
 
 def is_locked(lock: Path) -> bool | None:

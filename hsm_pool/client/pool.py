@@ -7,20 +7,13 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
-from types import TracebackType
 from typing import Any, Self, TypeVar, Unpack
 
 import grpc
 
 from hsm_pool.client import channels, streamed_calls, stubs
 from hsm_pool.client.call_stream import CallStream
-from hsm_pool.client.calls import (
-    ATTEMPT_SECONDS,
-    CALL_SECONDS,
-    LEASE_PAUSE_SECONDS,
-    LEASE_SECONDS,
-    Call,
-)
+from hsm_pool.client.calls import ATTEMPT_SECONDS, CALL_SECONDS, LEASE_PAUSE_SECONDS, LEASE_SECONDS, Call
 from hsm_pool.client.connection import Connection, load_running
 from hsm_pool.client.errors import PoolClosed, from_rpc
 from hsm_pool.client.fields import PoolOptions
@@ -89,9 +82,7 @@ class Pool(Methods):
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.close()
 
     def stream(

@@ -24,7 +24,7 @@ def relocate(settings: Any, file: Path) -> Any:
         file: The current path of the settings file.
     """
     home, written_for = file.parent.absolute(), _original_directory(settings)
-    if written_for is None or home == written_for or _is_same(home, written_for):
+    if written_for is None or home == written_for or is_same_file(home, written_for):
         return settings
     old, new = _root(written_for), _root(home)
     if old is None or new is None or written_for.relative_to(old) != home.relative_to(new):
@@ -51,10 +51,11 @@ def _root(home: Path) -> Path | None:
     return home.parents[1] if home.parent.name == _NODES else None
 
 
-def _is_same(first: Path, second: Path) -> bool:
+def is_same_file(first: Path, second: Path) -> bool:
+    """Like ``Path.samefile``, but return False if either path is missing or not accessible."""
     try:
         return first.samefile(second)
-    except OSError:  # the old path is missing or not accessible
+    except OSError:
         return False
 
 

@@ -146,13 +146,7 @@ class Issuer:
         if claims["oid"] != client_id or claims["exp"] <= now:
             raise ValueError("client_assertion has expired or belongs to another client")
         token = self._sign({**claims, "iat": now, "nbf": now, **_requested(resource)})
-        remaining = claims["exp"] - now
-        return {
-            "access_token": token,
-            "token_type": "Bearer",
-            "expires_in": remaining,
-            "ext_expires_in": remaining,
-        }
+        return _token_response(token, claims["exp"] - now)
 
     def token_of_client(self, client_id: str, secret: str, resource: str = "") -> dict[str, Any]:
         """Exchange the development client's id and secret for an Entra ID token response.
@@ -165,13 +159,7 @@ class Issuer:
         if not matches or client_id.lower() not in self._client_ids:
             raise ValueError("unknown client_id or wrong client_secret")
         token = self.token(development_client.NAME, [], resource)["access_token"]
-        seconds = limits.DEVELOPMENT_TOKEN_SECONDS
-        return {
-            "access_token": token,
-            "token_type": "Bearer",
-            "expires_in": seconds,
-            "ext_expires_in": seconds,
-        }
+        return _token_response(token, limits.DEVELOPMENT_TOKEN_SECONDS)
 
     def storage_token(self) -> tuple[str, int]:
         """Return (token, expiry time) for the pool's managed identity to access Azure Blob Storage.
@@ -181,7 +169,7 @@ class Issuer:
         now = int(time.time())
         expires_at = now + limits.DEVELOPMENT_TOKEN_SECONDS
         claims = {
-            "iss": f"https://sts.windows.net/{uuid.UUID(self.settings.pool_id)}/",
+            "iss": azure_hosts.token_issuer(str(uuid.UUID(self.settings.pool_id))),
             "aud": _STORAGE,
             "iat": now,
             "nbf": now,
@@ -193,6 +181,10 @@ class Issuer:
     def _sign(self, claims: dict[str, Any]) -> str:
         header = {"alg": "ES256", "kid": self._key.kid, "typ": "JWT"}
         return jwt.encode(header, claims, self._key, algorithms=["ES256"])
+
+
+def _token_response(token: str, seconds: int) -> dict[str, Any]:
+    return {"access_token": token, "token_type": "Bearer", "expires_in": seconds, "ext_expires_in": seconds}
 
 
 def _resource_of(form: dict[str, list[str]]) -> str:
@@ -429,10 +421,8 @@ def main() -> int:
     settings = settings_module.load(TokenIssuerSettings, arguments.settings)
     directory = arguments.settings.parent
     keys = [load_or_create_key(directory / name) for name in (SIGNING_KEY, ATTESTATION_KEY)]
-    secret, client_id = (
-        development_client.client_secret(directory),
-        development_client.chosen_client_id(directory),
-    )
+    secret = development_client.client_secret(directory)
+    client_id = development_client.chosen_client_id(directory)
     issuer = Issuer(settings, secret, keys[0], keys[1], client_id=client_id)
 
     def work(request: Mapping[str, Any]) -> str:

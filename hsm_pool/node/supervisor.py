@@ -130,7 +130,8 @@ class Supervisor:
         if not self._indexes:
             raise DirectoryRefused(f"{directory} is an operator's directory: it has no node to run")
         # Read once: the disk of a node may be lost while the other two serve.
-        self._partitions = self._partition_settings()
+        files = (self._node(index) / "partition.json" for index in self._indexes)
+        self._partitions = [settings_module.load(PartitionSettings, file) for file in files]
         for path in (self._node(index) / name for index in self._indexes for name in _RECREATED_DIRECTORIES):
             ownership.create_if_missing(path, 0o700, None)
         issuer_settings = directory / "token-issuer" / "token-issuer.json"
@@ -236,10 +237,6 @@ class Supervisor:
             cache.give_to(self._users.token_issuer)
             run_as = RunAs(self._users.token_issuer)
         return Child("key-fetcher", command, cache.directory, _BACKOFF_SECONDS, run_as=run_as)
-
-    def _partition_settings(self) -> list[PartitionSettings]:
-        files = (self._node(index) / "partition.json" for index in self._indexes)
-        return [settings_module.load(PartitionSettings, file) for file in files]
 
     def _node(self, index: int) -> Path:
         return self._directory / "nodes" / str(index)

@@ -12,7 +12,7 @@ MUTANTS = (
         "a copied pool writes to the original's directory",
         "G1",
         "hsm_pool/common/moved_directory.py",
-        "or _is_same(home, written_for):",
+        "or is_same_file(home, written_for):",
         "or written_for.exists():",
         (f"{_MOVED}::test_settings_resolve_to_the_current_directory_location",),
     ),

@@ -71,7 +71,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "a corrupt member joins the cluster and blocks all writes",
         "G1",
         "hsm_pool/node/etcd/store_member.py",
-        "    return all(map(_listens, _other_peer_urls(settings)))\n",
+        "    return all(_listens(url, timeout_seconds) for url in _other_peer_urls(settings))\n",
         "    return False\n",
         (f"{_MEMBERS}::test_members_start_together_without_waiting_and_a_corrupt_one_stays_out",),
     ),

@@ -40,9 +40,7 @@ def create(name: str, data_dir: Path, as_json: bool) -> None:
     certificate_file, key_file = base.with_suffix(".crt"), base.with_suffix(".key")
     for path in (certificate_file, key_file):
         refuse_existing(path)
-    ca = Authority.load(
-        (data_dir / "pki/client-ca.crt").read_bytes(), (data_dir / "pki/client-ca.key").read_bytes()
-    )
+    ca = Authority.read(data_dir / "pki/client-ca.crt")
     certificate, key = ca.issue(f"spiffe://{pool_id}/client/{name}", validity=SHORT_VALIDITY)
     write_new(key_file, key)
     write_new(certificate_file, certificate)

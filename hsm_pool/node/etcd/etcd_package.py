@@ -32,8 +32,8 @@ BY_HAND = (
     "or install etcd 3.4 or newer yourself: mhsm up --etcd PATH"
 )
 _FETCH_SECONDS = 600.0
-_APT_STATE_DIRECTORIES = ("lists", "cache")
-"""Private apt state directories, so that fetching does not need root."""
+_APT_STATE_DIRECTORIES = {"Dir::State::Lists": "lists", "Dir::Cache": "cache"}
+"""Private apt state directories by apt option, so that fetching does not need root."""
 
 
 class NotFetched(Exception):
@@ -133,11 +133,9 @@ def _read_binary(binary: Path) -> bytes:
 
 def _create_apt_state(work: Path) -> list[str]:
     """Create private package list and cache directories, and return the apt options that select them."""
-    for name in _APT_STATE_DIRECTORIES:
+    for name in _APT_STATE_DIRECTORIES.values():
         (work / name / "partial").mkdir(parents=True)
-    return [
-        f"--option=Dir::{key}={work / name}" for key, name in (("State::Lists", "lists"), ("Cache", "cache"))
-    ]
+    return [f"--option={option}={work / name}" for option, name in _APT_STATE_DIRECTORIES.items()]
 
 
 def _run(work: Path, *command: str) -> str:

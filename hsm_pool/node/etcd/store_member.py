@@ -85,18 +85,18 @@ def command(settings: StoreMemberSettings, *, joining: bool) -> list[str]:
     return command_of(settings, version, joining=joining, comparing=other_members_listen(settings))
 
 
-def other_members_listen(settings: StoreMemberSettings) -> bool:
+def other_members_listen(settings: StoreMemberSettings, timeout_seconds: float = _LISTENING_SECONDS) -> bool:
     """Return whether all other members are listening, so that the initial corruption check can run.
 
     A starting member does not respond until its own check is done. Two members that start together would wait
     7 s for each other and verify nothing.
     """
-    return all(map(_listens, _other_peer_urls(settings)))
+    return all(_listens(url, timeout_seconds) for url in _other_peer_urls(settings))
 
 
 def has_successor(settings: StoreMemberSettings) -> bool:
     """Return whether any other member is listening, so that a stopping member can transfer leadership."""
-    return any(map(_listens, _other_peer_urls(settings)))
+    return any(_listens(url, _LISTENING_SECONDS) for url in _other_peer_urls(settings))
 
 
 def _other_peer_urls(settings: StoreMemberSettings) -> list[str]:
@@ -104,10 +104,10 @@ def _other_peer_urls(settings: StoreMemberSettings) -> list[str]:
     return [url for url in urls if url != settings.peer_url]
 
 
-def _listens(url: str) -> bool:
+def _listens(url: str, timeout_seconds: float) -> bool:
     parts = urlsplit(url)
     try:
-        socket.create_connection((parts.hostname or "", parts.port or 0), _LISTENING_SECONDS).close()
+        socket.create_connection((parts.hostname or "", parts.port or 0), timeout_seconds).close()
     except OSError:
         return False
     return True

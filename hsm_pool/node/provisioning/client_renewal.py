@@ -65,7 +65,7 @@ def prepare(directory: Path, name: str) -> Renewal:
         raise NotRenewable(f"the pool has no client {name}: {file} is missing")
     uri = f"spiffe://{pool_settings(directory)['pool_id']}/client/{name}"
     try:
-        authority = Authority.load(ca_key.with_suffix(".crt").read_bytes(), ca_key.read_bytes())
+        authority = Authority.read(ca_key.with_suffix(".crt"))
         old = x509.load_pem_x509_certificate(read_own_file(file, _FILE_BYTES_MAX))
         new = authority.renew(old, SHORT_VALIDITY)
         names = new.extensions.get_extension_for_class(x509.SubjectAlternativeName).value

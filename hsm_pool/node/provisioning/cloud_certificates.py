@@ -28,7 +28,9 @@ def issue_for_first_pool(directory: Path, hsm_name: str) -> None:
         (directory / CA_CERTIFICATE).unlink(missing_ok=True)  # a crash must not leave a mismatched pair
         write_atomically(directory / _CA_KEY, new.key_pem)
         write_atomically(directory / CA_CERTIFICATE, new.certificate_pem, 0o644)
-    certificate = _authority(directory).issue_for_hosts(azure_hosts.API_HOSTS, SHORT_VALIDITY)
+    certificate = Authority.read(directory / CA_CERTIFICATE).issue_for_hosts(
+        azure_hosts.API_HOSTS, SHORT_VALIDITY
+    )
     write_atomically(directory / "token-issuer" / API_CERTIFICATE, certificate)
     wildcards = [f"*.{domain}" for domain in azure_hosts.DATA_PLANE_DOMAINS]
     _issue_for_partitions(directory, directory, hsm_name, wildcards)
@@ -40,7 +42,7 @@ def issue_for_hosted_pool(first_pool: Path, directory: Path, hsm_name: str) -> N
 
 
 def _issue_for_partitions(first_pool: Path, directory: Path, hsm_name: str, hosts: Sequence[str]) -> None:
-    authority = _authority(first_pool)
+    authority = Authority.read(first_pool / CA_CERTIFICATE)
     signing_key = load_or_create_key(first_pool / "token-issuer" / SIGNING_KEY)
     identity = {
         "tenant_id": tenant_id_of(first_pool),
@@ -53,7 +55,3 @@ def _issue_for_partitions(first_pool: Path, directory: Path, hsm_name: str, host
             certificate = authority.issue_for_hosts(hosts, SHORT_VALIDITY)
             write_atomically(pki / cloud_identity.CERTIFICATE_FILE, certificate)
             write_atomically(pki / cloud_identity.SETTINGS_FILE, json.dumps(identity).encode())
-
-
-def _authority(directory: Path) -> Authority:
-    return Authority.load((directory / CA_CERTIFICATE).read_bytes(), (directory / _CA_KEY).read_bytes())

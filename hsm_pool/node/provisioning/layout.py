@@ -465,12 +465,10 @@ class _Builder:
         )
 
     def _store(self, index: int) -> StoreSettings:
-        external = self._new.external_store
+        external, prefix = self._new.external_store, f"{STORE_PREFIX}{self._pool_id}/"
         if external:
             identity = Identity(external.certificate_file, external.key_file, external.ca_file)
-            prefix = f"{STORE_PREFIX}{self._pool_id}/"
-            quota_bytes = limits.STORE_QUOTA_EXTERNAL_BYTES
-            return StoreSettings(external.endpoints, identity, prefix, (), quota_bytes)
+            return StoreSettings(external.endpoints, identity, prefix, (), limits.STORE_QUOTA_EXTERNAL_BYTES)
         order = [index, *(i for i in range(PARTITIONS) if i != index)]
         return StoreSettings(
             endpoints=tuple(self._endpoint(i, self._ports[i].store_client) for i in order),
@@ -480,7 +478,7 @@ class _Builder:
                 f"partition/{index}",
                 self._planes.store_client,
             ),
-            prefix=f"{STORE_PREFIX}{self._pool_id}/",
+            prefix=prefix,
             member_peer_urls=tuple(self._peer_url(i) for i in range(PARTITIONS)),
             quota_bytes=limits.STORE_QUOTA_BYTES,
         )
@@ -592,11 +590,7 @@ class _Builder:
                 {"index": i, "enclave_endpoint": self._endpoint(i, self._ports[i].enclave)}
                 for i in range(PARTITIONS)
             ],
-            "identity": {
-                "certificate_file": identity.certificate_file,
-                "key_file": identity.key_file,
-                "ca_file": identity.ca_file,
-            },
+            "identity": asdict(identity),
             "data_directory": str(self._final / base),
         }
         self._write_json(f"{base}/fabric.json", fabric)

@@ -53,9 +53,7 @@ def _create_host_certificate(directory: Path) -> None:
     file = directory / "clients" / f"{PAYMENT_HOST}.crt"
     if file.exists():
         return
-    ca = Authority.load(
-        *((directory / "pki" / name).read_bytes() for name in ("client-ca.crt", "client-ca.key"))
-    )
+    ca = Authority.read(directory / "pki/client-ca.crt")
     uri = f"spiffe://{pool_settings(directory)['pool_id']}/client/{PAYMENT_HOST}"
     certificate, key = ca.issue(uri, validity=SHORT_VALIDITY)
     write_atomically(file.with_suffix(".key"), key)

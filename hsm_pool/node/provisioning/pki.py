@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from ipaddress import IPv4Address, ip_network
+from pathlib import Path
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
@@ -70,6 +71,11 @@ class Authority:
         if authority._certificate.public_key() != key.public_key():
             raise ValueError("the CA's key does not match its certificate")
         return authority
+
+    @classmethod
+    def read(cls, certificate_file: Path) -> Authority:
+        """Like :meth:`load`, given the path of NAME.crt. The private key is in NAME.key."""
+        return cls.load(certificate_file.read_bytes(), certificate_file.with_suffix(".key").read_bytes())
 
     @property
     def certificate_pem(self) -> bytes:

@@ -16,7 +16,6 @@ from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
 
 VAULT_HOSTS: Final = "*.vault.localhost"
-_AUTHORITY: Final = "pki/client-ca"
 _REMAINING_MIN: Final = timedelta(days=500)
 """Minimum remaining validity at startup, and so the time that a pool can run without a restart."""
 
@@ -27,16 +26,14 @@ def renew(directory: Path, pool_id: str, nodes: Iterable[int], address: str = ""
     Machines of a three-machine pool do not have the CA key, so they keep their certificates.
     """
     authority: Authority | None = None
-    key = directory / f"{_AUTHORITY}.key"
+    key = directory / "pki/client-ca.key"
     if not key.is_file():
         return
     for index in nodes:
         file = directory / "nodes" / str(index) / "pki" / "client.crt"
         if not file.is_file() or _is_current(file.read_bytes(), address):
             continue
-        authority = authority or Authority.load(
-            (directory / f"{_AUTHORITY}.crt").read_bytes(), key.read_bytes()
-        )
+        authority = authority or Authority.read(key.with_suffix(".crt"))
         uri = f"spiffe://{pool_id}/partition/{index}"
         certificate, private_key = authority.issue(
             uri,

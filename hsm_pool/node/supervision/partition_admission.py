@@ -13,7 +13,7 @@ import json
 import os
 import shutil
 import threading
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 import grpc
@@ -94,7 +94,7 @@ def apply(settings: NodeSettings, admission: Admission, users: NodeUsers | None 
         # The active firmware image may be what made the old partition fail.
         with contextlib.suppress(FirmwareRefused):  # logged before each start
             Slots(Path(settings.firmware.directory)).mark_unconfirmed()
-    _write(settings, Admission(admission.number, admission.incarnation, done=True))
+    _write(settings, replace(admission, done=True))
 
 
 def _replaced_path(directory: Path, admission: Admission) -> Path:
@@ -118,8 +118,7 @@ def _remove_older(directory: Path, users: NodeUsers | None) -> None:
 
 
 def _write(settings: NodeSettings, admission: Admission) -> None:
-    fields = {"number": admission.number, "incarnation": admission.incarnation, "done": admission.done}
-    write_atomically(Path(settings.data_directory) / _FILE, json.dumps(fields).encode())
+    write_atomically(Path(settings.data_directory) / _FILE, json.dumps(asdict(admission)).encode())
 
 
 class AdmissionWatch:

@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from hsm_pool.client.connection import Connection
+from hsm_pool.client.connection import SUPERVISOR_LOCK, Connection
 from hsm_pool.node.supervision import pidfd
 
 _KINDS = {
@@ -36,7 +36,7 @@ def supervisor_process_id(directory: Path) -> int | None:
     except ImportError:  # Windows, where no pool runs
         return None
     try:
-        descriptor = os.open(directory / "supervisor.lock", os.O_RDWR)
+        descriptor = os.open(directory / SUPERVISOR_LOCK, os.O_RDWR)
     except OSError:
         return None
     try:
@@ -57,7 +57,7 @@ def startup_message(connection: Connection) -> str:
     failed = any(count for entry in connection.partitions for count in entry.failures.values())
     try:
         # The supervisor writes its id there when it starts.
-        seconds = int(time.time() - (directory / "supervisor.lock").stat().st_mtime)
+        seconds = int(time.time() - (directory / SUPERVISOR_LOCK).stat().st_mtime)
     except OSError:
         return ""
     if not 0 <= seconds < _START_SECONDS or failed or supervisor_process_id(directory) is None:

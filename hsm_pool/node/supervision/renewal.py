@@ -11,7 +11,6 @@ never stop at once.
 
 from __future__ import annotations
 
-import socket
 import time
 from collections.abc import Callable
 from typing import Final
@@ -19,13 +18,15 @@ from typing import Final
 import structlog
 
 from hsm_pool.common.settings import NodeSettings
+from hsm_pool.limits import PARTITIONS
+from hsm_pool.node.etcd.store_member import other_members_listen
 from hsm_pool.node.supervision.processes import Child
 from hsm_pool.partition.sandbox.confinement import HeldFiles
 
 _log = structlog.get_logger()
 _FAILURES_MIN: Final = 2
 """Consecutive failed starts required; a partition that exited for another reason recovers before that."""
-_TURN_SECONDS: Final = 2.0
+_SLOT_SECONDS: Final = 2.0
 _CONNECT_SECONDS: Final = 0.5
 _WAITING_SECONDS: Final = 0.25
 
@@ -45,16 +46,14 @@ class Renewal:
         self._index = settings.index
         self._held = held
         self._clock = clock
-        member = settings.store_member
-        pairs = (pair.partition("=") for pair in member.initial_cluster.split(",")) if member else ()
-        self._members = [(url, name == member.name) for name, _, url in pairs] if member else []
+        self._member = settings.store_member
 
     def needed(self, partition: Child) -> bool:
         """Return whether the partition keeps failing and files that it needs were replaced."""
         if self._held is None or partition.process:
             return False
         # With an external store, restarting the agent stops no store member.
-        failures_min = _FAILURES_MIN if self._members else 0
+        failures_min = _FAILURES_MIN if self._member else 0
         ended = partition.started_at > 0
         return ended and partition.failures >= failures_min and bool(self._held.replaced())
 
@@ -80,18 +79,8 @@ class Renewal:
 
         The second half is left for its processes to stop before the next agent's slot begins.
         """
-        turns, rest = divmod(self._clock(), _TURN_SECONDS)
-        return (
-            int(turns) % len(self._members) == self._index % len(self._members) and rest < _TURN_SECONDS / 2
-        )
+        slots, elapsed = divmod(self._clock(), _SLOT_SECONDS)
+        return int(slots) % PARTITIONS == self._index and elapsed < _SLOT_SECONDS / 2
 
     def _other_members_respond(self) -> bool:
-        for url, own in self._members:
-            host, _, port = url.rpartition("://")[2].rstrip("/").rpartition(":")
-            if own:
-                continue
-            try:
-                socket.create_connection((host.strip("[]"), int(port)), _CONNECT_SECONDS).close()
-            except OSError:
-                return False
-        return True
+        return self._member is None or other_members_listen(self._member, _CONNECT_SECONDS)
