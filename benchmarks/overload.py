@@ -8,9 +8,11 @@ compared with serving it; this matters because the clients share the machine.
 
 from __future__ import annotations
 
+import resource
 import threading
 import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any, Self
 
 from prometheus_client import CollectorRegistry
@@ -19,7 +21,6 @@ from benchmarks.bench_pool import PARTITIONS, BenchmarkPool
 from benchmarks.offered_load import ITEMS, KEY, Load, Outcome, offered
 from benchmarks.summaries import percentile
 from hsm_pool.errors import MHSMError
-from hsm_pool.node.supervision import processes
 from hsm_pool.partition.core.access.roles import CRYPTO_USER
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.observability.metrics import CallMetrics
@@ -83,7 +84,8 @@ class _Beside(threading.Thread):
 
 def resident_bytes(pool: BenchmarkPool) -> list[int]:
     """Return the resident memory of each partition process."""
-    return [processes.resident_bytes(entry.process_ids["partition"]) for entry in pool.connection.partitions]
+    files = (Path(f"/proc/{entry.process_ids['partition']}/statm") for entry in pool.connection.partitions)
+    return [int(file.read_text().split()[1]) * resource.getpagesize() for file in files]
 
 
 def _maximum(pool: BenchmarkPool, seconds: float, say: Callable[[str], None]) -> tuple[float, float]:

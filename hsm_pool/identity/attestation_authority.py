@@ -14,9 +14,7 @@ from joserfc import jwt
 from joserfc.jwk import ECKey
 
 from hsm_pool import limits
-from hsm_pool.common.development_authority import ISSUER_PATH, KEYS_PATH
-
-__all__ = ["ISSUER_PATH", "KEYS_PATH", "TOKEN_PATH", "AttestationAuthority"]
+from hsm_pool.common.development_authority import ISSUER_PATH
 
 TOKEN_PATH = ISSUER_PATH + "/token"
 _KEYS_MAX = 8

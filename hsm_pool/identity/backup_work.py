@@ -61,7 +61,12 @@ class BackupWork:
         if kind == "backup":
             folder = f"mhsm-{self._connection.pool_id}-{datetime.now(UTC):%Y%m%d%H%M%S%f}"
         url = f"{request['storage']['url'].rstrip('/')}/{folder}".rstrip("/")
-        progress = _Deadline()
+        deadline = time.monotonic() + JOB_SECONDS_MAX
+
+        def progress(*_: object) -> None:
+            if time.monotonic() > deadline:
+                raise OSError(f"the job timed out after {JOB_SECONDS_MAX:.0f} s")
+
         location = self._open(url, request["storage"])
         with Pool(self._connection, token=request["token"]) as pool:
             match kind:
@@ -95,22 +100,6 @@ class _ManagedIdentity:
     def get_token(self, *_: str, **__: Any) -> AccessToken:
         """Return a token for the storage."""
         return AccessToken(*self._make())
-
-
-class _Deadline:
-    """A progress callback that aborts the job when it exceeds its time limit."""
-
-    def __init__(self) -> None:
-        self._until = time.monotonic() + JOB_SECONDS_MAX
-
-    def __call__(self, *_: object) -> None:
-        """Check the deadline after a step.
-
-        Raises:
-            OSError: The job has taken too long.
-        """
-        if time.monotonic() > self._until:
-            raise OSError(f"the job timed out after {JOB_SECONDS_MAX:.0f} s")
 
 
 def _find_serving_partition(pool: Pool) -> int:

@@ -43,10 +43,10 @@ from joserfc.jwk import ECKey
 
 from hsm_pool import limits
 from hsm_pool.client import development_client
-from hsm_pool.client.development_client import object_id as object_id  # noqa: PLC0414 - re-exported
+from hsm_pool.client.development_client import object_id
 from hsm_pool.cloud.api import CloudApi, CloudHandler
 from hsm_pool.cloud.settings import API_CERTIFICATE
-from hsm_pool.common import azure_hosts, logs
+from hsm_pool.common import azure_hosts, development_authority, logs
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.backup_job import JOBS_PATH
 from hsm_pool.common.http_requests import RequestHandler
@@ -107,7 +107,7 @@ class Issuer:
         self.settings = settings
         self._client_secret = client_secret
         self._client_ids = {object_id(settings.pool_id, development_client.NAME), client_id} - {""}
-        name = settings.issuer + attestation_authority.ISSUER_PATH
+        name = settings.issuer + development_authority.ISSUER_PATH
         self.attestation = AttestationAuthority(name, attestation_key or new_key())
         self._key = key or new_key()
 
@@ -299,7 +299,7 @@ class _Handler(RequestHandler):
                 self._send_json(200, {"issuer": base, "jwks_uri": base + KEYS_PATH})
             case path if path == KEYS_PATH:
                 self._send_json(200, issuer.key_set())
-            case path if path == attestation_authority.KEYS_PATH:
+            case path if path == development_authority.KEYS_PATH:
                 self._send_json(200, issuer.attestation.key_set())
             case path if path.startswith(JOBS_PATH):
                 job = self._is_partition() and self.server.courier.get(path.rpartition("/")[2])

@@ -169,12 +169,12 @@ class _Adopted:
             time.sleep(_WAIT_POLL_SECONDS)
         return code
 
-    def send_signal(self, number: int, /) -> None:
+    def _signal(self, number: int) -> None:
         if self.poll() is None:  # until it is reaped, its id cannot be reused
             os.kill(self.pid, number)
 
     def terminate(self) -> None:
-        self.send_signal(signal.SIGTERM)
+        self._signal(signal.SIGTERM)
 
     def kill(self) -> None:
-        self.send_signal(signal.SIGKILL)
+        self._signal(signal.SIGKILL)

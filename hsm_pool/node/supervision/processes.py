@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import resource
 import shutil
 import signal
 import subprocess
@@ -37,16 +36,6 @@ def state_of(process_id: int | None) -> str:
     except OSError:
         return ""
     return status.rpartition(")")[2].split()[0]
-
-
-def resident_bytes(process_id: int | None) -> int:
-    """Return a running process's resident memory in bytes.
-
-    Raises:
-        OSError: The process does not exist.
-    """
-    pages = Path(f"/proc/{process_id}/statm").read_text().split()[1]
-    return int(pages) * resource.getpagesize()
 
 
 def is_running(process_id: int) -> bool:
@@ -106,9 +95,6 @@ class Process(Protocol):
 
     def wait(self, timeout: float | None = None) -> int:
         """Return the exit code, or raise ``subprocess.TimeoutExpired``."""
-
-    def send_signal(self, number: int, /) -> None:
-        """Send a signal, unless the process has exited."""
 
     def terminate(self) -> None:
         """Send SIGTERM."""
@@ -223,7 +209,7 @@ class Child:
         """Send SIGTERM, then SIGKILL after the timeout or once ``worth_waiting`` is false, and reap it."""
         if self.process is None:
             return
-        self.process.send_signal(signal.SIGTERM)
+        self.process.terminate()
         deadline = time.monotonic() + timeout_seconds
         while True:
             with suppress(subprocess.TimeoutExpired):

@@ -16,9 +16,9 @@ from cryptography.hazmat.primitives.asymmetric import ec, utils
 from joserfc.jwk import ECKey, RSAKey
 
 from hsm_pool import errors, limits
+from hsm_pool.common.development_authority import ISSUER_PATH
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.common.settings import AttestationAuthority, TokenIssuerSettings
-from hsm_pool.identity.attestation_authority import ISSUER_PATH
 from hsm_pool.identity.issuer import Issuer
 from hsm_pool.partition.core.commands import RotateKey, UpdateKeyVersion, UpdateRotationPolicy
 from hsm_pool.partition.core.keys import key_release
