@@ -17,7 +17,7 @@ from hsm_pool.client.calls import ATTEMPT_SECONDS, CALL_SECONDS, LEASE_PAUSE_SEC
 from hsm_pool.client.connection import Connection, load_running
 from hsm_pool.client.errors import CallIndefinite, PoolClosed, from_rpc
 from hsm_pool.client.fields import PoolOptions
-from hsm_pool.client.hedged_call import HEALTH_SECONDS, Ask, Balancer, Check, HedgedCall
+from hsm_pool.client.hedged_call import HEALTH_SECONDS, Balancer, HealthCheck, HedgedCall, Send
 from hsm_pool.errors import MHSMError, NotFresh
 from mhsm.crypto.v1 import crypto_pb2
 
@@ -101,11 +101,11 @@ class AsyncPool(AsyncMethods):
         try:
             while True:
                 step = hedged_call.next(time.monotonic())
-                if isinstance(step, Check):
+                if isinstance(step, HealthCheck):
                     self._check_health(step.index)
                     continue
                 try:
-                    if isinstance(step, Ask):
+                    if isinstance(step, Send):
                         index = step.index
                         if hedged_call.allows_parallel:
                             pending[self._begin(call, step)] = index
@@ -118,7 +118,7 @@ class AsyncPool(AsyncMethods):
                         index = pending.pop(done)
                         result = done.result()
                 except MHSMError as error:
-                    hedged_call.failed(index, error, time.monotonic())
+                    hedged_call.record_failure(index, error, time.monotonic())
                 else:
                     hedged_call.record_response(index, time.monotonic())
                     return result
@@ -172,8 +172,8 @@ class AsyncPool(AsyncMethods):
         task = asyncio.current_task()
         return self._closed and not (task and task.cancelling())
 
-    def _begin(self, call: Call[T], ask: Ask) -> asyncio.Future[T]:
-        pending = asyncio.ensure_future(self._once(call, ask.index, ask.seconds))
+    def _begin(self, call: Call[T], step: Send) -> asyncio.Future[T]:
+        pending = asyncio.ensure_future(self._once(call, step.index, step.seconds))
         # Retrieve the exception, or asyncio logs it when the attempt is abandoned.
         pending.add_done_callback(lambda done: done.cancelled() or done.exception())
         return pending
@@ -193,7 +193,7 @@ class AsyncPool(AsyncMethods):
         except (grpc.RpcError, PoolClosed):
             return
         if result.status == health_pb2.HealthCheckResponse.SERVING:
-            self._balancer.is_healthy(index)
+            self._balancer.record_healthy(index)
 
 
 async def _wait_for_first(pending: Collection[asyncio.Future[T]], seconds: float) -> asyncio.Future[T] | None:

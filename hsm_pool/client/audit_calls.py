@@ -24,7 +24,7 @@ Progress = Callable[[int, int], None]
 
 EXPORT_FILE = "export.json"
 ROOT_FILE = "owner-root.crt"
-_ANCHOR_SECONDS = 3.0
+_CHECKPOINT_SECONDS = 3.0
 
 
 def _audit(method: str, request: Any) -> Call[Any]:
@@ -66,14 +66,14 @@ def newest_checkpoints(connection: Connection) -> list[str]:
     audit).
     """
     found = []
-    with Pool(connection, "administrator", timeout_seconds=_ANCHOR_SECONDS) as pool:
+    with Pool(connection, "administrator", timeout_seconds=_CHECKPOINT_SECONDS) as pool:
         for entry in connection.partitions:
             with contextlib.suppress(MHSMError):
                 found.append(pool.call(get_checkpoint(), entry.index).checkpoint)
     return [text for text in found if text]
 
 
-def pool_notes(pool: Pool, partitions: list[int]) -> list[str]:
+def _recorded_checkpoints(pool: Pool, partitions: list[int]) -> list[str]:
     """Return the audit log checkpoints that the pool has recorded in its replicated store.
 
     Each of ``partitions`` is asked, and duplicates are removed.
@@ -111,7 +111,7 @@ def export_pool(pool: Pool, output: Path, root_file: Path | None, progress: Prog
     building.mkdir(mode=0o700)
     try:
         partitions = [entry.index for entry in pool.connection.partitions]
-        noted = pool_notes(pool, partitions)
+        recorded = _recorded_checkpoints(pool, partitions)
         for content, renamed in (
             (audit_pb2.EXPORT_CONTENT_PEERS, ""),
             (audit_pb2.EXPORT_CONTENT_LOG, ""),
@@ -123,7 +123,7 @@ def export_pool(pool: Pool, output: Path, root_file: Path | None, progress: Prog
         document = {
             "format": 1,
             "pool_id": pool.connection.pool_id,
-            "audit_checkpoints": noted,
+            "audit_checkpoints": recorded,
         }
         (building / EXPORT_FILE).write_text(json.dumps(document) + "\n")
         if root_file and root_file.is_file():

@@ -22,12 +22,12 @@ HEALTH_SECONDS = 0.3
 """Timeout of a health check."""
 _CONCURRENT_ATTEMPTS_MAX = 2
 """Maximum number of concurrent attempts for one call."""
-_TRY_SECONDS_MIN = 0.05
+_ATTEMPT_SECONDS_MIN = 0.05
 """Minimum timeout of an attempt, however close the call's deadline is."""
 
 
 @dataclass(frozen=True, slots=True)
-class Ask:
+class Send:
     """Tells the client to send the call to a partition."""
 
     index: int
@@ -36,7 +36,7 @@ class Ask:
 
 
 @dataclass(frozen=True, slots=True)
-class Check:
+class HealthCheck:
     """Tells the client to start a background health check of a partition."""
 
     index: int
@@ -57,14 +57,14 @@ class Balancer:
         with self.lock:
             self.rotation.stay(index)
 
-    def is_healthy(self, index: int) -> None:
+    def record_healthy(self, index: int) -> None:
         """Record a successful health check."""
         with self.lock:
             self.rotation.healthy(index)
 
 
 class HedgedCall:
-    """Schedules the attempts of one call. The client must report the outcome of every :class:`Ask`.
+    """Schedules the attempts of one call. The client must report the outcome of every :class:`Send`.
 
     Args:
         balancer: The client's shared state.
@@ -75,7 +75,7 @@ class HedgedCall:
     def __init__(self, balancer: Balancer, call: Call[Any], deadline: float) -> None:
         self._balancer = balancer
         self._method = call.method
-        self._try_seconds = ATTEMPT_SECONDS[call.kind]
+        self._attempt_seconds = ATTEMPT_SECONDS[call.kind]
         self._is_read_only = call.kind in {"read", "crypto"}
         self.allows_parallel = call.kind == "mutation" and bool(getattr(call.request, "request_id", ""))
         """Whether a second attempt may run in parallel with the first."""
@@ -88,23 +88,23 @@ class HedgedCall:
         self._not_before = 0.0
         self._final_error: MHSMError | None = None
 
-    def next(self, now: float) -> Ask | Check | float:
+    def next(self, now: float) -> Send | HealthCheck | float:
         """Return the next action. A number means: wait that many seconds, or until an attempt completes."""
         balancer = self._balancer
         with balancer.lock:
             due = balancer.rotation.check_due(now)
             if due is not None:
-                return Check(due)
+                return HealthCheck(due)
             if now < self._not_before:
                 return self._not_before - now
-            left = max(_TRY_SECONDS_MIN, self._deadline - now)
+            left = max(_ATTEMPT_SECONDS_MIN, self._deadline - now)
             if self._in_flight:
                 if not self._may_hedge(now):
                     return left
                 balancer.counts.late += 1
             tried = self._attempts.tried | self._in_flight.keys()
             index = balancer.rotation.choose(tried, mutation=self._attempts.mutation)
-            seconds = min(self._try_seconds, left)
+            seconds = min(self._attempt_seconds, left)
             delay = balancer.hedging.seconds(self._method)
             self._in_flight[index] = now
             if self.allows_parallel:
@@ -115,7 +115,7 @@ class HedgedCall:
                     self._is_read_only and delay < seconds and self._has_other() and balancer.hedging.borrow()
                 )
                 seconds = delay if self._short else seconds
-            return Ask(index, seconds)
+            return Send(index, seconds)
 
     def record_response(self, index: int, now: float) -> None:
         """Record a successful response, which completes the call."""
@@ -129,7 +129,7 @@ class HedgedCall:
                 if now - since >= delay:
                     balancer.rotation.unhealthy(other, now)
 
-    def failed(self, index: int, error: MHSMError, now: float) -> None:
+    def record_failure(self, index: int, error: MHSMError, now: float) -> None:
         """Record a failed attempt.
 
         Raises:
@@ -138,10 +138,10 @@ class HedgedCall:
         balancer = self._balancer
         with balancer.lock:
             seconds = now - self._in_flight.pop(index)
-            serves = error.definite and not isinstance(error, AvailabilityError | PoolUnreachable)
-            if serves:
+            responded = error.definite and not isinstance(error, AvailabilityError | PoolUnreachable)
+            if responded:
                 balancer.hedging.record_response(self._method, seconds)
-            if serves or isinstance(error, Overloaded):
+            if responded or isinstance(error, Overloaded):
                 balancer.rotation.healthy(index)
             else:
                 balancer.rotation.unhealthy(index, now)

@@ -10,12 +10,12 @@ from dataclasses import dataclass, field
 
 from hsm_pool.client.latency import LatencyEstimate
 
-FIRST_SECONDS = 0.5
+INITIAL_DELAY_SECONDS = 0.5
 """The hedging delay before any latency is measured; it allows for connection setup."""
-LEAST_SECONDS = 0.05
-EXTRA_SHARE = 0.05
+DELAY_SECONDS_MIN = 0.05
+HEDGED_FRACTION = 0.05
 """The fraction of calls that may be hedged."""
-_CREDIT_FIRST = 10.0
+_INITIAL_CREDIT = 10.0
 _CREDIT_MAX = 100.0
 """Maximum saved credit: this many calls in progress can fail over at once when a partition stops."""
 _MARGIN = 2.0
@@ -26,24 +26,24 @@ _MARGIN = 2.0
 class HedgingPolicy:
     """A client's latency measurements and hedging budget. Not thread-safe."""
 
-    _usual: dict[str, LatencyEstimate] = field(default_factory=dict)
-    _credit: float = _CREDIT_FIRST
+    _latencies: dict[str, LatencyEstimate] = field(default_factory=dict)
+    _credit: float = _INITIAL_CREDIT
 
     def seconds(self, method: str) -> float:
         """Return how long to wait for a method's response before trying another partition."""
-        usual = self._usual.get(method)
-        return max(LEAST_SECONDS, _MARGIN * usual.late_seconds) if usual else FIRST_SECONDS
+        latency = self._latencies.get(method)
+        return max(DELAY_SECONDS_MIN, _MARGIN * latency.late_seconds) if latency else INITIAL_DELAY_SECONDS
 
     def record_response(self, method: str, seconds: float) -> None:
         """Record a response's latency and earn credit."""
-        self._credit = min(_CREDIT_MAX, self._credit + EXTRA_SHARE)
-        usual = self._usual.get(method)
-        if usual is None:
-            usual = self._usual[method] = LatencyEstimate()
+        self._credit = min(_CREDIT_MAX, self._credit + HEDGED_FRACTION)
+        latency = self._latencies.get(method)
+        if latency is None:
+            latency = self._latencies[method] = LatencyEstimate()
         else:
             # Cap outliers: one slow response says little about the next.
             seconds = min(seconds, self.seconds(method))
-        usual.took(seconds)
+        latency.add_sample(seconds)
 
     def borrow(self) -> bool:
         """Spend one credit on hedging a call; return False if none is available."""

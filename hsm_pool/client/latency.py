@@ -17,7 +17,7 @@ class LatencyEstimate:
         """The duration after which an operation counts as late."""
         return self.mean + 4 * self.deviation
 
-    def took(self, seconds: float) -> None:
+    def add_sample(self, seconds: float) -> None:
         """Add a sample. For an operation that timed out, pass the time waited."""
         if not self.mean:
             self.mean, self.deviation = seconds, seconds / 2

@@ -17,7 +17,7 @@ from hsm_pool.client.calls import ATTEMPT_SECONDS, CALL_SECONDS, LEASE_PAUSE_SEC
 from hsm_pool.client.connection import Connection, load_running
 from hsm_pool.client.errors import PoolClosed, from_rpc
 from hsm_pool.client.fields import PoolOptions
-from hsm_pool.client.hedged_call import HEALTH_SECONDS, Ask, Balancer, Check, HedgedCall
+from hsm_pool.client.hedged_call import HEALTH_SECONDS, Balancer, HealthCheck, HedgedCall, Send
 from hsm_pool.client.methods import Methods
 from hsm_pool.errors import MHSMError, NotFresh
 from mhsm.crypto.v1 import crypto_pb2
@@ -113,11 +113,11 @@ class Pool(Methods):
         try:
             while True:
                 step = hedged_call.next(time.monotonic())
-                if isinstance(step, Check):
+                if isinstance(step, HealthCheck):
                     self._check_health(step.index)
                     continue
                 try:
-                    if isinstance(step, Ask):
+                    if isinstance(step, Send):
                         index = step.index
                         if hedged_call.allows_parallel:
                             pending[index] = self._begin(call, step, completed.put)
@@ -129,7 +129,7 @@ class Pool(Methods):
                 except queue.Empty:
                     continue
                 except MHSMError as error:
-                    hedged_call.failed(index, error, time.monotonic())
+                    hedged_call.record_failure(index, error, time.monotonic())
                 else:
                     hedged_call.record_response(index, time.monotonic())
                     return result
@@ -166,11 +166,11 @@ class Pool(Methods):
         method = getattr(self._stub(call.stub, index), call.method)
         return self._receive(call, lambda: self._start(method, call.request, timeout=seconds))
 
-    def _begin(self, call: Call[Any], ask: Ask, end: Callable[[int], None]) -> Any:
+    def _begin(self, call: Call[Any], step: Send, end: Callable[[int], None]) -> Any:
         """Start an RPC without blocking. This uses twice the CPU time of a blocking RPC (:meth:`_unary`)."""
-        method = getattr(self._stub(call.stub, ask.index), call.method)
-        pending = self._start(method.future, call.request, timeout=ask.seconds)
-        pending.add_done_callback(lambda _: end(ask.index))
+        method = getattr(self._stub(call.stub, step.index), call.method)
+        pending = self._start(method.future, call.request, timeout=step.seconds)
+        pending.add_done_callback(lambda _: end(step.index))
         return pending
 
     @staticmethod
@@ -206,7 +206,7 @@ class Pool(Methods):
         def end(check: Any) -> None:
             serving = health_pb2.HealthCheckResponse.SERVING
             if check.code() is grpc.StatusCode.OK and check.result().status == serving:
-                self._balancer.is_healthy(index)
+                self._balancer.record_healthy(index)
 
         request = health_pb2.HealthCheckRequest()
         try:

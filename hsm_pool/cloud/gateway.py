@@ -301,7 +301,7 @@ class _Relay(asyncio.Protocol):
     def connection_lost(self, _error: Exception | None) -> None:
         self._on_close()
         self._peer.close()
-        if self._peer.get_write_buffer_size():  # a peer that does not read would stay open for ever
+        if self._peer.get_write_buffer_size():  # a peer that does not read would stay open forever
             asyncio.get_running_loop().call_later(limits.GATEWAY_REQUEST_SECONDS, self._peer.abort)
 
 

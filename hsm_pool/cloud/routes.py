@@ -51,7 +51,7 @@ class FirstPool:
     name: str
     port: int
     has_any_name: bool = False
-    """Whether it answers to every name that no other Managed HSM has."""
+    """Whether it serves every name that no other Managed HSM has."""
     created_at: int = 0
     administrators: Sequence[str] = ()
     retention_days: int = 0

@@ -33,7 +33,7 @@ def credentials(identity: Identity) -> grpc.ChannelCredentials:
 
 
 def open_channel(
-    endpoint: str, shown: grpc.ChannelCredentials, options: Sequence[tuple[str, int]] = ()
+    endpoint: str, tls: grpc.ChannelCredentials, options: Sequence[tuple[str, int]] = ()
 ) -> grpc.Channel:
     """Return a channel to another process of the pool, or to its etcd store."""
-    return grpc.secure_channel(endpoint, shown, options=(*options, DIRECT))
+    return grpc.secure_channel(endpoint, tls, options=(*options, DIRECT))

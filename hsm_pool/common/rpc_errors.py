@@ -7,7 +7,7 @@
         ├── CallIndefinite      sent; whether it took effect is not known
         ├── PoolUnreachable     nothing was sent
         ├── PoolClosed          nothing was sent: this client was closed
-        └── SignatureInvalid    the pool says that a signature does not verify
+        └── SignatureInvalid    a signature does not verify
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Settings of the pool's processes: frozen dataclasses, read from JSON files.
 
 A file is written once by :mod:`hsm_pool.node` and read at every start.
-Unknown and missing keys are refused, so a misspelt setting cannot be ignored.
+Unknown and missing keys are rejected, so a misspelled setting cannot be ignored.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ REST_SOCKET = "MHSM_REST_SOCKET"
 ISSUER_TENANT = "adfs"
 """The built-in issuer's tenant: the only one for which Azure's identity libraries skip instance discovery."""
 REQUESTED_RESOURCE_CLAIM = "mhsm_resource"
-"""The claim in which the built-in issuer notes the resource of a token request."""
+"""The claim in which the built-in issuer records the resource of a token request."""
 PAYMENT_HOST = "payment-host"
 """The client that ``mhsm up --payment`` creates as a development host."""
 PLAIN_PAYMENT_HOST = "payment-host-plain"

@@ -94,12 +94,12 @@ class BackupWork:
 class _ManagedIdentity:
     """Adapts a token function to the Azure SDK's TokenCredential protocol."""
 
-    def __init__(self, make: Callable[[], tuple[str, int]]) -> None:
-        self._make = make
+    def __init__(self, issue_token: Callable[[], tuple[str, int]]) -> None:
+        self._issue_token = issue_token
 
     def get_token(self, *_: str, **__: Any) -> AccessToken:
         """Return a token for the storage."""
-        return AccessToken(*self._make())
+        return AccessToken(*self._issue_token())
 
 
 def _find_serving_partition(pool: Pool) -> int:

@@ -137,8 +137,8 @@ class Supervisor:
         issuer_settings = directory / "token-issuer" / "token-issuer.json"
         if issuer_settings.is_file():
             development_client.client_secret(issuer_settings.parent)  # create it before owners are assigned
-        whole = issuer_settings.is_file() and self._pool["format"] == POOL_FORMAT
-        self._pin = pins.development_pin(directory) if whole else None
+        has_pin = issuer_settings.is_file() and self._pool["format"] == POOL_FORMAT
+        self._pin = pins.development_pin(directory) if has_pin else None
         # Also before _separate, which assigns the files' owners.
         cloud = cloud_settings.load(directory)
         server_certificates.renew(directory, self._pool["pool_id"], self._indexes, cloud.second_address)

@@ -28,9 +28,8 @@ def issue_for_first_pool(directory: Path, hsm_name: str) -> None:
         (directory / CA_CERTIFICATE).unlink(missing_ok=True)  # a crash must not leave a mismatched pair
         write_atomically(directory / _CA_KEY, new.key_pem)
         write_atomically(directory / CA_CERTIFICATE, new.certificate_pem, 0o644)
-    certificate = Authority.read(directory / CA_CERTIFICATE).issue_for_hosts(
-        azure_hosts.API_HOSTS, SHORT_VALIDITY
-    )
+    authority = Authority.read(directory / CA_CERTIFICATE)
+    certificate = authority.issue_for_hosts(azure_hosts.API_HOSTS, SHORT_VALIDITY)
     write_atomically(directory / "token-issuer" / API_CERTIFICATE, certificate)
     wildcards = [f"*.{domain}" for domain in azure_hosts.DATA_PLANE_DOMAINS]
     _issue_for_partitions(directory, directory, hsm_name, wildcards)

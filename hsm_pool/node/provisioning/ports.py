@@ -22,7 +22,7 @@ REST_PORT_FILE = "rest-port"
 PORT_MAX = 65_535
 _REST_PORT_BYTES_MAX = 64
 _LOWEST = 10_000
-_ROW_TRIES_MAX = 50
+_RANGE_TRIES_MAX = 50
 _TRIES_MAX = 2_000
 _LISTEN_STATE = "0A"
 """The LISTEN state in /proc/net/tcp (proc_pid_net(5))."""
@@ -64,11 +64,11 @@ def free_ports(count: int, excluded: Collection[int] = ()) -> list[int]:
     if highest <= _LOWEST + count:
         highest = 60_000
     generator = random.SystemRandom()
-    for _ in range(_ROW_TRIES_MAX):
+    for _ in range(_RANGE_TRIES_MAX):
         first = generator.randrange(_LOWEST, highest - count, count)
-        row = range(first, first + count)
-        if all(port not in excluded and _is_free(port) for port in row):
-            return list(row)
+        block = range(first, first + count)
+        if all(port not in excluded and _is_free(port) for port in block):
+            return list(block)
     chosen: list[int] = []
     for _ in range(_TRIES_MAX):
         if len(chosen) == count:

@@ -29,13 +29,13 @@ class ImmutableOption(Exception):
         super().__init__(f"{option}: this pool was created {how}; create a new pool to change that")
 
 
-def changed_files(directory: Path, wanted: NewPool, typed: Collection[str]) -> dict[Path, Content]:
+def changed_files(directory: Path, wanted: NewPool, explicit: Collection[str]) -> dict[Path, Content]:
     """Return the new content of each settings file that the options change.
 
     Args:
         directory: The pool's data directory.
         wanted: The requested options.
-        typed: The fields of ``wanted`` that the user specified; all others are left unchanged.
+        explicit: The fields of ``wanted`` that the user specified; all others are left unchanged.
 
     Raises:
         ImmutableOption: An option differs from a setting that cannot be changed.
@@ -43,7 +43,7 @@ def changed_files(directory: Path, wanted: NewPool, typed: Collection[str]) -> d
     """
     stored = _Stored(directory)
     before = copy.deepcopy(stored.files)
-    for name in typed:
+    for name in explicit:
         if name in _FIXED:
             option, how, value_of = _FIXED[name]
             current = value_of(stored)

@@ -27,7 +27,7 @@ from hsm_pool.node.supervision.exit_notice import ExitNotices, incarnation, part
 from hsm_pool.node.supervision.ownership import NodeUsers
 from hsm_pool.node.supervision.partition_admission import AdmissionWatch
 from hsm_pool.node.supervision.processes import Child, SignalPipe, next_wait_seconds
-from hsm_pool.node.supervision.renewal import Renewal
+from hsm_pool.node.supervision.renewal import RestartPolicy
 from hsm_pool.partition.firmware.slots import INSTALLED, Slots
 from hsm_pool.partition.sandbox import hardening
 from hsm_pool.partition.sandbox.confinement import HeldFiles
@@ -92,7 +92,7 @@ def run(
         users: The users that the children run as; None for the current user.
         held: The files that this process's Landlock rules refer to; None if it is not confined.
     """
-    renewing = Renewal(settings, held)
+    restart = RestartPolicy(settings, held)
     signals = SignalPipe()
     notices = ExitNotices(settings)
     logs = Path(settings.log_directory)
@@ -123,7 +123,7 @@ def run(
     with selectors.DefaultSelector() as selector:
         selector.register(signals.reader, selectors.EVENT_READ)
         selector.register(watch.reader, selectors.EVENT_READ)
-        while not signals.stopping and not renewing.due(partition, member):
+        while not signals.stopping and not restart.due(partition, member):
             changed = False
             new = watch.take()
             if new:
@@ -162,7 +162,7 @@ def run(
             if changed:
                 _report(settings, partition, member, disk)
             longest = _LOOP_SECONDS if disk.settled else _JOINING_SECONDS
-            selector.select(next_wait_seconds(children, renewing.wait_seconds(partition, longest)))
+            selector.select(next_wait_seconds(children, restart.wait_seconds(partition, longest)))
             signals.drain()
     partition.stop(_PARTITION_STOP_SECONDS)
     if member and settings.store_member:

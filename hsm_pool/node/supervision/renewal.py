@@ -31,7 +31,7 @@ _CONNECT_SECONDS: Final = 0.5
 _WAITING_SECONDS: Final = 0.25
 
 
-class Renewal:
+class RestartPolicy:
     """Detects that the agent's Landlock rules prevent its partition from starting.
 
     Args:
@@ -65,7 +65,7 @@ class Renewal:
         """Return whether the agent should exit now, to be restarted with up-to-date Landlock rules."""
         if not self.needed(partition):
             return False
-        if member and member.process and not (self._is_its_turn() and self._other_members_respond()):
+        if member and member.process and not (self._in_time_slot() and self._other_members_respond()):
             return False
         assert self._held
         _log.warning(
@@ -74,7 +74,7 @@ class Renewal:
         )
         return True
 
-    def _is_its_turn(self) -> bool:
+    def _in_time_slot(self) -> bool:
         """Return whether the current time is in the first half of this agent's time slot for restarting.
 
         The second half is left for its processes to stop before the next agent's slot begins.

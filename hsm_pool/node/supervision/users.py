@@ -133,9 +133,9 @@ def _find_id_conflict(users: Users) -> str:
 
 def _assign(directory: Path, users: Users, nodes: Iterable[int]) -> None:
     """Set the owner of everything in a pool's data directory. The pool must be stopped."""
-    for passed in (directory, directory / "pki", directory / "policy", directory / "nodes"):
-        if passed.is_dir():
-            passed.chmod(_SEARCHABLE)
+    for parent in (directory, directory / "pki", directory / "policy", directory / "nodes"):
+        if parent.is_dir():
+            parent.chmod(_SEARCHABLE)
     for public in (*(directory / "pki").glob("*.crt"), *(directory / "policy").glob("admission-policy.json")):
         public.chmod(0o644)
     for index in nodes:
@@ -158,7 +158,7 @@ def _assign_node(node: Path, users: Users) -> None:
             case "pki":
                 path.chmod(_SEARCHABLE)
                 for file in path.iterdir():
-                    _chown_tree(file, _reader(file.name, users))
+                    _chown_tree(file, _owner_of(file.name, users))
             case _:
                 _chown_tree(path, users.node_agent)
     os.chown(node, users.node_agent, users.node_agent)
@@ -171,7 +171,7 @@ def _assign_node(node: Path, users: Users) -> None:
         set_directory_owner(node / "firmware", 0o2770, (users.partition, users.node_agent))
 
 
-def _reader(name: str, users: Users) -> int:
+def _owner_of(name: str, users: Users) -> int:
     if name.startswith("agent"):
         return users.node_agent
     return users.store_member if name.startswith(_STORE_MEMBER_FILES) else users.partition

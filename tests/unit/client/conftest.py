@@ -38,14 +38,14 @@ def no_hurry(monkeypatch: pytest.MonkeyPatch) -> None:
     for seconds in (calls.ATTEMPT_SECONDS, calls.CALL_SECONDS):
         for kind in seconds:
             monkeypatch.setitem(seconds, kind, 60.0)
-    for name in ("FIRST_SECONDS", "LEAST_SECONDS"):
+    for name in ("INITIAL_DELAY_SECONDS", "DELAY_SECONDS_MIN"):
         monkeypatch.setattr(hedging, name, 60.0)
 
 
 @pytest.fixture
 def whole_tries(no_hurry: None, monkeypatch: pytest.MonkeyPatch) -> None:
     """Never let a short deadline expire during an attempt, which would raise a different error."""
-    monkeypatch.setattr(hedged_call, "_TRY_SECONDS_MIN", 60.0)
+    monkeypatch.setattr(hedged_call, "_ATTEMPT_SECONDS_MIN", 60.0)
 
 
 @pytest.fixture(params=["sync", "asyncio"])

@@ -150,7 +150,7 @@ def mute_endpoint() -> Iterator[str]:
 def test_a_partition_without_a_handshake_was_sent_nothing(
     servers: Servers, open_client: Callable[..., Call], mute_endpoint: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(hedging, "FIRST_SECONDS", 0.5)
+    monkeypatch.setattr(hedging, "INITIAL_DELAY_SECONDS", 0.5)
     connection = servers.at({0: mute_endpoint})
     open_client(connection)("create_key", "k", **AES)
     assert servers.count("CreateKey")[0] == 0

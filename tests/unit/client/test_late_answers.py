@@ -18,8 +18,8 @@ import pytest
 from hsm_pool import errors
 from hsm_pool.client import calls, hedging
 from hsm_pool.client.errors import CallIndefinite
-from hsm_pool.client.hedged_call import Ask, Balancer, Check, HedgedCall
-from hsm_pool.client.hedging import EXTRA_SHARE, FIRST_SECONDS, LEAST_SECONDS, HedgingPolicy
+from hsm_pool.client.hedged_call import Balancer, HealthCheck, HedgedCall, Send
+from hsm_pool.client.hedging import DELAY_SECONDS_MIN, HEDGED_FRACTION, INITIAL_DELAY_SECONDS, HedgingPolicy
 from hsm_pool.client.retry import UNHEALTHY_SECONDS
 from tests.unit.client.protocol_server import Partition, Script, Servers, fail_with, make, refuse
 
@@ -36,7 +36,7 @@ def patient_tries(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatc
     for kind in ("read", "crypto", "mutation"):
         monkeypatch.setitem(calls.ATTEMPT_SECONDS, kind, 600.0)
     if "servers" in request.fixturenames:
-        monkeypatch.setattr(hedging, "LEAST_SECONDS", 60.0)
+        monkeypatch.setattr(hedging, "DELAY_SECONDS_MIN", 60.0)
 
 
 def after(others: threading.Event, then: Script) -> Script:
@@ -150,7 +150,7 @@ def test_an_unimplemented_method_is_retried_on_the_next_partition(
 
 
 def test_a_pinned_client_does_not_hedge(servers: Servers, open_client: Open) -> None:
-    servers.script(lambda *_: time.sleep(2 * FIRST_SECONDS))
+    servers.script(lambda *_: time.sleep(2 * INITIAL_DELAY_SECONDS))
     pinned = open_client(partition=1, timeout_seconds=CALL_SECONDS)
     pinned("sign", *SIGN)
     pinned("create_key", "k", **AES)
@@ -171,18 +171,18 @@ class Simulated:
         under_way: dict[int, float] = {}
         while True:
             step = hedged_call.next(self.now)
-            if isinstance(step, Check):
+            if isinstance(step, HealthCheck):
                 continue
-            if isinstance(step, Ask):
+            if isinstance(step, Send):
                 self.asked += 1
                 said = answer(step.index)
                 if isinstance(said, errors.MHSMError):
-                    hedged_call.failed(step.index, said, self.now)
+                    hedged_call.record_failure(step.index, said, self.now)
                 elif hedged_call.allows_parallel:
                     under_way[step.index] = self.now + said
                 elif said > step.seconds:
                     self.now += step.seconds
-                    hedged_call.failed(step.index, CallIndefinite("late"), self.now)
+                    hedged_call.record_failure(step.index, CallIndefinite("late"), self.now)
                 else:
                     self.now += said
                     hedged_call.record_response(step.index, self.now)
@@ -216,7 +216,7 @@ def test_a_healthy_pool_gets_few_hedged_calls(make_call: Callable[[], calls.Call
         slower = 10 if number > count / 2 else 1
         client.call(make_call(), lambda _, by=slower: by * chosen.choice([0.005] * 9 + [0.3]))
     assert client.asked - count == client.balancer.counts.late
-    assert client.asked - count <= EXTRA_SHARE * count + 10
+    assert client.asked - count <= HEDGED_FRACTION * count + 10
 
 
 def test_an_overloaded_pool_gets_no_hedged_calls() -> None:
@@ -231,16 +231,16 @@ def test_an_overloaded_pool_gets_no_hedged_calls() -> None:
 
 def test_the_hedging_delay_follows_observed_latency() -> None:
     hedging = HedgingPolicy()
-    assert hedging.seconds("Sign") == FIRST_SECONDS
+    assert hedging.seconds("Sign") == INITIAL_DELAY_SECONDS
     for _ in range(50):
         hedging.record_response("Sign", 0.002)
-    assert hedging.seconds("Sign") == LEAST_SECONDS
+    assert hedging.seconds("Sign") == DELAY_SECONDS_MIN
     hedging.record_response("Sign", 3.0)
-    assert hedging.seconds("Sign") < 10 * LEAST_SECONDS, "one outlier says little"
+    assert hedging.seconds("Sign") < 10 * DELAY_SECONDS_MIN, "one outlier says little"
     for _ in range(50):
         hedging.record_response("Sign", 0.4)
     assert 0.4 < hedging.seconds("Sign") < 4
-    assert hedging.seconds("CreateKey") == FIRST_SECONDS
+    assert hedging.seconds("CreateKey") == INITIAL_DELAY_SECONDS
 
 
 def test_an_unavailable_partition_is_skipped_until_it_is_healthy() -> None:
@@ -255,7 +255,7 @@ def test_an_unavailable_partition_is_skipped_until_it_is_healthy() -> None:
     while client.now < 5 * UNHEALTHY_SECONDS:
         client.call(sign(), answer)
     assert asked.count(0) == 1
-    client.balancer.is_healthy(0)
+    client.balancer.record_healthy(0)
     client.call(sign(), answer)
     client.call(sign(), answer)
     client.call(sign(), answer)

@@ -143,7 +143,7 @@ def test_a_call_fails_over_from_a_drained_partition(streaming: Open, first: Part
 def test_a_late_call_is_hedged(streaming: Open, first: Partition, monkeypatch: pytest.MonkeyPatch) -> None:
     call = streaming()
     hang(first)
-    monkeypatch.setattr(hedging, "LEAST_SECONDS", 0.1)
+    monkeypatch.setattr(hedging, "DELAY_SECONDS_MIN", 0.1)
     assert {call("sign", *SIGN) for _ in range(3 * (STAYS_MAX + 1))} == {b"digest"}
     assert first.entered.wait(60)
 

@@ -18,7 +18,7 @@ from hsm_pool.common import settings as settings_module
 from hsm_pool.common.settings import NodeSettings
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.supervision.processes import Child
-from hsm_pool.node.supervision.renewal import Renewal
+from hsm_pool.node.supervision.renewal import RestartPolicy
 from hsm_pool.partition.sandbox.confinement import HeldFiles
 from tests.support.kernel import needs_landlock
 from tests.support.running_pool import until
@@ -87,12 +87,12 @@ def test_the_agent_exits_only_if_a_replaced_file_blocks_its_partition(
     settings: NodeSettings, held: HeldFiles, tmp_path: Path
 ) -> None:
     """A partition that crash-loops for other reasons is restarted, and its etcd member left running."""
-    renewing = Renewal(settings, held)
-    assert renewing.due(ended(2), None)
-    assert not renewing.due(ended(1), None)
-    assert not Renewal(settings, HeldFiles([tmp_path])).due(ended(1_000), None)
-    assert not Renewal(settings, None).due(ended(1_000), None)
-    assert renewing.wait_seconds(ended(2), 5.0) < renewing.wait_seconds(ended(1), 5.0) == 5.0
+    restart = RestartPolicy(settings, held)
+    assert restart.due(ended(2), None)
+    assert not restart.due(ended(1), None)
+    assert not RestartPolicy(settings, HeldFiles([tmp_path])).due(ended(1_000), None)
+    assert not RestartPolicy(settings, None).due(ended(1_000), None)
+    assert restart.wait_seconds(ended(2), 5.0) < restart.wait_seconds(ended(1), 5.0) == 5.0
 
 
 def test_an_agent_never_exits_while_its_partition_runs(
@@ -100,7 +100,7 @@ def test_an_agent_never_exits_while_its_partition_runs(
 ) -> None:
     """It may be the last one that has the keys."""
     running = Child("partition", (), None, (0.05, 3.0), started_at=1.0, failures=9, process=member.process)
-    assert not Renewal(settings, held).due(running, None)
+    assert not RestartPolicy(settings, held).due(running, None)
 
 
 def test_a_member_stops_only_in_its_time_slot_while_all_others_respond(
@@ -108,9 +108,10 @@ def test_a_member_stops_only_in_its_time_slot_while_all_others_respond(
 ) -> None:
     """Two at once would stop the store."""
     at = {
-        moment: Renewal(settings, held, lambda now=moment: now) for moment in (0.0, 2.0, 2.9, 3.1, 4.0, 8.5)
+        moment: RestartPolicy(settings, held, lambda now=moment: now)
+        for moment in (0.0, 2.0, 2.9, 3.1, 4.0, 8.5)
     }
-    assert [moment for moment, renewing in at.items() if renewing.due(ended(2), member)] == [2.0, 2.9, 8.5]
+    assert [moment for moment, restart in at.items() if restart.due(ended(2), member)] == [2.0, 2.9, 8.5]
     others.close()
     assert not at[2.0].due(ended(2), member)
     assert at[2.0].due(ended(2), None), "it has nothing to take away"
