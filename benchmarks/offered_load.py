@@ -253,5 +253,5 @@ def offered(directory: Path, loads: list[Load]) -> list[Outcome]:
 
 def _received(pipe: Pipe, seconds: float) -> Any:
     if not pipe.poll(seconds):
-        raise RuntimeError("a client process did not answer")
+        raise RuntimeError("a client process did not respond")
     return pipe.recv()

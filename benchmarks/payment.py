@@ -52,7 +52,7 @@ def measure_translations(
 
 
 def _load(hosts: list[PaymentHost], requests: list[bytes], seconds: float) -> int:
-    """Keep the requests in flight on each connection, and return how many were answered."""
+    """Keep the requests in flight on each connection, and return how many got a response."""
     until, done = time.monotonic() + seconds, 0
     for host in hosts:
         host.send(*requests)

@@ -52,7 +52,7 @@ class Sender:
         """
         self._pipe.send((request, connections, seconds, keep_open))
         if not self._pipe.poll(_RESPONSE_SECONDS + seconds):
-            raise RuntimeError("the process that sends over REST does not answer")
+            raise RuntimeError("the process that sends over REST does not respond")
         responses: int | str = self._pipe.recv()
         if isinstance(responses, str):
             raise RuntimeError(responses)

@@ -162,7 +162,7 @@ class ClientProcesses:
 
     def _receive(self, pipe: Pipe) -> Any:
         if not pipe.poll(_RESPONSE_SECONDS):
-            raise RuntimeError(f"a client process did not answer within {_RESPONSE_SECONDS:.0f} s")
+            raise RuntimeError(f"a client process did not respond within {_RESPONSE_SECONDS:.0f} s")
         return pipe.recv()
 
     def repeat(self, task: Task, repeats: int, processes: int | None = None) -> dict[str, Any]:

@@ -70,7 +70,7 @@ def in_words(found: dict[str, Any]) -> list[str]:
         f"  controller's code sha256 {found['controller_code_sha256']}, pool {found['pool_id']}",
         f"  Linux {found['kernel']}, Python {found['python']}, run by {runner}",
         f"  controller: {sandbox}, {measures}, {user}{readable}",
-        "  secrets are drawn anew by the kernel in each run: there is no seed to repeat one with",
+        "  the kernel generates new secrets in each run, so no seed can reproduce a run",
     ]
 
 

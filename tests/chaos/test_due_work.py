@@ -189,7 +189,7 @@ def discrepancies(pool: RunningPool, results: Results) -> list[str]:
         wanted_records.update({("KeyPurge", key_id): 1 for key_id in results.purged})
         own = {entry: count for entry, count in done.items() if entry[0] in {"KeyRotateIfDue", "KeyPurge"}}
         found += [
-            f"partition {index}: {name} of {key_id} is on record {own.get((name, key_id), 0)} times"
+            f"partition {index}: {name} of {key_id} is audited {own.get((name, key_id), 0)} times"
             for name, key_id in own.keys() | wanted_records.keys()
             if own.get((name, key_id), 0) != wanted_records[name, key_id]
         ]

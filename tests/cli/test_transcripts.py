@@ -51,7 +51,7 @@ def test_transcript(
     if update:
         changed = played != transcript.read_text()
         transcript.write_text(played)
-        pytest.skip(f"{transcript.name} is {'written anew' if changed else 'as it was'}; nothing was tested")
+        pytest.skip(f"{transcript.name} is {'rewritten' if changed else 'unchanged'}; nothing was tested")
 
 
 # -- tests of the transcript runner ------------------------------------------------------

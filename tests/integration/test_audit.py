@@ -63,7 +63,7 @@ def on_chain(found: list[dict[str, Any]]) -> list[dict[str, Any]]:
 
 def _created(pool: RunningPool, index: int) -> dict[str, Any] | None:
     found = matching(pool, index, key="recorded", operationName="KeyCreate", resultType="Success")
-    assert len({record["correlationId"] for record in found}) == len(found), "a call is on record once"
+    assert len({record["correlationId"] for record in found}) == len(found), "each call is audited once"
     changes = on_chain(found)
     assert len(changes) <= 1
     return changes[0] if changes else None
@@ -246,7 +246,7 @@ def test_the_prove_command_creates_inclusion_and_consistency_proofs(
     created = json.loads(mhsm(*arguments, "--json").stdout)
     cosigners = {entry["partition"] for entry in created["cosigned"]}
     assert cosigners
-    assert cosigners <= {0, 2}, "one is enough where the other one does not answer for a while"
+    assert cosigners <= {0, 2}, "one is enough if the other is briefly unresponsive"
     assert mhsm(*arguments, check=False).returncode == 1
     kept = ("--old-checkpoint", str(tmp_path / "kept"))
     mhsm("audit", "prove", *kept, "--partition", "1", "--output", of_log, *directory)

@@ -179,7 +179,7 @@ def test_a_committed_restore_completes_after_partitions_are_killed(
             until(
                 lambda: administrator.call(backup_calls.get_restore()).phase == backup_pb2.RESTORE_PHASE_DONE,
                 60,
-                "the end of the restore, which nobody asks for",
+                "the end of the restore, without a request",
             )
         for index in range(3):
             with filled.client(partition=index) as user:

@@ -165,7 +165,7 @@ def refused(call: Callable[[], object]) -> grpc.RpcError:
             call()
         return None if isinstance(from_rpc(caught.value), errors.NotFresh) else caught.value
 
-    return until(attempt, 60, "a refusal")
+    return until(attempt, 60, "a rejection")
 
 
 def check_texts(error: Any) -> None:

@@ -324,7 +324,7 @@ def test_a_retried_download_returns_the_same_file_and_a_new_one_is_rejected(
         with pytest.raises(CeremonyState):
             client.download_security_domain(certificates, 3, request_id)
         for number, officer in enumerate(officers, start=1):
-            assert provisioned.states() == ["PROVISIONED"] * 3, "every officer must prove his share first"
+            assert provisioned.states() == ["PROVISIONED"] * 3, "every officer must prove their share first"
             progress = client.submit_share(0, begun.attempt_id, provisioned.submission(officer, begun))
             assert (progress.accepted, progress.complete) == (number, number == len(officers))
     files = {begun.security_domain_file}

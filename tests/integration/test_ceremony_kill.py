@@ -326,7 +326,7 @@ def killed_at(participants: Participants, name: str, victim: str, moment: str) -
         if moment == PROPOSED:
             landed = landed and header_of(pool) == header
         if moment != CHILD_WORKS:
-            until(lambda: not runs(child), 10, "the end of a child that has given its last answer")
+            until(lambda: not runs(child), 10, "the end of a child that has sent its last response")
         killed(victim, partition, child)
         stopped.close()
         thread.join(60)

@@ -202,7 +202,7 @@ def test_scheduled_work_runs_once_and_only_when_due(pool: RunningPool, clock: Mo
             assert new.attributes.expires.ToMilliseconds() == born + 90 * DAY_MS
         for operation, key_id in (("KeyRotateIfDue", "turning"), ("KeyPurge", "ending")):
             (record,) = recorded(pool, index, operation, key_id)
-            assert "/partition/" in record["identity"], "nobody asked for it"
+            assert "/partition/" in record["identity"], "no client requested it"
 
 
 @pytest.mark.full

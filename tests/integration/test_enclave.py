@@ -43,7 +43,7 @@ def fabric(pool: RunningPool):
             return None
 
     for index in range(3):
-        if until(partial(state, index), 10, "an answer") == DRAINED:
+        if until(partial(state, index), 10, "a response") == DRAINED:
             fabric.resume(index)
     fabric.close()
     pool.await_states(["SERVING"] * 3)
@@ -64,7 +64,7 @@ def test_a_drained_partition_rejects_calls_and_the_pool_keeps_serving(
             client.sign("keys/drain", "ES256", digest)
             client.create_key(f"drained-{number}", key_type=keys_pb2.KEY_TYPE_OCT, size_bits=128)
     assert fabric.drain(1) == "drained", "a repeat changes nothing"
-    assert fabric.drain(0) == "FAILED_PRECONDITION", "two partitions must go on serving"
+    assert fabric.drain(0) == "FAILED_PRECONDITION", "two partitions must keep serving"
     assert fabric.drain(2) == "FAILED_PRECONDITION"
     fabric.resume(1)
     until(lambda: fabric.state(1) == SERVING, 10, "partition 1 serves again")
@@ -161,7 +161,7 @@ def test_clients_notice_no_error_while_partitions_are_drained_in_turn(
         for index in range(3):
             fabric.drain_now(index)
             at = list(done)
-            until(lambda at=at: done[0] > at[0] + 20 and done[1] > at[1] + 5, 30, "work goes on")  # type: ignore[misc]
+            until(lambda at=at: done[0] > at[0] + 20 and done[1] > at[1] + 5, 30, "further progress")  # type: ignore[misc]
             fabric.resume(index)
             pool.await_states(["SERVING"] * 3)
     finally:
@@ -338,7 +338,7 @@ def test_g5_a_command_cannot_be_replayed_even_after_a_crash(pool: RunningPool, f
 
 def test_g5_only_a_drained_partition_is_restarted(pool: RunningPool, fabric: Fabric) -> None:
     # Retry, because the error differs while this partition or another one has no lease.
-    until(lambda: fabric.send("Restart", 1) == "FAILED_PRECONDITION", 60, "a refusal")
+    until(lambda: fabric.send("Restart", 1) == "FAILED_PRECONDITION", 60, "a rejection")
     fabric.drain_now(1)
     incarnation = fabric.status(1).incarnation
 
@@ -346,7 +346,9 @@ def test_g5_only_a_drained_partition_is_restarted(pool: RunningPool, fabric: Fab
         """Send Restart; return whether it took effect, since the restart may drop the response."""
         if fabric.send("Restart", 1) == "OK":
             return True
-        return bool(until(lambda: pool.status(1), 60, "partition 1 answers").incarnation > incarnation)
+        return bool(
+            until(lambda: pool.status(1), 60, "a response from partition 1").incarnation > incarnation
+        )
 
     until(obeyed, 60, "it restarts")
     until(lambda: (s := pool.status(1)) is not None and s.incarnation > incarnation, 30, "it is back")
@@ -370,7 +372,7 @@ def test_the_housekeeping_role_moves_on_relinquish_and_on_drain(pool: RunningPoo
         return fabric.send("Relinquish", first) == "OK" and holders(fabric) == [second]
 
     until(handed_over, 60, "the next one holds it")
-    assert fabric.send("Relinquish", first) == "OK", "whoever does not hold it changes nothing"
+    assert fabric.send("Relinquish", first) == "OK", "a no-op unless it holds the role"
     until(lambda: holders(fabric) == [second], 60, "it stays where it is")
     fabric.drain_now(second)
     until(lambda: holders(fabric) == [third], 10, "a drained partition keeps no house")

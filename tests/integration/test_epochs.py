@@ -112,7 +112,7 @@ def test_records_written_later_are_sealed_under_the_new_epoch(
     pool.unlock(officers[1:])
     use(pool, "before", "after")
     with pool.client("administrator") as client:
-        assert client.rotate_key_encryption_key(0) == 5, "the count goes on after an unlock"
+        assert client.rotate_key_encryption_key(0) == 5, "the count continues after an unlock"
     pool.down()
 
 
@@ -125,7 +125,7 @@ def test_a_partition_that_missed_a_rotation_heals(
     pool.activate(make_officers(3), 2)
     with pool.client() as user:
         user.create_key("before", **EC)
-    with pool.paused(2, "node_agent"):  # so that nobody starts it again
+    with pool.paused(2, "node_agent"):  # so that it is not restarted
         pool.signal(2, "partition", signal.SIGKILL)
         until(lambda: pool.status(2) is None, 10, "the partition is gone")
         with pool.client("administrator") as client:

@@ -84,7 +84,7 @@ def response_body(call: Callable[[], Reply]) -> Any:
         reply = call()
         return None if reply.status in {429, 503} else reply
 
-    reply = until(tried, 60, "an answer")
+    reply = until(tried, 60, "a response")
     assert reply.status == 200, reply.value
     return reply.value
 

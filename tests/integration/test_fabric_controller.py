@@ -181,7 +181,7 @@ def test_a_roll_out_can_be_halted_and_resumed(pool: RunningPool, fabric: Fabric)
     pool.await_states(["SERVING"] * 3)
     assert incarnations(pool) == before
     assert mhsm_fabric(pool, "resume").returncode == 0
-    until(lambda: work_state(pool) == "idle", 60, "it goes on to the end")
+    until(lambda: work_state(pool) == "idle", 60, "the end of the work")
     assert incarnations(pool) == [before[0] + 1, *before[1:]]
 
 

@@ -103,7 +103,7 @@ def versions(pool: RunningPool) -> list[int]:
         found = [entry["firmware_version"] for entry in document["partitions"]]
         return None if None in found else found
 
-    return until(attempt, 60, "all partitions answer")
+    return until(attempt, 60, "a response from every partition")
 
 
 class Load:
@@ -277,7 +277,7 @@ def test_a_node_on_a_new_disk_upgrades_to_the_pools_firmware(patched: RunningPoo
 
 
 def logged(pool: RunningPool, index: int, text: str) -> None:
-    """Wait until a text appears in the logs of a partition's recent starts."""
+    """Wait until a string appears in the logs of a partition's recent starts."""
     directory = pool.directory / "nodes" / str(index) / "logs"
     until(
         lambda: any(text in log for log in logs(directory, "partition")),

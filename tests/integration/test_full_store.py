@@ -75,11 +75,13 @@ def fill(pool: RunningPool) -> None:
 
 
 def await_free_space(pool: RunningPool) -> None:
-    """Wait until all partitions serve, and see that there is room again."""
+    """Wait until all partitions serve, and report free space again."""
     # A member is defragmented every half a minute at most, and a compaction may come only after the first.
     until(lambda: not store_status(pool).errors, 120, "the end of the quota alarm")
     pool.await_states(["SERVING"] * 3)
-    until(lambda: not any(pool.status(index).store_full for index in range(3)), 240, "room in the store")
+    until(
+        lambda: not any(pool.status(index).store_full for index in range(3)), 240, "free space in the store"
+    )
 
 
 @pytest.mark.full
@@ -89,7 +91,7 @@ def test_a_restart_heals_a_pool_whose_store_hit_its_quota(small: RunningPool) ->
         created = client.create_key("kept", key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P256)
     with contextlib.ExitStack() as stopped:
         for index in range(3):
-            stopped.enter_context(small.paused(index, "partition"))  # they would make room meanwhile
+            stopped.enter_context(small.paused(index, "partition"))  # they would free space
         fill(small)
         small.down()
     small.up()

@@ -120,7 +120,7 @@ def _late_signatures(pool: RunningPool, paused: int, parts: tuple[str, ...]) -> 
             for signer in signers[1:]:
                 signer.start()
             until(lambda: sum(at > acknowledged for at in invocations) >= len(signers) - 1, 5, "new calls")
-        until(lambda: any(result == KeyNotUsable.__name__ for _, result in results), 30, "a refusal")
+        until(lambda: any(result == KeyNotUsable.__name__ for _, result in results), 30, "a rejection")
         stop.set()
         for signer in signers:
             signer.join()

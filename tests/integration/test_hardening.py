@@ -35,7 +35,7 @@ def status(pool: RunningPool) -> dict:
         report_retry("mhsm status with an unreachable partition")
         return None
 
-    return until(whole, 60, "a status with an answer of each partition")
+    return until(whole, 60, "a status with a response from each partition")
 
 
 def threads(process_id: int) -> list[dict[str, str]]:
@@ -111,7 +111,7 @@ def test_controller_and_agents_write_no_core_files_and_are_not_dumpable(pool: Ru
     store_member = connection.partitions[0].process_ids["store_member"]
     assert store_member
     assert core_file_limits(store_member) == ["0", "0"], "inherited from its node agent"
-    assert is_dumpable(store_member), "nobody told it not to be"
+    assert is_dumpable(store_member), "the store member is not hardened"
 
 
 CONFINED = """

@@ -152,7 +152,7 @@ class Hostile:
                 self.note_restart(index, method, data)
         else:
             code = "OK"
-            assert method in REPLIES, f"{method} answered"
+            assert method in REPLIES, f"{method} responded"
             assert len(response) <= limits.ENCLAVE_MESSAGE_BYTES_MAX
             reply = REPLIES[method].FromString(response)
             check(reply)
@@ -309,14 +309,14 @@ def test_g5_a_hostile_controller_gets_nothing_and_breaks_nothing(
     assert watcher.looks > 30
     assert hostile.states <= {DRAINED, SERVING, *STARTING}
     assert problems(pool) == []
-    until(lambda: all(pool.status(index) for index in range(3)), 60, "all answer")
+    until(lambda: all(pool.status(index) for index in range(3)), 60, "all partitions respond")
     for index in range(3):
         # A replacement begins a new count.
         replacements, starts = divmod(pool.status(index).incarnation, INCARNATIONS_PER_ADMISSION)
         obeyed = starts if replacements else starts - before[index]
-        assert obeyed <= hostile.restarts[index], "a process ended that nobody restarted"
+        assert obeyed <= hostile.restarts[index], "a process ended without a restart command"
     with capsys.disabled():
-        print(f"\nhostile calls: {hostile.sent}, answers: {hostile.codes}, restarts: {hostile.restarts}")
+        print(f"\nhostile calls: {hostile.sent}, responses: {hostile.codes}, restarts: {hostile.restarts}")
     # The attack was effective: some commands were executed, and some were rejected for each reason.
     for code in ("OK", "INVALID_ARGUMENT", "ABORTED", "FAILED_PRECONDITION", "UNIMPLEMENTED", "junk"):
         assert hostile.codes.get(code), (code, hostile.codes)

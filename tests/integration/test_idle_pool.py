@@ -1,4 +1,4 @@
-"""G2: a pool that sleeps looks healthy, and answers its first request without a retry."""
+"""G2: a pool that sleeps looks healthy, and serves its first request without a retry."""
 
 from __future__ import annotations
 

@@ -200,7 +200,7 @@ def test_a_caller_outside_the_release_policy_gets_one_uniform_error(pool: Runnin
         elsewhere = json.loads(policy(pool))
         elsewhere["anyOf"][0]["authority"] = "https://another.example"
         client.update_key("keys/guarded", release_policy=calls.release_policy(json.dumps(elsewhere).encode()))
-        assert {refused(client, "keys/guarded", good)} == seen, "nobody believes an unknown authority"
+        assert {refused(client, "keys/guarded", good)} == seen, "an unknown authority is not trusted"
 
 
 def test_a_changed_policy_holds_on_every_partition_at_once(pool: RunningPool) -> None:

@@ -340,7 +340,7 @@ def responses_to(
             return None
         return None if without_lease(responses) else responses
 
-    return until(attempt, 60, "answers of a partition with a lease")
+    return until(attempt, 60, "responses from a partition with a lease")
 
 
 def test_a_stream_of_good_and_bad_batches(pool: RunningPool, client: Pool) -> None:

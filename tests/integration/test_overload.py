@@ -61,7 +61,7 @@ class Seen:
 
 
 class Greedy:
-    """Keeps many calls open at one partition until it is told to stop."""
+    """Keeps many calls open at one partition until it is stopped."""
 
     def __init__(self, pool: RunningPool, files: ClientIdentity) -> None:
         self._pool, self._files = pool, files
@@ -165,7 +165,7 @@ def check_rejections(seen: Seen) -> None:
     assert seen.refused
     for status in seen.refused:
         info, later = error_details_pb2.ErrorInfo(), error_details_pb2.RetryInfo()
-        assert status is not None, "a refusal without a reason: not by the interceptor"
+        assert status is not None, "a rejection without a reason is not the interceptor's"
         assert status.details[0].Unpack(info)
         assert (info.reason, info.metadata["definite"]) == ("OVERLOADED", "true")
         assert status.details[1].Unpack(later)

@@ -94,7 +94,7 @@ def outcome_of(channel: grpc.Channel, method: str, request: bytes = b"") -> str:
         reason = _call_once(channel, method, request)
         return None if reason in BUSY else reason
 
-    reason = until(attempt, 60, f"an answer to {method}")
+    reason = until(attempt, 60, f"a response to {method}")
     return reason if reason in REJECTIONS else "permitted"
 
 
@@ -538,10 +538,8 @@ def test_a_removed_role_is_used_by_no_partition(pool: RunningPool, clients: Clie
             acknowledged = time.monotonic()
             late.start()  # these calls queue in the paused partition's sockets
         try:
-            until(
-                lambda: all(early.denied_at(index) for index in range(3)), 30, "a refusal at each partition"
-            )
-            until(lambda: late.denied_at(paused), 30, "a refusal where it was stopped")
+            until(lambda: all(early.denied_at(index) for index in range(3)), 30, "a denial at each partition")
+            until(lambda: late.denied_at(paused), 30, "a denial at the paused partition")
         finally:
             early.stop()
             late.stop()
@@ -574,7 +572,7 @@ def test_revocation_under_chaos(pool: RunningPool, clients: Clients, seed: int, 
                 if number_of_signal == signal.SIGSTOP and stopped is not None:
                     pool.signal(victim, part, signal.SIGCONT)
             try:
-                until(lambda: all(signers.denied_at(index) for index in range(3)), 90, "three refusals")  # noqa: B023
+                until(lambda: all(signers.denied_at(index) for index in range(3)), 90, "three denials")  # noqa: B023
             finally:
                 signers.stop()
             assert signers.late(acknowledged) == 0, (number, victim, part, number_of_signal, seed)

@@ -52,7 +52,7 @@ def ask(pool: RunningPool, user: RestClient) -> Reply | None:
         return None if reply.status == 503 else reply  # its partition has no lease at the moment
 
     try:
-        return until(attempt, 60, "an answer")
+        return until(attempt, 60, "a response")
     except (ConnectionError, ssl.SSLError):
         return None
 

@@ -404,7 +404,7 @@ def tamper_and_repair(
         with Observers(scenario) as observers:
             until(lambda: observers.responses > 10, 20, "signatures before")
             with StoreAccess(scenario.pool.connection) as store:
-                until(lambda: tampered(store, scenario, tamper), 60, "a moment in which nobody writes")
+                until(lambda: tampered(store, scenario, tamper), 60, "a moment without writes")
             await_quarantine(scenario, words)
             restart_partitions(scenario.pool)
             await_quarantine(scenario, words)
@@ -416,7 +416,7 @@ def tamper_and_repair(
 def tampered(store: StoreAccess, scenario: Scenario, tamper: Callable[[StoreAccess, Scenario], None]) -> bool:
     """Tamper with the store's current state; return False if the chain advanced meanwhile.
 
-    The chain periodically records audit checkpoints. After one that is not in ``story.now``, the store could
+    The chain periodically records audit checkpoints. After one that is not in ``scenario.now``, the store could
     not be restored.
     """
     scenario.now = store.dump()

@@ -312,7 +312,7 @@ def error_of(
 def settled_error_of(
     channel: grpc.Channel, method: MethodDescriptor, request: Message, *, streamed: bool
 ) -> tuple[int, str]:
-    """Like ``refusal``, but retry while the partition is unavailable or overloaded."""
+    """Like ``error_of``, but retry while the partition is unavailable or overloaded."""
     busy = {grpc.StatusCode.UNAVAILABLE.value[0], grpc.StatusCode.RESOURCE_EXHAUSTED.value[0]}
 
     def attempt() -> tuple[int, str] | None:
@@ -322,7 +322,7 @@ def settled_error_of(
         report_retry(f"{method.name} after gRPC status {found[0]}")
         return None
 
-    return until(attempt, 60, "an answer")
+    return until(attempt, 60, "a response")
 
 
 def test_another_tenants_vault_looks_like_a_missing_vault_over_grpc(
@@ -542,7 +542,7 @@ def test_a_vault_is_managed_through_azure_resource_manager(pool: RunningPool) ->
             reply = send(client.port, ca_file, method, target + query, data, authorization, reuse=True)
             return None if reply.status == 503 else reply  # the partition has no lease at the moment
 
-        reply = until(attempt, 60, f"an answer to {method} {target}")
+        reply = until(attempt, 60, f"a response to {method} {target}")
         assert reply.status in {200, 201}, reply.value
         return reply.value
 

@@ -315,7 +315,7 @@ def _outcomes(report: Path, *, killed: bool) -> Iterator[tuple[str, str, str]]:
         elif fault and "has no attribute 'error'" in reason:
             yield name, "own fault", fault
         elif killed and _CUT_OFF.search(reason):
-            yield name, "cut off", "a POST, or its connection, was under way at a partition that was killed"
+            yield name, "cut off", "a POST, or its connection, was in progress at a partition that was killed"
         else:
             yield name, found.tag, reason
 

@@ -106,7 +106,7 @@ def test_az_downloads_and_the_pool_is_active(new_pool: RunningPool, workspace: P
 
 
 def test_az_restores_a_locked_pool(new_pool: RunningPool, workspace: Path) -> None:
-    """``init-recovery``, ``restore-blob`` on an offline desk, ``upload --restore-blob``."""
+    """``init-recovery``, ``restore-blob`` on an offline machine, ``upload --restore-blob``."""
     new_pool.kill_everything()
     new_pool.await_states(["LOCKED"] * 3)
     client = client_of(new_pool, 1)

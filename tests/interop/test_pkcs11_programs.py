@@ -236,7 +236,7 @@ def test_no_handshake_fails_while_partitions_are_killed(place: Place, pool: Runn
             for step in range(9):
                 before = count
                 assert pool.signal(step % 3, "partition", signal.SIGKILL)
-                until(lambda before=before: count > before + 10, 120, "handshakes go on")
+                until(lambda before=before: count > before + 10, 120, "more handshakes")
                 pool.await_states(["SERVING"] * 3, 200)
             over.set()
             client.join()

@@ -62,7 +62,7 @@ class WrongVerdict(Exception):
 
 
 def operate(client: Pool, name: str, operation: str, produced: Any) -> Any:
-    """Run an operation. If ``made`` is empty, an inverse operation is expected to fail."""
+    """Run an operation. If ``produced`` is empty, an inverse operation is expected to fail."""
     match operation:
         case "SIGN":
             return client.sign(name, "ES256", DIGEST)

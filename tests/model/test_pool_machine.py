@@ -200,5 +200,5 @@ def test_a_pool_answers_as_the_reference(pool: RunningPool, clock: MovedClock, f
         for client in clients.values():
             client.close()
     counts = {"allowed": Machine.outcomes["ann", ""], "refused": Machine.outcomes["ann", "PERMISSION_DENIED"]}
-    assert all(counts.values()), f"a run in which nobody is {counts} proves nothing of roles"
+    assert all(counts.values()), f"roles are tested only if both outcomes occur: {counts}"
     pool.await_states(["SERVING"] * 3)

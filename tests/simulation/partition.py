@@ -79,7 +79,7 @@ class AuditRecords:
         if sequence <= self.sequence:
             return
         if self.records and sequence != self.sequence + 1:
-            raise AssertionError(f"sequence {sequence} is put on record after {self.sequence}")
+            raise AssertionError(f"sequence {sequence} is audited after {self.sequence}")
         self.sequence = sequence
         self.records[sequence] = tuple(records)
 

@@ -449,7 +449,7 @@ class Pool:
             self.scheduler.spawn(partition.machine, run, "controller")
 
     def _fill_disk(self, partition: Partition, seconds: float) -> None:
-        self.say(f"partition {partition.index} can put nothing on record for {seconds:.3f} s")
+        self.say(f"partition {partition.index} cannot write audit records for {seconds:.3f} s")
         partition.records.refuses = True
         self.scheduler.after(seconds, lambda: setattr(partition.records, "refuses", False))
 
@@ -507,7 +507,7 @@ class Pool:
         """Check that each acknowledged change is in the chain once, and that no change is there twice."""
         first, *others = (partition.records.records for partition in self.partitions)
         if any(first != other for other in others):
-            raise Failure("the partitions have put different changes on record")
+            raise Failure("the partitions have audited different changes")
         text = b"\n".join(record for records in first.values() for record in records).decode()
         for attempted in self.attempts:
             times = sum(text.count(correlation_id) for correlation_id in attempted.records)

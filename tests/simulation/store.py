@@ -216,5 +216,5 @@ class Link:
             scheduler.after(self._latency(), arrive)
         scheduler.suspend(seconds / self._machine.rate)
         if not responses:
-            raise Ambiguous("no answer in time")
+            raise Ambiguous("no response in time")
         return responses[0]

@@ -30,7 +30,7 @@ def check_response(method: str, target: str, status: int, value: Any) -> None:
     else:
         path = route.path.replace("<", "{").replace(">", "}")
         responses = document["paths"][path][method.lower()]["responses"]
-        assert str(status) in responses, f"{method} {path} does not answer {status}: {value}"
+        assert str(status) in responses, f"{method} {path} does not document status {status}: {value}"
         response = error_response if "$ref" in responses[str(status)] else responses[str(status)]
     assert ("content" in response) == (value is not None), value
     if value is not None:

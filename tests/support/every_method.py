@@ -90,7 +90,7 @@ A partition also reports that it is starting until it has fetched the token issu
 
 def outcome(channel: grpc.Channel, method: str, *, streaming: bool) -> str:
     """Call with an empty request; return what blocked it, or "permitted" if it reached the service."""
-    return until(lambda: _outcome(channel, method, streaming=streaming), 60, f"an answer to {method}")
+    return until(lambda: _outcome(channel, method, streaming=streaming), 60, f"a response to {method}")
 
 
 def _outcome(channel: grpc.Channel, method: str, *, streaming: bool) -> str | None:

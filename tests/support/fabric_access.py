@@ -79,7 +79,7 @@ class Fabric:
             code = self._send(verb, index, self.stamp() | fields)
             return None if code == "UNAVAILABLE" else code
 
-        return until(attempt, 60, f"an answer to {verb}")
+        return until(attempt, 60, f"a response to {verb}")
 
     def _send(self, verb: str, index: int, fields: dict[str, int]) -> str:
         request = getattr(enclave_pb2, f"{verb}Request")(**fields)

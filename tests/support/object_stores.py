@@ -182,7 +182,7 @@ def azurite(directory: Path, identity: Identity | None = None) -> Iterator[Azuri
         start_new_session=True,
     )
     try:
-        until(lambda: _is_listening(port), 60, "an answer of azurite")
+        until(lambda: _is_listening(port), 60, "a response from Azurite")
         yield Azurite(f"http{'s' if identity else ''}://127.0.0.1:{port}/{Azurite.ACCOUNT}", key)
     finally:
         os.killpg(process.pid, signal.SIGKILL)

@@ -153,7 +153,7 @@ class RestClient:
             report_retry(f"REST {method} after 503")
             return None
 
-        return until(attempt, _SECONDS, f"an answer to {method} {path}")
+        return until(attempt, _SECONDS, f"a response to {method} {path}")
 
     def call_once(
         self, method: str, path: str, body: Any = None, *, version: str = "7.5", **headers: str

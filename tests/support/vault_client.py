@@ -27,7 +27,7 @@ class VaultClient:
             report_retry(f"REST {method} after 429")
             return None
 
-        return until(attempt, 60, "an answer")
+        return until(attempt, 60, "a response")
 
     def at(self, partition: int) -> VaultClient:
         """Return the same caller at another partition."""

@@ -45,7 +45,7 @@ def test_the_library_agrees_with_the_official_vectors(vectors: list[Any]) -> Non
 def test_our_code_combines_only_vectors_with_our_share_parameters(
     vectors: list[Any], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """G4: right or refused, for every vector and every quorum we could be told."""
+    """G4: right or refused, for every vector and every quorum that could be claimed."""
     combined = []
     for description, mnemonics, secret_hex, _ in vectors:
         for required in range(1, 6):

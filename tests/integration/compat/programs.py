@@ -190,7 +190,7 @@ def token_for_storage(azure: Azure, correct: bool) -> None:
 def last_version_as_newest(azure: Azure, correct: bool) -> None:
     secrets = azure.secrets()
     versions = [secrets.set_secret("db-password", VALUE).properties.version]
-    while versions[-1] == max(versions):  # ids are random: go on until the mistake matters
+    while versions[-1] == max(versions):  # ids are random: continue until the mistake matters
         versions.append(secrets.set_secret("db-password", VALUE).properties.version)
     listed = [entry.version for entry in secrets.list_properties_of_secret_versions("db-password")]
     newest = secrets.get_secret("db-password").properties.version if correct else listed[-1]

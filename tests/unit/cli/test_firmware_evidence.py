@@ -50,7 +50,7 @@ def test_the_repository_vouches_for_the_firmware_of_a_patched_pool(elsewhere: El
     assert anchors.firmware_versions[claims.measurement] == 1
     with pytest.raises(EvidenceRefused, match=r"mhsm\.measurement"):
         anchors.verifier.verify(elsewhere.evidence[2], EXPECTED)
-    assert Path(tempfile.gettempdir()).is_dir(), "whoever needs a temporary file next finds a directory"
+    assert Path(tempfile.gettempdir()).is_dir(), "the temporary directory still exists"
 
 
 def test_without_a_repository_the_error_explains_how_to_verify_other_versions(elsewhere: Elsewhere) -> None:

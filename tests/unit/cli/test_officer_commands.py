@@ -202,4 +202,4 @@ def test_an_attempt_of_another_pool_is_distinguished_from_an_ended_one(
         f" belongs to pool {'0' * 32}; check --data-dir"
     )
     assert message in ended.stderr
-    assert not any(partition.calls for partition in servers.partitions), "nobody was asked"
+    assert not any(partition.calls for partition in servers.partitions), "no partition was called"

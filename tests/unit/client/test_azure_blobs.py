@@ -110,7 +110,7 @@ class _Storage(BaseHTTPRequestHandler):
 
 
 def test_a_blob_write_succeeds_when_the_first_response_is_lost() -> None:
-    """The SDK retries and is told that the blob exists, because its first request wrote it."""
+    """The SDK retries and learns that the blob exists, because its first request wrote it."""
     with HTTPServer(("127.0.0.1", 0), _Storage) as server:
         thread = threading.Thread(target=server.serve_forever)
         thread.start()

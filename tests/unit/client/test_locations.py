@@ -45,7 +45,7 @@ def test_missing_or_oversized_objects_are_rejected(location: Location) -> None:
 
 
 def test_an_object_that_is_not_listed_yet_is_not_overwritten(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The store rejects the write whatever an earlier listing said: two commands may write at once."""
+    """The store rejects the write whatever an earlier listing showed: two commands may write at once."""
     place = f"memory://{uuid.uuid4()}/a"
     open_location(place).write("part-00000", b"first")
     monkeypatch.setattr(MemoryFileSystem, "ls", lambda *_, **__: [])

@@ -41,12 +41,12 @@ def place(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mo
         yield tmp_path
     else:
         if shutil.which("bindfs") is None:
-            pytest.skip("bindfs is not installed; the kernel's answer is played instead")
+            pytest.skip("bindfs is not installed; the kernel's error is simulated instead")
         behind, mounted = tmp_path / "behind", tmp_path / "mounted"
         behind.mkdir()
         mounted.mkdir()
         if subprocess.run(["bindfs", behind, mounted], check=False, capture_output=True).returncode:
-            pytest.skip("bindfs may not mount here; the kernel's answer is played instead")
+            pytest.skip("bindfs may not mount here; the kernel's error is simulated instead")
         try:
             with pytest.raises(OSError, match="not supported"):
                 os.open(mounted, os.O_TMPFILE | os.O_WRONLY)

@@ -99,7 +99,7 @@ def test_hardening_blocks_exec_incoming_connections_and_memory_reads(tmp_path: P
     directory.mkdir()
     named, tried, _ = run(directory, harden=False)
     assert tried == {"program": True, "memory": True, "connections": True, "own file": True}
-    assert set(named) <= {"no_core_files"}, "of a machine that has none for anybody"
+    assert set(named) <= {"no_core_files"}, "core files may be disabled machine-wide"
 
 
 def test_without_libseccomp_nothing_fails_and_no_filter_is_claimed(tmp_path: Path) -> None:

@@ -107,13 +107,15 @@ def test_a_rolled_back_patch_names_versions_and_log() -> None:
     assert ("different firmware" in mixture, command) == (True, "mhsm-fabric patch 7")
 
 
-@pytest.mark.parametrize(("runs", "message"), [(0, True), (4, False)])
-def test_a_rejected_image_points_to_the_log_and_if_relevant_the_repository(runs: int, message: bool) -> None:
+@pytest.mark.parametrize(("runs", "mentions_repository"), [(0, True), (4, False)])
+def test_a_rejected_image_points_to_the_log_and_if_relevant_the_repository(
+    runs: int, mentions_repository: bool
+) -> None:
     status = replace(OLD, firmware_version=runs)
     refused = Work(goal=PATCH, attempts=attempts(Verb.STAGE, partition=0, code=REFUSED))
     reason = work_document(picture(status, status, status), refused, 0)["reason"]
     assert reason.startswith("partition 0 refuses to STAGE version 7: nodes/0/logs/partition.log says why")
-    assert ("--firmware-repository" in reason) is message
+    assert ("--firmware-repository" in reason) is mentions_repository
 
 
 def test_the_state_cell_shows_who_drained_a_partition() -> None:

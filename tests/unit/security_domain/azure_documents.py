@@ -23,5 +23,5 @@ def revealed(opened: list[Item]) -> dict[str, bytes]:
 
 
 def create_document(officers: list[TestOfficer], required: int) -> bytes:
-    """Make a document for these officers."""
+    """Create a document for these officers."""
     return document.make(content(), [officer.certificate_der for officer in officers], required)

@@ -78,6 +78,6 @@ def everything_said(error: BaseException) -> str:
 
 
 def quotes(text: str, words: str) -> bool:
-    """Return whether a text contains two consecutive words of a share."""
+    """Return whether a string contains two consecutive words of a share."""
     split = words.split()
     return any(f"{first} {second}" in text for first, second in itertools.pairwise(split))

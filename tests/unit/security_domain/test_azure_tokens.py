@@ -31,7 +31,7 @@ def refused(opening: Any, *arguments: object) -> None:
 
 
 def create_token(header: dict[str, Any], key: Any) -> str:
-    """Make a token of any kind with a library."""
+    """Create a token of any kind with a library."""
     used = [str(header[name]) for name in ("alg", "enc", "zip") if name in header]
     return jwe.encrypt_compact(header, PLAINTEXT.reveal(), key, algorithms=used)
 

@@ -150,7 +150,7 @@ def other_generations_words(file: bytes, officers: list[TestOfficer], recovery: 
 
 
 def another_signer(file: bytes, officers: list[TestOfficer], recovery: Recovery) -> bytes:
-    """Somebody else signs in the officer's name."""
+    """Another person signs in the officer's name."""
     thumbprint = container.parse(file).officers[1].thumbprint
     words = own_words(file, officers[1])
     return seal_submission(context_of(recovery), thumbprint, officers[2].key, words)

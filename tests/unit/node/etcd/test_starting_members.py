@@ -102,7 +102,7 @@ class Members:
             return False
 
         until(written, SECONDS_MAX, lambda: "\n".join(map(self.log, self._processes)))
-        until(everywhere, SECONDS_MAX, "all members answer")
+        until(everywhere, SECONDS_MAX, "a response from every member")
 
 
 @pytest.fixture

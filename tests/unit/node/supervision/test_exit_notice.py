@@ -136,7 +136,7 @@ def test_a_partition_that_never_started_is_dead_and_has_no_incarnation(node: Nod
 
 
 def test_a_partition_is_dead_when_its_lock_is_free_and_not_before(node: Node) -> None:
-    """A stopped process still holds it: it may go on and serve."""
+    """A stopped process still holds it: it may resume and serve."""
     with subprocess.Popen(node.command) as process:
         try:
             assert node.started() == 1

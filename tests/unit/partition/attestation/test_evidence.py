@@ -333,7 +333,7 @@ from hsm_pool.partition.attestation.evidence import debug_status
 libc = ctypes.CDLL(None)
 assert libc.prctl(4, 0, 0, 0, 0) == 0  # PR_SET_DUMPABLE
 if sys.argv[1] == "traced":
-    assert libc.ptrace(0, 0, 0, 0) == 0  # PTRACE_TRACEME: by whoever started this
+    assert libc.ptrace(0, 0, 0, 0) == 0  # PTRACE_TRACEME: by the parent process
 print(debug_status().text)
 """
 

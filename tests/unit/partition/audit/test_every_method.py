@@ -153,7 +153,7 @@ def test_each_call_leaves_one_record_with_its_operation_name(calls: Calls, metho
     for kind in Kind:
         if kind not in PERMISSIONS[method]:
             assert calls.call(method, kind) == "PERMISSION_DENIED"
-            assert calls.records() == [(name, URIS[kind], "PERMISSION_DENIED")], "also of what is polled"
+            assert calls.records() == [(name, URIS[kind], "PERMISSION_DENIED")], "polling calls too"
             continue
         assert calls.call(method, kind) == "OK"
         assert calls.records() == [(name, URIS[kind], "OK")] * audited

@@ -185,7 +185,7 @@ def test_recreated_log_is_detected(tmp_path: Path) -> None:
         logs.trails[0] = logs._open(0)
         logs.read(0, 9)
         logs.checkpoint()
-        # The pool goes on and cosigns the new log; the old one is not forgotten.
+        # The pool continues and cosigns the new log; the old one is not forgotten.
         assert logs.trails[0].failure() == ""
     finally:
         logs.close()

@@ -193,7 +193,7 @@ def test_material_moves_from_pool_to_pool() -> None:
 
 @pytest.mark.parametrize("change", ["order", "fewer", "more", "other key", "none", "materials", "nothing"])
 def test_key_must_match_its_versions(change: str) -> None:
-    """G2, G8: a key that lists other versions than it has could not be served, whoever wrote the part."""
+    """G2, G8: a key that lists other versions than it has could not be served, whatever its origin."""
     keys = PoolKeys.generate("a" * 32, 1, KEY)
     plaintext = contents.serialize_part(keys, [stored(keys, "k", 3, b"m" * 32)])
     message = record_pb2.BackupPart.FromString(plaintext.reveal())

@@ -35,7 +35,7 @@ def test_no_key_is_rotated_while_a_ceremony_is_open(
         with pytest.raises(CeremonyState, match="in progress on this partition"):
             held.rotate_key_encryption_key(REQUESTER)
         assert not rotated
-        assert held.current() is not None, "the ceremony goes on"
+        assert held.current() is not None, "the ceremony continues"
         held.cancel(begun.attempt_id)
         assert held.rotate_key_encryption_key(REQUESTER) == 2
     finally:

@@ -736,7 +736,7 @@ def test_the_key_generator_is_bounded() -> None:
         caller.join(60)
     rest = [results.get_nowait() for _ in range(64 - 16)]
     assert {type(result) for result in first + rest} <= {KeyMaterial, errors.Overloaded}
-    assert errors.Overloaded in {type(result) for result in rest}, "closing answers those who wait"
+    assert errors.Overloaded in {type(result) for result in rest}, "closing wakes the waiting callers"
     with pytest.raises(errors.Overloaded):
         generator.generate(KeyType.RSA, Curve.NONE, 2048, timeout_seconds=1)
 

@@ -171,7 +171,7 @@ def test_bounds_wiping_and_misuse() -> None:
         pickle.dumps(memory)
     assert "sixteen" not in repr(memory)
     memory.write(b"short")
-    assert bytes(memory.view()) == b"short" + bytes(11), "nothing of the earlier octets is left"
+    assert bytes(memory.view()) == b"short" + bytes(11), "none of the earlier bytes remain"
     memory.close()
     memory.close()
     with pytest.raises(ValueError, match="released"):
@@ -181,7 +181,7 @@ def test_bounds_wiping_and_misuse() -> None:
     part = held.view()[4:]
     with pytest.raises(BufferError):
         held.close()
-    assert bytes(part) == bytes(12), "overwritten, whoever holds it"
+    assert bytes(part) == bytes(12), "overwritten in every view"
     part.release()
     held.close()
     for capacity in (0, mmap.PAGESIZE + 1):

@@ -147,7 +147,7 @@ def test_unresponsive_repository_blocks_no_caller(
     of_partition.refresh()
     with pytest.raises(FirmwareUnavailable, match="did not respond") as late:
         of_partition.stage(3, 0)
-    assert late.value.code in OPEN_CODES, "a refusal would halt the roll-out at once"
+    assert late.value.code in OPEN_CODES, "a rejection would halt the roll-out at once"
     of_partition.follow(3)
     of_partition.activate(3)
     put_right.set()

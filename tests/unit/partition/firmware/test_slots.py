@@ -168,7 +168,7 @@ def test_a_start_that_neither_serves_nor_waits_hangs(slots: Slots) -> None:
     slots.note_waiting()
     assert not slots.hangs()
     slots.starting()
-    assert slots.hangs(), "each start says it anew"
+    assert slots.hangs(), "each start reports it again"
     slots.confirm(1)
     assert not slots.hangs()
 

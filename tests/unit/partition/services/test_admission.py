@@ -67,7 +67,7 @@ def test_full_queue_rejects_only_the_heaviest_users_newest_calls() -> None:
     assert all(ticket.state is TicketState.WAITING for ticket in modest)
     assert machine.admission.waiting == BOUNDS_HERE.waiting
     waiting = [ticket for ticket in greedy if ticket.state is TicketState.WAITING]
-    assert waiting == greedy[3:6], "his own newest calls were refused, his oldest kept"
+    assert waiting == greedy[3:6], "the caller's newest calls are rejected, not the oldest"
     assert machine.admission.refused == 11 + 3
 
 

@@ -151,4 +151,4 @@ def until_it_waits(replica: Replica) -> None:
         with replica._condition:
             if replica._condition._waiters:  # type: ignore[attr-defined]
                 return
-    raise AssertionError("nobody waits")
+    raise AssertionError("no thread is waiting")

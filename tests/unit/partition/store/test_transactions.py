@@ -33,7 +33,7 @@ def served() -> Served:
 def append(
     served: Served, text: str, interleave: Callable[[], object], seconds: float = 60, **more: Any
 ) -> bytes:
-    """Append to a field of kv1, and run ``meanwhile`` between each read and its commit."""
+    """Append to a field of kv1, and run ``interleave`` between each read and its commit."""
 
     def prepare(vault: VaultRecord) -> Mutation:
         interleave()

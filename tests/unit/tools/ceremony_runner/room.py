@@ -74,7 +74,7 @@ class Terminal:
         self.shown = b""
 
     def until(self, text: str) -> bytes:
-        """Read until a text appears, and return what came before it."""
+        """Read until a string appears, and return what came before it."""
         deadline = time.monotonic() + TERMINAL_SECONDS
         while text.encode() not in self._unread:
             data = self._read(deadline)

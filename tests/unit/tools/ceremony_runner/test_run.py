@@ -389,7 +389,7 @@ def _to_the_question(terminal: Terminal, workspace: Workspace) -> None:
 def _to_the_passphrase(terminal: Terminal, workspace: Workspace) -> None:
     _to_the_question(terminal, workspace)
     terminal.until("submit? [y/N]: ")
-    assert b"this share is given for: verification" in terminal.shown, "what is agreed to is shown before"
+    assert b"this share is given for: verification" in terminal.shown, "the purpose is shown first"
     assert b"passphrase: " not in terminal.shown
     terminal.type("y\n")
     terminal.until("passphrase: ")

@@ -229,7 +229,7 @@ def test_a_signed_transcript_that_contradicts_its_plan_is_rejected(
 def test_each_entry_names_the_one_before_it(
     signed: bytes, administrator: Administrator, place: int, change: dict[str, Any]
 ) -> None:
-    """G7: including the final entry, whoever signed it, and with all other links intact."""
+    """G7: including the final entry, with any signer, and with all other links intact."""
     document = json.loads(signed)
     document["entries"][place].update(change)
     chain(document, place + 2)

@@ -404,7 +404,7 @@ def test_g2_planted_stale_results_are_caught(
         else:
             _assert_proof(history, report.orders[0])
     record_property("stale_answers_caught", f"{caught}/{planted}")
-    print(f"{clients} clients: {caught} of {planted} planted stale answers caught")
+    print(f"{clients} clients: {caught} of {planted} planted stale responses caught")
     assert planted >= 30
     assert caught >= least * planted
 

@@ -96,7 +96,7 @@ def test_unread_responses_block_only_their_own_principal(server: Server) -> None
     assert server.read("reader") == _RESPONSE_BYTES
     for call in left:
         call.cancel()
-    until(lambda: server.has_room("slow"), _SECONDS, "room, once they are gone")
+    until(lambda: server.has_room("slow"), _SECONDS, "capacity after they are gone")
     assert server.read("slow") == _RESPONSE_BYTES
 
 
@@ -107,7 +107,7 @@ def test_unread_response_times_out(server: Server, monkeypatch: pytest.MonkeyPat
     left = [server.leave_unread("slow") for _ in range(4)]
     until(lambda: not server.has_room("slow"), _SECONDS, "the bound")
     now += 1.0
-    until(lambda: server.has_room("slow"), _SECONDS, "room, though nobody read anything")
+    until(lambda: server.has_room("slow"), _SECONDS, "capacity, although nothing was read")
     assert left
 
 

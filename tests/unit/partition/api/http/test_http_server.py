@@ -185,7 +185,7 @@ def test_unfinished_bodies_do_not_block_new_requests(
     head = b"POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 60000\r\n\r\n"
     unfinished = connect()
     unfinished.sendall(head + bytes(50_000))
-    until(lambda: not is_closed(unfinished), 60, "an answer of the socket")
+    until(lambda: not is_closed(unfinished), 60, "a response on the socket")
     new = connect()
     new.sendall(head + bytes(60_000))
     assert read_responses(new, 1) == [(200, b"POST / 60000")]

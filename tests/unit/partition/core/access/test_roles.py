@@ -163,7 +163,7 @@ def test_check_reads_the_records_it_depends_on() -> None:
     overlay = Overlay(state)
     roles.check(overlay, SIGN)
     assert {principal_name(WHO), role_definition_name(guid(1001))} <= overlay.reads
-    assert ROLES not in overlay.reads, "a change of somebody else's roles makes nobody wait"
+    assert ROLES not in overlay.reads, "another principal's role change causes no wait"
 
 
 # -- role definitions ---------------------------------------------------------------------

@@ -105,7 +105,7 @@ def test_stored_responses_never_exceed_their_size_limit(seed: int, monkeypatch: 
             if before:
                 assert sum(map(stored_bytes, [*before[-1:], *left])) > 500_000 - batch * stored_bytes(
                     answer(0, 50_000)
-                ), "what has room is not forgotten"
+                ), "responses that fit are not evicted"
             for record in left:
                 assert (
                     idempotency.find_stored_request(state, record.request_key, record.request_digest)
