@@ -97,11 +97,11 @@ def measure(directory: Path, seconds: float, repeats: int) -> list[dict[str, Any
         (f"append, {threads} thread{'s' if threads > 1 else ''}", _with(threads, seconds))
         for threads in _THREADS
     ]
-    ways.append((f"append at {STEADY_RATE:,}/s", lambda place: _steady(place, seconds)))
+    ways.append((f"append at {STEADY_RATE:,}/s", lambda path: _steady(path, seconds)))
     for number, (name, way) in enumerate(ways):
-        places = [directory / f"{number}-{repeat}" for repeat in range(repeats)]
-        measured = [way(place) for place in places]
-        hashed += [_hashing(place) for place in places]
+        paths = [directory / f"{number}-{repeat}" for repeat in range(repeats)]
+        measured = [way(path) for path in paths]
+        hashed += [_hashing(path) for path in paths]
         results.append(
             {"how": name} | {key: summary([entry[key] for entry in measured]) for key in measured[0]}
         )
@@ -110,4 +110,4 @@ def measure(directory: Path, seconds: float, repeats: int) -> list[dict[str, Any
 
 
 def _with(threads: int, seconds: float) -> Callable[[Path], dict[str, float]]:
-    return lambda place: _full_speed(place, threads, seconds)
+    return lambda path: _full_speed(path, threads, seconds)

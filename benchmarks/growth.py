@@ -56,11 +56,11 @@ def _measured(pool: BenchmarkPool, keys: int) -> dict[str, Any]:
         listing = time.monotonic() - began
     assert listed >= keys, "keys are missing"
     entries = pool.connection.partitions
-    place = pool.directory.with_name("growth-backup")
+    backup_directory = pool.directory.with_name("growth-backup")
     began = time.monotonic()
-    pool.command("backup", "create", "--output", str(place))
-    backup, size = time.monotonic() - began, _bytes(place)
-    shutil.rmtree(place)
+    pool.command("backup", "create", "--output", str(backup_directory))
+    backup, size = time.monotonic() - began, _bytes(backup_directory)
+    shutil.rmtree(backup_directory)
     return {
         "sign_ms": {"p50": round(percentile(sign, 0.5), 1), "p99": round(percentile(sign, 0.99), 1)},
         "write_ms": {"p50": round(percentile(write, 0.5), 1), "p99": round(percentile(write, 0.99), 1)},

@@ -33,7 +33,7 @@ KEY = "benchmark-rsa-4096"
 _CALL_SECONDS = 5
 _WAITING_MAX = 4_000
 """The limit on in-flight calls per process; further calls are counted but not sent."""
-_REFUSALS_PER_LOOK = 50
+_REJECTIONS_PER_POLL = 50
 """The retry delay is parsed for one in this many rejected calls."""
 _OK, _RESOURCE_EXHAUSTED = b"0", b"8"
 _WAIT_SECONDS = 0.02
@@ -166,7 +166,7 @@ class _Sender:
             outcome.latencies_ms.append((time.monotonic() - call.began) * 1000)
         elif call.status == _RESOURCE_EXHAUSTED:
             outcome.refused += 1
-            if outcome.refused % _REFUSALS_PER_LOOK == 1:
+            if outcome.refused % _REJECTIONS_PER_POLL == 1:
                 outcome.retry_ms.append(call.retry_ms())
         else:
             outcome.failed += 1

@@ -119,7 +119,7 @@ def _served(pool: BenchmarkPool) -> Iterator[_Token]:
 
 def _softhsm(directory: Path) -> _Token | None:
     """Return a SoftHSM token with the same kinds of keys, or None if SoftHSM is not installed."""
-    module = next((str(found) for place in _SOFTHSM for found in Path("/").glob(place[1:])), None)
+    module = next((str(found) for pattern in _SOFTHSM for found in Path("/").glob(pattern[1:])), None)
     if module is None or not shutil.which("softhsm2-util"):
         return None
     (directory / "tokens").mkdir(parents=True)

@@ -59,8 +59,8 @@ class Module:
         pointers = ctypes.cast(table, ctypes.POINTER(c_void_p))
         # The leading version field occupies one pointer slot.
         self._calls = {
-            name: ctypes.CFUNCTYPE(c_ulong, *[c_void_p] * _ARGUMENTS[name])(pointers[1 + place])
-            for name, place in _FUNCTIONS.items()
+            name: ctypes.CFUNCTYPE(c_ulong, *[c_void_p] * _ARGUMENTS[name])(pointers[1 + slot])
+            for name, slot in _FUNCTIONS.items()
         }
         self.call("Initialize", byref(_Locking(flags=_OS_LOCKING)))
         self._slot = self._find_slot(label.encode())

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 PARTITIONS: Final = 3
 _HOURS_A_YEAR: Final = 8766.0
-Place = tuple[int, ...]
+Placement = tuple[int, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,28 +34,28 @@ class Fleet:
     years: int
 
 
-def scattered(fleet: Fleet, draw: random.Random) -> list[Place]:
+def scattered(fleet: Fleet, draw: random.Random) -> list[Placement]:
     """Place each pool on the three least loaded machines, breaking ties at random."""
     load: Counter[int] = Counter(dict.fromkeys(range(fleet.machines), 0))
-    places = []
+    placements = []
     for _ in range(fleet.pools):
         chosen = sorted(load, key=lambda machine: (load[machine], draw.random()))[:PARTITIONS]
         load.update(chosen)
-        places.append(tuple(sorted(chosen)))
-    return places
+        placements.append(tuple(sorted(chosen)))
+    return placements
 
 
-def grouped(fleet: Fleet, _: random.Random) -> list[Place]:
+def grouped(fleet: Fleet, _: random.Random) -> list[Placement]:
     """Give each pool one of the groups of three machines, in turn."""
     groups = [tuple(range(first, first + PARTITIONS)) for first in range(0, fleet.machines - 2, PARTITIONS)]
     return [groups[pool % len(groups)] for pool in range(fleet.pools)]
 
 
-def simulate(fleet: Fleet, places: list[Place], draw: random.Random) -> dict[str, Any]:
+def simulate(fleet: Fleet, placements: list[Placement], draw: random.Random) -> dict[str, Any]:
     """Simulate years of machine failures and repairs; return the impact on customers."""
     by_pair: dict[tuple[int, int], list[int]] = {}
-    for pool, place in enumerate(places):
-        for pair in itertools.combinations(place, 2):
+    for pool, placement in enumerate(placements):
+        for pair in itertools.combinations(placement, 2):
             by_pair.setdefault(pair, []).append(pool)
     rate = fleet.failures_a_year / _HOURS_A_YEAR
     end = fleet.years * _HOURS_A_YEAR
@@ -87,7 +87,7 @@ def simulate(fleet: Fleet, places: list[Place], draw: random.Random) -> dict[str
         "availability": round(1 - hours / (pool_years * _HOURS_A_YEAR), 8),
         "outages_a_year": round(outages / fleet.years, 2),
         "most_pools_at_once": int(most),
-        "most_pools_on_a_machine": max(Counter(itertools.chain(*places)).values()),
+        "most_pools_on_a_machine": max(Counter(itertools.chain(*placements)).values()),
     }
 
 
@@ -105,8 +105,10 @@ def main() -> None:
         parser.error("three machines at least, one pool, and times above 0")
     fleet = Fleet(given.machines, given.pools, given.failures_a_year, given.repair_hours, given.years)
     found = {
-        place.__name__: simulate(fleet, place(fleet, random.Random(given.seed)), random.Random(given.seed))
-        for place in (scattered, grouped)
+        strategy.__name__: simulate(
+            fleet, strategy(fleet, random.Random(given.seed)), random.Random(given.seed)
+        )
+        for strategy in (scattered, grouped)
     }
     print(json.dumps(found, indent=2))
 

@@ -395,10 +395,10 @@ def main() -> int:
     )
     with tempfile.TemporaryDirectory(prefix="mhsm-benchmark-") as temporary:
         try:
-            place = Path(temporary) / "pool"
+            directory = Path(temporary) / "pool"
             if arguments.against:
                 compared = earlier.measure(
-                    arguments.against, place, plan.warm_up_seconds, plan.seconds, 3 * plan.repeats, _say
+                    arguments.against, directory, plan.warm_up_seconds, plan.seconds, 3 * plan.repeats, _say
                 )
                 result: dict[str, Any] = {"format": FORMAT, "against": arguments.against, **compared}
             elif arguments.part == "audit":
@@ -406,11 +406,13 @@ def main() -> int:
                 result = {"format": FORMAT, "processors": os.cpu_count(), "audit": logged}
             elif arguments.part == "headline":
                 sizes = headline.QUICK if arguments.quick else headline.DEFAULT
-                result = measure_headline(replace(sizes, seconds=arguments.seconds or sizes.seconds), place)
+                result = measure_headline(
+                    replace(sizes, seconds=arguments.seconds or sizes.seconds), directory
+                )
             elif arguments.part == "all":
-                result = measure(plan, place)
+                result = measure(plan, directory)
             else:
-                result = measure_only(arguments.part, plan, place)
+                result = measure_only(arguments.part, plan, directory)
         except KeyboardInterrupt:
             _say("interrupted")
             return 130

@@ -102,7 +102,7 @@ class Chaos:
         until(
             lambda: (s := self._pool.status(index)) is not None and s.incarnation > incarnation,
             60,
-            "a healed one",
+            "a healed partition",
         )
         self._serving("kill -9 of a partition, healed")
         use(self._pool)
@@ -114,7 +114,9 @@ class Chaos:
         self._look("in the middle of a patch")
         self._kill_controller()
         until(
-            lambda: self._state() == "idle" and self._versions() == [VERSION] * 3, 240, "three patched ones"
+            lambda: self._state() == "idle" and self._versions() == [VERSION] * 3,
+            240,
+            "three patched partitions",
         )
         self._serving(f"patched all partitions from {firmware.name}, the controller was killed meanwhile")
         use(self._pool)

@@ -143,7 +143,7 @@ def _break(tree: Path, mutant: Mutant) -> None:
     file = tree / mutant.file
     text = file.read_text()
     if text.count(mutant.old) != 1:
-        raise AssertionError(f"{mutant.file} no longer holds the text that is broken here")
+        raise AssertionError(f"{mutant.file} no longer contains the mutant's source text")
     file.write_text(text.replace(mutant.old, mutant.new))
     if mutant.file.startswith("proto/"):
         command = [sys.executable, "scripts/generate-proto"]
@@ -185,7 +185,7 @@ def hunt(say: Callable[[str], None]) -> tuple[int, bool]:
             undetected as expected.
     """
 
-    def judged(mutant: Mutant) -> bool:
+    def check_mutant(mutant: Mutant) -> bool:
         result = caught(mutant)
         how = f"caught by {mutant.check[1].rpartition('::')[2] or mutant.check[0]}"
         say(f"mutant {how if result else 'NOT CAUGHT'}: {mutant.name}")
@@ -193,7 +193,7 @@ def hunt(say: Callable[[str], None]) -> tuple[int, bool]:
 
     with ThreadPoolExecutor(_AT_ONCE) as executor:
         unbroken, unseen = executor.submit(unbroken_copy_passes), executor.submit(not_seen)
-        results = list(executor.map(judged, MUTANTS))
+        results = list(executor.map(check_mutant, MUTANTS))
         if not unbroken.result():
             say("the checks fail on an unbroken copy: they catch nothing")
             return 0, False

@@ -231,4 +231,4 @@ def test_what_is_due_is_done_exactly_once_over_failovers(
         pool.down()
     print(f"failovers: {dict(results.kinds)}, {results.in_the_middle} in the middle of the work")
     print(f"rotated {len(results.rotated)}, purged {len(results.purged)}, recovered {len(results.recovered)}")
-    assert results.in_the_middle, "no failover came in the middle: the test would say little"
+    assert results.in_the_middle, "no failover interrupted the work, so the test proves little"

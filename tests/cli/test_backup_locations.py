@@ -24,7 +24,7 @@ def test_check_and_restore_name_the_cause(
     assert backup("create", "--output", "all/monday").exit_code == 0
     Path("empty").mkdir()
     for command in (["check"], ["restore", "--yes"], ["restore-key", "signer"]):
-        for place, cause in (
+        for location, cause in (
             ("nosuch", "does not exist"),
             ("nosuch/manifest.json", "does not exist"),
             ("empty", "is empty"),
@@ -32,8 +32,8 @@ def test_check_and_restore_name_the_cause(
             ("all/monday/part-00000", "is a file"),
             (".", "contains no manifest.json"),
         ):
-            ended = backup(*command, "--from", place)
-            assert (ended.exit_code, f"{place} {cause}" in ended.stderr) == (1, True), ended.stderr
+            ended = backup(*command, "--from", location)
+            assert (ended.exit_code, f"{location} {cause}" in ended.stderr) == (1, True), ended.stderr
     assert backup("check", "--from", f"file://{tmp_path}/all/monday/manifest.json").exit_code == 0
     monkeypatch.chdir("all/monday")
     assert backup("restore", "--yes", "--from", "manifest.json").exit_code == 0

@@ -100,13 +100,13 @@ def test_a_program_that_retries_survives_faults(tmp_path: Path) -> None:
 @pytest.mark.pool
 @pytest.mark.full
 def test_an_interrupted_run_leaves_no_pool(tmp_path: Path) -> None:
-    place, temporary = tmp_path / "here", tmp_path / "temporary"
-    place.mkdir()
+    directory, temporary = tmp_path / "here", tmp_path / "temporary"
+    directory.mkdir()
     temporary.mkdir()
     command = [sys.executable, "-u", "-m", "hsm_pool.cli", "chaos", "--time", "600"]
     with subprocess.Popen(
         command,
-        cwd=place,
+        cwd=directory,
         env={**os.environ, "TMPDIR": str(temporary)},
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
@@ -121,7 +121,7 @@ def test_an_interrupted_run_leaves_no_pool(tmp_path: Path) -> None:
         output, errors = run.communicate(timeout=200)
     assert run.returncode == 130, output + errors
     assert "interrupted" in errors
-    assert not list(place.iterdir())
+    assert not list(directory.iterdir())
     assert not list(temporary.iterdir())
     processes = subprocess.run(["ps", "-eo", "args"], capture_output=True, text=True, check=True).stdout
     assert str(temporary) not in processes

@@ -35,7 +35,7 @@ def starting(directory: Path) -> int:
 
 
 @pytest.fixture
-def place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+def workspace(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """A parent directory for pools, which are stopped after the test."""
     directory = tmp_path_factory.mktemp("first-day")
     yield directory
@@ -44,9 +44,9 @@ def place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 
 @pytest.fixture
-def running(place: Path) -> Path:
+def running(workspace: Path) -> Path:
     """The data directory of a running pool."""
-    directory = place / "running"
+    directory = workspace / "running"
     mhsm("up", "--attended", "--data-dir", str(directory))
     return directory
 
@@ -89,8 +89,8 @@ def processes_of(directory: Path) -> list[str]:
 
 
 @pytest.mark.usefixtures("endless_start")
-def test_an_interrupted_start_stops_its_processes_and_keeps_the_directory(place: Path) -> None:
-    created = place / "made"
+def test_an_interrupted_start_stops_its_processes_and_keeps_the_directory(workspace: Path) -> None:
+    created = workspace / "made"
     command = begun("hsm_pool.cli", "up", "--data-dir", str(created))
     starting(created)
     with silent_partitions(created):

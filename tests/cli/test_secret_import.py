@@ -26,8 +26,8 @@ class Vault:
         self.pool, self.client, self.name = pool, client, f"v{uuid.uuid4().hex[:12]}"
 
     def run(self, *arguments: str, text: str = "") -> Result:
-        place = ["--vault", self.name, "--data-dir", str(self.pool.directory)]
-        return CliRunner().invoke(mhsm, [*arguments, *place], input=text, catch_exceptions=False)
+        pool_options = ["--vault", self.name, "--data-dir", str(self.pool.directory)]
+        return CliRunner().invoke(mhsm, [*arguments, *pool_options], input=text, catch_exceptions=False)
 
     def import_(self, text: str, *options: str) -> Result:
         return self.run("secret", "import", "--file", "-", *options, text=text)

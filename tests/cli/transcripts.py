@@ -260,8 +260,8 @@ class Scenario:
             os.kill(int(process_id), signal.SIGCONT)
 
 
-def _all_are(state: str, place: str = "state/mhsm") -> Callable[[Scenario], None]:
-    return lambda scenario: scenario.pool(scenario.here / place).await_states([state] * 3)
+def _all_are(state: str, directory: str = "state/mhsm") -> Callable[[Scenario], None]:
+    return lambda scenario: scenario.pool(scenario.here / directory).await_states([state] * 3)
 
 
 ACTIONS: dict[str, Callable[[Scenario], Any]] = {

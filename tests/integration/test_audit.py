@@ -318,8 +318,8 @@ def _reordered(export: Path) -> None:
 def _without_a_checkpoint(export: Path) -> None:
     path = next((export / "partition-1").glob("checkpoints-*"))
     lines = path.read_bytes().splitlines(keepends=True)
-    places = [place for place, line in enumerate(lines) if b'"checkpoint":' in line]
-    del lines[places[len(places) // 2]]
+    positions = [position for position, line in enumerate(lines) if b'"checkpoint":' in line]
+    del lines[positions[len(positions) // 2]]
     path.write_bytes(b"".join(lines))
 
 
@@ -441,28 +441,28 @@ def small_disk_pool(
     pool = make_pool(attended=False)
     pool.activate(officers, 2)
     pool.down()
-    place = pool.directory / "nodes/0/audit"
-    aside = place.with_name("audit-before")
-    place.rename(aside)
-    place.mkdir(mode=0o700)
-    command = ["mount", "-t", "tmpfs", "-o", "size=512k", "none", str(place)]
+    directory = pool.directory / "nodes/0/audit"
+    aside = directory.with_name("audit-before")
+    directory.rename(aside)
+    directory.mkdir(mode=0o700)
+    command = ["mount", "-t", "tmpfs", "-o", "size=512k", "none", str(directory)]
     if os.geteuid() != 0 or subprocess.run(command, capture_output=True, check=False).returncode:
         pytest.skip(
             "no file system can be mounted here; tests/unit/partition/audit/test_log.py limits a file's size"
         )
-    shutil.copytree(aside, place, dirs_exist_ok=True)
+    shutil.copytree(aside, directory, dirs_exist_ok=True)
     pool.up()
     pool.await_states(["SERVING"] * 3)
     yield pool
     pool.down()
-    subprocess.run(["umount", str(place)], check=True)
+    subprocess.run(["umount", str(directory)], check=True)
 
 
 @pytest.mark.full
 def test_a_full_disk_stops_one_partition_and_loses_no_record(small_disk_pool: RunningPool) -> None:
     pool = small_disk_pool
-    place = pool.directory / "nodes/0/audit"
-    ballast = place / "ballast"
+    position = pool.directory / "nodes/0/audit"
+    ballast = position / "ballast"
     with ballast.open("wb", buffering=0) as stream:
         while True:
             try:

@@ -76,7 +76,7 @@ FILES_OF_POOL: dict[str, tuple[str, str | None, Kind]] = {
 }
 """The identities that provisioning created: file, plane of the issuing CA, kind."""
 
-MADE: dict[str, tuple[list[str], Kind | str]] = {
+CREATED: dict[str, tuple[list[str], Kind | str]] = {
     "another application": (["client/reports"], Kind.CLIENT),
     "administrator in capitals": (["client/Administrator"], Kind.CLIENT),
     "partition by the client authority": (["partition/0"], Kind.PARTITION),
@@ -105,7 +105,7 @@ def identities(pool: RunningPool) -> dict[str, Identity]:
         base = pool.directory / path
         certificate, key = (base.with_suffix(suffix).read_bytes() for suffix in (".crt", ".key"))
         found[name] = Identity(certificate, key, plane, kind, name)
-    for name, (paths, kind_or_none) in MADE.items():
+    for name, (paths, kind_or_none) in CREATED.items():
         uris = [prefix + path for path in paths]
         found[name] = Identity(*issue(pool.directory, uris), "client", kind_or_none, name)
     for name, uri in {
@@ -128,7 +128,7 @@ def identities(pool: RunningPool) -> dict[str, Identity]:
 
 
 OTHERS = ("another pool", "pool id as a prefix", "another scheme")
-NAMES = [*FILES_OF_POOL, *MADE, *OTHERS, "expired", "foreign authority", "officer", "no certificate"]
+NAMES = [*FILES_OF_POOL, *CREATED, *OTHERS, "expired", "foreign authority", "officer", "no certificate"]
 
 
 @pytest.fixture(scope="module")

@@ -73,20 +73,20 @@ def filled(pool: RunningPool, officers: list[TestOfficer]) -> RunningPool:
     return pool
 
 
-def take(pool: RunningPool, place: Path) -> None:
+def take(pool: RunningPool, location: Path) -> None:
     """Take a full backup."""
     with pool.client("administrator") as administrator:
-        backups.take(administrator, open_location(str(place)), quiet)
+        backups.take(administrator, open_location(str(location)), quiet)
 
 
 def test_a_restore_is_all_or_nothing(filled: RunningPool, tmp_path: Path) -> None:
     """G1, G2: nothing is served during a restore; a cancel changes nothing; a commit replaces all keys."""
     take(filled, tmp_path / "backup")
-    place = open_location(str(tmp_path / "backup"))
+    location = open_location(str(tmp_path / "backup"))
     with filled.client() as user, filled.client("administrator") as administrator:
         user.create_key("newer", **EC)
         before = contents(user)
-        manifest = backups.manifest_of(place)
+        manifest = backups.manifest_of(location)
         state = administrator.call(backup_calls.start_restore(manifest))
         for call in (
             lambda: user.get_key("keys/newer"),
@@ -103,7 +103,7 @@ def test_a_restore_is_all_or_nothing(filled: RunningPool, tmp_path: Path) -> Non
         ):
             with pytest.raises(RestoreState):
                 call()
-        part = place.read("part-00000", 1 << 22)
+        part = location.read("part-00000", 1 << 22)
         for bad in (part[:-1], part + b"x", bytes([part[0] ^ 1]) + part[1:]):
             with pytest.raises(BackupRefused):
                 administrator.call(backup_calls.stage_restore_part(state.restore_id, 0, bad))
@@ -112,7 +112,7 @@ def test_a_restore_is_all_or_nothing(filled: RunningPool, tmp_path: Path) -> Non
         assert contents(user) == before
         with pytest.raises(RestoreState):
             administrator.call(backup_calls.commit_restore(state.restore_id))
-        assert backups.restore(administrator, place, quiet).phase == backup_pb2.RESTORE_PHASE_DONE
+        assert backups.restore(administrator, location, quiet).phase == backup_pb2.RESTORE_PHASE_DONE
         with pytest.raises(KeyNotFound):
             user.get_key("keys/newer")
         del before["keys/newer/versions/" + before_version(before, "newer")]
@@ -132,13 +132,13 @@ def test_a_restore_killed_before_commit_can_be_retried_or_cancelled(
     filled: RunningPool, tmp_path: Path, then: str, officers: list[TestOfficer]
 ) -> None:
     """G1: all partitions die before the commit; a retry restores the backup, a cancel the old state."""
-    place = open_location(str(tmp_path / "backup"))
+    location = open_location(str(tmp_path / "backup"))
     with filled.client() as user:
         at_backup = contents(user)
         take(filled, tmp_path / "backup")
         changed = change(user)
     with filled.client("administrator") as administrator:
-        stage(administrator, place)
+        stage(administrator, location)
         filled.kill_everything()
         filled.await_states(["LOCKED"] * 3)
     filled.unlock(officers[:2])
@@ -148,7 +148,7 @@ def test_a_restore_killed_before_commit_can_be_retried_or_cancelled(
         found = administrator.call(backup_calls.get_restore())
         assert (found.phase, found.staged_parts) == (backup_pb2.RESTORE_PHASE_STAGING, [0])
         if then == "repeated":
-            assert backups.restore(administrator, place, quiet).phase == backup_pb2.RESTORE_PHASE_DONE
+            assert backups.restore(administrator, location, quiet).phase == backup_pb2.RESTORE_PHASE_DONE
         else:
             assert backups.cancel(administrator, quiet).phase == backup_pb2.RESTORE_PHASE_CANCELLED
         assert contents(user) == (at_backup if then == "repeated" else changed)
@@ -161,7 +161,7 @@ def test_a_committed_restore_completes_after_partitions_are_killed(
     filled: RunningPool, tmp_path: Path, phase: str, victims: str, officers: list[TestOfficer]
 ) -> None:
     """G1: after a kill between two batches, the committed restore continues and leaves no old data."""
-    place = open_location(str(tmp_path / "backup"))
+    location = open_location(str(tmp_path / "backup"))
     with filled.client() as user:
         for number in range(200):
             user.create_key(f"many-{number}", **AES)
@@ -170,7 +170,7 @@ def test_a_committed_restore_completes_after_partitions_are_killed(
     for _ in range(ATTEMPTS_MAX):
         with filled.client() as user:
             assert change(user) != at_backup
-        landed = killed_while_it_works(filled, place, phase, kill_all=victims == "all")
+        landed = killed_while_it_works(filled, location, phase, kill_all=victims == "all")
         if victims == "all" and landed:
             filled.await_states(["LOCKED"] * 3)
             filled.unlock(officers[:2])
@@ -202,15 +202,15 @@ def change(user: Pool) -> dict[str, list[keys_pb2.Key]]:
     return contents(user)
 
 
-def stage(administrator: Pool, place: Location) -> None:
+def stage(administrator: Pool, location: Location) -> None:
     """Start a restore and stage all its parts."""
-    state = administrator.call(backup_calls.start_restore(backups.manifest_of(place)))
+    state = administrator.call(backup_calls.start_restore(backups.manifest_of(location)))
     for index in range(state.parts):
-        part = place.read(f"part-{index:05d}", 1 << 22)
+        part = location.read(f"part-{index:05d}", 1 << 22)
         administrator.call(backup_calls.stage_restore_part(state.restore_id, index, part))
 
 
-def killed_while_it_works(pool: RunningPool, place: Location, phase: str, *, kill_all: bool) -> bool:
+def killed_while_it_works(pool: RunningPool, location: Location, phase: str, *, kill_all: bool) -> bool:
     """Kill partition 0, which runs the restore, or all partitions, between two batches of a phase.
 
     It is paused as soon as another partition sees the phase, and killed if the phase has not ended by then.
@@ -225,11 +225,11 @@ def killed_while_it_works(pool: RunningPool, place: Location, phase: str, *, kil
         pool.client("administrator") as client,
         pool.client("administrator") as other,
     ):
-        stage(client, place)
+        stage(client, location)
 
         def restore() -> None:
             try:
-                ended.append(backups.restore(client, place, quiet).phase)
+                ended.append(backups.restore(client, location, quiet).phase)
             except MHSMError as error:
                 ended.append(error)
 
@@ -258,12 +258,12 @@ def killed_while_it_works(pool: RunningPool, place: Location, phase: str, *, kil
 def test_a_single_key_is_restored(filled: RunningPool, tmp_path: Path) -> None:
     """Selective restore of a purged key, and a single key's own backup; neither overwrites (G8)."""
     take(filled, tmp_path / "backup")
-    place = open_location(str(tmp_path / "backup"))
+    location = open_location(str(tmp_path / "backup"))
     with filled.client() as user, filled.client("administrator") as administrator:
         versions = list(user.list_key_versions("keys/ec-0"))
         single = user.backup_key("keys/ec-0")
         for restore in (
-            lambda: backups.restore_key(administrator, place, "keys/EC-0", quiet),
+            lambda: backups.restore_key(administrator, location, "keys/EC-0", quiet),
             lambda: user.restore_key(single),
         ):
             with pytest.raises(KeyExists):
@@ -277,7 +277,7 @@ def test_a_single_key_is_restored(filled: RunningPool, tmp_path: Path) -> None:
             for version in versions:
                 user.verify(version.name, "ES256", DIGEST, user.sign(version.name, "ES256", DIGEST))
         with pytest.raises(InvalidField):
-            backups.restore_key(administrator, place, "keys/never", quiet)
+            backups.restore_key(administrator, location, "keys/never", quiet)
         with pytest.raises(KeyNotFound):
             user.backup_key("keys/never")
         for bad in (single[:-1], single.replace(b"mhsm-key-backup/1", b"mhsm-key-backup/2"), b"{}", b""):
@@ -324,7 +324,7 @@ def test_a_backup_holds_no_plaintext(filled: RunningPool, tmp_path: Path) -> Non
 @pytest.mark.full
 def test_an_interrupted_backup_is_resumable_but_not_restorable(filled: RunningPool, tmp_path: Path) -> None:
     """G8: a backup without a manifest is invalid; a retry completes it; nothing is overwritten."""
-    place = open_location(str(tmp_path / "backup"))
+    location = open_location(str(tmp_path / "backup"))
 
     class Interrupted(Exception):
         pass
@@ -334,16 +334,16 @@ def test_an_interrupted_backup_is_resumable_but_not_restorable(filled: RunningPo
 
     with filled.client("administrator") as administrator:
         with pytest.raises(Interrupted):
-            backups.take(administrator, place, interrupt)
+            backups.take(administrator, location, interrupt)
         with pytest.raises(InvalidField):
-            backups.restore(administrator, place, quiet)
+            backups.restore(administrator, location, quiet)
         with pytest.raises(RestoreState):  # one at a time
             administrator.call(backup_calls.start_backup("a" * 32), 0)
-        taken = backups.take(administrator, place, quiet)
+        taken = backups.take(administrator, location, quiet)
         assert taken.keys == 8
         with pytest.raises(KeyExists):
-            backups.take(administrator, place, quiet)
-        assert administrator.call(backup_calls.check_restore(backups.manifest_of(place))).keys == 8
+            backups.take(administrator, location, quiet)
+        assert administrator.call(backup_calls.check_restore(backups.manifest_of(location))).keys == 8
 
 
 @pytest.mark.full
@@ -353,7 +353,7 @@ def test_a_backup_stays_incomplete_if_its_partition_is_killed(filled: RunningPoo
     A backup to a new location works immediately, even from the same partition.
     """
     at = ("--data-dir", str(filled.directory))
-    place = str(tmp_path / "backup")
+    location = str(tmp_path / "backup")
 
     def kill(what: str, done: int, total: int) -> None:
         victim = filled.signal(0, "partition", signal.SIGKILL)
@@ -364,16 +364,16 @@ def test_a_backup_stays_incomplete_if_its_partition_is_killed(filled: RunningPoo
         filled.client("administrator") as administrator,
         pytest.raises(RestoreState, match="cannot be completed"),
     ):
-        backups.take(administrator, open_location(place), kill)
+        backups.take(administrator, open_location(location), kill)
     before = {path.name: path.read_bytes() for path in (tmp_path / "backup").iterdir()}
     assert sorted(before) == ["part-00000", "started.json"]
-    again = mhsm("backup", "create", "--output", place, *at, check=False)
+    again = mhsm("backup", "create", "--output", location, *at, check=False)
     assert again.returncode == 1
     assert "delete it and take a new backup in another location" in again.stderr
-    assert "started but not finished" in mhsm("backup", "check", "--from", place, *at, check=False).stderr
+    assert "started but not finished" in mhsm("backup", "check", "--from", location, *at, check=False).stderr
     assert {path.name: path.read_bytes() for path in (tmp_path / "backup").iterdir()} == before
-    mhsm("backup", "create", "--output", f"{place}-2", *at)
-    assert "keys can be restored" in mhsm("backup", "check", "--from", f"{place}-2", *at).stdout
+    mhsm("backup", "create", "--output", f"{location}-2", *at)
+    assert "keys can be restored" in mhsm("backup", "check", "--from", f"{location}-2", *at).stdout
 
 
 @pytest.mark.full
@@ -381,30 +381,30 @@ def test_a_backup_does_not_resume_with_a_part_of_another_snapshot(
     filled: RunningPool, tmp_path: Path
 ) -> None:
     """G8: covers an unnoticed restart of the partition, and a modified backup location."""
-    place = open_location(str(tmp_path / "backup"))
+    location = open_location(str(tmp_path / "backup"))
 
     def interrupt(what: str, done: int, total: int) -> None:
         raise KeyboardInterrupt
 
     with filled.client("administrator") as administrator:
         with pytest.raises(KeyboardInterrupt):
-            backups.take(administrator, place, interrupt)
+            backups.take(administrator, location, interrupt)
         part = tmp_path / "backup" / "part-00000"
         good = part.read_bytes()
         part.write_bytes(good[:-1])
         with pytest.raises(RestoreState, match="cannot be completed"):
-            backups.take(administrator, place, quiet)
-        assert "manifest.json" not in place.names()
+            backups.take(administrator, location, quiet)
+        assert "manifest.json" not in location.names()
         part.write_bytes(good)
-        assert backups.take(administrator, place, quiet).keys == 8
+        assert backups.take(administrator, location, quiet).keys == 8
 
 
-def interrupt_a_restore(place: Path, at: tuple[str, str]) -> None:
+def interrupt_a_restore(location: Path, at: tuple[str, str]) -> None:
     """Interrupt a restore; check that each command reports that no key is served, and the remedy."""
-    part = place / "part-00000"
-    part.rename(place.parent / "part")
+    part = location / "part-00000"
+    part.rename(location.parent / "part")
     os.mkfifo(part)  # the command blocks on it forever
-    command = begun("hsm_pool.cli", "backup", "restore", "--yes", "--from", str(place), *at)
+    command = begun("hsm_pool.cli", "backup", "restore", "--yes", "--from", str(location), *at)
 
     def reads() -> int | None:
         try:
@@ -418,7 +418,7 @@ def interrupt_a_restore(place: Path, at: tuple[str, str]) -> None:
     os.close(writer)
     assert command.returncode == 130, stderr
     assert "interrupted: a restore is in progress (0 of 1 parts staged): no key is served until" in stderr
-    assert f"next: mhsm backup restore --from {place}" in stderr
+    assert f"next: mhsm backup restore --from {location}" in stderr
     for shown in (
         stderr,
         mhsm("key", "list", *at, check=False).stderr,
@@ -428,7 +428,7 @@ def interrupt_a_restore(place: Path, at: tuple[str, str]) -> None:
     assert "a restore is in progress" in mhsm("status", *at, check=False).stdout
     mhsm("backup", "cancel", *at)
     part.unlink()
-    (place.parent / "part").rename(part)
+    (location.parent / "part").rename(part)
 
 
 @pytest.mark.full
@@ -441,21 +441,21 @@ def test_the_backup_commands(
     with new.client() as user:
         fill(user, 5)
     at = ("--data-dir", str(new.directory))
-    place = str(tmp_path / "backup")
-    assert '"keys": 8' in mhsm("backup", "create", "--output", place, *at, "--json").stdout
-    assert mhsm("backup", "create", "--output", place, *at, check=False).returncode == 1
-    assert "8 keys can be restored" in mhsm("backup", "check", "--from", place, *at).stdout
+    location = str(tmp_path / "backup")
+    assert '"keys": 8' in mhsm("backup", "create", "--output", location, *at, "--json").stdout
+    assert mhsm("backup", "create", "--output", location, *at, check=False).returncode == 1
+    assert "8 keys can be restored" in mhsm("backup", "check", "--from", location, *at).stdout
     mhsm("key", "backup", "wrap", "--output", str(tmp_path / "wrap.backup"), *at)
     mhsm("key", "delete", "wrap", *at)
     mhsm("key", "purge", "wrap", "--yes", *at)
     mhsm("key", "restore", "--file", str(tmp_path / "wrap.backup"), *at)
     assert "there was no restore" in mhsm("backup", "status", *at).stdout
     assert mhsm("backup", "cancel", *at, check=False).returncode == 1
-    assert "8 keys are restored" in mhsm("backup", "restore", "--yes", "--from", place, *at).stdout
+    assert "8 keys are restored" in mhsm("backup", "restore", "--yes", "--from", location, *at).stdout
     assert "done" in mhsm("backup", "status", *at).stdout
-    interrupt_a_restore(Path(place), at)
+    interrupt_a_restore(Path(location), at)
     mhsm("key", "purge", "gone", "--yes", *at)
-    assert mhsm("backup", "restore-key", "gone", "--from", place, *at).returncode == 0
+    assert mhsm("backup", "restore-key", "gone", "--from", location, *at).returncode == 0
     assert "gone" in mhsm("key", "show", "gone", *at).stdout, "it was deleted when the backup was taken"
     missing = mhsm("backup", "check", "--from", str(tmp_path / "nowhere"), *at, check=False)
     assert missing.returncode == 1

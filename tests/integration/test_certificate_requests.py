@@ -512,9 +512,9 @@ def test_a_certificate_can_expire_in_the_last_second_of_9999(web):
 def test_errors_do_not_call_a_secret_or_certificate_a_key(web, kind):
     too_many_tags = {"tags": {str(number): "" for number in range(16)}}
     replies = [
-        web.send(method, "", {}, f"{place}{kind}")
+        web.send(method, "", {}, f"{prefix}{kind}")
         for method in ("GET", "DELETE")
-        for place in ("", "deleted")
+        for prefix in ("", "deleted")
     ]
     web.create() if kind == "certificates" else web.ok("PUT", "", {"value": "v"}, kind)
     backup = web.ok("POST", "/backup", kind=kind)

@@ -75,7 +75,7 @@ def inner_code(reply: Reply) -> tuple[int, str]:
 def statuses(call: VaultClient, name: str) -> list[int]:
     """Return the GET statuses of the certificate, key and secret, and of their deleted forms."""
     kinds = ("certificates", "keys", "secrets")
-    return [call("GET", f"/{place}{kind}/{name}").status for place in ("", "deleted") for kind in kinds]
+    return [call("GET", f"/{prefix}{kind}/{name}").status for prefix in ("", "deleted") for kind in kinds]
 
 
 def versions(call: VaultClient, name: str, kind: str = "certificates") -> list[str]:
@@ -86,13 +86,13 @@ def versions(call: VaultClient, name: str, kind: str = "certificates") -> list[s
 @pytest.fixture(scope="module")
 def brought(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """An external CA's key and certificate, as PEM and PFX files."""
-    place = tmp_path_factory.mktemp("brought")
+    directory = tmp_path_factory.mktemp("brought")
     name = ("-subj", "/C=AU/ST=Some-State/O=Widgits, Inc./CN=ca", "-days", "60")
-    key = ("-newkey", "rsa:2048", "-nodes", "-keyout", str(place / "ca.key"))
-    openssl("req", "-x509", *key, "-out", str(place / "ca.crt"), *name)
-    pair = ("-in", str(place / "ca.crt"), "-inkey", str(place / "ca.key"))
-    openssl("pkcs12", "-export", *pair, "-out", str(place / "ca.pfx"), "-passout", "pass:1234")
-    return place
+    key = ("-newkey", "rsa:2048", "-nodes", "-keyout", str(directory / "ca.key"))
+    openssl("req", "-x509", *key, "-out", str(directory / "ca.crt"), *name)
+    pair = ("-in", str(directory / "ca.crt"), "-inkey", str(directory / "ca.key"))
+    openssl("pkcs12", "-export", *pair, "-out", str(directory / "ca.pfx"), "-passout", "pass:1234")
+    return directory
 
 
 def test_a_certificate_has_a_key_and_a_secret_of_the_same_name(call: VaultClient) -> None:
@@ -154,9 +154,9 @@ def test_a_certificates_key_and_secret_cannot_be_changed_directly(call: VaultCli
     body_of(call("POST", "/certificates/whole/create", {"policy": SELF | SMALL}))
 
     def snapshot() -> list[Any]:
-        places = ("certificates/whole", "keys/whole", "secrets/whole", "keys/whole/rotationpolicy")
+        paths = ("certificates/whole", "keys/whole", "secrets/whole", "keys/whole/rotationpolicy")
         listed = [versions(call, "whole", kind) for kind in ("certificates", "keys", "secrets")]
-        return [*listed, *(body_of(call("GET", f"/{place}")) for place in places)]
+        return [*listed, *(body_of(call("GET", f"/{path}")) for path in paths)]
 
     before = snapshot()
     rotation = {"lifetimeActions": [{"trigger": {"timeAfterCreate": "P28D"}, "action": {"type": "rotate"}}]}

@@ -117,16 +117,18 @@ def test_g5_the_standalone_controller_reports_status_and_drains(
 ) -> None:
     """Its own command, from its own wheel, against a real pool."""
     assert "failover" in alone("mhsm-fabric", "--help").stdout
-    place = ("--data-dir", str(pool.directory))
+    pool_options = ("--data-dir", str(pool.directory))
 
     def serving() -> int:
-        return int(json.loads(alone("mhsm-fabric", "status", "--json", *place).stdout)["serving_count"])
+        return int(
+            json.loads(alone("mhsm-fabric", "status", "--json", *pool_options).stdout)["serving_count"]
+        )
 
     # Retry while a partition briefly has no lease; a drain would be rejected during that time too.
     until(lambda: serving() == 3, 60, "three partitions that serve")
     for verb in ("drain", "resume"):
-        until(lambda verb=verb: alone("mhsm-fabric", verb, "1", *place).returncode == 0, 60, verb)  # type: ignore[misc]
-    history = alone("mhsm-fabric", "history", *place)
+        until(lambda verb=verb: alone("mhsm-fabric", verb, "1", *pool_options).returncode == 0, 60, verb)  # type: ignore[misc]
+    history = alone("mhsm-fabric", "history", *pool_options)
     sent = dict.fromkeys(re.findall(r"verb=(\w+)", history.stdout))
     assert list(sent) == ["DRAIN", "RESUME"], history.stderr
 

@@ -211,9 +211,9 @@ def test_a_new_generation_revokes_the_old_officers(
     old_file, new = pool.file, make_officers(3)
     with StoreAccess(pool.connection) as store:
         old_header = record_pb2.PoolHeader.FromString(store.dump()["header"])
-    old_place, new_place = (open_location(str(tmp_path / name)) for name in ("old", "new"))
+    old_location, new_location = (open_location(str(tmp_path / name)) for name in ("old", "new"))
     with pool.client("administrator") as client:
-        backups.take(client, old_place, quiet)
+        backups.take(client, old_location, quiet)
         begun = client.new_generation([officer.certificate_der for officer in new], 2, 0)
         first = client.submit_share(0, begun.attempt_id, pool.submission(new[0], begun))
         assert not first.complete
@@ -238,9 +238,9 @@ def test_a_new_generation_revokes_the_old_officers(
         recovery.unseal_pool_keys(header.sealed_epoch.sealed_pool_keys, header.sealed_epoch.epoch)
     assert 2 in epochs_of_records(pool)
     with pool.client("administrator") as client:
-        backups.take(client, new_place, quiet)
+        backups.take(client, new_location, quiet)
         # The running pool can still restore its old backups; the old domain alone cannot open new ones.
-        assert client.call(backup_calls.check_restore(backups.manifest_of(old_place))).keys == 1
+        assert client.call(backup_calls.check_restore(backups.manifest_of(old_location))).keys == 1
     pool.kill_everything()
     pool.await_states(["LOCKED"] * 3)
     with pool.client("administrator") as client:
@@ -263,8 +263,8 @@ def test_a_new_generation_revokes_the_old_officers(
             client.submit_share(0, begun.attempt_id, found.submission(officer, begun))
         found.await_states(["SERVING"] * 3)
         with pytest.raises(BackupRefused):
-            client.call(backup_calls.check_restore(backups.manifest_of(new_place)))
-        assert client.call(backup_calls.check_restore(backups.manifest_of(old_place))).keys == 1
+            client.call(backup_calls.check_restore(backups.manifest_of(new_location)))
+        assert client.call(backup_calls.check_restore(backups.manifest_of(old_location))).keys == 1
         for bad in ([], [b"x"] * 3, [officers[0].certificate_der] * 3):
             with pytest.raises(InvalidField):
                 client.new_generation(bad, 2, 0)

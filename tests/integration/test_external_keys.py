@@ -27,7 +27,7 @@ ALGORITHM = "A256KWP"
 
 
 @pytest.fixture(scope="module")
-def place() -> Iterator[socket.socket]:
+def listener() -> Iterator[socket.socket]:
     """Reserve the external key manager's port until it starts, because new pools search for free ports."""
     with socket.socket() as held:
         held.bind(("127.0.0.1", free_ports(1)[0]))
@@ -36,19 +36,19 @@ def place() -> Iterator[socket.socket]:
 
 @pytest.fixture(scope="module")
 def connected(
-    make_pool: Callable[..., RunningPool], officers: list[TestOfficer], place: socket.socket
+    make_pool: Callable[..., RunningPool], officers: list[TestOfficer], listener: socket.socket
 ) -> RunningPool:
-    pool = make_pool(options=("--external-key-manager", f"localhost:{place.getsockname()[1]}"))
+    pool = make_pool(options=("--external-key-manager", f"localhost:{listener.getsockname()[1]}"))
     pool.activate(officers, 2)
     return pool
 
 
 @pytest.fixture(scope="module")
-def manager(connected: RunningPool, place: socket.socket) -> Iterator[ExternalKeyManager]:
+def manager(connected: RunningPool, listener: socket.socket) -> Iterator[ExternalKeyManager]:
     side = with_retries(lambda: PoolSide(connected.connection))
     authorities, name = with_retries(side.client_certificate)
-    port = place.getsockname()[1]
-    place.close()
+    port = listener.getsockname()[1]
+    listener.close()
     with ExternalKeyManager({"aes": os.urandom(32)}, authorities, name, port) as running:
         with_retries(lambda: side.connect(running))
         yield running

@@ -191,10 +191,10 @@ def test_mhsm_status_reports_a_hung_controller(pool: RunningPool) -> None:
     try:
         long_ago = time.time() - 60
         os.utime(Path(controller["data_directory"]) / "status.json", (long_ago, long_ago))
-        place = ("--data-dir", str(pool.directory))
-        status = json.loads(mhsm("status", "--json", *place).stdout)["fabric_controller"]
+        pool_options = ("--data-dir", str(pool.directory))
+        status = json.loads(mhsm("status", "--json", *pool_options).stdout)["fabric_controller"]
         assert status["silent_seconds"] >= 60
-        assert "it is stopped or hung" in mhsm("status", *place).stdout
+        assert "it is stopped or hung" in mhsm("status", *pool_options).stdout
     finally:
         os.kill(controller["process_id"], signal.SIGCONT)
 

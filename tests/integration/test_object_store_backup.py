@@ -85,56 +85,56 @@ def operator(filled: RunningPool, store: ObjectStore) -> Operator:
 
 def test_a_backup_in_a_store_is_taken_checked_and_restored(operator: Operator) -> None:
     """G1: the whole flow through the CLI; a second backup to the same location is rejected."""
-    place = operator.store.place()
-    missing = operator.run("check", "--from", place, code=1)
+    location = operator.store.place()
+    missing = operator.run("check", "--from", location, code=1)
     assert "no complete backup" in missing
-    taken = json.loads(operator.run("create", "--output", place, "--json"))
+    taken = json.loads(operator.run("create", "--output", location, "--json"))
     assert taken["keys"] == KEYS
     assert taken["parts"] > 1
     parts = [f"part-{number:05d}" for number in range(taken["parts"])]
-    assert operator.store.names(place) == ["manifest.json", *parts, "started.json"]
-    assert "already holds a complete backup" in operator.run("create", "--output", place, code=1)
-    assert json.loads(operator.run("check", "--from", place, "--json"))["keys"] == KEYS
+    assert operator.store.names(location) == ["manifest.json", *parts, "started.json"]
+    assert "already holds a complete backup" in operator.run("create", "--output", location, code=1)
+    assert json.loads(operator.run("check", "--from", location, "--json"))["keys"] == KEYS
     with operator.pool.client() as user:
         names = {key.name for key in user.list_keys()}
         last = max(names, key=lambda name: int(name.split("/")[1].removeprefix("key-")))
         user.delete_key("/".join(last.split("/")[:2]))
         user.purge_deleted_key("/".join(last.split("/")[:2]))
-        operator.run("restore-key", last.split("/")[1], "--from", place)
+        operator.run("restore-key", last.split("/")[1], "--from", location)
         assert {key.name for key in user.list_keys()} == names
         user.create_key("newer", **EC)
         user.delete_key("keys/key-0")
-        operator.run("restore", "--yes", "--from", place)
+        operator.run("restore", "--yes", "--from", location)
         assert {key.name for key in user.list_keys()} == names
 
 
 @pytest.mark.full
 def test_a_backup_modified_in_the_store_is_rejected(operator: Operator) -> None:
     """G6, G8: a truncated, modified or missing part or manifest leaves the pool unchanged."""
-    place, store = operator.store.place(), operator.store
-    operator.run("create", "--output", place)
+    location, store = operator.store.place(), operator.store
+    operator.run("create", "--output", location)
     with operator.pool.client() as user:
         before = sorted(key.name for key in user.list_keys())
     for name in ("part-00001", "manifest.json"):
-        path = store.path(place, name)
+        path = store.path(location, name)
         good = store.filesystem.cat_file(path)
         for bad in (good[:-1], good[:-20] + bytes([good[-20] ^ 1]) + good[-19:], None):
             if bad is None:
                 store.filesystem.rm_file(path)
             else:
                 store.filesystem.pipe_file(path, bad)
-            operator.run("restore", "--yes", "--from", place, code=1)
+            operator.run("restore", "--yes", "--from", location, code=1)
             if name.startswith("part"):
                 operator.run("cancel")
         store.filesystem.pipe_file(path, good)
     with operator.pool.client() as user:
         assert sorted(key.name for key in user.list_keys()) == before
-    operator.run("restore", "--yes", "--from", place)
+    operator.run("restore", "--yes", "--from", location)
 
 
-def write(place: str, name: str, content: bytes, both: threading.Barrier, refused: list[bytes]) -> None:
+def write(target: str, name: str, content: bytes, both: threading.Barrier, refused: list[bytes]) -> None:
     """Write an object at the same moment as another writer; record a rejection."""
-    location = open_location(place)
+    location = open_location(target)
     both.wait(60)
     try:
         location.write(name, content)
@@ -150,13 +150,13 @@ def test_only_one_of_two_writers_writes_an_object(
     import fsspec
 
     monkeypatch.setattr(fsspec.core, "url_to_fs", lambda url: (store.filesystem, url.partition("://")[2]))
-    place = store.place()
+    location = store.place()
     for number in range(10):
         both = threading.Barrier(2)
         refused: list[bytes] = []
         name = f"object-{number}"
         writers = [
-            threading.Thread(target=write, args=(place, name, data, both, refused))
+            threading.Thread(target=write, args=(location, name, data, both, refused))
             for data in (b"one", b"two")
         ]
         for writer in writers:
@@ -164,7 +164,7 @@ def test_only_one_of_two_writers_writes_an_object(
         for writer in writers:
             writer.join(60)
         assert len(refused) == 1
-        found = open_location(place).read(name, 10)
+        found = open_location(location).read(name, 10)
         assert {found, *refused} == {b"one", b"two"}
 
 
@@ -172,21 +172,21 @@ def test_only_one_of_two_writers_writes_an_object(
 @pytest.mark.full
 def test_a_killed_upload_can_be_resumed(operator: Operator) -> None:
     """G8: kill -9 halfway through a part leaves no partial object or complete backup; a retry finishes."""
-    store, place = operator.store, operator.store.place()
+    store, location = operator.store, operator.store.place()
     process_id: Future[int] = Future()
     store.kill_at_next = ("part-00001", process_id)
-    process = operator.start("create", "--output", place)
+    process = operator.start("create", "--output", location)
     process_id.set_result(process.pid)
     with process:
         process.communicate(timeout=150)
     assert process.returncode == -9
-    assert store.names(place) == ["part-00000", "started.json"]
-    assert "no complete backup" in operator.run("check", "--from", place, code=1)
+    assert store.names(location) == ["part-00000", "started.json"]
+    assert "no complete backup" in operator.run("check", "--from", location, code=1)
     store.written.clear()
-    operator.run("create", "--output", place)
+    operator.run("create", "--output", location)
     assert "part-00000" not in store.written, "what was whole is not written again"
-    assert json.loads(operator.run("check", "--from", place, "--json"))["keys"] == KEYS
-    operator.run("restore", "--yes", "--from", place)
+    assert json.loads(operator.run("check", "--from", location, "--json"))["keys"] == KEYS
+    operator.run("restore", "--yes", "--from", location)
 
 
 @pytest.mark.full

@@ -265,14 +265,14 @@ def test_killed_backup_commands_can_be_retried(workspace: Workspace) -> None:
         for name in ("a", "b"):
             user.create_key(name, **EC)
     for step in range(1, STEPS_MAX):
-        place = f"taken-{step}"
-        killed = workspace.die(step, "backup", "create", "--output", place)
+        directory = f"taken-{step}"
+        killed = workspace.die(step, "backup", "create", "--output", directory)
         if not killed:
             break
-        again = workspace.run("backup", "create", "--output", place, check=False)
+        again = workspace.run("backup", "create", "--output", directory, check=False)
         complete = "already holds a complete backup" in again.stderr
         assert again.returncode == (1 if complete else 0), again.stderr
-        found = json.loads(workspace.run("backup", "check", "--from", place, "--json").stdout)
+        found = json.loads(workspace.run("backup", "check", "--from", directory, "--json").stdout)
         assert found["keys"] == 2
     assert step > 5
     for step in range(1, STEPS_MAX):
@@ -290,11 +290,11 @@ def test_killed_backup_commands_can_be_retried(workspace: Workspace) -> None:
 def test_a_killed_officers_make_leaves_no_partial_file(tmp_path: Path) -> None:
     """Each file of ``officers make`` is complete; the next run names what a killed run left behind."""
     for step in range(1, STEPS_MAX):
-        place = tmp_path / f"officers-{step}"
+        directory = tmp_path / f"officers-{step}"
         argv = [sys.executable, "-m", "tests.support.killed_command", str(step), "officers", "make"]
-        argv += ["--output-dir", str(place)]
+        argv += ["--output-dir", str(directory)]
         ended = subprocess.run(argv, capture_output=True, text=True, timeout=150, check=False)
-        for path in place.glob("officer-*") if place.exists() else ():
+        for path in directory.glob("officer-*") if directory.exists() else ():
             content = path.read_bytes()
             if path.suffix == ".key":
                 officer_files.load_private_key(content, lambda: b"")

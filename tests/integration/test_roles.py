@@ -280,10 +280,10 @@ class Matrix:
         self.pool.await_states(["SERVING"] * 3)
 
     def _restoring(self, scratch: Path) -> None:
-        place = open_location(str(scratch / "backup"))
+        location = open_location(str(scratch / "backup"))
         with self.pool.client("administrator") as administrator:
-            backups.take(administrator, place, lambda *_: None)
-            manifest = backups.manifest_of(place)
+            backups.take(administrator, location, lambda *_: None)
+            manifest = backups.manifest_of(location)
             begun = administrator.call(backup_calls.start_restore(manifest))
             self.call_everything("RESTORE_STATE")
             self._cancel_ceremony()

@@ -416,7 +416,7 @@ def tamper_and_repair(
 def tampered(store: StoreAccess, scenario: Scenario, tamper: Callable[[StoreAccess, Scenario], None]) -> bool:
     """Tamper with the store's current state; return False if the chain advanced meanwhile.
 
-    The chain periodically records audit checkpoints. After one that is not in ``scenario.now``, the store could
+    The chain periodically records audit checkpoints. After one missing from ``scenario.now``, the store could
     not be restored.
     """
     scenario.now = store.dump()

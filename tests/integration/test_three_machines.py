@@ -92,8 +92,8 @@ class Machines:
 
     def up(self, host: int) -> dict[str, object]:
         """Start the node of a machine."""
-        place = str(self.directory / f"machine-{host}")
-        response: dict[str, object] = json.loads(self.mhsm(host, "up", "--data-dir", place, "--json"))
+        directory = str(self.directory / f"machine-{host}")
+        response: dict[str, object] = json.loads(self.mhsm(host, "up", "--data-dir", directory, "--json"))
         return response
 
     def up_to(self, host: int, state: str) -> None:
@@ -112,13 +112,13 @@ class Machines:
 
 @pytest.fixture(scope="module")
 def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
-    place = tmp_path_factory.mktemp("machines")
+    directory = tmp_path_factory.mktemp("machines")
     try:
         hosts = Hosts().__enter__()
     except NoHosts as missing:
         pytest.skip(str(missing))
     try:
-        machines = Machines(hosts, place / "pool")
+        machines = Machines(hosts, directory / "pool")
         addresses = [word for address in hosts.addresses for word in ("--address", address)]
         machines.mhsm(
             BRIDGE, "machines", "create", *addresses, "--output-dir", str(machines.directory), "--attended"
@@ -126,7 +126,11 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
         assert machines.up(0)["awaited_machines"] == list(hosts.addresses[1:]), "alone it has no majority"
         for host in (1, 2):
             machines.up_to(host, "PROVISIONED")
-        officers, domain, attempt = place / "officers", place / "domain.json", place / "attempt.json"
+        officers, domain, attempt = (
+            directory / "officers",
+            directory / "domain.json",
+            directory / "attempt.json",
+        )
         machines.mhsm(BRIDGE, "officers", "make", "--output-dir", str(officers))
         chosen = [word for n in (1, 2, 3) for word in ("--officer", str(officers / f"officer-{n}.crt"))]
         files = ["--output", str(domain), "--attempt-output", str(attempt)]
@@ -179,15 +183,15 @@ def test_g1_a_machine_that_lost_its_disk_is_replaced_from_the_first_one(machines
     """The machine keeps only what was copied to it at pool creation: its node's identity."""
     machines.use("key", "create", "kept", "--type", "EC", "--curve", "P-256")
     machines.hosts.power_off(2)
-    place = machines.directory / "machine-2"
+    directory = machines.directory / "machine-2"
     for lost in ("partition", "store", "audit", "logs", "admission.json", "store-member.json"):
-        path = place / "nodes/2" / lost
+        path = directory / "nodes/2" / lost
         if path.is_dir():
             shutil.rmtree(path)
         else:
             path.unlink(missing_ok=True)
     machines.hosts.power_on(2)
-    up = ("-m", "hsm_pool.cli", "up", "--data-dir", str(place))
+    up = ("-m", "hsm_pool.cli", "up", "--data-dir", str(directory))
     # The command exits with 0 too early if it mistakes slow machines for unreachable ones.
     until(lambda: machines.ended(2, *up).returncode == UNREACHABLE, 60, "it stays out without its disk")
     first = str(machines.directory / "machine-0")

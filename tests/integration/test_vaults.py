@@ -154,19 +154,19 @@ def test_a_key_of_a_vault_rotates_without_a_policy(vaults: dict[str, VaultClient
 
     rotate = action("Rotate", "timeAfterCreate", "P2M")
     notify = {days: action("Notify", "timeBeforeExpiry", days) for days in ("P30D", "P60D")}
-    place = "/keys/turning/rotationpolicy"
-    assert body_of(call("GET", place))["lifetimeActions"] == [notify["P30D"]]
+    path = "/keys/turning/rotationpolicy"
+    assert body_of(call("GET", path))["lifetimeActions"] == [notify["P30D"]]
     for given, kept in (
         ([], [notify["P30D"]]),
         ([rotate], [rotate, notify["P30D"]]),
         ([notify["P60D"]],) * 2,
     ):
-        changed = body_of(call("PUT", place, {"lifetimeActions": given, "attributes": {}}))
+        changed = body_of(call("PUT", path, {"lifetimeActions": given, "attributes": {}}))
         assert changed["lifetimeActions"] == kept
         assert set(changed["attributes"]) == {"created", "updated"}
-        assert body_of(call("GET", place)) == changed
+        assert body_of(call("GET", path)) == changed
     wrong = [[rotate, rotate], [action("Notify", "timeAfterCreate", "P60D")], [action("Mail", "x", "P1D")]]
-    assert {call("PUT", place, {"lifetimeActions": one}).status for one in wrong} == {400}
+    assert {call("PUT", path, {"lifetimeActions": one}).status for one in wrong} == {400}
 
 
 BODIES = {
@@ -199,11 +199,11 @@ def held(vaults: dict[str, VaultClient]) -> dict[str, str]:
 
 def everything(owner: VaultClient) -> list[Any]:
     """Return everything that a vault reports about its contents."""
-    places = [f"{deleted}{kind}" for kind in KINDS for deleted in ("", "deleted")]
-    places += [f"{kind}/held-{kind}{more}" for kind in KINDS for more in ("", "/versions")]
-    places += ["certificates/issuers/held-issuers", "certificates/contacts", "keys/held-keys/rotationpolicy"]
-    places += ["certificates/held-certificates/policy", "certificates/held-certificates/pending"]
-    found = [body_of(owner("GET", f"/{place}")) for place in places]
+    paths = [f"{deleted}{kind}" for kind in KINDS for deleted in ("", "deleted")]
+    paths += [f"{kind}/held-{kind}{more}" for kind in KINDS for more in ("", "/versions")]
+    paths += ["certificates/issuers/held-issuers", "certificates/contacts", "keys/held-keys/rotationpolicy"]
+    paths += ["certificates/held-certificates/policy", "certificates/held-certificates/pending"]
+    found = [body_of(owner("GET", f"/{path}")) for path in paths]
     assert [len(one["value"]) for one in found[:6]] >= [1] * 6
     return found
 

@@ -256,10 +256,10 @@ def run(
         source = sources(name, suite, Path(temporary))
         for number, chosen in enumerate(suite.runs):
             with ExitStack() as stack:
-                place = Path(temporary)
+                directory = Path(temporary)
                 (port,) = free_ports(1)
                 options = ("--external-key-manager", f"localhost:{port}", *pool_options)
-                pool = BenchmarkPool(place / f"pool-{number}", options=options)
+                pool = BenchmarkPool(directory / f"pool-{number}", options=options)
                 second = stack.enter_context(closing(pool))
                 extra_variables: dict[str, str] = {}
                 named: list[str] = []
@@ -270,14 +270,14 @@ def run(
                     named = [sys.executable, "-m", "hsm_pool.cli", "vault", "run", *place_of_pool, "--"]
                     extra_variables |= stack.enter_context(external_keys(pool, port))
                 else:
-                    second = BenchmarkPool(place / f"second-{number}", options=tuple(pool_options))
+                    second = BenchmarkPool(directory / f"second-{number}", options=tuple(pool_options))
                     stack.enter_context(closing(second))
                 url = stack.enter_context(attestations(pool))
-                extra_variables |= stack.enter_context(storage(pool, place))
+                extra_variables |= stack.enter_context(storage(pool, directory))
                 kills = None
                 if kill_seed is not None:
                     kills = stack.enter_context(killing(pool, random.Random(kill_seed)))
-                report = place / f"report-{number}.xml"
+                report = directory / f"report-{number}.xml"
                 plugins = [
                     "-p",
                     "azure_suite_plugin",

@@ -26,7 +26,7 @@ MISSING = "is not installed (scripts/setup pkcs11 brings it)"
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class Workspace:
     """A directory, and the environment that ``mhsm pkcs11 setup`` gives to the programs run there."""
 
     directory: Path
@@ -74,9 +74,9 @@ def variables(pool: RunningPool, tmp_path_factory: pytest.TempPathFactory) -> It
     """The environment for client programs, while ``mhsm pkcs11 serve`` runs."""
     if not list(Path("/usr/lib").glob("*/pkcs11/p11-kit-client.so")):
         pytest.skip(f"p11-kit's client module {MISSING}")
-    place = ("--data-dir", str(pool.directory))
-    setup = json.loads(mhsm("pkcs11", "setup", "--json", *place).stdout)
-    command = [sys.executable, "-m", "hsm_pool.cli", "pkcs11", "serve", "--json", *place]
+    pool_options = ("--data-dir", str(pool.directory))
+    setup = json.loads(mhsm("pkcs11", "setup", "--json", *pool_options).stdout)
+    command = [sys.executable, "-m", "hsm_pool.cli", "pkcs11", "serve", "--json", *pool_options]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as server:
         assert server.stdout is not None
         assert json.loads(server.stdout.readline())["address"] == setup["P11_KIT_SERVER_ADDRESS"]
@@ -86,93 +86,97 @@ def variables(pool: RunningPool, tmp_path_factory: pytest.TempPathFactory) -> It
 
 
 @pytest.fixture
-def place(variables: dict[str, str], tmp_path: Path) -> Place:
+def workspace(variables: dict[str, str], tmp_path: Path) -> Workspace:
     """An empty directory to run programs in."""
-    return Place(tmp_path, variables)
+    return Workspace(tmp_path, variables)
 
 
-def test_opensc(place: Place) -> None:
+def test_opensc(workspace: Workspace) -> None:
     """pkcs11-tool generates a key, signs and decrypts with it, adds a certificate and deletes both."""
-    (place.directory / "text").write_text("text")
-    place.tool("--keypairgen", "--key-type", "rsa:2048", "--label", "opensc", "--id", "07")
-    place.tool("--read-object", "--type", "pubkey", "--id", "07", "--output-file", "public.der")
-    place.tool("--sign", "-m", "SHA256-RSA-PKCS", "--id", "07", "-i", "text", "-o", "signature")
+    (workspace.directory / "text").write_text("text")
+    workspace.tool("--keypairgen", "--key-type", "rsa:2048", "--label", "opensc", "--id", "07")
+    workspace.tool("--read-object", "--type", "pubkey", "--id", "07", "--output-file", "public.der")
+    workspace.tool("--sign", "-m", "SHA256-RSA-PKCS", "--id", "07", "-i", "text", "-o", "signature")
     public = ("-inkey", "public.der", "-keyform", "DER", "-pubin")
-    place.run("openssl", "dgst", "-sha256", "-binary", "-out", "digest", "text")
+    workspace.run("openssl", "dgst", "-sha256", "-binary", "-out", "digest", "text")
     hashed = ("-in", "digest", "-sigfile", "signature", "-pkeyopt", "digest:sha256")
-    place.run("openssl", "pkeyutl", "-verify", *public, *hashed)
-    place.run("openssl", "pkeyutl", "-encrypt", *public, "-in", "text", "-out", "sealed")
-    assert place.tool("--decrypt", "-m", "RSA-PKCS", "--id", "07", "-i", "sealed") == "text"
+    workspace.run("openssl", "pkeyutl", "-verify", *public, *hashed)
+    workspace.run("openssl", "pkeyutl", "-encrypt", *public, "-in", "text", "-out", "sealed")
+    assert workspace.tool("--decrypt", "-m", "RSA-PKCS", "--id", "07", "-i", "sealed") == "text"
 
-    place.run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=a", "-out", "a.pem")
-    place.run("openssl", "x509", "-in", "a.pem", "-outform", "DER", "-out", "a.der")
-    place.tool("--write-object", "a.der", "--type", "cert", "--id", "07", "--label", "opensc")
-    assert "subject:    DN: CN=a" in place.tool("--list-objects", "--type", "cert")
-    place.tool("--delete-object", "--type", "cert", "--id", "07")
-    place.tool("--delete-object", "--type", "privkey", "--id", "07")
-    place.tool("--delete-object", "--type", "pubkey", "--id", "07")
-    assert "opensc" not in place.tool("--list-objects")
+    workspace.run(
+        "openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=a", "-out", "a.pem"
+    )
+    workspace.run("openssl", "x509", "-in", "a.pem", "-outform", "DER", "-out", "a.der")
+    workspace.tool("--write-object", "a.der", "--type", "cert", "--id", "07", "--label", "opensc")
+    assert "subject:    DN: CN=a" in workspace.tool("--list-objects", "--type", "cert")
+    workspace.tool("--delete-object", "--type", "cert", "--id", "07")
+    workspace.tool("--delete-object", "--type", "privkey", "--id", "07")
+    workspace.tool("--delete-object", "--type", "pubkey", "--id", "07")
+    assert "opensc" not in workspace.tool("--list-objects")
 
 
-def test_opensc_writes_and_deletes_each_half_of_a_key_pair_separately(place: Place) -> None:
-    place.run("openssl", "genrsa", "-out", "privkey", "2048")
-    place.run("openssl", "pkey", "-in", "privkey", "-pubout", "-outform", "DER", "-out", "pubkey")
+def test_opensc_writes_and_deletes_each_half_of_a_key_pair_separately(workspace: Workspace) -> None:
+    workspace.run("openssl", "genrsa", "-out", "privkey", "2048")
+    workspace.run("openssl", "pkey", "-in", "privkey", "-pubout", "-outform", "DER", "-out", "pubkey")
     for half in ("privkey", "pubkey"):
-        place.tool("--write-object", half, "--type", half, "--id", "09", "--label", "halves")
-    assert place.tool("--list-objects", "--type", "pubkey").count("halves") == 1
+        workspace.tool("--write-object", half, "--type", half, "--id", "09", "--label", "halves")
+    assert workspace.tool("--list-objects", "--type", "pubkey").count("halves") == 1
     for half in ("pubkey", "privkey"):
-        place.tool("--delete-object", "--type", half, "--id", "09")
-    assert "halves" not in place.tool("--list-objects")
+        workspace.tool("--delete-object", "--type", half, "--id", "09")
+    assert "halves" not in workspace.tool("--list-objects")
 
 
-def test_the_opensc_self_test_passes(place: Place) -> None:
+def test_the_opensc_self_test_passes(workspace: Workspace) -> None:
     """The token passes ``pkcs11-tool --test``."""
-    place.tool("--keypairgen", "--key-type", "rsa:2048", "--label", "tested", "--id", "08")
-    assert "No errors" in place.tool("--test")
+    workspace.tool("--keypairgen", "--key-type", "rsa:2048", "--label", "tested", "--id", "08")
+    assert "No errors" in workspace.tool("--test")
 
 
-def test_gnutls(place: Place) -> None:
+def test_gnutls(workspace: Workspace) -> None:
     """p11tool generates a key, signs with it and deletes it."""
     token = "pkcs11:token=managed-hsm"
-    user = ("p11tool", "--provider", place.module, "--login", "--set-pin", place.pin, "--batch")
+    user = ("p11tool", "--provider", workspace.module, "--login", "--set-pin", workspace.pin, "--batch")
     generate = ("--generate-privkey", "ecdsa", "--curve", "secp256r1", "--label", "gnutls")
-    place.run(*user, *generate, "--outfile", "public.pem", token)
-    place.run(*user, "--test-sign", f"{token};object=gnutls;type=private")
-    assert "object=gnutls;type=private" in place.run(*user, "--list-all", token)
-    place.run(*user, "--delete", f"{token};object=gnutls")
-    place.run(*user, "--list-all", f"{token};object=gnutls", code=2)  # it finds none
+    workspace.run(*user, *generate, "--outfile", "public.pem", token)
+    workspace.run(*user, "--test-sign", f"{token};object=gnutls;type=private")
+    assert "object=gnutls;type=private" in workspace.run(*user, "--list-all", token)
+    workspace.run(*user, "--delete", f"{token};object=gnutls")
+    workspace.run(*user, "--list-all", f"{token};object=gnutls", code=2)  # it finds none
 
 
-def test_a_key_generated_by_keytool_persists_across_runs(place: Place) -> None:
+def test_a_key_generated_by_keytool_persists_across_runs(workspace: Workspace) -> None:
     """A key that keytool generates as a session object outlives that process, and can sign a CSR."""
     named = ("-alias", "java", "-dname", "CN=java")
-    place.keytool("-genkeypair", *named, "-keyalg", "EC", "-groupname", "secp256r1")
-    assert "java, PrivateKeyEntry" in place.keytool("-list")
-    place.keytool("-certreq", "-alias", "java", "-file", "request.pem")
-    assert "CN = java" in place.run("openssl", "req", "-in", "request.pem", "-verify", "-noout", "-subject")
-    place.keytool("-delete", "-alias", "java")
-    assert "java, " not in place.keytool("-list")
+    workspace.keytool("-genkeypair", *named, "-keyalg", "EC", "-groupname", "secp256r1")
+    assert "java, PrivateKeyEntry" in workspace.keytool("-list")
+    workspace.keytool("-certreq", "-alias", "java", "-file", "request.pem")
+    assert "CN = java" in workspace.run(
+        "openssl", "req", "-in", "request.pem", "-verify", "-noout", "-subject"
+    )
+    workspace.keytool("-delete", "-alias", "java")
+    assert "java, " not in workspace.keytool("-list")
 
 
-def test_openssh(place: Place) -> None:
+def test_openssh(workspace: Workspace) -> None:
     """ssh-keygen lists the keys, and signs the certificate of a user with one of them."""
-    place.tool("--keypairgen", "--key-type", "EC:prime256v1", "--label", "authority")
-    asks = place.directory / "asks"
+    workspace.tool("--keypairgen", "--key-type", "EC:prime256v1", "--label", "authority")
+    asks = workspace.directory / "asks"
     asks.write_text('#!/bin/sh\necho "$PKCS11_PIN"\n')
     asks.chmod(0o700)
-    place = Place(
-        place.directory, place.variables | {"SSH_ASKPASS": str(asks), "SSH_ASKPASS_REQUIRE": "force"}
+    workspace = Workspace(
+        workspace.directory, workspace.variables | {"SSH_ASKPASS": str(asks), "SSH_ASKPASS_REQUIRE": "force"}
     )
-    keys = place.run("ssh-keygen", "-D", place.module).splitlines()
+    keys = workspace.run("ssh-keygen", "-D", workspace.module).splitlines()
     (authority,) = (key for key in keys if key.endswith(" authority"))
-    (place.directory / "authority.pub").write_text(authority)
-    place.run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", "user")
-    signing = ("-s", "authority.pub", "-D", place.module)
-    place.run("ssh-keygen", *signing, "-I", "somebody", "-n", "somebody", "user.pub")
-    assert "ecdsa-sha2-nistp256" in place.run("ssh-keygen", "-L", "-f", "user-cert.pub")
+    (workspace.directory / "authority.pub").write_text(authority)
+    workspace.run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", "user")
+    signing = ("-s", "authority.pub", "-D", workspace.module)
+    workspace.run("ssh-keygen", *signing, "-I", "somebody", "-n", "somebody", "user.pub")
+    assert "ecdsa-sha2-nistp256" in workspace.run("ssh-keygen", "-L", "-f", "user-cert.pub")
 
 
-def test_python(place: Place, pool: RunningPool) -> None:
+def test_python(workspace: Workspace, pool: RunningPool) -> None:
     """A session key signs, and is removed from the pool when its user logs out."""
     pytest.importorskip("pkcs11", reason=f"python-pkcs11 {MISSING}")
     program = """
@@ -186,7 +190,7 @@ with token.open(rw=True, user_pin=os.environ["PKCS11_PIN"]) as session:
     ways = {"mechanism": pkcs11.Mechanism.AES_ECB}
     assert secret.decrypt(secret.encrypt(bytes(32), **ways), **ways) == bytes(32)
 """
-    place.run(sys.executable, "-c", program)
+    workspace.run(sys.executable, "-c", program)
     with pool.client() as user:
         names = {key.name.split("/")[1] for key in user.list_keys()}
     assert "lasting" in names
@@ -194,16 +198,16 @@ with token.open(rw=True, user_pin=os.environ["PKCS11_PIN"]) as session:
 
 
 @pytest.mark.full
-def test_no_handshake_fails_while_partitions_are_killed(place: Place, pool: RunningPool) -> None:
+def test_no_handshake_fails_while_partitions_are_killed(workspace: Workspace, pool: RunningPool) -> None:
     """A TLS server signs with a key in the pool; its clients do not notice killed partitions."""
-    place.tool("--keypairgen", "--key-type", "EC:prime256v1", "--label", "web")
-    key = f"pkcs11:token=managed-hsm;object=web;type=private;pin-value={place.pin}"
+    workspace.tool("--keypairgen", "--key-type", "EC:prime256v1", "--label", "web")
+    key = f"pkcs11:token=managed-hsm;object=web;type=private;pin-value={workspace.pin}"
     engine = ("-engine", "pkcs11", "-keyform", "engine", "-key", key)
     named = ("-subj", "/CN=localhost", "-addext", "subjectAltName=DNS:localhost")
-    place.run("openssl", "req", "-new", "-x509", *engine, *named, "-out", "web.pem")
+    workspace.run("openssl", "req", "-new", "-x509", *engine, *named, "-out", "web.pem")
     (port,) = free_ports(1)
     serving = ("openssl", "s_server", *engine, "-cert", "web.pem", "-accept", f"127.0.0.1:{port}", "-www")
-    trusting = ssl.create_default_context(cafile=str(place.directory / "web.pem"))
+    trusting = ssl.create_default_context(cafile=str(workspace.directory / "web.pem"))
 
     def fetch() -> bytes:
         with (
@@ -227,7 +231,11 @@ def test_no_handshake_fails_while_partitions_are_killed(place: Place, pool: Runn
             count += 1
 
     with subprocess.Popen(
-        serving, cwd=place.directory, env=place.variables, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL
+        serving,
+        cwd=workspace.directory,
+        env=workspace.variables,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.DEVNULL,
     ) as server:
         try:
             until(lambda: _listens(port), 60, "openssl listens")

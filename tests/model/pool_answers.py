@@ -67,7 +67,9 @@ def operate(client: Pool, name: str, operation: str, produced: Any) -> Any:
         case "SIGN":
             return client.sign(name, "ES256", DIGEST)
         case "VERIFY":
-            return _judged(client.verify_batch(name, "ES256", [(DIGEST, produced)]) == [True], produced)
+            return _check_verdict(
+                client.verify_batch(name, "ES256", [(DIGEST, produced)]) == [True], produced
+            )
         case "ENCRYPT":
             return client.encrypt(name, "A256GCM", DIGEST, b"data")
         case "WRAP_KEY":
@@ -80,11 +82,11 @@ def operate(client: Pool, name: str, operation: str, produced: Any) -> Any:
     except MHSMError as error:
         if error.reason != "DECRYPTION_FAILED":
             raise
-        return _judged(correct=False, produced=produced)
-    return _judged(done == DIGEST, produced)
+        return _check_verdict(correct=False, produced=produced)
+    return _check_verdict(done == DIGEST, produced)
 
 
-def _judged(correct: bool, produced: Any) -> bool:
+def _check_verdict(correct: bool, produced: Any) -> bool:
     """Check that the key's own output was accepted, and that empty input was not."""
     if correct != bool(produced):
         raise WrongVerdict

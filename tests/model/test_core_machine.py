@@ -89,9 +89,9 @@ class CoreMachine(RuleBasedStateMachine):
         self.state = MutableState()
         self.overlay = Overlay(self.state)
         self.begin_pool(protected=False)
-        self.made = 0
+        self.created_count = 0
         self.now_ms = 1
-        self.answers: dict[bytes, tuple[bytes, Command, int]] = {}
+        self.responses: dict[bytes, tuple[bytes, Command, int]] = {}
 
     def begin_pool(self, *, protected: bool) -> None:
         """Begin with an empty pool."""
@@ -134,11 +134,11 @@ class CoreMachine(RuleBasedStateMachine):
 
     def _remember(self, command: Command) -> None:
         """Store the response under a request ID, as the committer does in the same transaction."""
-        request_key = len(self.answers).to_bytes(4, "big")
+        request_key = len(self.responses).to_bytes(4, "big")
         digest = repr(command).encode()
         record = RequestRecord(request_key, digest, b"reply" + request_key, self.now_ms)
         self.overlay.put(idempotency.remember(self.overlay, record, room=16))
-        self.answers[request_key] = (digest, command, self.now_ms)
+        self.responses[request_key] = (digest, command, self.now_ms)
 
     def version_id(self, key: str, position: int) -> str:
         """Return a version of the key by position, "" for the newest, or one that it does not have."""
@@ -166,8 +166,8 @@ class CoreMachine(RuleBasedStateMachine):
         tags: dict[str, str],
         must_not_exist: bool,
     ) -> None:
-        self.made += 1
-        version_id = f"{self.made:032x}"
+        self.created_count += 1
+        version_id = f"{self.created_count:032x}"
         command = CreateKeyVersion(
             self.now_ms,
             oid(key),
@@ -264,8 +264,8 @@ class CoreMachine(RuleBasedStateMachine):
         self.both(command, lambda: self.reference.rotate(key, command.version_id, self.now_ms))
 
     def rotation(self, key: str) -> RotateKey:
-        self.made += 1
-        version_id = f"{self.made:032x}"
+        self.created_count += 1
+        version_id = f"{self.created_count:032x}"
         sealed = SealedMaterial(1, version_id[:12].encode(), b"sealed")
         called = self.reference.called(key)
         return RotateKey(self.now_ms, oid(called), version_id, KeyType.OCT, Curve.NONE, 128, b"", sealed)
@@ -362,11 +362,11 @@ class CoreMachine(RuleBasedStateMachine):
     @rule(data=st.data())
     def repeat(self, data: st.DataObject) -> None:
         """A request ID returns its first response for 24 hours, and is rejected for a different request."""
-        if not self.answers:
+        if not self.responses:
             return
-        request_key = data.draw(st.sampled_from(list(self.answers)))
-        digest, _, answered_ms = self.answers[request_key]
-        if self.now_ms - answered_ms > limits.REQUEST_RETENTION_MS:
+        request_key = data.draw(st.sampled_from(list(self.responses)))
+        digest, _, responded_ms = self.responses[request_key]
+        if self.now_ms - responded_ms > limits.REQUEST_RETENTION_MS:
             return
         record = idempotency.find_stored_request(self.overlay, request_key, digest)
         assert record is not None
@@ -400,7 +400,7 @@ class CoreMachine(RuleBasedStateMachine):
         wanted |= {
             version_name(oid(key), version) for key, versions in everything.items() for version in versions
         }
-        kept = {request_name(key) for key in self.answers}
+        kept = {request_name(key) for key in self.responses}
         left = set(self.state.names()) - wanted - {POOL}
         assert left <= kept, "a record is left over"
         assert wanted <= set(self.state.names())

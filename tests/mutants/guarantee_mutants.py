@@ -17,7 +17,7 @@ _KEY_PROPOSED = "new-generation-the new key-encryption key is proposed and not i
 _DUE = "tests/unit/partition/core/objects/test_rotation.py"
 _ADMISSION = "tests/unit/partition/services/test_admission.py"
 _REQUESTS = "tests/unit/partition/api/grpc/test_requests.py"
-_ANSWERS = "tests/unit/partition/api/grpc/test_responses.py"
+_RESPONSES = "tests/unit/partition/api/grpc/test_responses.py"
 _PROCESSES = "tests/unit/node/supervision/test_processes.py"
 _SERVICES = "tests/unit/partition/api/grpc/test_plane_services.py"
 _FABRIC_PLANE = "tests/unit/partition/api/grpc/test_fabric_plane.py"
@@ -25,7 +25,7 @@ _LEFT_BEHIND = "tests/unit/node/supervision/test_admission.py"
 _FLOOR = "tests/unit/partition/store/test_floor.py"
 _RELEASE = "tests/unit/partition/core/keys/test_key_release.py"
 _KEY_ATTESTATION = "tests/unit/partition/attestation/test_key_attestation.py"
-_STORE_ROOM = "tests/unit/partition/core/cluster/test_store_space.py"
+_STORE_SPACE = "tests/unit/partition/core/cluster/test_store_space.py"
 _SECURE_WRAP = "tests/unit/partition/core/keys/test_secure_wrap.py"
 _KEY_TRANSFER = "tests/unit/partition/core/keys/test_key_transfer.py"
 _EVERY_METHOD = "tests/unit/partition/audit/test_every_method.py"
@@ -71,7 +71,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/core/idempotency.py",
         '    surplus_bytes = view.bytes_held("request") + stored_bytes(record) - limits.REQUESTS_BYTES_MAX\n',
         "    surplus_bytes = 0\n",
-        (f"{_STORE_ROOM}::test_stored_responses_never_exceed_their_size_limit",),
+        (f"{_STORE_SPACE}::test_stored_responses_never_exceed_their_size_limit",),
     ),
     Mutant(
         "the newest stored response is evicted instead of the oldest",
@@ -79,7 +79,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/core/idempotency.py",
         "        changes[request_name(old.request_key)] = None\n",
         "        changes[request_name(record.request_key)] = None\n",
-        (f"{_STORE_ROOM}::test_stored_responses_never_exceed_their_size_limit",),
+        (f"{_STORE_SPACE}::test_stored_responses_never_exceed_their_size_limit",),
     ),
     Mutant(
         "the total size of keys is not limited",
@@ -87,7 +87,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/core/objects/pool_limits.py",
         '    if _exceeds_limit(view, changes, limits.KEYS_BYTES_MAX, "key", "version"):\n',
         "    if False:\n",
-        (f"{_STORE_ROOM}::test_total_key_size_is_limited_and_shrinking_is_allowed",),
+        (f"{_STORE_SPACE}::test_total_key_size_is_limited_and_shrinking_is_allowed",),
     ),
     Mutant(
         "a nearly full store accepts writes that add data",
@@ -95,7 +95,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/store/committer.py",
         "                store_space.check(self.room, mutation.command)\n",
         "",
-        (f"{_STORE_ROOM}::test_full_store_rejects_growth_but_allows_retries_and_deletions",),
+        (f"{_STORE_SPACE}::test_full_store_rejects_growth_but_allows_retries_and_deletions",),
     ),
     Mutant(
         "the store's quota alarm is never disarmed",
@@ -1394,7 +1394,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/api/grpc/responses.py",
         "        self._quotas.add(principal, size)\n",
         "        self._quotas.add(principal, 0)\n",
-        (f"{_ANSWERS}::test_unread_responses_block_only_their_own_principal",),
+        (f"{_RESPONSES}::test_unread_responses_block_only_their_own_principal",),
         fails_with="not within .*: the bound",
     ),
     Mutant(

@@ -7,7 +7,7 @@ from tests.mutants.mutant import Mutant
 _VAULTS = "tests/unit/partition/core/objects/test_vaults.py"
 _AUTHORITIES = "tests/unit/partition/pki/test_authorities.py"
 _ROLES = "hsm_pool/partition/core/access/roles.py"
-_TOLD = f"{_VAULTS}::test_unauthorized_caller_cannot_tell_whether_a_vault_exists"
+_EXISTENCE = f"{_VAULTS}::test_unauthorized_caller_cannot_tell_whether_a_vault_exists"
 
 _CONDITIONS = "tests/unit/partition/core/access/test_conditions.py"
 
@@ -42,7 +42,7 @@ MUTANTS = (
         _ROLES,
         'f"{wanted.lower()}/".startswith(f"{assigned.lower()}/")',
         "wanted.lower().startswith(assigned.lower())",
-        (_TOLD,),
+        (_EXISTENCE,),
     ),
     Mutant(
         "a vault's access policies apply to every principal",
@@ -50,7 +50,7 @@ MUTANTS = (
         _ROLES,
         "        if policy.principal_id in principals\n",
         "",
-        (_TOLD,),
+        (_EXISTENCE,),
     ),
     Mutant(
         "a vault's network rules reveal its existence to unauthorized callers",
@@ -59,7 +59,7 @@ MUTANTS = (
         "    vault = vault_of_scope(access.scope)\n    if not _allowed(",
         "    vault = vault_of_scope(access.scope)\n    if vault and access.address:\n"
         "        _check_network(view, vault, access.address)\n    if not _allowed(",
-        (_TOLD,),
+        (_EXISTENCE,),
     ),
     Mutant(
         "a recreated vault reuses the CA key of its predecessor",

@@ -133,7 +133,7 @@ class Partition:
             return
         name = f"partition {self.index}"
         self.machine = Machine(name, self._rate, self._booted_at, self.skew_seconds)
-        self.link = Link(self.pool.store, self.machine, self.pool.troubles)
+        self.link = Link(self.pool.store, self.machine, self.pool.network_faults)
         self.pool.scheduler.spawn(self.machine, self._boot, "start")
 
     def _boot(self) -> None:
@@ -151,7 +151,9 @@ class Partition:
         follower.start()
 
     def _tampered(self, reason: str) -> None:
-        self.pool.fail(f"partition {self.index} is quarantined although nobody touched the store: {reason}")
+        self.pool.fail(
+            f"partition {self.index} is quarantined although the store was not tampered with: {reason}"
+        )
 
     def kill(self) -> None:
         """Simulate kill -9. Must not be called from a task."""

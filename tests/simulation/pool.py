@@ -107,7 +107,7 @@ class Pool:
         self.counts: Counter[str] = Counter()
         self.history: list[Operation] = []
         self.attempts: list[Attempted] = []
-        self.troubles = draw.choice(self.networks)
+        self.network_faults = draw.choice(self.networks)
         self.store = Store(self.scheduler, FIRST_VALUES)
         self._say = say
         self._outside = Machine("outside")
@@ -181,13 +181,13 @@ class Pool:
         for partition in self.partitions:
             partition.start()
             assert partition.machine and partition.link
-            partition.link.troubles, partition.link.cut_until = NetworkFaults(), 0.0
+            partition.link.network_faults, partition.link.cut_until = NetworkFaults(), 0.0
             partition.machine.skew_seconds = partition.skew_seconds
-        self.troubles = NetworkFaults()
+        self.network_faults = NetworkFaults()
         for partition in self.partitions:
             for name, operation in self._final_reads():
                 responses = partial(self._responds, partition, name, operation)
-                self._until(responses, f"partition {partition.index} does not answer")
+                self._until(responses, f"partition {partition.index} does not respond")
 
     def _final_reads(self) -> list[tuple[str, tuple[Any, ...]]]:
         return [(key_id, ("get",)) for key_id in self._key_ids]
@@ -296,7 +296,7 @@ class Pool:
                 response = None
             if response is not None and response != ("unknown",) and verb in self.reads:
                 self._check_lease(partition, getattr(getcurrent(), "used_at", (0, arrived_at))[1])
-            if draw.random() >= self.troubles.lost:
+            if draw.random() >= self.network_faults.lost:
                 used_at = (
                     getattr(getcurrent(), "used_at", (0, 0.0))[0] if response and response[0] == "ok" else 0
                 )
@@ -308,13 +308,13 @@ class Pool:
                 scheduler.wake(me)
 
         def latency() -> float:
-            return draw.expovariate(5 if draw.random() < self.troubles.late else 3000)
+            return draw.expovariate(5 if draw.random() < self.network_faults.late else 3000)
 
         def arrive() -> None:
             if machine.alive:
                 scheduler.spawn(machine, serve, f"{verb} {key_id}")
 
-        if draw.random() >= self.troubles.lost:
+        if draw.random() >= self.network_faults.lost:
             scheduler.after(latency(), arrive)
         else:
             scheduler.after(draw.expovariate(5), lambda: leave(("unknown",), 0))
@@ -341,7 +341,7 @@ class Pool:
                     renewal = record_pb2.Renewal.FromString(change.value or b"")
                     if renewal.incarnation == partition.incarnation and not renewal.surrendered:
                         return
-        self.fail(f"partition {partition.index} answered without a lease")
+        self.fail(f"partition {partition.index} responded without a lease")
 
     # -- faults ----------------------------------------------------------------------------
 
@@ -418,9 +418,9 @@ class Pool:
         scheduler, link = self.scheduler, partition.link
         assert link
         sign = partial(self._call, CHECKER, scheduler.draw.choice(self._key_ids), ("sign",), partition.index)
-        network_faults, link.troubles = link.troubles, NetworkFaults(late=1.0)
+        network_faults, link.network_faults = link.network_faults, NetworkFaults(late=1.0)
         scheduler.sleep(2 * limits.RENEWAL_SECONDS * scheduler.draw.random())
-        link.troubles = network_faults
+        link.network_faults = network_faults
         self._cut(partition, limits.LEASE_SECONDS + 1.0)
         while scheduler.now < link.cut_until:
             sign()
@@ -491,9 +491,9 @@ class Pool:
                 replica.head.digest != table.head.digest
                 or replica.snapshot.table.root() != table.table.root()
             ):
-                raise Failure(f"partition {partition.index} has applied another history")
+                raise Failure(f"partition {partition.index} has applied a different history")
             if any(replica.state.get(name) != table.state.get(name) for name in table.state.names()):
-                raise Failure(f"partition {partition.index} holds another state than its chain says")
+                raise Failure(f"partition {partition.index} has a state that differs from its chain")
 
     def _all_follow(self) -> bool:
         with self.scheduler.uninterrupted(self._outside):
@@ -512,7 +512,7 @@ class Pool:
         for attempted in self.attempts:
             times = sum(text.count(correlation_id) for correlation_id in attempted.records)
             if times > 1 or (attempted.acknowledged and not times):
-                raise Failure(f"{attempted.verb} {attempted.key_id} stands in the chain {times} times")
+                raise Failure(f"{attempted.verb} {attempted.key_id} appears in the chain {times} times")
 
 
 def _memory() -> str | None:

@@ -209,7 +209,7 @@ class Scheduler:
                 chosen.switch()
                 continue
             if not self._timers or self._timers[0][0] > until:
-                raise TimeoutError(f"nothing more happens, or not within {seconds} s of virtual time")
+                raise TimeoutError(f"no progress within {seconds} s of virtual time")
             self.now, _, call = heapq.heappop(self._timers)
             call()
         if self.failure is not None:

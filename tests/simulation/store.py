@@ -109,7 +109,7 @@ class Link:
         self._store = store
         self._scheduler = store.scheduler
         self._machine = machine
-        self.troubles = network_faults
+        self.network_faults = network_faults
         self._seen_at = 0.0
         self.cut_until = 0.0
         self.commit_replies_to_lose = 0
@@ -142,7 +142,7 @@ class Link:
     def load(self, first: str = "", end: str = "", revision: int = 0) -> tuple[int, dict[str, bytes]]:
         """Read a range of keys, sometimes from a lagging member, as some etcd versions allow."""
         draw = self._scheduler.draw
-        lag = draw.uniform(0, 0.8) if draw.random() < self.troubles.late else 0.0
+        lag = draw.uniform(0, 0.8) if draw.random() < self.network_faults.late else 0.0
         response = self._call(lambda: self._store.read(first, end, revision, lag), 5 * CALL_SECONDS)
         if isinstance(response, Ambiguous):
             raise response
@@ -164,7 +164,7 @@ class Link:
                     self._await(me, stop, self._seen_at - scheduler.now)
                     if stop.is_set() or self._seen_at > scheduler.now:
                         continue
-                if scheduler.draw.random() < self.troubles.broken:
+                if scheduler.draw.random() < self.network_faults.broken:
                     raise Ambiguous("the watch broke")
                 yield store.revisions[position - 2]
                 position += 1
@@ -187,7 +187,7 @@ class Link:
 
     def _latency(self) -> float:
         draw = self._scheduler.draw
-        if draw.random() < self.troubles.late:
+        if draw.random() < self.network_faults.late:
             return draw.choice([draw.uniform(0, 0.1), draw.uniform(0, 3.0)])
         return 0.0003 + draw.expovariate(1500)
 
@@ -204,7 +204,7 @@ class Link:
                     scheduler.after(self._store.silent_until - scheduler.now + self._latency(), arrive)
                 return
             response = execute()
-            if draw.random() >= self.troubles.lost and self.cut_until <= scheduler.now:
+            if draw.random() >= self.network_faults.lost and self.cut_until <= scheduler.now:
                 scheduler.after(self._latency(), lambda: leave(response))
 
         def leave(response: Any) -> None:
@@ -212,7 +212,7 @@ class Link:
                 responses.append(response)
                 scheduler.wake(me)
 
-        if draw.random() >= self.troubles.lost and self.cut_until <= scheduler.now:
+        if draw.random() >= self.network_faults.lost and self.cut_until <= scheduler.now:
             scheduler.after(self._latency(), arrive)
         scheduler.suspend(seconds / self._machine.rate)
         if not responses:

@@ -120,7 +120,11 @@ class VaultPartition(Partition):
             if peer is self:
                 continue
             scheduler.sleep(scheduler.draw.expovariate(200))
-            if not peer.machine or peer.machine.paused or scheduler.draw.random() < self.pool.troubles.lost:
+            if (
+                not peer.machine
+                or peer.machine.paused
+                or scheduler.draw.random() < self.pool.network_faults.lost
+            ):
                 is_silent = True
                 continue
             secret = peer._export_keys()

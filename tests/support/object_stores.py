@@ -54,15 +54,15 @@ class ObjectStore:
         """Return the URL of a new, empty location."""
         return f"{self.url}/{uuid.uuid4().hex}"
 
-    def path(self, place: str, name: str) -> str:
+    def path(self, location: str, name: str) -> str:
         """Return an object's fsspec path."""
-        return f"{place.partition('://')[2]}/{name}"
+        return f"{location.partition('://')[2]}/{name}"
 
-    def names(self, place: str) -> list[str]:
+    def names(self, location: str) -> list[str]:
         """Return the names of the objects in a location."""
         self.filesystem.invalidate_cache()
         try:
-            found = self.filesystem.ls(place.partition("://")[2], detail=False)
+            found = self.filesystem.ls(location.partition("://")[2], detail=False)
         except FileNotFoundError:
             return []
         return sorted(path.rsplit("/", 1)[-1] for path in found)

@@ -65,7 +65,7 @@ class StoreAccess:
         """Write in one transaction, conditional only on ``expected_head`` if that is set.
 
         Raises:
-            ChainWentOn: The head is not the expected one.
+            ChainAdvanced: The head is not the expected one.
         """
         request = rpc_pb2.TxnRequest()
         if self.expected_head is not None:

@@ -21,8 +21,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     def key(item: pytest.Function) -> tuple[str, int]:
         return str(item.callspec.params["created"]), item.function.__code__.co_firstlineno
 
-    places = [index for index, item in enumerate(items) if item.path == _STORED_POOLS]
-    for index, item in zip(places, sorted((items[index] for index in places), key=key), strict=True):
+    positions = [index for index, item in enumerate(items) if item.path == _STORED_POOLS]
+    for index, item in zip(positions, sorted((items[index] for index in positions), key=key), strict=True):
         items[index] = item
 
 

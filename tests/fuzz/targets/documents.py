@@ -87,7 +87,7 @@ def _history_lines() -> list[bytes]:
     ]
 
 
-def _judge(line: bytes) -> None:
+def _check_history(line: bytes) -> None:
     header = canonical({"format_version": history.FORMAT_VERSION, "seed": 1, "replay_command": "command"})
     recorded = history.read(io.BytesIO(b"\n".join([header, _history_lines()[0], line])))
     check(recorded.operations, key_life_cycle.KEY_LIFE_CYCLE, limit_seconds=0.02)
@@ -134,6 +134,6 @@ TARGET = Target(
             lambda: [files.Header("log", 1, (bytes(32),), 2).line()],
         ),
         Parser("ceremony plan", plan.parse_plan, (plan.PlanRefused,), _plans, 4096, fixed_seconds=1.0),
-        Parser("chaos history", _judge, (history.InvalidHistory,), _history_lines),
+        Parser("chaos history", _check_history, (history.InvalidHistory,), _history_lines),
     ],
 )

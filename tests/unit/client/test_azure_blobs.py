@@ -115,11 +115,11 @@ def test_a_blob_write_succeeds_when_the_first_response_is_lost() -> None:
         thread = threading.Thread(target=server.serve_forever)
         thread.start()
         try:
-            place = folder(f"http://127.0.0.1:{server.server_port}/one/two")
-            place.write("part-00000", b"first")
+            location = folder(f"http://127.0.0.1:{server.server_port}/one/two")
+            location.write("part-00000", b"first")
             assert _Storage.kept == {"/one/two/part-00000": b"first"}
             with pytest.raises(KeyExists):
-                place.write("taken", b"first")
+                location.write("taken", b"first")
         finally:
             server.shutdown()
             thread.join()

@@ -17,12 +17,12 @@ from hsm_pool.errors import InvalidField, KeyExists
 @pytest.fixture(params=["directory", "file url", "object store"])
 def location(request: pytest.FixtureRequest, tmp_path: Path) -> Location:
     """An empty location; the object store is fsspec's own, in memory."""
-    places = {
+    locations = {
         "directory": str(tmp_path / "a" / "b"),
         "file url": f"file://{tmp_path}/a/b",
         "object store": f"memory://{uuid.uuid4()}/a/b",
     }
-    return open_location(places[request.param])
+    return open_location(locations[request.param])
 
 
 def test_objects_are_written_once_and_read_back(location: Location) -> None:
@@ -46,12 +46,12 @@ def test_missing_or_oversized_objects_are_rejected(location: Location) -> None:
 
 def test_an_object_that_is_not_listed_yet_is_not_overwritten(monkeypatch: pytest.MonkeyPatch) -> None:
     """The store rejects the write whatever an earlier listing showed: two commands may write at once."""
-    place = f"memory://{uuid.uuid4()}/a"
-    open_location(place).write("part-00000", b"first")
+    location = f"memory://{uuid.uuid4()}/a"
+    open_location(location).write("part-00000", b"first")
     monkeypatch.setattr(MemoryFileSystem, "ls", lambda *_, **__: [])
     with pytest.raises(KeyExists):
-        open_location(place).write("part-00000", b"second")
-    assert open_location(place).read("part-00000", 10) == b"first"
+        open_location(location).write("part-00000", b"second")
+    assert open_location(location).read("part-00000", 10) == b"first"
 
 
 def test_a_write_retried_by_the_driver_succeeds(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -84,8 +84,8 @@ def test_an_unknown_url_scheme_is_reported(url: str) -> None:
 
 
 def test_backup_files_are_owner_only_and_leave_no_temporary_files(tmp_path: Path) -> None:
-    place = open_location(str(tmp_path / "backup"))
-    place.write("manifest.json", b"{}")
+    location = open_location(str(tmp_path / "backup"))
+    location.write("manifest.json", b"{}")
     assert stat.S_IMODE((tmp_path / "backup").stat().st_mode) == 0o700
     assert stat.S_IMODE((tmp_path / "backup" / "manifest.json").stat().st_mode) == 0o600
     assert [path.name for path in (tmp_path / "backup").iterdir()] == ["manifest.json"]

@@ -32,7 +32,9 @@ def refuse_tmpfile(monkeypatch: pytest.MonkeyPatch, number: int) -> None:
 
 
 @pytest.fixture(params=["with O_TMPFILE", "EOPNOTSUPP", "EISDIR", "a real file system in user space"])
-def place(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+def directory(
+    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Path]:
     """A directory on a file system with or without O_TMPFILE."""
     if hasattr(errno, request.param):
         refuse_tmpfile(monkeypatch, getattr(errno, request.param))
@@ -55,20 +57,20 @@ def place(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mo
             subprocess.run(["fusermount", "-u", mounted], check=True)
 
 
-def test_a_file_is_written_once_and_whole(place: Path) -> None:
-    write_new_file(place / "file", CONTENT, 0o640)
-    assert (place / "file").read_bytes() == CONTENT
-    assert stat.S_IMODE((place / "file").stat().st_mode) == 0o640
+def test_a_file_is_written_once_and_whole(directory: Path) -> None:
+    write_new_file(directory / "file", CONTENT, 0o640)
+    assert (directory / "file").read_bytes() == CONTENT
+    assert stat.S_IMODE((directory / "file").stat().st_mode) == 0o640
     with pytest.raises(FileExistsError):
-        write_new_file(place / "file", b"other")
-    (place / "link").symlink_to("nowhere")
+        write_new_file(directory / "file", b"other")
+    (directory / "link").symlink_to("nowhere")
     with pytest.raises(FileExistsError):
-        write_new_file(place / "link", b"other")
-    assert (place / "file").read_bytes() == CONTENT
-    assert sorted(path.name for path in place.iterdir() if path.is_file()) == ["file"]
+        write_new_file(directory / "link", b"other")
+    assert (directory / "file").read_bytes() == CONTENT
+    assert sorted(path.name for path in directory.iterdir() if path.is_file()) == ["file"]
 
 
-def test_a_write_that_fails_leaves_nothing(place: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_write_that_fails_leaves_nothing(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The disk fills up partway through the write."""
     real, written = os.write, []
 
@@ -80,8 +82,8 @@ def test_a_write_that_fails_leaves_nothing(place: Path, monkeypatch: pytest.Monk
 
     monkeypatch.setattr(os, "write", full)
     with pytest.raises(OSError, match="No space left"):
-        write_new_file(place / "file", CONTENT)
-    assert not list(place.iterdir())
+        write_new_file(directory / "file", CONTENT)
+    assert not list(directory.iterdir())
 
 
 def test_missing_hard_link_support_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

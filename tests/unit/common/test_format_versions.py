@@ -28,15 +28,15 @@ def written(path: Path, data: bytes) -> Path:
     return path
 
 
-def journal(place: Path, data: bytes) -> Journal:
+def journal(directory: Path, data: bytes) -> Journal:
     """Open a journal whose newest entry is one of another version."""
-    written(place / "journal", f"{zlib.crc32(data):08x} ".encode() + data + b"\n")
-    return Journal(place, range(3))
+    written(directory / "journal", f"{zlib.crc32(data):08x} ".encode() + data + b"\n")
+    return Journal(directory, range(3))
 
 
 READERS: dict[str, tuple[str | int, Callable[[Path, bytes], object]]] = {
-    "pool": (7, lambda place, data: pool_settings(written(place / "pool.json", data).parent)),
-    "connection": (2, lambda place, data: load_connection(written(place / "connection.json", data))),
+    "pool": (7, lambda directory, data: pool_settings(written(directory / "pool.json", data).parent)),
+    "connection": (2, lambda directory, data: load_connection(written(directory / "connection.json", data))),
     "security domain": ("mhsm-security-domain/2", lambda _, data: container.parse(data)),
     "backup": ("mhsm-backup/2", lambda _, data: bundle.open_manifest(data, "pool", lambda _: None)),
     "key backup": (
@@ -45,7 +45,7 @@ READERS: dict[str, tuple[str | int, Callable[[Path, bytes], object]]] = {
     ),
     "transcript": ("mhsm-ceremony-transcript/2", lambda _, data: verify(data)),
     "audit log": (2, lambda _, data: Header.parse(data, "records-0.jsonl")),
-    "audit witness": (2, lambda place, data: read_peers(written(place / "peers.json", data))),
+    "audit witness": (2, lambda directory, data: read_peers(written(directory / "peers.json", data))),
     "audit proof": (2, lambda _, data: Proof.parse(data)),
     "controller's settings": (2, lambda _, data: fabric_settings.parse(data.decode())),
     "controller's journal": (2, journal),

@@ -15,7 +15,7 @@ from hsm_pool.common import settings
 from hsm_pool.common.settings import FirmwareSettings, NodeSettings, PartitionSettings, StoreMemberSettings
 from tests.unit.node.provisioning.whole_settings import IDENTITY, PARTITION
 
-Place = tuple[str | int, ...]
+FieldPath = tuple[str | int, ...]
 NODE = NodeSettings(
     pool_id="0" * 32,
     index=2,
@@ -47,7 +47,7 @@ WHOLE: dict[str, PartitionSettings | NodeSettings] = {
 }
 
 
-def _places(value: Any, place: Place = ()) -> Iterator[tuple[Place, Any]]:
+def _paths(value: Any, place: FieldPath = ()) -> Iterator[tuple[FieldPath, Any]]:
     """Yield the path and value of every element in a JSON document, except the root."""
     items: Iterator[tuple[str | int, Any]] = iter(())
     if isinstance(value, dict):
@@ -56,7 +56,7 @@ def _places(value: Any, place: Place = ()) -> Iterator[tuple[Place, Any]]:
         items = iter(enumerate(value))
     for name, inner in items:
         yield (*place, name), inner
-        yield from _places(inner, (*place, name))
+        yield from _paths(inner, (*place, name))
 
 
 def _document(file: str) -> dict[str, Any]:
@@ -64,21 +64,21 @@ def _document(file: str) -> dict[str, Any]:
     return document
 
 
-def _text(file: str, place: Place) -> str:
+def _text(file: str, place: FieldPath) -> str:
     """Format a path as the loader does: partition.json.peers[0].index."""
     return file + "".join(f"[{name}]" if isinstance(name, int) else f".{name}" for name in place)
 
 
-EVERY_PLACE = [(file, place) for file in WHOLE for place, _ in _places(_document(file))]
-EVERY_FIELD = [(file, place) for file, place in EVERY_PLACE if isinstance(place[-1], str)]
-ADDED_LATER: list[Place] = [
+EVERY_PATH = [(file, place) for file in WHOLE for place, _ in _paths(_document(file))]
+EVERY_FIELD = [(file, place) for file, place in EVERY_PATH if isinstance(place[-1], str)]
+ADDED_LATER: list[FieldPath] = [
     *((name,) for name in ("external_key_manager", "testing", "strict", "strict_except", "payment")),
     *(("payment", name) for name in ("plain_endpoint", "header_bytes", "pin_failures_max")),
 ]
 EVERY_OBJECT = [
     (file, place)
     for file in WHOLE
-    for place, value in [((), {}), *_places(_document(file))]
+    for place, value in [((), {}), *_paths(_document(file))]
     if isinstance(value, dict)
 ]
 
@@ -87,7 +87,7 @@ def _name(parameter: Any) -> str:
     return parameter if isinstance(parameter, str) else ".".join(map(str, parameter))
 
 
-every_place = pytest.mark.parametrize(("file", "place"), EVERY_PLACE, ids=_name)
+every_path = pytest.mark.parametrize(("file", "place"), EVERY_PATH, ids=_name)
 every_old_field = pytest.mark.parametrize(
     ("file", "place"), [found for found in EVERY_FIELD if found[1] not in ADDED_LATER], ids=_name
 )
@@ -113,7 +113,7 @@ def refused(files: Path) -> Callable[[str, Any], str]:
     return load
 
 
-def _holder(document: Any, place: Place) -> Any:
+def _holder(document: Any, place: FieldPath) -> Any:
     for name in place[:-1]:
         document = document[name]
     return document
@@ -138,7 +138,7 @@ def test_store_member_and_firmware_may_be_absent_and_are_then_null(tmp_path: Pat
 
 
 @every_old_field
-def test_a_missing_field_is_refused(refused: Callable[[str, Any], str], file: str, place: Place) -> None:
+def test_a_missing_field_is_refused(refused: Callable[[str, Any], str], file: str, place: FieldPath) -> None:
     document = _document(file)
     del _holder(document, place)[place[-1]]
     assert refused(file, document) == f"{_text(file, place[:-1])}: unknown [], missing ['{place[-1]}']"
@@ -161,15 +161,15 @@ def test_an_external_key_manager_is_a_host_name(refused: Callable[[str, Any], st
 
 
 @every_object
-def test_an_unknown_field_is_refused(refused: Callable[[str, Any], str], file: str, place: Place) -> None:
+def test_an_unknown_field_is_refused(refused: Callable[[str, Any], str], file: str, place: FieldPath) -> None:
     document = _document(file)
     _holder(document, (*place, ""))["recoverable_day"] = 7
     assert refused(file, document) == f"{_text(file, place)}: unknown ['recoverable_day'], missing []"
 
 
-@every_place
+@every_path
 def test_a_field_of_another_type_is_refused(
-    refused: Callable[[str, Any], str], file: str, place: Place
+    refused: Callable[[str, Any], str], file: str, place: FieldPath
 ) -> None:
     original = _document(file)
     value = _holder(original, place)[place[-1]]

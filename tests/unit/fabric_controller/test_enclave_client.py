@@ -361,25 +361,25 @@ def test_commands(partitions: Partitions, tmp_path: Path) -> None:
     gone.stop(None).wait(10)
     ports.append(partitions.start(_respond_with(state)))
     ports += [partitions.start(_respond_with(_status_bytes())), partitions.start(_refuse_commands)]
-    place = ("--data-dir", str(_data_directory(partitions, ports, tmp_path)))
+    pool_options = ("--data-dir", str(_data_directory(partitions, ports, tmp_path)))
 
-    completed = _fabric("status", "--json", *place)
+    completed = _fabric("status", "--json", *pool_options)
     assert completed.returncode == 0
     document = json.loads(completed.stdout)
     assert (document["format_version"], document["pool_id"], document["serving_count"]) == (3, "test-pool", 3)
     failures = [entry["failure"] for entry in document["partitions"]]
     assert failures == [None, "FAILED_PRECONDITION", "UNAVAILABLE", None, None, None]
 
-    drained = _fabric("drain", "3", *place)
+    drained = _fabric("drain", "3", *pool_options)
     assert (drained.returncode, drained.stdout) == (0, "partition 3: DRAINED\n")
     assert "next: mhsm-fabric resume 3" in drained.stderr
-    refused = _fabric("drain", "5", *place)
+    refused = _fabric("drain", "5", *pool_options)
     assert (refused.returncode, "(FAILED_PRECONDITION)" in refused.stderr) == (1, True)
     assert CANARY not in refused.stdout + refused.stderr
     assert "next: mhsm-fabric status" in refused.stderr
-    assert [_fabric("resume", index, *place).returncode for index in "12"] == [5, 5]
-    assert _fabric("drain", "7", *place).returncode == 2
-    assert _fabric("status", "--settings", "x", *place).returncode == 2
+    assert [_fabric("resume", index, *pool_options).returncode for index in "12"] == [5, 5]
+    assert _fabric("drain", "7", *pool_options).returncode == 2
+    assert _fabric("status", "--settings", "x", *pool_options).returncode == 2
     missing = _fabric("status", "--settings", str(tmp_path / "none.json"))
     assert missing.returncode == 5
     assert "the pool is not running\nnext: mhsm up" in missing.stderr
@@ -404,13 +404,13 @@ def test_a_pool_with_one_partition_out(partitions: Partitions, tmp_path: Path) -
     drained, serving = enclave_pb2.PARTITION_STATE_DRAINED, enclave_pb2.PARTITION_STATE_SERVING
     ports = [partitions.start(_seen(state)) for state in (serving, drained, serving)]
     pool = _data_directory(partitions, ports, tmp_path)
-    place = ("--data-dir", str(pool))
-    result = _fabric("status", *place)
+    pool_options = ("--data-dir", str(pool))
+    result = _fabric("status", *pool_options)
     assert (result.returncode, "firmware" in result.stdout) == (0, True)
 
     def ends(*command: str) -> tuple[int, str, str]:
         """Return the exit code, the message and the first suggestion."""
-        ended = _fabric(*command, *place)
+        ended = _fabric(*command, *pool_options)
         message, suggested, *_ = *ended.stderr.splitlines(), "", ""
         return ended.returncode, message, suggested.removesuffix(f" --data-dir {pool}")
 
@@ -430,18 +430,18 @@ def test_a_pool_with_one_partition_out(partitions: Partitions, tmp_path: Path) -
         code, message, suggested = ends(*command, "--dry-run")
         assert (code, suggested) == (1, resumed_first)
         assert "it would wait" in message
-    steps = json.loads(_fabric("restart", "1", "--dry-run", "--json", *place).stdout)["steps"]
+    steps = json.loads(_fabric("restart", "1", "--dry-run", "--json", *pool_options).stdout)["steps"]
     assert steps == ["restart 1", "resume 1"]
-    assert _fabric("history", *place).stdout == ""
+    assert _fabric("history", *pool_options).stdout == ""
 
-    assert _fabric("patch", "4", "--no-wait", *place).returncode == 0
+    assert _fabric("patch", "4", "--no-wait", *pool_options).returncode == 0
     assert "busy with another goal: patch to version 4" in ends("restart", "1")[1]
-    result = _fabric("status", *place)
+    result = _fabric("status", *pool_options)
     assert "work: patch to version 4, running, 0 of 3 done: partition 0 cannot be drained" in result.stdout
-    assert _fabric("halt", *place).returncode == 0
-    planned = _fabric("restart", "1", "--dry-run", *place)
+    assert _fabric("halt", *pool_options).returncode == 0
+    planned = _fabric("restart", "1", "--dry-run", *pool_options)
     assert planned.stderr.startswith("the halted patch to version 4 would be dropped\n")
-    begun = _fabric("restart", "1", "--no-wait", *place)
+    begun = _fabric("restart", "1", "--no-wait", *pool_options)
     assert begun.stderr.startswith("the halted patch to version 4 is dropped\n")
 
 
@@ -464,34 +464,34 @@ def test_a_command_is_in_the_journal_before_it_arrives(partitions: Partitions, t
 
 def test_status_shows_a_hung_controller(partitions: Partitions, tmp_path: Path) -> None:
     ports = [partitions.start(_respond_with(_status_bytes())) for _ in range(3)]
-    place = ("--data-dir", str(_data_directory(partitions, ports, tmp_path)))
+    pool_options = ("--data-dir", str(_data_directory(partitions, ports, tmp_path)))
     (tmp_path / "state").mkdir()
     path = tmp_path / "state" / "status.json"
     document = {"time": "2026-01-01T00:00:00.000+00:00", "controller": {"process_id": 1, "user_id": 0}}
     path.write_text(json.dumps(document))
-    shown = json.loads(_fabric("status", "--json", *place).stdout)["controller"]
+    shown = json.loads(_fabric("status", "--json", *pool_options).stdout)["controller"]
     assert shown == {"user_id": 0, "hardening": [], "alive": True, "last_seen": document["time"]}
     os.utime(path, (0, 0))
-    result = _fabric("status", *place)
+    result = _fabric("status", *pool_options)
     assert f"controller: not running or hung (last seen {document['time']})" in result.stdout
     assert "next: mhsm up" in result.stderr
-    assert json.loads(_fabric("status", "--json", *place).stdout)["controller"]["alive"] is False
+    assert json.loads(_fabric("status", "--json", *pool_options).stdout)["controller"]["alive"] is False
 
 
 def test_a_damaged_journal_does_not_hide_the_partitions(partitions: Partitions, tmp_path: Path) -> None:
     ports = [partitions.start(_respond_with(_status_bytes())) for _ in range(2)]
-    place = ("--data-dir", str(_data_directory(partitions, ports, tmp_path)))
-    begun = _fabric("restart", "1", "--no-wait", *place)
+    pool_options = ("--data-dir", str(_data_directory(partitions, ports, tmp_path)))
+    begun = _fabric("restart", "1", "--no-wait", *pool_options)
     assert begun.returncode == 0, begun.stderr
     journal = tmp_path / "state" / "journal"
     text = journal.read_bytes().partition(b" ")[2].rstrip().replace(b'"partitions":[1]', b'"partitions":[7]')
     journal.write_bytes(f"{zlib.crc32(text):08x} ".encode() + text + b"\n")
-    result = _fabric("status", "--json", *place)
+    result = _fabric("status", "--json", *pool_options)
     assert result.returncode == 1
     document = json.loads(result.stdout)
     assert (document["serving_count"], document["work"]["state"]) == (2, "unknown")
     assert "evidence" in json.loads(result.stderr)["error"]["hints"][0]
-    served = _fabric("serve", *place)
+    served = _fabric("serve", *pool_options)
     assert (served.returncode, "Traceback" in served.stderr) == (1, False)
 
 
@@ -506,9 +506,9 @@ def test_status_fails_when_no_partition_responds(partitions: Partitions, tmp_pat
 
 def test_serve_until_sigterm(partitions: Partitions, tmp_path: Path) -> None:
     ports = [partitions.start(_respond_with(_status_bytes())), partitions.start(_refuse)]
-    place = ("--data-dir", str(_data_directory(partitions, ports, tmp_path)))
+    pool_options = ("--data-dir", str(_data_directory(partitions, ports, tmp_path)))
     with subprocess.Popen(
-        [sys.executable, "-c", _PROGRAM, "serve", *place], stderr=subprocess.PIPE, text=True
+        [sys.executable, "-c", _PROGRAM, "serve", *pool_options], stderr=subprocess.PIPE, text=True
     ) as process:
         try:
             assert process.stderr is not None
@@ -517,7 +517,7 @@ def test_serve_until_sigterm(partitions: Partitions, tmp_path: Path) -> None:
                 lines.append(json.loads(line))
                 if lines[-1].get("partition", "") is None:
                     break
-            second = _fabric("serve", *place)
+            second = _fabric("serve", *pool_options)
             assert second.returncode == 1
             assert "another controller" in second.stderr
             process.send_signal(signal.SIGTERM)

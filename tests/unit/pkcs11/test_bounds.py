@@ -30,13 +30,13 @@ def serve(tokens: PartitionTokens, tmp_path_factory: pytest.TempPathFactory) -> 
     with contextlib.ExitStack() as running:
 
         def start() -> Path:
-            place = tmp_path_factory.mktemp("s") / "s"
-            started = Server(tokens, place)  # type: ignore[arg-type]
+            socket_path = tmp_path_factory.mktemp("s") / "s"
+            started = Server(tokens, socket_path)  # type: ignore[arg-type]
             thread = threading.Thread(target=started.serve)
             thread.start()
             running.callback(thread.join, 60)
             running.callback(started.close)
-            return place
+            return socket_path
 
         yield start
 
@@ -59,13 +59,13 @@ def test_an_oversized_call_is_rejected_and_the_application_continues(
 def test_a_stalled_call_is_disconnected_but_an_idle_client_is_not(
     serve: Callable[[], Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    place = serve()
-    resting = SocketCaller(place)
+    socket_path = serve()
+    resting = SocketCaller(socket_path)
     monkeypatch.setattr(server, "SILENCE_SECONDS", 0.05)
     for data in (b"", b"\0\0\0", b"\0" + struct.pack(">III", 1, 0, 8) + b"half"):
         with socket.socket(socket.AF_UNIX) as broken:
             broken.settimeout(60)
-            broken.connect(str(place))
+            broken.connect(str(socket_path))
             with contextlib.suppress(BrokenPipeError, ConnectionResetError):
                 broken.sendall(data)
                 while broken.recv(100):
@@ -78,10 +78,10 @@ def test_an_application_over_the_limit_waits_for_a_free_slot(
     serve: Callable[[], Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server, "APPLICATIONS_MAX", 2)
-    place = serve()
-    first, second = SocketCaller(place), SocketCaller(place)
+    socket_path = serve()
+    first, second = SocketCaller(socket_path), SocketCaller(socket_path)
     with socket.socket(socket.AF_UNIX) as third, second.socket:
-        third.connect(str(place))
+        third.connect(str(socket_path))
         third.sendall(b"\0")
         third.settimeout(0.1)
         with pytest.raises(TimeoutError):

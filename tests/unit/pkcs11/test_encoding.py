@@ -161,8 +161,8 @@ def test_every_call_gets_a_response(
     """With unusual values or corrupted bytes. GENERAL_ERROR would indicate an unhandled exception."""
     call, values = sample
     data = bytearray(encode_request(call, values))
-    for place, value in flips:
-        data[place % len(data)] = value
+    for position, value in flips:
+        data[position % len(data)] = value
     response = handle_request(begun(tokens), SecretBytes(bytes(data)))
     (number,) = struct.unpack_from(">I", data)
     if number == BY_NAME["Initialize"].number:  # a wrong handshake is a general error

@@ -28,7 +28,7 @@ server.Server(None, Path(sys.argv[1]))
 
 
 @pytest.fixture
-def place(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def socket_path(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A socket whose server was killed."""
     path = tmp_path_factory.mktemp("s") / "s"
     with socket.socket(socket.AF_UNIX) as left:
@@ -47,7 +47,7 @@ def refused(path: Path) -> bool:
 
 
 def test_only_one_of_two_concurrently_started_servers_serves(
-    place: Path, monkeypatch: pytest.MonkeyPatch
+    socket_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The second starts just after the first has found the socket unused."""
     seconds: list[bool] = []
@@ -59,18 +59,18 @@ def test_only_one_of_two_concurrently_started_servers_serves(
         return found
 
     monkeypatch.setattr(server, "is_listening", responds_and_waits)
-    first = Server(TOKENS, place)
+    first = Server(TOKENS, socket_path)
     assert seconds == [True]
-    assert is_listening(place)
-    assert refused(place)
+    assert is_listening(socket_path)
+    assert refused(socket_path)
     first.close()
-    assert list(place.parent.iterdir()) == []
+    assert list(socket_path.parent.iterdir()) == []
 
 
-def test_a_server_killed_during_startup_does_not_block_the_next(place: Path) -> None:
+def test_a_server_killed_during_startup_does_not_block_the_next(socket_path: Path) -> None:
     killed = subprocess.run(
-        [sys.executable, "-c", KILLED_WHILE_IT_STARTS, str(place)], cwd=ROOT, timeout=300, check=False
+        [sys.executable, "-c", KILLED_WHILE_IT_STARTS, str(socket_path)], cwd=ROOT, timeout=300, check=False
     )
     assert killed.returncode == -signal.SIGKILL
-    Server(TOKENS, place).close()
-    assert list(place.parent.iterdir()) == []
+    Server(TOKENS, socket_path).close()
+    assert list(socket_path.parent.iterdir()) == []

@@ -40,9 +40,9 @@ class Reading:
 class Recorded(dict[str, Any]):
     """A JSON object that records which fields are read, whether or not they exist."""
 
-    def __init__(self, value: dict[str, Any], place: str, asked: set[str]) -> None:
-        super().__init__({name: recorded(one, f"{place}{name}.", asked) for name, one in value.items()})
-        self._place, self._asked = place, asked
+    def __init__(self, value: dict[str, Any], path: str, asked: set[str]) -> None:
+        super().__init__({name: recorded(one, f"{path}{name}.", asked) for name, one in value.items()})
+        self._place, self._asked = path, asked
 
     def get(self, name: str, default: Any = None) -> Any:
         self._asked.add(self._place + name)
@@ -57,23 +57,23 @@ class Recorded(dict[str, Any]):
         return super().__contains__(name)
 
 
-def recorded(value: Any, place: str, asked: set[str]) -> Any:
+def recorded(value: Any, path: str, asked: set[str]) -> Any:
     if isinstance(value, list):
-        return [recorded(one, place, asked) for one in value]
-    return Recorded(value, place, asked) if isinstance(value, dict) else value
+        return [recorded(one, path, asked) for one in value]
+    return Recorded(value, path, asked) if isinstance(value, dict) else value
 
 
-def described(schema: dict[str, Any], place: str = "") -> Iterator[str]:
+def described(schema: dict[str, Any], path: str = "") -> Iterator[str]:
     """Yield the fields of a schema, including nested ones; * matches any name."""
     if "$ref" in schema:
         schema = DOCUMENT["components"]["schemas"][schema["$ref"].rpartition("/")[2]]
     if "items" in schema:
-        yield from described(schema["items"], place)
+        yield from described(schema["items"], path)
     if isinstance(schema.get("additionalProperties"), dict):
-        yield f"{place}*"
+        yield f"{path}*"
     for name, member in schema.get("properties", {}).items():
-        yield place + name
-        yield from described(member, f"{place}{name}.")
+        yield path + name
+        yield from described(member, f"{path}{name}.")
 
 
 def read(route: Route, query: dict[str, str], body: Any) -> set[str]:

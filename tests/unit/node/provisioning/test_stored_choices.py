@@ -25,12 +25,12 @@ NEW = NewPool(attended=False, recoverable_days=90, etcd_binary="/usr/bin/etcd")
 @pytest.fixture(scope="module")
 def originals(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
     """Create a default pool, and one with an external store, issuer and firmware repository."""
-    place = tmp_path_factory.mktemp("stored")
-    provision(place / "default", NEW)
-    (place / "repository" / "metadata").mkdir(parents=True)
-    (place / "repository" / "metadata" / "1.root.json").write_text("{}")
-    provision(place / "others", with_other_choices(place / "repository"))
-    return {name: place / name for name in ("default", "others")}
+    directory = tmp_path_factory.mktemp("stored")
+    provision(directory / "default", NEW)
+    (directory / "repository" / "metadata").mkdir(parents=True)
+    (directory / "repository" / "metadata" / "1.root.json").write_text("{}")
+    provision(directory / "others", with_other_choices(directory / "repository"))
+    return {name: directory / name for name in ("default", "others")}
 
 
 def with_other_choices(repository: Path) -> NewPool:

@@ -128,8 +128,8 @@ def test_no_byte_of_a_proof_can_be_changed(
     def change(data: st.DataObject) -> None:
         proof = data.draw(st.sampled_from((inclusion, consistency)))
         content = bytearray(proof.render())
-        place = data.draw(st.integers(0, len(content) - 1))
-        content[place] ^= data.draw(st.integers(1, 255))
+        position = data.draw(st.integers(0, len(content) - 1))
+        content[position] ^= data.draw(st.integers(1, 255))
         try:
             changed = Proof.parse(bytes(content))
             cosigned = changed.verify(root)

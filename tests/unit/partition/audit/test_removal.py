@@ -85,8 +85,8 @@ def test_retention_removes_the_oldest_files(logs: ThreeLogs) -> None:
     _bound(logs)
     _fill(logs)
     logs.note(0)
-    kept = logs.kept[0]
-    assert kept.first_record > 0
+    boundary = logs.kept[0]
+    assert boundary.first_record > 0
     logs.note(0)
     # Removing them now would look like tampering if only this disk has the record of the removal.
     logs.checkpoint()
@@ -101,14 +101,14 @@ def test_retention_removes_the_oldest_files(logs: ThreeLogs) -> None:
     assert _first(logs) == 0
     logs.checkpoint()
     logs.note(0)
-    assert _first(logs) == kept.first_record
+    assert _first(logs) == boundary.first_record
     logs.checkpoint()
     _assert_verifies(logs)
     log = logs.trails[0].log
     assert sum(path.stat().st_size for path in files.list_files(log.directory, files.RECORDS)) < 14_000
     with pytest.raises(Forgotten):
         log.inclusion_proof(0, log.size)
-    assert log.inclusion_proof(kept.first_record, log.size)
+    assert log.inclusion_proof(boundary.first_record, log.size)
 
 
 def test_a_witness_that_was_away_for_longer_than_the_retention_cosigns_again(
@@ -206,8 +206,8 @@ def test_retention_keeps_logs_that_verify(logs: ThreeLogs) -> None:
     for _ in range(3):
         logs.note(0)
         logs.checkpoint()
-    kept, claimed = _first(logs, 0), logs.sequence
-    assert kept > 0
+    boundary, claimed = _first(logs, 0), logs.sequence
+    assert boundary > 0
     for index in (1, 2):
         _bound(logs, index)
     for _ in range(4):
@@ -216,7 +216,7 @@ def test_retention_keeps_logs_that_verify(logs: ThreeLogs) -> None:
             _fill(logs, index, rounds=3)
             logs.note(index)
             logs.checkpoint()
-    assert _first(logs, 0) == kept
+    assert _first(logs, 0) == boundary
     assert [log.sequences[0] > claimed for log in verify(logs.directory, logs.pool_id).logs[1:]] == [True] * 2
     logs.restart(0)
     logs.checkpoint()
@@ -281,24 +281,28 @@ def _cut_beginning(audit: Path, cut: int) -> int:
         for number, line in enumerate(lines)
         if b'"checkpoint":' in line
     ]
-    begin, kept = next((number, checkpoint) for number, checkpoint in notes if checkpoint.size >= cut)
+    begin, boundary = next((number, checkpoint) for number, checkpoint in notes if checkpoint.size >= cut)
     for path in files.list_files(audit, files.CHECKPOINTS):
         path.unlink()
     signers = [line for line in lines[:begin] if b'"signer"' in line]
     remaining = b"".join(line + b"\n" for line in (*signers, *lines[begin:]))
-    (audit / files.checkpoints_name(kept.number)).write_bytes(remaining)
-    return kept.number
+    (audit / files.checkpoints_name(boundary.number)).write_bytes(remaining)
+    return boundary.number
 
 
-def _retention_record(logs: ThreeLogs, kept: RetentionBoundary) -> bytes:
+def _retention_record(logs: ThreeLogs, boundary: RetentionBoundary) -> bytes:
     identity = logs.trails[0].identity
     return own_record(
-        "AuditRetention", identity, 0, firstRecord=kept.first_record, firstCheckpoint=kept.first_checkpoint
+        "AuditRetention",
+        identity,
+        0,
+        firstRecord=boundary.first_record,
+        firstCheckpoint=boundary.first_checkpoint,
     )
 
 
-def _note_record(logs: ThreeLogs, kept: RetentionBoundary) -> bytes:
-    operation = Operation("NoteCheckpoint", logs.trails[0].identity, kept_from=(kept,))
+def _note_record(logs: ThreeLogs, boundary: RetentionBoundary) -> bytes:
+    operation = Operation("NoteCheckpoint", logs.trails[0].identity, kept_from=(boundary,))
     return operation.record(logs.sequence + 1, 1)
 
 
@@ -317,9 +321,9 @@ def test_a_removal_that_was_forged_at_a_stopped_partition_is_detected(
         logs.trails[0].close()
         (path,) = files.list_files(audit, files.RECORDS)
         cut = len(path.read_bytes().splitlines()) - 1
-        kept = RetentionBoundary(logs.trails[0].log.log_id, cut, 4)
+        boundary = RetentionBoundary(logs.trails[0].log.log_id, cut, 4)
         with path.open("ab") as stream:
-            stream.write(claim(logs, kept) + b"\n")
+            stream.write(claim(logs, boundary) + b"\n")
         logs.trails[0] = logs._open(0)
         logs.read(0, 3)
         logs.mutate()
@@ -336,11 +340,11 @@ def test_a_removal_that_was_forged_at_a_stopped_partition_is_detected(
 def test_removal_without_a_checkpoint_is_not_accepted_as_retention(copied: Path, honest: Honest) -> None:
     """Anyone with an export can append to its logs and edit its metadata, but cannot sign."""
     cut = 20
-    kept_number = _cut_beginning(copied / "nodes/0/audit", cut)
+    first_retained = _cut_beginning(copied / "nodes/0/audit", cut)
     (path,) = files.list_files(copied / "nodes/0/audit", files.RECORDS)
-    kept = RetentionBoundary(files.read_header(path).log_id, cut, kept_number)
+    boundary = RetentionBoundary(files.read_header(path).log_id, cut, first_retained)
     sequence = 1 + verify(copied, honest.pool_id).logs[1].sequences[1]
-    operation = Operation("NoteCheckpoint", f"spiffe://{honest.pool_id}/partition/0", kept_from=(kept,))
+    operation = Operation("NoteCheckpoint", f"spiffe://{honest.pool_id}/partition/0", kept_from=(boundary,))
     (path,) = files.list_files(copied / "nodes/1/audit", files.RECORDS)
     with path.open("ab") as stream:
         stream.write(operation.record(sequence, 1) + b"\n")
@@ -357,7 +361,7 @@ def test_removal_without_a_checkpoint_is_not_accepted_as_retention(copied: Path,
     for anchors in ((), ((forged.text, "the pool's chain"),)):
         texts = _texts(verify(copied, honest.pool_id, anchors)).splitlines()
         assert f"0: records 0 to {cut - 1} were removed" in texts
-        assert f"0: checkpoints 1 to {kept_number - 1} were removed" in texts
+        assert f"0: checkpoints 1 to {first_retained - 1} were removed" in texts
 
 
 def test_only_anchors_that_were_compared_are_counted(logs: ThreeLogs) -> None:

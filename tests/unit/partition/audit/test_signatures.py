@@ -53,9 +53,9 @@ def _checkpoints(logs: ThreeLogs, index: int = 0) -> list[Checkpoint]:
 def _replace(logs: ThreeLogs, number: int, note: Note) -> None:
     """Replace a checkpoint of log 0 with another note, or append the note."""
     path, lines = _lines(logs, 0)
-    places = [place for place, line in enumerate(lines) if "checkpoint" in line]
-    if number <= len(places):
-        lines[places[number - 1]] = {"checkpoint": note.text}
+    positions = [position for position, line in enumerate(lines) if "checkpoint" in line]
+    if number <= len(positions):
+        lines[positions[number - 1]] = {"checkpoint": note.text}
     else:
         lines.append({"checkpoint": note.text})
     path.write_text("".join(json.dumps(line) + "\n" for line in lines))

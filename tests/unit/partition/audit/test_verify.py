@@ -54,9 +54,9 @@ def test_witnesses_detect_truncation_of_records_and_checkpoints(copied: Path, ho
     audit = copied / "nodes/0/audit"
     (checkpoints,) = audit.glob("checkpoints-*")
     lines = checkpoints.read_bytes().splitlines(keepends=True)
-    places = [number for number, line in enumerate(lines) if b'"checkpoint":' in line]
-    size = int(json.loads(lines[places[1]])["checkpoint"].split("\n")[1])
-    checkpoints.write_bytes(b"".join(lines[: places[2]]))
+    positions = [number for number, line in enumerate(lines) if b'"checkpoint":' in line]
+    size = int(json.loads(lines[positions[1]])["checkpoint"].split("\n")[1])
+    checkpoints.write_bytes(b"".join(lines[: positions[2]]))
     _change(_records(copied, 0), lambda records: records[: size + 1])
     report = verify(copied, honest.pool_id)
     assert "a checkpoint that partition 1 holds" in _texts(report)
@@ -133,13 +133,15 @@ def test_a_dropped_checkpoint_is_detected(copied: Path, honest: Honest, number: 
     (path,) = (copied / "nodes/0/audit").glob("checkpoints-*")
 
     def drop(lines: list[bytes]) -> list[bytes]:
-        places = [place for place, line in enumerate(lines) if b'"checkpoint":' in line]
-        dropped = json.loads(lines[places[number]])["checkpoint"].partition("number ")[2].partition("\n")[0]
+        positions = [position for position, line in enumerate(lines) if b'"checkpoint":' in line]
+        dropped = (
+            json.loads(lines[positions[number]])["checkpoint"].partition("number ")[2].partition("\n")[0]
+        )
         signed = b'"number":' + dropped.encode() + b"}"
         return [
             line
-            for place, line in enumerate(lines)
-            if place != places[number] and not (b'"cosignatures"' in line and signed in line)
+            for position, line in enumerate(lines)
+            if position != positions[number] and not (b'"cosignatures"' in line and signed in line)
         ]
 
     _change(path, drop)
@@ -311,12 +313,12 @@ def test_a_forged_checkpoint_is_detected(copied: Path, honest: Honest) -> None:
     (path,) = (copied / "nodes/0/audit").glob("checkpoints-*")
 
     def forge(lines: list[bytes]) -> list[bytes]:
-        place = max(place for place, line in enumerate(lines) if b'"checkpoint":' in line)
-        value = json.loads(lines[place])
+        position = max(position for position, line in enumerate(lines) if b'"checkpoint":' in line)
+        value = json.loads(lines[position])
         text = value["checkpoint"]
         size = text.split("\n")[1]
         value["checkpoint"] = text.replace(f"\n{size}\n", f"\n{int(size) - 1}\n", 1)
-        lines[place] = json.dumps(value).encode() + b"\n"
+        lines[position] = json.dumps(value).encode() + b"\n"
         return lines
 
     _change(path, forge)
@@ -361,14 +363,14 @@ def test_each_record_of_a_group_commit_is_compared(tmp_path: Path, number: int, 
     logs = ThreeLogs(tmp_path / "pool")
 
     def change(lines: list[bytes]) -> list[bytes]:
-        place = next(n for n, line in enumerate(lines) if b'"sequence":2,' in line) + number
-        line = lines[place]
+        position = next(n for n, line in enumerate(lines) if b'"sequence":2,' in line) + number
+        line = lines[position]
         rewritten = {
             "rewritten": [line.replace(b"client/", b"stranger/")],
             "dropped": [],
             "repeated": [line] * 2,
         }
-        return [*lines[:place], *rewritten[changed], *lines[place + 1 :]]
+        return [*lines[:position], *rewritten[changed], *lines[position + 1 :]]
 
     try:
         logs.checkpoint()

@@ -26,7 +26,7 @@ pytestmark = pytest.mark.slow
 POOL, ATTEMPT = "p" * 32, bytes(16)
 
 
-def made(officers: list[TestOfficer], pool_id: str = POOL) -> domain.NewDomain:
+def create_domain(officers: list[TestOfficer], pool_id: str = POOL) -> domain.NewDomain:
     return domain.create(pool_id, 1, [officer.certificate_der for officer in officers], 2)
 
 
@@ -50,8 +50,8 @@ def opened(
                 new.file, officer.key, ATTEMPT, begun.exchange_public_key, purpose, b""
             )
             submit = ceremony_pb2.SubmitCommand(submission=submission)
-            answer = child.ask(ceremony_pb2.CeremonyRequest(submit=submit)).submit
-    return answer
+            response = child.ask(ceremony_pb2.CeremonyRequest(submit=submit)).submit
+    return response
 
 
 @pytest.mark.parametrize("give_keys", [True, False], ids=["recovery", "verification"])
@@ -62,12 +62,12 @@ def test_keys_not_sealed_by_a_partition_are_rejected(
 
     If a partition adopted them as the pool's keys, the attacker could read every key created later.
     """
-    new = made(officers)
+    new = create_domain(officers)
     own = PoolKeys.generate(POOL, 1, SecretBytes(new.backup_private_key.reveal()))
     result = opened(officers, new, own, give_keys=give_keys)
     assert result.complete
     assert bool(result.pool_keys_secret) is give_keys
-    other = made(other_officers)
+    other = create_domain(other_officers)
     for backup_key in (os.urandom(32), other.backup_private_key.reveal()):
         forged = PoolKeys.generate(POOL, 1, SecretBytes(backup_key))
         with pytest.raises(CeremonyState, match="not sealed by a partition"):
@@ -84,7 +84,7 @@ def test_restore_blob_cannot_replace_the_announced_file(
     others = other_officers
     documents = []
     for people, pool_id in ((officers, POOL), (others, "q" * 32)):
-        new = made(people, pool_id)
+        new = create_domain(people, pool_id)
         certificates = [officer.certificate_der for officer in people]
         documents.append(azure_domain.make(new.core, new.file, certificates, 2))
     announced, other = documents

@@ -163,11 +163,11 @@ def test_use_of_disabled_and_expired_versions(operation: KeyOperation) -> None:
 
 def test_a_restart_needs_a_drained_partition_and_two_others() -> None:
     """G5: whatever the controller requests, two partitions keep serving. A restart changes no state."""
-    everybody = frozenset({0, 1, 2})
+    all_partitions = frozenset({0, 1, 2})
     state = MutableState()
     with pytest.raises(errors.NotDrained):
-        run(state, RestartPartition(0, everybody))
-    run(state, DrainPartition(0, everybody))
+        run(state, RestartPartition(0, all_partitions))
+    run(state, DrainPartition(0, all_partitions))
     before = state.pool()
     run(state, RestartPartition(0, frozenset({1, 2})))
     assert state.pool() == before
@@ -178,9 +178,9 @@ def test_a_restart_needs_a_drained_partition_and_two_others() -> None:
 
 def test_the_security_version_of_a_pool_only_rises() -> None:
     """G5: firmware below the version that all partitions ran is rejected, and the floor is stored."""
-    everybody = frozenset({0, 1, 2})
+    all_partitions = frozenset({0, 1, 2})
     state = MutableState()
-    run(state, DrainPartition(0, everybody))
+    run(state, DrainPartition(0, all_partitions))
     with pytest.raises(errors.NotDrained):
         run(state, ActivateFirmware(1, 1))
     for index, version in ((0, 3), (1, 2), (0, 3)):
@@ -200,20 +200,20 @@ def test_the_security_version_of_a_pool_only_rises() -> None:
 
 
 def test_the_housekeeping_role_is_held_by_one_and_falls_to_the_next() -> None:
-    everybody = frozenset({0, 1, 2})
+    all_partitions = frozenset({0, 1, 2})
     state = MutableState()
 
     def holder(serving: frozenset[int]) -> int | None:
         return membership.housekeeper(state.pool().housekeeper, serving)
 
-    assert [holder(everybody), holder(everybody - {0}), holder(frozenset())] == [0, 1, None]
-    run(state, RelinquishHousekeeping(1, everybody))
-    assert holder(everybody) == 0, "who does not hold it cannot hand it over"
-    run(state, RelinquishHousekeeping(0, everybody))
-    run(state, RelinquishHousekeeping(0, everybody))
-    assert holder(everybody) == 1, "a repeat changes nothing"
+    assert [holder(all_partitions), holder(all_partitions - {0}), holder(frozenset())] == [0, 1, None]
+    run(state, RelinquishHousekeeping(1, all_partitions))
+    assert holder(all_partitions) == 0, "who does not hold it cannot hand it over"
+    run(state, RelinquishHousekeeping(0, all_partitions))
+    run(state, RelinquishHousekeeping(0, all_partitions))
+    assert holder(all_partitions) == 1, "a repeat changes nothing"
     run(state, RelinquishHousekeeping(1, frozenset({0, 1})))
-    assert holder(everybody) == 0
+    assert holder(all_partitions) == 0
     with pytest.raises(errors.FloorOfTwo):
         run(state, RelinquishHousekeeping(0, frozenset({0})))
 
@@ -234,10 +234,10 @@ def test_the_boot_count_that_evidence_may_claim_only_rises() -> None:
 
 def test_only_a_dead_partition_is_replaced_and_retries_are_idempotent() -> None:
     """G5: two others must serve and the replaced one must not. The etcd member to remove is fixed once."""
-    everybody = frozenset({0, 1, 2})
+    all_partitions = frozenset({0, 1, 2})
     state = MutableState()
     with pytest.raises(errors.PartitionServes):
-        run(state, AdmitPartition(NOW, 2, 5, 77, everybody))
+        run(state, AdmitPartition(NOW, 2, 5, 77, all_partitions))
     with pytest.raises(errors.FloorOfTwo):
         run(state, AdmitPartition(NOW, 2, 5, 77, frozenset({0})))
     others = frozenset({0, 1})
@@ -246,7 +246,7 @@ def test_only_a_dead_partition_is_replaced_and_retries_are_idempotent() -> None:
     once = NOW + membership.ADMISSION_MS
     assert state.pool().admissions == {2: Admission(1, first, 77, made_up_ms=once)}
     with pytest.raises(errors.FloorOfTwo):
-        run(state, DrainPartition(1, everybody))  # even if the old one woke up and took a lease
+        run(state, DrainPartition(1, all_partitions))  # even if the old one woke up and took a lease
     for old in (4, 5, 1000):  # however often the old one was restarted
         with pytest.raises(errors.PartitionReplaced):
             run(state, ResumePartition(2, old))
@@ -300,12 +300,12 @@ def test_a_partition_is_replaced_four_times_at_once_and_then_once_an_hour() -> N
 def test_two_drains_cannot_both_win() -> None:
     """G5: the second drain sees the first, whatever both controllers believed."""
     state = MutableState()
-    everybody = frozenset({0, 1, 2})
-    run(state, DrainPartition(0, everybody))
+    all_partitions = frozenset({0, 1, 2})
+    run(state, DrainPartition(0, all_partitions))
     with pytest.raises(errors.FloorOfTwo):
-        run(state, DrainPartition(1, everybody))
+        run(state, DrainPartition(1, all_partitions))
     run(state, ResumePartition(0, 1))
-    run(state, DrainPartition(1, everybody))
+    run(state, DrainPartition(1, all_partitions))
 
 
 def test_request_ids_are_remembered_and_forgotten() -> None:

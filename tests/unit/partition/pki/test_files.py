@@ -108,7 +108,7 @@ def test_pfx_is_accepted_in_any_base64_variant(change: Callable[[str], str]) -> 
 
 @pytest.mark.parametrize("order", [(0, 1, 2), (2, 1, 0), (1, 2, 0), (2, 0, 1)])
 def test_a_chain_goes_from_the_leaf_to_the_root_unless_its_order_is_kept(order: tuple[int, ...]) -> None:
-    given_chain = tuple(CHAIN["EC"][place] for place in order)
+    given_chain = tuple(CHAIN["EC"][position] for position in order)
     for value in (as_pem(key(), given_chain).reveal().decode(), b64(as_pfx(key(), given_chain).reveal())):
         assert imported(value).chain == CHAIN["EC"]
         kept = imported(value, keep_order=True)

@@ -159,12 +159,12 @@ def test_paused_call_lets_another_one_run() -> None:
 def test_call_waiting_for_the_store_releases_its_slot() -> None:
     admission = CallQueues()
     bounds = BOUNDS[Load.OPERATION]
-    go_on, pausing = threading.Event(), threading.Semaphore(0)
+    proceed, pausing = threading.Event(), threading.Semaphore(0)
 
     def call() -> None:
         with admission.slot("slow", Load.OPERATION, Deadline.after(60)) as deadline, deadline.idle():
             pausing.release()
-            go_on.wait(60)
+            proceed.wait(60)
 
     callers = [threading.Thread(target=call) for _ in range(bounds.paused)]
     for caller in callers:
@@ -173,7 +173,7 @@ def test_call_waiting_for_the_store_releases_its_slot() -> None:
         assert pausing.acquire(timeout=60), "each found a place that was given away"
     with admission.slot("slow", Load.OPERATION, Deadline.after(60)):
         assert admission.counts(Load.OPERATION)[0] == 1
-    go_on.set()
+    proceed.set()
     for caller in callers:
         caller.join(60)
     assert admission.counts(Load.OPERATION)[:2] == (0, 0)
@@ -185,14 +185,14 @@ def test_call_waiting_for_the_store_releases_its_slot() -> None:
 def test_calls_queue_and_rejections_carry_a_retry_delay() -> None:
     admission = CallQueues()
     bounds = BOUNDS[Load.OPERATION]
-    go_on, running = threading.Event(), threading.Semaphore(0)
+    proceed, running = threading.Event(), threading.Semaphore(0)
     outcomes: list[str] = []
 
     def call() -> None:
         try:
             with admission.slot("greedy", Load.OPERATION, Deadline.after(60)):
                 running.release()
-                go_on.wait(60)
+                proceed.wait(60)
                 outcomes.append("done")
         except Overloaded as refused:
             assert limits.RETRY_SECONDS_MIN <= refused.retry_seconds <= limits.RETRY_SECONDS_MAX
@@ -209,7 +209,7 @@ def test_calls_queue_and_rejections_carry_a_retry_delay() -> None:
         assert admission.counts(Load.OPERATION)[0] == bounds.running_of_principal + 1
     with admission.slot("greedy", Load.CONTROL, Deadline.after(60)):
         pass  # health, status and ceremonies have a separate queue
-    go_on.set()
+    proceed.set()
     for caller in callers:
         caller.join(60)
     assert len(outcomes) == 100

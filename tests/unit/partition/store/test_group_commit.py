@@ -142,17 +142,17 @@ class Partitions:
             follower.start()
         until(lambda: all(replica.lease_remaining() for replica in self.replicas), 60, "three leases")
 
-    def write(self, places: Sequence[int], count: int) -> list[str]:
+    def write(self, indices: Sequence[int], count: int) -> list[str]:
         """Run one writer per given partition, each creating keys in sequence, and return all key names."""
         written: list[str] = []
 
-        def run(writer: int, place: int) -> None:
+        def run(writer: int, index: int) -> None:
             for number in range(count):
                 name = f"k-{writer}-{number}"
-                self.committers[place].submit(Mutation(create(name, 1)), Deadline.after(120))
+                self.committers[index].submit(Mutation(create(name, 1)), Deadline.after(120))
                 written.append(name)
 
-        writers = [threading.Thread(target=run, args=pair) for pair in enumerate(places)]
+        writers = [threading.Thread(target=run, args=pair) for pair in enumerate(indices)]
         for writer in writers:
             writer.start()
         for writer in writers:

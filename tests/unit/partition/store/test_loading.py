@@ -67,7 +67,7 @@ def entry_of(history: StoreHistory, sequence: int) -> bytes:
     return history.transactions[sequence - 1].puts[chain.log_key(sequence)]
 
 
-def place(history: StoreHistory, number: int) -> str:
+def slot_key(history: StoreHistory, number: int) -> str:
     return chain.record_key(history.new.opaque_id(object_name(oid(f"key-{number}"))))
 
 
@@ -245,7 +245,7 @@ def test_only_the_needed_log_slots_are_read(history: StoreHistory, monkeypatch: 
 
 def test_records_must_match_the_newest_sequence(history: StoreHistory) -> None:
     """G6: covers records that are rolled back, removed, re-added, swapped or moved to another key."""
-    first, second, third = (place(history, number) for number in (1, 2, 3))
+    first, second, third = (slot_key(history, number) for number in (1, 2, 3))
     old = history.transactions[1].puts[first]
     assert old != history.store[first]
     without = {name: value for name, value in history.store.items() if name != third}

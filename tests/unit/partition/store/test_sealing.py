@@ -52,7 +52,7 @@ def keys(secret: SecretBytes) -> PoolKeys:
 
 
 @dataclass(frozen=True)
-class Place:
+class Location:
     """A record's position, as given by its envelope and its key in the store."""
 
     opaque_id: bytes
@@ -62,7 +62,7 @@ class Place:
     epoch: int = 2
 
 
-HERE = Place(b"i" * 32)
+HERE = Location(b"i" * 32)
 ELSEWHERE = {
     "opaque id": replace(HERE, opaque_id=b"j" * 32),
     "a part of the opaque id": replace(HERE, opaque_id=b"i" * 31 + b"j"),
@@ -75,18 +75,18 @@ ELSEWHERE = {
 }
 
 
-def moved(value: bytes, place: Place) -> bytes:
+def moved(value: bytes, location: Location) -> bytes:
     """Return a sealed record whose envelope claims another position."""
     envelope = record_pb2.Envelope.FromString(value)
-    envelope.record_type = record_pb2.RecordType.ValueType(place.record_type)
-    envelope.sequence, envelope.previous_digest = place.sequence, place.previous_digest
-    envelope.epoch = place.epoch
+    envelope.record_type = record_pb2.RecordType.ValueType(location.record_type)
+    envelope.sequence, envelope.previous_digest = location.sequence, location.previous_digest
+    envelope.epoch = location.epoch
     return envelope.SerializeToString(deterministic=True)
 
 
-def seal(keys: PoolKeys, place: Place, body: bytes = BODY) -> bytes:
-    opaque_id, sequence, previous_digest = place.opaque_id, place.sequence, place.previous_digest
-    return seal_record(keys, place.epoch, place.record_type, opaque_id, sequence, previous_digest, body)
+def seal(keys: PoolKeys, location: Location, body: bytes = BODY) -> bytes:
+    opaque_id, sequence, previous_digest = location.opaque_id, location.sequence, location.previous_digest
+    return seal_record(keys, location.epoch, location.record_type, opaque_id, sequence, previous_digest, body)
 
 
 def test_a_record_opens_where_it_was_sealed(keys: PoolKeys) -> None:
@@ -96,11 +96,11 @@ def test_a_record_opens_where_it_was_sealed(keys: PoolKeys) -> None:
     assert open_record(keys, HERE.opaque_id, moved(value, HERE)) == (HERE.record_type, HERE.sequence, BODY)
 
 
-@pytest.mark.parametrize("place", ELSEWHERE.values(), ids=ELSEWHERE.keys())
-def test_a_record_does_not_open_elsewhere(keys: PoolKeys, place: Place) -> None:
+@pytest.mark.parametrize("location", ELSEWHERE.values(), ids=ELSEWHERE.keys())
+def test_a_record_does_not_open_elsewhere(keys: PoolKeys, location: Location) -> None:
     """G6: swapping, replaying, splicing and renaming are each detected."""
     with pytest.raises(Tampered):
-        open_record(keys, place.opaque_id, moved(seal(keys, HERE), place))
+        open_record(keys, location.opaque_id, moved(seal(keys, HERE), location))
 
 
 def test_a_record_does_not_open_in_another_pool(keys: PoolKeys, secret: SecretBytes) -> None:

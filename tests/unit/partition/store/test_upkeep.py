@@ -94,9 +94,9 @@ def pool(tmp_path_factory: pytest.TempPathFactory) -> tuple[StoreSettings, Ident
 
 @pytest.fixture
 def members(pool: tuple[StoreSettings, Identity]) -> Iterator[list[Member]]:
-    made = sorted((Member(pool[1]) for _ in range(3)), key=lambda member: member.endpoint)
-    yield made
-    for member in made:
+    members = sorted((Member(pool[1]) for _ in range(3)), key=lambda member: member.endpoint)
+    yield members
+    for member in members:
         member.stop()
 
 

@@ -222,18 +222,18 @@ def test_a_signed_transcript_that_contradicts_its_plan_is_rejected(
         verify(resigned(document, administrator.identity))
 
 
-@pytest.mark.parametrize("place", range(4))
+@pytest.mark.parametrize("position", range(4))
 @pytest.mark.parametrize(
     "change", [{"previous_digest": "0" * 64}, {"previous_digest": ""}, {"index": 9}], ids=str
 )
 def test_each_entry_names_the_one_before_it(
-    signed: bytes, administrator: Administrator, place: int, change: dict[str, Any]
+    signed: bytes, administrator: Administrator, position: int, change: dict[str, Any]
 ) -> None:
     """G7: including the final entry, with any signer, and with all other links intact."""
     document = json.loads(signed)
-    document["entries"][place].update(change)
-    chain(document, place + 2)
-    with pytest.raises(TranscriptRefused, match=f"entry {place + 1} does not follow"):
+    document["entries"][position].update(change)
+    chain(document, position + 2)
+    with pytest.raises(TranscriptRefused, match=f"entry {position + 1} does not follow"):
         verify(signed_as_it_is(document, administrator.identity))
 
 
@@ -316,13 +316,13 @@ def test_a_ceremony_that_did_not_complete_verifies_as_such(
         verify(too_short)
 
 
-def _failed_before(document: dict[str, Any], *places: int) -> dict[str, Any]:
+def _failed_before(document: dict[str, Any], *positions: int) -> dict[str, Any]:
     """Return a document in which the steps at these indexes failed before they succeeded."""
     changed: dict[str, Any] = json.loads(json.dumps(document))
     changed["answers"] = "terminal"
-    for place in sorted(places, reverse=True):
-        failed = {**changed["entries"][place], "result": "failed", "reason": "r", "exit_code": 9}
-        changed["entries"].insert(place, failed)
+    for position in sorted(positions, reverse=True):
+        failed = {**changed["entries"][position], "result": "failed", "reason": "r", "exit_code": 9}
+        changed["entries"].insert(position, failed)
     return changed
 
 

@@ -89,7 +89,7 @@ def test_key_properties_get_defaults_for_their_key_type(
 
 
 @pytest.mark.parametrize(
-    ("document", "place"),
+    ("document", "path"),
     [
         ([], ""),
         ({}, "x509_props.subject"),
@@ -124,10 +124,10 @@ def test_key_properties_get_defaults_for_their_key_type(
         ),
     ],
 )
-def test_error_names_the_invalid_field(document: Any, place: str) -> None:
+def test_error_names_the_invalid_field(document: Any, path: str) -> None:
     with pytest.raises(InvalidField) as refused:
         policies.of_document(document)
-    assert refused.value.metadata["field"] == (f"policy.{place}" if place else "policy")
+    assert refused.value.metadata["field"] == (f"policy.{path}" if path else "policy")
 
 
 def test_update_replaces_only_the_given_fields() -> None:

@@ -138,8 +138,8 @@ def test_a_restore_ends_with_one_set_of_keys_or_the_other(
 
 
 def _records(key_id: str, versions: int) -> list[ObjectRecord | ObjectVersion]:
-    record, made = key(key_id, versions)
-    return [record, *made]
+    record, created = key(key_id, versions)
+    return [record, *created]
 
 
 @given(
@@ -163,9 +163,9 @@ def test_any_order_of_commands_keeps_the_rules(orders: list[str]) -> None:
     furthest = RestorePhase.STAGING
     for order in orders:
         record = state.get(RESTORE)
-        under_way = isinstance(record, RestoreRecord) and not record.phase.over
-        restarted = order == "start" and not under_way
-        if under_way:
+        in_progress = isinstance(record, RestoreRecord) and not record.phase.over
+        restarted = order == "start" and not in_progress
+        if in_progress:
             for refused in (create("x"), DeleteKey(1, oid("old")), RestoreKey(*key("y"))):
                 with pytest.raises(RestoreState):
                     dispatch.apply(refused, Overlay(state))

@@ -57,7 +57,7 @@ ROOM = limits.OPERATIONS_PER_TRANSACTION_MAX - 6
 FAT = {f"{number:02d}" + "\U0001f600" * 254: "\U0001f511" * 256 for number in range(limits.TAGS_MAX)}
 
 
-def answer(number: int, size: int) -> RequestRecord:
+def request_record(number: int, size: int) -> RequestRecord:
     return RequestRecord(number.to_bytes(32, "big"), b"d" * 32, bytes(size), number)
 
 
@@ -71,7 +71,7 @@ def run(state: MutableState, command: Command) -> None:
     state.apply(dispatch.apply(command, Overlay(state)).changes)
 
 
-def kept(state: MutableState) -> list[RequestRecord]:
+def stored_requests(state: MutableState) -> list[RequestRecord]:
     return state.oldest_requests(limits.REQUESTS_MAX + 1)
 
 
@@ -85,26 +85,28 @@ def test_stored_responses_never_exceed_their_size_limit(seed: int, monkeypatch: 
     for _ in range(30):
         state = MutableState()
         fat = chosen.random()
-        answers = [
-            answer(number, chosen.randrange(50_000) if chosen.random() < fat else chosen.randrange(200))
+        records = [
+            request_record(
+                number, chosen.randrange(50_000) if chosen.random() < fat else chosen.randrange(200)
+            )
             for number in range(150)
         ]
         batch = chosen.randrange(1, 9)
-        for start in range(0, len(answers), batch):
+        for start in range(0, len(records), batch):
             overlay = Overlay(state)
-            for record in answers[start : start + batch]:
+            for record in records[start : start + batch]:
                 scratch = Overlay(overlay)
                 scratch.put(idempotency.remember(scratch, record, ROOM))
                 overlay.put(scratch.changes)
                 assert overlay.bytes_held("request") <= 500_000
             state.apply(overlay.changes)
-            left = kept(state)
+            left = stored_requests(state)
             assert state.bytes_held("request") == sum(map(stored_bytes, left))
-            assert left == answers[: start + batch][-len(left) :], "the oldest go, and no others"
-            before = answers[: start + batch][: -len(left)]
+            assert left == records[: start + batch][-len(left) :], "the oldest go, and no others"
+            before = records[: start + batch][: -len(left)]
             if before:
                 assert sum(map(stored_bytes, [*before[-1:], *left])) > 500_000 - batch * stored_bytes(
-                    answer(0, 50_000)
+                    request_record(0, 50_000)
                 ), "responses that fit are not evicted"
             for record in left:
                 assert (
@@ -119,10 +121,10 @@ def test_stored_responses_are_counted_within_a_batch(monkeypatch: pytest.MonkeyP
     for start in range(0, 40, 4):
         overlay = Overlay(state)
         for number in range(start, start + 4):
-            overlay.put(idempotency.remember(overlay, answer(number, 1), ROOM))
+            overlay.put(idempotency.remember(overlay, request_record(number, 1), ROOM))
         state.apply(overlay.changes)
         assert state.request_count() <= 10
-    assert [record.answered_ms for record in kept(state)] == list(range(30, 40))
+    assert [record.answered_ms for record in stored_requests(state)] == list(range(30, 40))
 
 
 def test_eviction_is_deferred_when_the_transaction_has_no_room(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -130,10 +132,10 @@ def test_eviction_is_deferred_when_the_transaction_has_no_room(monkeypatch: pyte
     monkeypatch.setattr(limits, "REQUESTS_BYTES_MAX", 200_000)
     state = MutableState()
     for number in range(200):
-        state.apply(idempotency.remember(state, answer(number, 1), ROOM))
+        state.apply(idempotency.remember(state, request_record(number, 1), ROOM))
     least = limits.OPERATIONS_PER_TRANSACTION_MAX - 3 - (limits.VERSIONS_PER_KEY_MAX + 1)
     for number in range(200, 300):
-        changes = idempotency.remember(state, answer(number, 48_000), least)
+        changes = idempotency.remember(state, request_record(number, 48_000), least)
         assert len(changes) <= 1 + least
         state.apply(changes)
         assert state.bytes_held("request") <= 4 * limits.REQUESTS_BYTES_MAX
@@ -162,7 +164,7 @@ def test_size_estimate_is_never_below_the_stored_size() -> None:
         )
 
     records: list[Record] = [
-        *(answer(1, size) for size in (0, 1, 200, 1_000, 3_500, 4_000, 9_000, 48_000)),
+        *(request_record(1, size) for size in (0, 1, 200, 1_000, 3_500, 4_000, 9_000, 48_000)),
         ObjectRecord(oid("k"), ("0" * 32,)),
         ObjectRecord(
             oid("k" * 127), tuple(f"{number:032x}" for number in range(limits.VERSIONS_PER_KEY_MAX))
@@ -226,7 +228,7 @@ def test_no_order_of_commands_stores_more_than_the_bound(seed: int, monkeypatch:
     monkeypatch.setattr(limits, "KEYS_BYTES_MAX", 30_000)
     chosen = random.Random(seed)
     refused = 0
-    for story in range(30):
+    for scenario in range(30):
         state = MutableState()
         for number in range(60):
             overlay = Overlay(state)
@@ -239,7 +241,7 @@ def test_no_order_of_commands_stores_more_than_the_bound(seed: int, monkeypatch:
                     DeleteKey(1, oid(key_id)),
                     PurgeDeletedKey(1, oid(key_id)),
                 ]
-                weights = (8, 4, 1, 1) if story % 2 else (1, 1, 1, 1)
+                weights = (8, 4, 1, 1) if scenario % 2 else (1, 1, 1, 1)
                 (command,) = chosen.choices(commands, weights)
                 try:
                     overlay.put(dispatch.apply(command, Overlay(overlay)).changes)
@@ -313,7 +315,7 @@ def test_compaction_is_due_after_enough_writes() -> None:
 
 def test_every_command_is_classified_as_growing_or_not() -> None:
     """A new command must be classified, so that it cannot fill the store unnoticed."""
-    goes_on = {
+    allowed = {
         "DeleteKey", "PurgeDeletedKey", "PurgeDueKey", "DeleteRoleDefinition", "DeleteRoleAssignment",
         "DrainPartition", "ResumePartition", "RestartPartition", "RelinquishHousekeeping", "AdmitPartition",
         "CompleteAdmission", "ActivateFirmware", "ReportSecurityVersion", "ReplaceSecurityDomain",
@@ -322,15 +324,15 @@ def test_every_command_is_classified_as_growing_or_not() -> None:
         "AdvanceClock", "ClearFaults", "DrawFault", "ResetParts", "SetPaymentRecord",
     }  # fmt: skip
     growing = {command.__name__ for command in store_space.GROWING_COMMANDS}
-    assert not growing & goes_on
-    assert growing | goes_on == {command.__name__ for command in typing.get_args(Command)}
+    assert not growing & allowed
+    assert growing | allowed == {command.__name__ for command in typing.get_args(Command)}
 
 
-def _kept(command: Command, answer: bytes, request_key: bytes, time_ms: int) -> Mutation:
+def _kept(command: Command, response: bytes, request_key: bytes, time_ms: int) -> Mutation:
     """Return a mutation with a request ID and the response to store for it."""
     return Mutation(
         command,
-        encode_reply=lambda _: answer,
+        encode_reply=lambda _: response,
         request_key=request_key,
         request_digest=b"digest",
         time_ms=time_ms,
@@ -386,10 +388,10 @@ def test_evictions_for_a_large_response_fit_in_one_transaction(monkeypatch: pyte
     try:
         run(ReplicaState(replica), create("a"))
         for number in range(904):
-            octets = bytes(100 if number < 900 else 300_000)
+            data = bytes(100 if number < 900 else 300_000)
             command = UpdateKeyVersion(1, oid("a"), tags={"n": str(number)})
             request = number.to_bytes(2, "big")
-            mutation = _kept(command, octets, request, number)
+            mutation = _kept(command, data, request, number)
             submission = _Submission(mutation, Operation("KeyUpdate", "spiffe://pool/client/one"))
             accepted, _, changes = committer._decide([submission], replica.snapshot, leased=True)
             assert accepted
