@@ -1,4 +1,8 @@
-"""Call deadlines. A deadline also carries the call's concurrency slot, which it releases while blocked."""
+"""Deadlines for calls.
+
+A deadline also refers to the call's slot under the concurrency limit, so that the call can release the slot
+while it waits.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,7 @@ class WouldBlock(Exception):
 
 
 class Slot(Protocol):
-    """A running call's place under the concurrency limit of a request queue. Neither method blocks."""
+    """One of the limited slots in which a request queue runs calls concurrently. Neither method blocks."""
 
     def pause(self) -> None:
         """Release the concurrency slot so that another call can run while this one is blocked."""
@@ -35,8 +39,11 @@ class Deadline(NamedTuple):
     inline: bool = False
     """Whether the call runs on a thread that must not block, such as the one that reads all connections."""
     alone: bool = False
-    """Whether no other request needs that thread, so a millisecond of work is cheaper inline than
-    offloaded."""
+    """Whether no other request is waiting for that thread.
+
+    If so, a call may do about a millisecond of work there, which costs less than moving it to a worker
+    thread.
+    """
 
     @classmethod
     def after(cls, seconds: float) -> Self:

@@ -53,5 +53,5 @@ def encode_faults(record: FaultsRecord) -> record_pb2.FaultsRecord:
 
 
 def decode_faults(message: record_pb2.FaultsRecord) -> FaultsRecord:
-    """Return the faults in their stored form."""
+    """Convert a pool's injected faults from their stored protobuf form."""
     return FaultsRecord(tuple(map(decode_fault, message.faults)), message.last_id)

@@ -54,7 +54,7 @@ class Ceremony:
     expires_at_ms: int
     evidence: evidence_pb2.Evidence | None
     file: bytes
-    """The security domain file whose officers must submit shares now."""
+    """The security domain file whose officers are expected to submit their shares in the current phase."""
     accepted: int
     required: int
     accepted_officers: tuple[str, ...]
@@ -69,7 +69,7 @@ class Ceremony:
     new_file: bool = False
     """Whether this ceremony created ``file``. If not, it is the domain's existing file."""
     new_pool: bool = False
-    """Whether a recovery brings the domain into a new pool; else it unlocks a locked one."""
+    """True if the recovery restores the domain into a new pool; false if it unlocks a locked pool."""
 
 
 @dataclass(slots=True)

@@ -114,7 +114,10 @@ class _Ceremony:
             )
 
     def _signed_purpose(self) -> tuple[str, bytes]:
-        """Return the ceremony purpose that officers must have signed, and a digest of any new officers."""
+        """Return the purpose that the officers' submissions must be signed for, and the signed detail.
+
+        In a share rotation, the detail is a digest of the new officers and quorum. Otherwise it is empty.
+        """
         if self.new_thumbprints:
             return SHARE_ROTATION, officers_digest(self.new_thumbprints, self._open.new_required)
         return (RECOVERY if self._open.give_keys else VERIFICATION), b""
@@ -205,7 +208,7 @@ class _Ceremony:
         return recovery
 
     def _split_among_new_officers(self, opened: Recovery, officer: str) -> ceremony_pb2.SubmitResult:
-        """Split the secret among the new officers, once ``officer`` has completed the old quorum."""
+        """Split the secret among the new officers. ``officer`` submitted the last share of the old quorum."""
         certificates, required = self._new_officers, self._open.new_required
         self.file, self._recovery = opened.next_phase(certificates, required)
         self.azure_file = azure_domain.make(opened.opened(), self.file, certificates, required)

@@ -40,7 +40,7 @@ _WITHOUT_PROOFS = "download without proofs"
 
 
 class UnverifiedDownload:
-    """Handles Azure-style security domain downloads, in which officers do not prove they hold their shares.
+    """Handles Azure-style security domain downloads, which need no proof that officers hold their shares.
 
     Each partition has one instance. Thread-safe.
     """
@@ -201,7 +201,7 @@ class UnverifiedDownload:
 
 
 def _missing_keys_error(status: Status) -> MHSMError:
-    """Return the error for a partition that lacks the keys and so cannot show or confirm a download.
+    """Return the error for a download request that reaches a partition without the pool's keys.
 
     The stored header cannot be trusted without the keys. An attacker who controls the store could have
     planted their own domain, and the administrator would then unlock the pool with it (guarantee G4, quorum).

@@ -87,7 +87,7 @@ class RecoverDeletedKey:
 
 @dataclass(frozen=True, slots=True)
 class PurgeDeletedKey:
-    """Purges a soft-deleted key. Its timestamp comes from the clocks of a majority of the partitions."""
+    """Purges a soft-deleted key. ``time_ms`` is a time that a majority of the partitions agrees on."""
 
     time_ms: int
     object_id: ObjectId
@@ -307,7 +307,7 @@ class CreateRoleAssignment:
 
     assignment: RoleAssignment
     upsert: bool = False
-    """Whether to update the assignment of the same name, principal, role and scope, as a PUT does."""
+    """Whether an existing assignment with the same name, principal, role and scope is updated (a PUT)."""
     initial: frozenset[tuple[str, str]] = frozenset()
     """The principal and role of each assignment that the pool's activation created at "/"."""
     remove_condition: bool = False
@@ -324,7 +324,11 @@ class DeleteRoleAssignment:
 
 @dataclass(frozen=True, slots=True)
 class SetPaymentRecord:
-    """Replaces the state of the Payment HSM. The transaction's read set must contain the previous record."""
+    """Replaces the stored state of the Payment HSM.
+
+    The command does not check for concurrent changes, so the caller must put the previous record in the
+    transaction's read set.
+    """
 
     record: PaymentRecord
 
@@ -359,7 +363,7 @@ class ClearFaults:
 
 @dataclass(frozen=True, slots=True)
 class DrawFault:
-    """Counts a request against the injected faults, and decides which one it gets."""
+    """Decides which injected fault, if any, applies to a request, and updates the faults' counters."""
 
     operation: str
     """The request's name in the audit log."""
@@ -370,38 +374,49 @@ class DrawFault:
 
 @dataclass(frozen=True, slots=True)
 class Seeded:
-    """A part of a testing pool's state to copy into its baseline, or with ``drop`` to remove from it."""
+    """A vault, object or principal to save in the baseline, the state that a reset of a test pool restores.
+
+    If ``drop`` is true, it is removed from the baseline instead.
+    """
 
     part: RecordName
     grants: frozenset[tuple[str, str]] = frozenset()
     """For a principal: the role definition id and lowercase scope of each assignment to copy."""
     only_these: bool = False
-    """Whether those replace the principal's earlier seeded assignments."""
+    """Whether the assignments in ``grants`` replace those saved for the principal earlier, or are added."""
     drop: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class SaveBaseline:
-    """Changes some parts of the state that a reset returns to."""
+    """Saves or removes items in the baseline, the state that a reset of a testing pool restores."""
 
     items: tuple[Seeded, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class ResetParts:
-    """Returns some parts of a testing pool's state to the baseline."""
+    """Restores some vaults, objects or principals of a testing pool to their saved state, the baseline."""
 
     parts: tuple[RecordName, ...]
     initial: tuple[RoleAssignment, ...]
-    """The assignments of a new pool. Each has a new name, which is used if it no longer exists."""
+    """The role assignments that a newly activated pool has.
+
+    Each has a newly generated name, which is used only if the assignment was deleted and must be created
+    again.
+    """
     caller: tuple[str, ...]
-    """The caller's principals, which keep the assignments that allow the reset."""
+    """The caller and the caller's groups. The reset does not remove the roles that authorize it."""
     clock_offset_ms: int
 
 
 @dataclass(frozen=True, slots=True)
 class ChangeExternalKeyManager:
-    """Creates the external key manager connection or, with ``must_exist``, replaces or deletes it."""
+    """Creates, replaces or deletes the connection to the external key manager.
+
+    If ``must_exist`` is false, the connection is created. Otherwise it is replaced, or deleted if
+    ``connection`` is None.
+    """
 
     connection: ExternalKeyManagerRecord | None
     must_exist: bool
@@ -457,7 +472,7 @@ class RecoverDeletedVault:
 
 @dataclass(frozen=True, slots=True)
 class PurgeDeletedVault:
-    """Starts purging a soft-deleted vault. Its timestamp comes from a majority of the partitions' clocks."""
+    """Starts purging a soft-deleted vault. ``time_ms`` is a time that most partitions' clocks agree on."""
 
     time_ms: int
     name: str
@@ -478,7 +493,10 @@ class StoreCertificate:
     versions: tuple[ObjectVersion, ...]
     """The certificate version, followed by its key and secret versions if it has been issued."""
     certificate: CertificateRecord
-    """The new policy and operation. A pending operation is completed if this has the same request id."""
+    """The certificate's new policy and operation.
+
+    If a pending operation has the same request id as this one, the command completes that operation.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -504,9 +522,9 @@ class SetIssuer:
     """Azure's JSON of the issuer; omitted fields keep their values."""
     must_exist: bool = False
     replace: bool = False
-    """Whether the stored fields are discarded first."""
+    """Whether ``fields`` replaces the stored issuer instead of being merged into it."""
     default_provider: str = ""
-    """The provider of a new issuer whose fields name none."""
+    """The provider to use for a new issuer if ``fields`` does not specify one."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,7 +23,10 @@ def find_stored_request(view: View, request_key: bytes, request_digest: bytes) -
 
 
 _EXPIRED_EVICTIONS_MAX = 2
-"""Maximum expired responses that one write evicts. It adds only one, so the backlog shrinks."""
+"""The maximum number of expired responses that one write evicts.
+
+A write stores only one new response, so a backlog of expired ones shrinks over time.
+"""
 
 
 def remember(view: View, record: RequestRecord, room: int) -> Changes:

@@ -79,7 +79,7 @@ class CertificateRecord:
     """The policy and latest operation of a certificate, shared by all its versions."""
 
     policy: str
-    """Azure's JSON with defaults applied (certificate_policy.py). It governs the next version.
+    """The policy for the next version, as Azure's JSON with defaults applied (certificate_policy.py).
 
     It is parsed on use: parsing costs several times as much as decoding the record, and a stricter parser in
     a later release must not make a stored record unreadable.
@@ -142,7 +142,7 @@ class KeyPayload:
     software: bool = False
     """Whether a vault key was requested without -HSM. This affects its reported type, not its storage."""
     keep_order: bool = False
-    """For a certificate's key: a stored copy of the certificate's value."""
+    """If the key belongs to a certificate, a copy of :attr:`CertificatePayload.keep_order`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,7 +152,7 @@ class SecretPayload:
     content_type: str = ""
     origin: KeyOrigin = KeyOrigin.IMPORTED
     keep_order: bool = False
-    """For a certificate's secret, ``origin`` and ``keep_order`` are stored copies of the certificate's."""
+    """If the secret belongs to a certificate, ``origin`` and ``keep_order`` are copied from its payload."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -324,15 +324,15 @@ class Admission:
     """The pool's approval for a new partition to replace a dead one."""
 
     number: int
-    """Counts the admissions of this partition, from 1."""
+    """How many replacements of this partition have been approved, including this one."""
     incarnation: int
-    """The lowest incarnation that may start without a state file."""
+    """The lowest boot count at which the replacement partition may start with an empty data directory."""
     member_id: int
     """The etcd member to remove; 0 for none."""
     ready: bool = False
     """Whether the etcd membership has been updated, so the new partition may start."""
     made_up_ms: int = 0
-    """When the replacement rate limit is fully replenished, in Unix milliseconds of pool time."""
+    """When the rate limit on replacements will allow a full burst again, in Unix milliseconds."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -353,13 +353,13 @@ class PoolRecord:
     epoch: int = 1
     """The version of the key-encryption key that encrypts new records."""
     next_epoch: int = 0
-    """The latest epoch that is proposed but not yet active; 0 for none."""
+    """The version of the key-encryption key that is proposed but not yet active; 0 for none."""
     holders: frozenset[int] = field(default_factory=frozenset)
-    """The partitions that hold the key of ``next_epoch``."""
+    """The partitions that have reported receiving the proposed key-encryption key, ``next_epoch``."""
     housekeeper: int = 0
-    """The preferred partition for housekeeping."""
+    """The partition that should run pool-wide background jobs, such as purges, whenever it is serving."""
     admissions: Mapping[int, Admission] = field(default_factory=dict)
-    """The newest admission of each partition that had one."""
+    """The latest approved replacement of each partition that has been replaced, by partition index."""
     security_versions: Mapping[int, int] = field(default_factory=dict)
     """Security version of the firmware that each partition reported."""
     security_version_floor: int = 0
@@ -371,11 +371,14 @@ class PoolRecord:
     versions_per_key_max: int = 0
     """Maximum number of versions per key; 0 means VERSIONS_PER_KEY_MAX."""
     key_management_through_arm: bool = False
-    """A setting that Azure's clients read and write. The partition itself has no Resource Manager."""
+    """Whether keys may be managed through Azure Resource Manager.
+
+    The value is stored for Azure's clients. The partition itself has no Resource Manager API.
+    """
     testing: bool = False
     """Whether the pool offers the test controls. It is set at activation and never changes."""
     clock_offset_ms: int = 0
-    """How far the object clock is ahead of real time."""
+    """How far a test has advanced the clock that keys, secrets, certificates and vaults use."""
 
     @property
     def retention(self) -> Retention:
@@ -385,9 +388,10 @@ class PoolRecord:
 
 @dataclass(frozen=True, slots=True)
 class AccessPolicy:
-    """What one principal may do in a vault that has access policies, such as "secrets/get".
+    """A vault access policy: one principal's permissions, such as "secrets/get".
 
-    A vault can have several policies for a principal, and permissions in any letter case after the slash.
+    A vault can have several policies for one principal. The part of a permission after the slash is
+    case-insensitive.
     """
 
     principal_id: str
@@ -481,11 +485,11 @@ class RoleAssignment:
     scope: str
     description: str = ""
     principal_type: str = ""
-    """As the client stated it, such as "Group". It does not affect access."""
+    """The principal's type as the client sent it, such as "Group". It does not affect access."""
     implicit: bool | None = None
-    """Whether the pool granted it without a request for it; None if that was not recorded."""
+    """Whether the pool created the assignment automatically; None if an older release did not record this."""
     condition: str = ""
-    """Restricts the role to some secrets, as the client wrote it; see ``core/access/conditions.py``."""
+    """The condition (Azure ABAC) that restricts the role to some secrets; see core/access/conditions.py."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -511,7 +515,8 @@ class RoleDefinitionRecord:
 class RolesRecord:
     """A counter that every RBAC change increments.
 
-    Role listings and error responses read this record, so they wait for any RBAC change that is pending.
+    Role listings and RBAC error responses read this record. As a result, they wait until every serving
+    partition has applied the latest RBAC change.
     """
 
     changes: int
@@ -549,7 +554,10 @@ Restorable = ObjectRecord | ObjectVersion | AccessRecord | PaymentRecord
 
 @dataclass(frozen=True, slots=True)
 class BaselineRecord:
-    """The seeded state of one vault, object or principal of a testing pool; see core/testing/baseline.py."""
+    """The saved records of one vault, object or principal, which a reset of a testing pool restores.
+
+    See core/testing/baseline.py.
+    """
 
     part: tuple[str, ...]
     records: tuple[Restorable, ...]
@@ -624,7 +632,7 @@ def vault_name(vault: str) -> RecordName:
 
 
 def baseline_name(part: RecordName) -> RecordName:
-    """Return the record name of a part's seeded state."""
+    """Return the name of the record that holds the saved baseline of a vault, object or principal."""
     return (BASELINE, *part)
 
 

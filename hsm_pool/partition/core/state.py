@@ -72,7 +72,7 @@ class View(Protocol):
 class LazyRecords(Protocol):
     """An immutable set of records that were loaded from etcd and are decrypted only on first access.
 
-    They are older than all other records of the state that contains them.
+    These records are older than every other record in the :class:`State` that contains this set.
     """
 
     def get(self, name: RecordName) -> Record | None:
@@ -121,7 +121,7 @@ class State:
 
     @property
     def lazy(self) -> LazyRecords | None:
-        """The records that were loaded encrypted and have not changed since."""
+        """The unchanged records that were loaded from etcd and are decrypted only on first access."""
         return self._lazy
 
     def get(self, name: RecordName) -> Record | None:
@@ -252,7 +252,7 @@ class Overlay:
         self._key_counts: defaultdict[str, int] = defaultdict(int)
         """The net change in the number of objects, by vault."""
         self._objects: dict[ObjectId, ObjectId] = {}
-        """The folded id of each object that was created, changed or removed."""
+        """The lowercase id of each object that was created, changed or removed."""
         self.reads: set[RecordName] = set()
 
     @property
@@ -287,12 +287,12 @@ class Overlay:
         return self._base.bytes_held(*kinds) + sum(self._bytes[kind] for kind in kinds)
 
     def object_ids(self, count: int) -> list[ObjectId]:
-        """Return up to count ids of keys that the overlay has not changed, in order."""
+        """Return up to ``count`` object ids in order, omitting objects that have uncommitted changes."""
         known = self._base.object_ids(count + len(self._changes))
         return [object_id for object_id in known if object_id not in self._objects][:count]
 
     def object_ids_of_vault(self, vault: str, count: int) -> list[ObjectId]:
-        """Return up to count ids of a vault's objects that the overlay has not changed."""
+        """Return up to ``count`` ids of a vault's objects, omitting those that have uncommitted changes."""
         known = self._base.object_ids_of_vault(vault, count + len(self._changes))
         return [object_id for object_id in known if object_id not in self._objects][:count]
 

@@ -32,7 +32,10 @@ class Activation:
         self._lifecycle = lifecycle
 
     def activated_by(self, request_digest: bytes) -> PoolHeader | None:
-        """Return the pool's header if this request activated the pool, or None if it is not activated.
+        """Detect a retry of the request that activated the pool.
+
+        Return the pool's header if the request with this digest activated the pool, or None if the pool is
+        not activated yet.
 
         Raises:
             AlreadyActivated: A different request activated the pool.

@@ -36,9 +36,16 @@ _log = structlog.get_logger()
 SERVED_SECONDS = 10.0
 """How long a new image must serve before it is confirmed and can no longer be rolled back."""
 _REFRESH_SECONDS = 1.0
-"""The timeout for a refresh. It is short because a peer is waiting for the keys; the peer will retry."""
+"""The timeout for reloading the list of published images.
+
+It is short because a peer's request for the pool's keys waits meanwhile. After a timeout, the peer retries.
+"""
 _FETCH_SECONDS = 6.0
-"""The timeout for a fetch. Added to the wait for a previous read, it fits the controller's 10 s deadline."""
+"""The timeout for fetching an image.
+
+This timeout plus the wait for an earlier repository read must stay below the fabric controller's 10 s
+deadline.
+"""
 _PREVIOUS_READ_SECONDS = 2.0
 _BELOW_FLOOR = "this partition runs firmware below the pool's security version"
 
@@ -242,7 +249,9 @@ class PartitionFirmware:
                 self._written_floor = floor
 
     def report(self, pool: PoolRecord) -> ReportSecurityVersion | None:
-        """Adopt the pool's minimum security version; return a command that reports ours, if one is needed.
+        """Return a command that records this partition's security version, or None if none is needed.
+
+        This also adopts the pool's minimum security version, as :meth:`take_floor` does.
 
         A new image that can still be rolled back is not reported, because the pool's minimum could then rise
         above the image that the rollback would restore.

@@ -24,7 +24,10 @@ from hsm_pool.partition.store.state_file import StateDirectory
 _POLL_SECONDS = 0.3
 _NEW_POOL_POLL_SECONDS = 0.04
 _NEW_POOL_POLLS = 50
-"""How many polls use the short interval: ``mhsm up --activate`` activates a pool as soon as it starts."""
+"""How many polls of a new pool use the short interval.
+
+Polling is faster at first because ``mhsm up --activate`` activates a pool as soon as it starts.
+"""
 _HEALING_SECONDS = 2.0
 """How long to retry an unresponsive peer before reporting LOCKED. Retries continue after that."""
 

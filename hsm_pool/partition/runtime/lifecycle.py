@@ -79,7 +79,11 @@ class Lifecycle:
         self._create_runtime = create_runtime
         self._status = Status()
         self._quarantine: Quarantined | None = None
-        """Set once, by any thread. Readers apply it themselves, so a busy lifecycle cannot delay it."""
+        """The quarantine, if any. Any thread may set it, but only once.
+
+        The ``status`` property applies it on every read, so it takes effect even while the lifecycle thread
+        is busy.
+        """
         self._queue: deque[_Request] = deque()
         self._changed = threading.Condition()
         """Guards the queue. Notified when a request is queued or handled."""

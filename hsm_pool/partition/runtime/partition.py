@@ -195,7 +195,7 @@ class Partition:
             self.quarantine(error.message)
 
     def _report_firmware(self, pool: PoolRecord, *, serves: bool) -> ReportSecurityVersion | None:
-        """Return a command that reports the firmware's security version, if the pool needs one.
+        """Return a command that records the firmware's security version in the pool, or None if not needed.
 
         The partition is quarantined if that version is below the pool's minimum.
         """

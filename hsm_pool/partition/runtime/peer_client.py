@@ -33,7 +33,7 @@ class PeerHealing:
         self._tls_key = certificate_key(Path(settings.peer_plane.certificate_file).read_bytes())
         self._settings = settings
         self.on_refused: Callable[[int], None] = lambda _: None
-        """Called with a peer's firmware version when its evidence, or this partition's, was refused."""
+        """Called with a peer's firmware version if either side rejects the other's attestation evidence."""
 
     def __call__(self, attester: Attester, verifier: Verifier, epoch: int = 0) -> PoolKeys | None:
         """Return the pool's keys from the first peer that has them, or None if no peer does.

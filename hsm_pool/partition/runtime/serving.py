@@ -84,7 +84,10 @@ class Serving:
         return self.replica.snapshot.keys
 
     def now_ms(self) -> int:
-        """Return the timestamp for a change to an object: real time plus the object clock's offset."""
+        """Return the current time for keys, secrets and certificates, in Unix milliseconds.
+
+        This is the real time, plus any offset by which a test has advanced the pool's clock.
+        """
         return self.real_time_ms() + self.replica.clock_offset_ms
 
     def real_time_ms(self) -> int:

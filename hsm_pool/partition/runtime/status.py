@@ -48,17 +48,20 @@ class Status:
     """An immutable snapshot of a partition's lifecycle state. Callers must not modify its ``header``."""
 
     phase: PartitionState = PartitionState.STARTING
-    """The state without regard to a drain or an unconfirmed download; see :attr:`state`."""
+    """The lifecycle phase. Unlike :attr:`state`, it stays SERVING during a drain or unconfirmed download."""
     detail: str = ""
     locked_cause: Cause | None = None
     header: PoolHeader | None = None
     """The pool header. It is verified once the replica has loaded it, and unverified before that."""
     runtime: Serving | None = None
-    """Set once, when the keys arrive. Use :meth:`holding_keys`, which respects a quarantine."""
+    """The components that serve requests. They are created once, when the partition gets the pool's keys.
+
+    Use :meth:`holding_keys` instead of this field, because it returns None if the partition is quarantined.
+    """
     recovery_path: str = ""
     """Where the keys came from: "activation", "peer", "seal" or "quorum"."""
     seal_failure: str = ""
-    """Why the platform seal lacks keys that are in the keyring; "" if it is up to date."""
+    """The reason why the last write of the sealed key file failed; "" if the file is up to date."""
     healing_since: float | None = None
     """When the first search for the keys failed, on the boot clock."""
 
@@ -162,7 +165,7 @@ class KeysNotFound:
     cause: Cause
     at: float
     grace_seconds: float
-    """How long after the first failed search this result makes the partition LOCKED."""
+    """The partition becomes LOCKED if at least this many seconds have passed since the first failure."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,7 +23,7 @@ from hsm_pool.partition.store.snapshot import Snapshot
 
 
 class Applied(Leases):
-    """The applied records and the current position in the hash chain."""
+    """The replica layer that verifies etcd revisions and applies them to the in-memory records."""
 
     def __init__(self, keys: PoolKeys, index: int, incarnation: int) -> None:
         super().__init__(keys, index, incarnation)
@@ -33,7 +33,7 @@ class Applied(Leases):
         self.on_removed: Callable[[RecordName], None] = lambda _: None
         self.on_header: Callable[[bytes], None] = lambda _: None
         self.on_loaded: Callable[[PoolRecord], None] = lambda _: None
-        """Called with the loaded pool record, before any loaded data is served."""
+        """Called with the pool-wide settings after a full load from etcd, before its data is served."""
 
     def add_keys(self, keys: PoolKeys) -> None:
         """Add pool keys to the keyring, and publish a new snapshot with it.
@@ -100,7 +100,7 @@ class Applied(Leases):
         self.on_applied()
 
     def _check_first_start(self, values: Mapping[str, bytes], pool: PoolRecord) -> None:
-        """Allow a start without a state file only if this partition is new or an approved replacement.
+        """Reject a start without a local state file, unless the partition is new or an approved replacement.
 
         A partition saves its position in the hash chain to that file before its first lease renewal. If etcd
         has a renewal from it but no position is saved, its disk was lost or replaced, and it can no longer

@@ -123,7 +123,7 @@ def value_digest(value: bytes) -> bytes:
 
 
 def genesis_digest(pool_id: str) -> bytes:
-    """Return the value that the first log entry uses in place of the previous entry's digest."""
+    """Return the initial digest of the hash chain, which the first log entry refers to as its predecessor."""
     return hashlib.sha256(_GENESIS_LABEL + b"\x00" + pool_id.encode()).digest()
 
 

@@ -1,8 +1,8 @@
 """Converts core records to and from their stored protobuf form.
 
-The stored format predates secrets and certificates, so every object is stored as a key. The kind is part of
-the id, a secret has the fields of a zero-bit OCT key, and a certificate version is pending if it has no
-expiry.
+The stored format predates secrets and certificates, so every object is stored as a key. The object's kind is
+encoded in its id. A secret is stored with the fields of a zero-bit OCT key. A pending certificate version is
+recognized by having no expiry.
 """
 
 from __future__ import annotations

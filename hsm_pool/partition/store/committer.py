@@ -50,11 +50,14 @@ from hsm_pool.partition.store.snapshot import Snapshot
 _log = structlog.get_logger()
 _QUEUE_MAX = 256
 _DECISION_SECONDS = 1.0
-"""How long to wait for an ambiguous transaction to appear before an empty mutation forces a decision."""
+"""How long to wait for the watch to deliver a transaction whose outcome etcd did not report.
+
+After that, an empty transaction competes for the same sequence number, which settles the outcome.
+"""
 _APPLIED_SECONDS = 0.1
 """How long the next transaction waits for all partitions to apply the last one; one may be down."""
 _GATHER_SECONDS_MAX = 0.05
-"""Upper limit on how long the next transaction waits for the callers of the last one."""
+"""The longest time that a new batch waits for the callers of the previous batch to submit again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,7 +131,7 @@ class Committer:
         self._store = store
         self._replica = replica
         self.room: StoreRoom | None = None
-        """The store's space usage at the last check."""
+        """etcd's space usage when it was last polled; None before the first poll."""
         self._queue: deque[_Submission] = deque()
         self._arrived = threading.Condition()
         """Guards the queue. Notified when the queue reaches the length that the commit thread waits for."""
@@ -136,7 +139,7 @@ class Committer:
         self._expected = 1
         """The number of callers that were in the last committed batch or queued behind it."""
         self._expected_until = 0.0
-        """When to stop waiting for those callers, on the monotonic clock."""
+        """When the next batch stops waiting for the expected number of callers, on the monotonic clock."""
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="committer", daemon=True)
         self._thread.start()
@@ -212,7 +215,11 @@ class Committer:
         self._fail_waiting(waiting)
 
     def _gather(self, waiting: list[_Submission]) -> None:
-        """Move queued mutations into the next batch. Deferred mutations in ``waiting`` are not delayed."""
+        """Move queued mutations into the next batch, ``waiting``.
+
+        If the batch is empty, wait for mutations to arrive. If it already holds mutations that were deferred
+        from the previous batch, do not wait.
+        """
         with self._arrived:
             if not waiting:
                 self._await_queued(1, None)
@@ -226,7 +233,7 @@ class Committer:
         self._arrived.wait_for(lambda: len(self._queue) >= count or self._stopping.is_set(), seconds)
 
     def _expect_callers(self, count: int, commit_seconds: float) -> None:
-        """Let the next batch wait for the ``count`` callers of this one, which often submit again at once.
+        """Make the next batch wait for this batch's ``count`` callers, who often submit again at once.
 
         Otherwise concurrent callers split into two groups that commit alternately, and need twice as many
         transactions. Waiting for longer than a commit takes would cost more than that second transaction.
@@ -318,7 +325,10 @@ class Committer:
             reply: bytes = b"",
             error: MHSMError | None = None,
         ) -> None:
-            """Finish a mutation that changes nothing, or defer it if it read a record this batch changes."""
+            """Respond to a mutation that was rejected, or that is a retry with a stored response.
+
+            If it read a record that this batch changes, defer it to the next batch instead.
+            """
             counted = isinstance(error, LimitExceeded) and overlay.changes
             if counted or reads & overlay.changes.keys():
                 deferred.append(submission)

@@ -20,7 +20,7 @@ from hsm_pool.common.settings import StoreSettings
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
 
 CALL_SECONDS = 1.0
-"""Deadline for one call. After it passes, the outcome is ambiguous."""
+"""The timeout for one etcd call. After a timeout, the call may or may not have taken effect."""
 
 _MEMBER_SECONDS = 5.0
 """Deadline for a membership change."""
@@ -41,7 +41,11 @@ _PAGE_RECORDS = 500
 """Page size for bulk reads."""
 
 _GROUP_OPERATIONS = 40
-"""Operations per nested transaction. etcd's default limit of 128 applies to three levels combined."""
+"""The number of operations in each nested transaction.
+
+etcd limits the operations of all nesting levels together to 128 by default, and three levels of this size
+fit.
+"""
 
 _DELETE = rpc_pb2.Event.DELETE
 
@@ -523,7 +527,7 @@ class _Revisions:
 
 
 class _OneRequest:
-    """A request stream of one message that stays open until it is ended."""
+    """A gRPC request stream that sends one message and then stays open until :meth:`end` is called."""
 
     def __init__(self, request: rpc_pb2.WatchRequest) -> None:
         self._request = request

@@ -27,7 +27,7 @@ _STALL_SECONDS = 0.7
 _SILENT_SECONDS = 5.0
 """Interval between renewals while the partition has surrendered its lease."""
 _WAKING_SECONDS = 0.1
-"""Interval between renewals while a partition that slept has not obtained a lease."""
+"""The interval between lease renewals after an idle partition wakes up, until it has a lease again."""
 _LAGGING_READS_MAX = 4
 _LAGGING_READ_SECONDS = 0.5
 _UNRECORDED_SECONDS = 0.25
@@ -82,7 +82,10 @@ class Follower:
         self._loaded.set()
 
     def _confirm_applied(self) -> None:
-        """Send a renewal at once, because the writer waits for it."""
+        """Send a lease renewal at once after a transaction was applied.
+
+        The renewal acknowledges the transaction, and the partition that committed it is waiting for that.
+        """
         self._replica.keep_awake()
         self._renew_now.set()
 

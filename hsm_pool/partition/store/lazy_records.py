@@ -43,7 +43,10 @@ def open_as_record(
 
 
 class _Entry:
-    """One record, shared by all snapshots that contain it. First access replaces its ciphertext in place."""
+    """One lazily decrypted record, shared by all snapshots that contain it.
+
+    On first access, ``value`` changes from the ciphertext to the decrypted record.
+    """
 
     __slots__ = ("opaque_id", "size", "value")
 
@@ -76,7 +79,10 @@ class SealedRecords:
         self._entries = ShardedMap[bytes, _Entry]().updated(entries)
         self._requests = OrderedMap[bytes, _Entry]().updated(requests)
         self._opaque_ids: dict[RecordName, bytes] = {}
-        """The ids of decrypted records, which saves an HMAC per lookup. All copies share this cache."""
+        """A cache of the hashed ids of decrypted records, which saves one HMAC per lookup.
+
+        All copies of this set share the cache.
+        """
         self._lock = threading.Lock()
         """Ensures that threads that decrypt a record concurrently get the same object."""
 

@@ -48,7 +48,7 @@ class MutationLog(Protocol):
     """Receives the audit records of mutations before they are reported as applied (guarantee G7, audit)."""
 
     sequence: int
-    """The newest sequence whose records are in the log."""
+    """The sequence number of the newest transaction whose audit records are in the log."""
 
     @property
     def refuses(self) -> bool:
@@ -80,7 +80,10 @@ class _NoLog:
 
 
 class Leases:
-    """One partition's view of which partitions may serve. Its lock also guards snapshot updates."""
+    """Tracks which partitions hold a lease, and so may serve requests, as seen by this partition.
+
+    The lock that guards the leases also guards updates of the snapshot.
+    """
 
     def __init__(self, keys: PoolKeys, index: int, incarnation: int) -> None:
         self.index = index
@@ -88,12 +91,12 @@ class Leases:
         self._condition = threading.Condition()
         genesis = Head(0, chain.genesis_digest(keys.pool_id), b"")
         self._snapshot = Snapshot(genesis, State(), keys, TableDigest())
-        """Replaced by a single assignment, under the lock."""
+        """The latest snapshot. It is replaced as a whole, with the lock held, so readers need no lock."""
         self.revision = 0
         self._tracker = FreshnessTracker(index)
         self._idleness = IdleTracker(boot_time())
         self.on_wake: Callable[[], None] = lambda: None
-        """Called under the lock when the partition needs a lease again."""
+        """Called, with the lock held, when an idle partition wakes up and must renew its lease."""
         self.pool_time_ms = 0
         self.mutation_log: MutationLog = _NoLog()
         self.wall_time_ms: Callable[[], int] = system_time_ms
@@ -164,7 +167,10 @@ class Leases:
                 self._condition.notify_all()
 
     def keep_awake(self) -> None:
-        """Record that this partition is in use, and wake the pool if it sleeps. Does not wait for a lease."""
+        """Record that this partition is in use, and resume lease renewals if they were paused for idleness.
+
+        This method does not wait until the partition has a lease.
+        """
         self._idleness.used_at = boot_time()
         if self._idleness.asleep:
             with self._condition:
@@ -177,7 +183,9 @@ class Leases:
             self._condition.notify_all()
 
     def sleep_if_idle(self) -> bool:
-        """After a renewal, fall or stay asleep if the whole pool is healthy and idle; otherwise wake up.
+        """Pause lease renewals (sleep) if all partitions are healthy and idle; otherwise resume them.
+
+        Call this after each renewal.
 
         Returns:
             Whether the partition sleeps.
@@ -193,7 +201,7 @@ class Leases:
             return self._idleness.asleep
 
     def may_stay_asleep(self) -> bool:
-        """Return whether this partition sleeps, and no partition's next renewal is overdue."""
+        """Return whether lease renewals may stay paused: all partitions are idle and none has gone silent."""
         with self._condition:
             return self._idleness.asleep and self._idleness.all_idle(boot_time())
 
@@ -203,11 +211,15 @@ class Leases:
         return self._idleness.asleep
 
     def standby_remaining(self) -> float:
-        """Return for how many seconds this partition still counts as available without a lease."""
+        """Return the seconds for which this partition still counts as available without holding a lease.
+
+        This is nonzero only on standby: while the pool has paused its renewals because it is idle, and
+        briefly afterwards.
+        """
         return 0.0 if self.withdrawn else max(0.0, self._idleness.standby_until - boot_time())
 
     def is_available(self) -> bool:
-        """Return whether this partition holds a lease, or sleeps and expects to obtain one on demand."""
+        """Return whether this partition holds a lease, or is idle and expects to obtain one when needed."""
         return bool(self.lease_remaining() or self.standby_remaining())
 
     def new_renewal(self, counter: int) -> record_pb2.Renewal:
@@ -334,7 +346,8 @@ class Leases:
     def _recent_clocks(self) -> dict[int, float]:
         """Return each partition's recently reported wall clock, as an offset from the boot clock.
 
-        On standby, the reports from the sleeping partitions' last renewals count as recent.
+        While the pool has paused its lease renewals because it is idle, the clocks reported in the last
+        renewals still count as recent.
         """
         now = boot_time()
         return {
@@ -362,11 +375,14 @@ class Leases:
         return self._snapshot.state.pool().clock_offset_ms
 
     def object_time_ms(self) -> int:
-        """Return the pool's shared time on the object clock, to check whether a key is valid."""
+        """Return the time against which a key's nbf and exp are checked, in Unix milliseconds.
+
+        This is the partitions' shared time, plus any offset by which a test has advanced the clock.
+        """
         return self.pool_time_ms + self.clock_offset_ms
 
     def agreed_object_time_ms(self) -> int | None:
-        """Return :meth:`agreed_time_ms` on the object clock."""
+        """Return :meth:`agreed_time_ms` plus any offset by which a test has advanced the clock."""
         agreed_ms = self.agreed_time_ms()
         return None if agreed_ms is None else agreed_ms + self.clock_offset_ms
 
@@ -398,12 +414,18 @@ class Leases:
             self._condition.notify_all()
 
     def serving(self) -> frozenset[int]:
-        """Return the partitions known to hold a lease, including this one. A drain must leave two of them."""
+        """Return the partitions that are known to hold a lease, including this one if it does.
+
+        A partition may be drained only if two others are in this set.
+        """
         with self._condition:
             return self._tracker.serving(boot_time()) | self._itself()
 
     def available(self) -> frozenset[int]:
-        """Return the partitions that hold a lease or are on standby. This does not wake the pool."""
+        """Return the partitions that hold a lease, or have only paused their renewals because they are idle.
+
+        Calling this method does not make an idle pool resume its renewals.
+        """
         with self._condition:
             return self.serving() | self._on_standby()
 
@@ -411,7 +433,7 @@ class Leases:
         return self._tracker.running() | {self.index} if self.standby_remaining() else frozenset()
 
     def await_serving(self) -> frozenset[int]:
-        """Return the partitions that hold a lease, after waiting briefly for a renewal from each candidate.
+        """Return the partitions that hold a lease, after waiting briefly for any that have not confirmed one.
 
         A partition that has just started or woken up has not received renewals from the others yet.
         """
@@ -422,7 +444,10 @@ class Leases:
             return self.serving()
 
     def lease_holders(self) -> frozenset[int]:
-        """Return the partitions that may hold a lease or are on standby, itself included."""
+        """Return the partitions that might hold a lease, including this one.
+
+        Partitions that have only paused their renewals because the pool is idle are included.
+        """
         with self._condition:
             return self._tracker.lease_holders(boot_time()) | self._itself() | self._on_standby()
 

@@ -1,6 +1,7 @@
-"""Seals the two parts of the Payment HSM's record, as key material is sealed.
+"""Encrypts and decrypts the Payment HSM's stored state: its LMKs, and its ceremonies and authorizations.
 
-Their content is opaque here, so a pool can back up and restore LMKs without loading the Payment HSM.
+Both parts are encrypted in the same way as key material. This module does not parse them, so a pool can back
+up and restore LMKs without loading the Payment HSM.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ _PAYLOAD: Final = KeyPayload(KeyType.OCT, Curve.NONE, 0)
 
 
 def seal(keys: PoolKeys, lmks: SecretBytes, activity: SecretBytes | None = None) -> PaymentRecord:
-    """Return a record with serialized StoredLmks and StoredActivity messages."""
+    """Encrypt serialized StoredLmks and StoredActivity messages into the Payment HSM's record."""
     return PaymentRecord(
         seal_material(keys, _ID, "payment-lmks", _PAYLOAD, lmks),
         seal_material(keys, _ID, "payment-activity", _PAYLOAD, activity or SecretBytes(b"")),

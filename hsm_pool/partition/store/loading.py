@@ -18,7 +18,10 @@ from hsm_pool.partition.store.sealing import MissingEpoch, PoolKeys, RolledBack,
 from mhsm.record.v1 import record_pb2
 
 RECENT_TRANSACTIONS: Final = 1024
-"""How many recent transaction ids are cached. A first load verifies this many log entries."""
+"""How many recent transaction ids are cached.
+
+A partition that loads the store for the first time also verifies this many of the newest log entries.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -209,10 +209,11 @@ class Replica(Applied):
         self._await_lease(deadline)
 
     def await_awake(self, deadline: Deadline) -> None:
-        """Wake a sleeping pool, and wait until this partition and one other have renewed their leases.
+        """Resume an idle pool's lease renewals, and wait until this partition and one other hold a lease.
 
-        A write then waits for that other partition, which saves its position in the hash chain and can thus
-        detect a rollback (guarantee G6, tamper detection). The wait ends silently with the standby.
+        A later write then waits for that other partition, which saves its position in the hash chain and can
+        thus detect a rollback (guarantee G6, tamper detection). If the leases do not arrive before the
+        deadline or within one lease duration, this method returns without an error.
         """
 
         def is_awake() -> bool:

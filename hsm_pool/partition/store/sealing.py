@@ -133,7 +133,7 @@ class PoolKeys:
         return sorted((earlier_epoch for earlier_epoch in self._keks if earlier_epoch < epoch), reverse=True)
 
     def with_epoch(self, epoch: int, generation: int = 0, backup_key: SecretBytes | None = None) -> PoolKeys:
-        """Return a copy with a new key-encryption key, without activating its epoch.
+        """Return a copy of the keyring with a newly generated key-encryption key, which is not active yet.
 
         Args:
             epoch: The epoch of the new key.
@@ -212,7 +212,7 @@ class PoolKeys:
         return self._hkdf(secret, info)
 
     def vault_secret(self, epoch: int, vault: str) -> SecretBytes:
-        """Return the HKDF-Extract output (RFC 5869) from which :meth:`derive` expands a vault's keys.
+        """Return the secret from which :meth:`derive` expands a vault's keys (HKDF-Extract, RFC 5869).
 
         Raises:
             Tampered: The epoch is unknown.

@@ -36,7 +36,7 @@ _AGENT_READABLE_MODE = 0o640
 
 
 class StateDirectory:
-    """The directory of one partition, locked while the process lives.
+    """A partition's data directory. The process holds a file lock on it until it exits.
 
     Because of the lock, a process with a higher boot count proves that the previous process has exited. A
     suspended process still holds the lock.

@@ -18,7 +18,11 @@ from hsm_pool.partition.store.replica import Replica
 
 T = TypeVar("T")
 ATTEMPTS_MAX: Final = 4 * limits.MUTATIONS_RUNNING_MAX
-"""Each conflict means that another write committed, so this exceeds the running writes of all partitions."""
+"""The maximum number of attempts for one transaction.
+
+Each conflict means that another write has committed. The limit is therefore set above the number of writes
+that can run at once on all partitions.
+"""
 
 
 def transact(

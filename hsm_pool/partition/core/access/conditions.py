@@ -145,7 +145,7 @@ class _Not:
 class _Group:
     operands: tuple[_Expression, ...]
     decisive: bool
-    """The result of one operand that decides the group: True for OR, False for AND."""
+    """The operand result that alone determines the group's result: True for OR, False for AND."""
 
     def __call__(self, attributes: Mapping[str, str]) -> bool | None:
         results = {operand(attributes) for operand in self.operands}

@@ -1,4 +1,7 @@
-"""The data action and the role of payment hosts. Azure has neither, so its role listings omit them."""
+"""The data action and built-in role that let a host application send commands to the Payment HSM.
+
+Azure has neither, so the Azure-compatible role listings omit them.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ class HostAction(Enum):
 
     @property
     def full_name(self) -> str:
-        """The data action with the prefix of the Managed HSM's own."""
+        """The data action's full name, which uses the same prefix as Managed HSM data actions."""
         return f"Microsoft.KeyVault/managedHsm/{self.value}"
 
 

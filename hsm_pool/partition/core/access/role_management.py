@@ -335,7 +335,10 @@ def _delete_assignment(command: DeleteRoleAssignment, view: View) -> tuple[RoleA
 
 
 def without_scope(view: View, scope: str) -> Changes:
-    """Return changes that delete all assignments at a scope. A vault's scope includes those inside it."""
+    """Return the changes that delete all role assignments at a scope.
+
+    If the scope is a vault, the assignments on objects in that vault are deleted too.
+    """
     vault = roles.vault_of_scope(scope)
     whole_vault = bool(vault) and scope == roles.vault_scope(vault)
 

@@ -353,8 +353,8 @@ def _classify_denial(
 ) -> PermissionDenied:
     """Return a denial as DeniedByAccessPolicy if the vault's access policies caused it.
 
-    Naming the access policies reveals that the vault exists, so it is limited to callers who know that: those
-    who have a policy in the vault or may list vaults.
+    An error that mentions access policies reveals that the vault exists. It is therefore returned only to
+    callers who already know that: those who have a policy in the vault or may list vaults.
     """
     record = view.get(vault_name(vault)) if vault else None
     if not isinstance(record, VaultRecord) or record.deleted or record.role_based:
@@ -374,7 +374,10 @@ def _allowed(
     *,
     access: Access | None = None,
 ) -> bool:
-    """Return whether one of the actions is allowed. Without ``access``, conditions count as met."""
+    """Return whether the principals may perform at least one of the actions.
+
+    If ``access`` is None, the conditions of role assignments are treated as met.
+    """
     if any(action not in _WHILE_RESTORING for action in actions):
         restore.refuse_while_restoring(view)
     if vault:

@@ -201,11 +201,14 @@ STORAGE_PERMISSIONS: Final = frozenset(
         *("regeneratekey", "getsas", "listsas", "setsas", "deletesas"),
     )
 )
-"""Stored and returned, but they allow nothing: there are no managed storage accounts."""
+"""The storage permissions of access policies.
+
+They are stored and returned but allow nothing, because managed storage accounts are not supported.
+"""
 
 _GET_ONLY: Final = frozenset({"keys/get", "certificates/get", "certificates/getissuers"})
 _LIST_ONLY: Final = frozenset({"keys/list", "certificates/list", "certificates/listissuers"})
-"""Access policies have separate get and list permissions where roles have one read action."""
+"""The permissions that allow only listing. An RBAC role has one read action for both get and list."""
 
 
 def permission_for(action_name: str, *, listing: bool) -> str:

@@ -19,7 +19,7 @@ from hsm_pool.partition.core.objects import vaults
 from hsm_pool.partition.core.state import Changes, View
 
 VAULT_CA_PROVIDER: Final = "Test"
-"""The provider whose issuers are CAs inside the vault. Other providers are never contacted."""
+"""The issuer provider that stands for a CA inside the vault. Other providers are never contacted."""
 
 
 def apply(command: SetIssuer, view: View) -> tuple[VaultReply, Changes]:

@@ -42,7 +42,7 @@ KEY_USAGES: Final = (
     "encipherOnly",
     "decipherOnly",
 )
-"""In the order of their bits (RFC 5280, 4.2.1.3)."""
+"""The names of the X.509 key usages, in the order of their bits (RFC 5280, 4.2.1.3)."""
 
 _SIGN = {KeyOperation.SIGN, KeyOperation.VERIFY}
 _OPERATIONS: Final[Mapping[str, set[KeyOperation]]] = {
@@ -67,7 +67,7 @@ _NAME_LENGTH_MAX: Final = 2048
 length; certificates issued here are limited by limits.CERTIFICATE_SUBJECT_LENGTH_MAX."""
 _ACTIONS_MAX: Final = 1000
 _MONTHS_MAX: Final = 100_000
-"""Maximum validity, bounded by the dates that a certificate can represent."""
+"""The maximum validity of a certificate in months, so that X.509 can still represent its expiry date."""
 _PATH_LENGTH_MAX: Final = 2**31 - 1
 _METADATA_LENGTH_MAX: Final = 16 * 1024
 _SANS: Final = {

@@ -188,7 +188,10 @@ def _change(command: ChangeCertificate, view: View) -> tuple[CertificateReply, C
 
 
 def shared(record: CertificateRecord | None, policy: str, time_ms: int) -> CertificateRecord:
-    """Return the certificate's record with this policy, updating its timestamp if the policy changed."""
+    """Return the record that all versions of a certificate share, with ``policy`` as its policy.
+
+    The policy's update time changes only if the policy differs from the stored one.
+    """
     if record is None:
         return CertificateRecord(policy, time_ms, time_ms)
     if record.policy == policy:

@@ -40,7 +40,7 @@ def fetch_attempt(before: FetchAttempt, pool: PoolRecord, now: float) -> FetchAt
 
 
 def must_fetch(attempt: FetchAttempt, pool: PoolRecord, index: int, now: float, *, holds: bool) -> bool:
-    """Return whether a partition must fetch the proposed key-encryption key or report that it has it.
+    """Return whether a partition must fetch a proposed key-encryption key, or report that it already has it.
 
     Args:
         attempt: The proposed key's epoch, and the deadline for fetching it from a peer.

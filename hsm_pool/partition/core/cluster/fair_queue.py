@@ -39,7 +39,7 @@ class Ticket:
     principal: str
     state: TicketState = TicketState.WAITING
     in_stream: bool = False
-    """Whether the call is exempt from the queue limit. Used for stream messages, which are few."""
+    """Whether the call is a message of an open stream. Such calls are few, and skip the queue limit."""
     paused: bool = False
     """Whether the call is blocked and has given its running slot to another call."""
     began: float = 0.0
@@ -55,7 +55,7 @@ class Bounds:
 
     running: int
     running_of_principal: int
-    """Less than ``running``, so that no principal can occupy every slot."""
+    """The most calls that one principal may run. It is below ``running``, to leave slots for others."""
     waiting: int
     paused: int = 0
     """Maximum number of blocked calls that may give up their running slot at the same time."""

@@ -43,13 +43,16 @@ class PeerRenewal:
     surrendered: bool
     observed_at: float
     lease_until: float = 0.0
-    """The end of the lease that the sender reported holding. This excludes the extension from this renewal,
-    because the sender gains no lease while its clock is skewed or its watch is stuck."""
+    """When the lease that the sender reported holding ends.
+
+    This excludes the extension that the renewal itself requests. The sender does not gain that extension
+    while its clock is skewed or its etcd watch is stuck.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class _Hold:
-    """A partition that may hold a lease until ``until`` without having applied a write."""
+    """Another partition that may serve reads until the time ``until`` without having applied a write."""
 
     index: int
     incarnation: int
@@ -110,7 +113,7 @@ class FreshnessTracker:
         return max(known.incarnation if known else 0, self._reported.get(index, 0))
 
     def observe_unverified(self, index: int, now: float, incarnation: int) -> None:
-        """Assume that a partition may have just started a lease, although no verified renewal shows it.
+        """Treat a partition as possibly holding a new lease, because its last renewal cannot be verified.
 
         Args:
             index: The partition.
@@ -170,7 +173,10 @@ class FreshnessTracker:
         return moved
 
     def next_release(self) -> float | None:
-        """Return when the leases that delay the oldest pending transaction expire, if one is pending."""
+        """Return the latest time at which the oldest pending transaction becomes visible; None if none.
+
+        That is when the leases of the partitions that may not have applied it expire.
+        """
         if not self._queue:
             return None
         return max((hold.until for hold in self._queue[0].holds if self._holds_on(hold)), default=0.0)
@@ -235,7 +241,9 @@ def clock_skew_seconds(offsets: dict[int, float], own_index: int) -> float:
 
 
 def agreed_clock_offset(offsets: Mapping[int, float], partitions: int) -> float | None:
-    """Return the median clock offset, which one fast clock cannot advance, for actions such as purges.
+    """Return the median of the partitions' clock offsets, for irreversible actions such as purges.
+
+    A single clock that runs fast cannot advance the median.
 
     Args:
         offsets: recently reported wall clock minus the observer's boot clock, in seconds, by partition.

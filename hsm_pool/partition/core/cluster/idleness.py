@@ -39,12 +39,12 @@ class IdleTracker:
         return idle == limits.PARTITIONS and self.is_unused(now)
 
     def sleep(self, now: float) -> None:
-        """Fall asleep, or stay asleep after a successful renewal."""
+        """Pause lease renewals, or extend the pause after a successful renewal."""
         self.asleep = True
         self.standby_until = _next_renewal_by(now)
 
     def wake(self, now: float) -> None:
-        """Wake up. The partitions have one lease duration to obtain their leases."""
+        """Resume lease renewals. The partitions still count as available for at most one lease duration."""
         self.asleep = False
         self.standby_until = min(self.standby_until, now + limits.LEASE_SECONDS)
 

@@ -35,7 +35,10 @@ from hsm_pool.partition.core.model import POOL, Admission, PoolRecord
 from hsm_pool.partition.core.state import Changes, View, pool_record
 
 INCARNATIONS_PER_ADMISSION = 2**20
-"""The incarnations reserved for each admission: more than one data directory is ever restarted."""
+"""The size of the range of boot counts that each replacement of a partition reserves.
+
+It is larger than the number of times that a partition could restart on one data directory.
+"""
 
 ADMISSIONS_MAX = 4095
 """Maximum replacements of one partition, chosen so that an incarnation fits in 32 bits."""

@@ -49,7 +49,11 @@ from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.core.state import Changes, View
 
 BATCH_RECORDS = 50
-"""Records that one command stages, removes or applies. Together with their deletes they fit a transaction."""
+"""The number of records that one restore command stages, removes or applies.
+
+Applying a record also deletes its staged copy, and both operations of a whole batch must fit in one
+transaction.
+"""
 
 BATCH_BYTES = 256 * 1024
 """Approximate maximum size of one batch."""

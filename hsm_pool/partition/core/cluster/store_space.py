@@ -64,7 +64,7 @@ class StoreRoom:
     """The space usage of one etcd member, in bytes."""
 
     size_bytes: int
-    """The database file's size, which etcd compares with the quota. The file never shrinks by itself."""
+    """The database file's size, which etcd compares with its quota. Only defragmentation shrinks the file."""
     in_use_bytes: int
     """Part of the file that is not free for new writes."""
     quota_bytes: int

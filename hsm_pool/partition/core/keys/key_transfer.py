@@ -22,7 +22,11 @@ from hsm_pool.errors import InvalidField
 from hsm_pool.partition.core.model import KeyOperation
 
 _SCHEMA_VERSIONS = ("1.0", "1.0.0")
-"""A tuple, not a set: the value being checked may be a JSON array or object, which is unhashable."""
+"""The accepted values of ``schema_version``.
+
+This is a tuple because a set lookup would fail if the caller sent a JSON array or object, which is
+unhashable.
+"""
 _ALGORITHM = "dir"
 _ENCRYPTION = "CKM_RSA_AES_KEY_WRAP"
 _KEY_NAME = re.compile(
@@ -71,7 +75,7 @@ def parse(document: bytes) -> KeyTransferBlob:
 
 
 def check_new(operations: Collection[KeyOperation], *, exportable: bool) -> None:
-    """Check that a new key exchange key cannot leave the pool.
+    """Reject a new key that has the import operation (a key exchange key) and is also exportable.
 
     Raises:
         InvalidField: The version has the import operation and is exportable.

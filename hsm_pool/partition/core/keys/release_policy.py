@@ -156,7 +156,7 @@ def _at_least(found: Any, wanted: Any) -> bool:
 
 
 class _Parser:
-    """Parses one document; counts its conditions."""
+    """Parses one release policy, and enforces the limit on its total number of conditions."""
 
     def __init__(self, operators: frozenset[str]) -> None:
         self._operators = operators

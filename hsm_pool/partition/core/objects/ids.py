@@ -34,7 +34,7 @@ class ObjectKind(StrEnum):
 
     @property
     def owner(self) -> ObjectKind | None:
-        """The kind that manages a same-named object of this kind: certificates manage keys and secrets."""
+        """The kind of object that can manage this one: CERTIFICATE for keys and secrets, otherwise None."""
         return _KINDS.get(self._owner)
 
     @property

@@ -106,7 +106,7 @@ def apply(command: ObjectCommand, view: View) -> tuple[Reply, Changes]:
 
 
 def _reply(view: View, key: ObjectRecord, version: ObjectVersion) -> VersionReply | CertificateReply:
-    """Build the reply for an object version. A certificate's reply also has the object record ``key``."""
+    """Build the reply for an object version. For a certificate, it also contains the object's record."""
     retention = vaults.retention_of(view, key.object_id.vault)
     if key.certificate:
         return CertificateReply(key, version, retention)

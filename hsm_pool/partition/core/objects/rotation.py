@@ -114,7 +114,7 @@ def checked(policy: RotationPolicy, *, in_vault: bool) -> RotationPolicy | None:
 
 
 def expires_ms(policy: RotationPolicy | None, created_ms: int) -> int:
-    """Return the expiry that a policy gives a new version, in Unix milliseconds; 0 for none."""
+    """Return the expiry time of a new version under a rotation policy, in Unix milliseconds; 0 for none."""
     if policy is None or not policy.expiry_time:
         return 0
     return created_ms + duration_days(policy.expiry_time, "policy.expiry_time") * DAY_MS
@@ -181,7 +181,7 @@ def _due_version(view: View, key: ObjectRecord, now_ms: int) -> ObjectVersion | 
 
 
 def still_due(view: View, object_id: ObjectId, now_ms: int) -> tuple[ObjectRecord, ObjectVersion]:
-    """Return a key or certificate that :func:`due_work` found, with its latest version.
+    """Check that a key or certificate is still due for a new version; return it and its latest version.
 
     Raises:
         KeyChanged: It is no longer due for rotation or renewal.

@@ -152,7 +152,7 @@ def check_policies(policies: Sequence[AccessPolicy]) -> None:
 def with_policies(
     before: Sequence[AccessPolicy], new: Sequence[AccessPolicy], *, keep_empty: bool = False
 ) -> tuple[AccessPolicy, ...]:
-    """Return the access policies ``before``, with each principal's policies replaced by those in ``new``.
+    """Merge the access policies ``new`` into ``before``, replacing the policies of the same principals.
 
     The order is kept. A new policy without permissions removes the principal, unless ``keep_empty`` is set.
     """

@@ -38,12 +38,15 @@ Grant = tuple[str, str]
 
 
 def object_part(object_id: ObjectId) -> RecordName:
-    """Return the part of a key, a secret, or a certificate with its key and its secret."""
+    """Return the name under which an object is saved in the baseline.
+
+    A certificate is saved under one name together with its key and its secret.
+    """
     return (OBJECT, str(object_id.folded()))
 
 
 def saved(view: View, part: RecordName) -> tuple[Restorable, ...]:
-    """Return the records that the baseline has for a part; none if the part was not seeded."""
+    """Return the records saved in the baseline for a vault, object or principal; empty if there are none."""
     record = view.get(baseline_name(part))
     return record.records if isinstance(record, BaselineRecord) else ()
 
@@ -62,7 +65,10 @@ def plan(
     *,
     replace_all: bool,
 ) -> Iterator[Seeded]:
-    """Yield what to save: vaults before their contents, and then the parts that ``replace_all`` drops."""
+    """Yield the items to save in the baseline: first vaults, then objects, then role assignments.
+
+    If ``replace_all`` is true, also yield an item that removes each saved part that is not listed.
+    """
     grants: dict[str, set[Grant]] = {}
     for principal_id, grant in assignments:
         grants.setdefault(principal_id, set()).add(grant)
@@ -103,7 +109,7 @@ def check_restorable(state: State, items: Sequence[Seeded]) -> None:
 
 
 def apply(command: SaveBaseline, view: View) -> Changes:
-    """Copy the current records of some parts into the baseline.
+    """Copy the current records of the given vaults, objects and principals into the baseline.
 
     Raises:
         MHSMError: A part does not exist, or the baseline would be too large.
@@ -117,7 +123,7 @@ def apply(command: SaveBaseline, view: View) -> Changes:
 
 
 def changes_for(view: View, item: Seeded) -> Changes:
-    """Return the changes that save one part; none if the baseline already has it."""
+    """Return the changes that save or drop one vault, object or principal; empty if nothing would change."""
     before, name = saved(view, item.part), baseline_name(item.part)
     if item.drop:
         return {name: None} if before else {}
@@ -148,7 +154,7 @@ def assignments_in(records: Iterable[Record | None]) -> tuple[RoleAssignment, ..
 
 
 def _newest_version(view: View, object_id: ObjectId) -> tuple[Restorable, ...]:
-    """Return an object's records without its older versions, which bounds the size of a part."""
+    """Return an object's records with only its newest version, which limits the size of the baseline."""
     vaults.retention_of(view, object_id.vault)  # raises an error if the vault is deleted
     key = lifecycle.active_key(view, object_id)
     lifecycle.refuse_managed(view, key.object_id)

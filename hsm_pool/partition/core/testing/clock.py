@@ -1,4 +1,4 @@
-"""The offset of the object clock, which stamps and expires keys, secrets, certificates and vaults."""
+"""Lets tests advance the clock used for the times of keys, secrets, certificates and vaults."""
 
 from __future__ import annotations
 

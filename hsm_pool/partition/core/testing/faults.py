@@ -24,7 +24,7 @@ def stored(view: View) -> FaultsRecord:
 
 
 def matches(fault: Fault, command: DrawFault) -> bool:
-    """Return whether a fault is active and selects a request."""
+    """Return whether an injected fault is active and its operation and vault filters match a request."""
     selected = command.operation in fault.operations if fault.operations else command.on_objects
     return fault.active and selected and fault.vault in {"", command.vault}
 
@@ -60,7 +60,7 @@ def _add(fault: Fault, record: FaultsRecord) -> tuple[FaultsReply, Changes]:
 
 
 def _draw(command: DrawFault, record: FaultsRecord) -> tuple[FaultsReply, Changes]:
-    """Offer a request to the matching faults, oldest first, until one takes it."""
+    """Choose the oldest matching fault for a request. A fault with a rate is sometimes passed over."""
     faults, drawn = list(record.faults), []
     for index, fault in enumerate(faults):
         if matches(fault, command):
@@ -73,7 +73,11 @@ def _draw(command: DrawFault, record: FaultsRecord) -> tuple[FaultsReply, Change
 
 
 def _is_hit(fault: Fault) -> bool:
-    """Return whether the next matching request gets the fault. It depends only on the seed and position."""
+    """Return whether the fault is injected into the next request that matches it.
+
+    The result is reproducible: it depends only on the fault's rate, its seed and the number of earlier
+    matches.
+    """
     if fault.rate is None:
         return True
     digest = hashlib.sha256(f"{fault.seed}/{fault.matched}".encode()).digest()

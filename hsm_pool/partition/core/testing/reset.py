@@ -37,22 +37,30 @@ from hsm_pool.partition.core.state import Changes, Overlay, State, View, pool_re
 from hsm_pool.partition.core.testing import baseline, faults
 
 _CONTROLS: Final = ("controls",)
-"""The part with the clock, the faults and the pool's settings."""
+"""The name of the reset step that covers the clock offset, the injected faults and the pool's settings."""
 _NAME: Final = "name"
-"""The kind of part for all objects of one name in a vault, because a certificate is three objects."""
+"""The reset step that covers all objects with one name in a vault.
+
+They are reset together because a certificate consists of a certificate, a key and a secret with the same
+name.
+"""
 _SCAN_OBJECTS: Final = 1_000
 
 
 def first_parts(seeded: Sequence[RecordName]) -> list[RecordName]:
-    """Return the parts that must be reset before :func:`other_parts` reads the state.
+    """Return the first steps of a reset, which must be committed before :func:`other_parts` is called.
 
-    Restored keys would rotate again on an advanced clock, and objects and roles need their vaults.
+    The clock comes first, because restored keys would rotate again while it is still advanced. The saved
+    vaults follow, because objects and role assignments can be restored only into a vault that exists.
     """
     return [_CONTROLS, *(part for part in seeded if part[0] == "vault")]
 
 
 def other_parts(state: State, seeded: Sequence[RecordName], command: ResetParts) -> Iterator[RecordName]:
-    """Yield all other parts that exist or are seeded. A vault is removed after its contents."""
+    """Yield the remaining steps of a reset: objects, principals, custom roles, vaults and EKM settings.
+
+    A vault that is not in the baseline is removed after its contents.
+    """
     access = [name_of(record) for record in state.access_records()]
     names = dict.fromkeys(
         _name_part(ObjectId.parse(part[1])) for part in seeded if part[0] == baseline.OBJECT
@@ -121,7 +129,10 @@ def _controls(view: View, offset_ms: int) -> Changes:
 
 
 def _objects(view: View, vault: str, name: str) -> Changes:
-    """Return the seeded records of a name, and None for all its other records, whatever their protection."""
+    """Return the changes that restore all objects with this name to the baseline.
+
+    Records that are not in the baseline are deleted, even if they have purge protection.
+    """
     object_ids = [ObjectId(vault, kind, name) for kind in (ObjectKind if vault else (ObjectKind.KEY,))]
     wanted: dict[RecordName, Record | None] = {}
     for object_id in object_ids:
@@ -152,7 +163,11 @@ def _vault(view: View, name: str) -> Record | None:
 
 
 def _principal(view: View, principal_id: str, command: ResetParts) -> Record | None:
-    """Return a principal's initial and seeded assignments, and those that let the caller continue."""
+    """Return the record of a principal's role assignments after a reset, or None if it has none.
+
+    It keeps the assignments from activation and from the baseline, Payment HSM Host assignments, and those
+    that authorize the caller's reset.
+    """
     stored = view.get(principal_name(principal_id))
     current = baseline.assignments_in([stored])
     initial = [
@@ -177,7 +192,10 @@ def _principal(view: View, principal_id: str, command: ResetParts) -> Record | N
 
 
 def _authorizing(view: View, principal_id: str, command: ResetParts) -> list[RoleAssignment]:
-    """Return the assignments that allow a principal to reset. An initial administrator needs none of them."""
+    """Return the role assignments that a principal must keep in order to finish a reset.
+
+    The list is empty for an initial administrator, whose role the reset restores anyway.
+    """
     administrator = roles.ADMINISTRATOR.role_definition_id
     if any(
         item.principal_id == principal_id and item.role_definition_id == administrator

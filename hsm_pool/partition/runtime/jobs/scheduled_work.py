@@ -94,10 +94,10 @@ class DueWork(PeriodicJob):
         """The (key, latest version) pairs to skip, usually because the key or the pool is at its limit."""
         self._skipped_until = 0.0
         self._clock_offset_ms = 0
-        """The object clock's offset when the current actions were found."""
+        """How far a test had advanced the clock when the current actions were found."""
 
     def _pass(self) -> None:
-        """Run the due actions for the next batch of keys, and log the counts."""
+        """Run the purges, rotations and renewals that are due in the next batch of objects."""
         replica = self._replica
         if not replica.is_available() or not replica.is_housekeeper():
             return

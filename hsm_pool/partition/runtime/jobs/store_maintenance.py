@@ -26,7 +26,7 @@ from hsm_pool.partition.store.replica import Replica, Stopped
 _log = structlog.get_logger()
 _POLL_SECONDS = 1.0
 _SLEEP_SECONDS = 600.0
-"""A sleeping pool adds only a few small revisions a minute."""
+"""The pause between passes while the pool is idle and adds only a few small revisions a minute."""
 _COMPACT_SECONDS = 60.0
 """The compaction interval, and the minimum age of the revisions that a scheduled compaction removes.
 
@@ -36,7 +36,10 @@ if that revision is compacted.
 _COMPACT_FULL_SECONDS = 5.0
 """The compaction interval for a full store. Each compaction scans all of its data."""
 _DEFRAGMENT_PAUSE_SECONDS = 30.0
-"""A member is defragmented this often at most, and all members are checked this often at least."""
+"""The minimum interval between defragmentations of one etcd member.
+
+It is also the interval at which the size of every member is checked.
+"""
 
 
 class StoreMaintenance(PeriodicJob):
@@ -52,9 +55,9 @@ class StoreMaintenance(PeriodicJob):
         self._committer = committer
         self._compacted_at = boot_time()
         self._previous_revision = 0
-        """The highest revision that could have been compacted at the last compaction."""
+        """The oldest revision that any partition still needed at the time of the last compaction."""
         self._least_in_use_bytes = 0
-        """The lowest usage since the last compaction, which may free its space slowly."""
+        """The lowest etcd usage seen since the last compaction, which may take a while to free space."""
         self._defragmented_at: dict[int, float] = {}
         self._members_checked_at = boot_time()
         self._corrupt = False
