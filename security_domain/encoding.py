@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import binascii
 import contextlib
 import json
 from collections.abc import Mapping
@@ -35,8 +34,9 @@ def decode(text: object, length: int | None = None) -> bytes:
     if not isinstance(text, str):  # callers pass values straight from JSON
         raise InvalidFile("a field must be a base64url string")
     try:
-        data = base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
-    except (ValueError, binascii.Error):
+        # From Python 3.15, urlsafe_b64decode warns about "+" and "/". The comparison below rejects them.
+        data = base64.b64decode(text.replace("-", "+").replace("_", "/") + "=" * (-len(text) % 4))
+    except ValueError:
         raise InvalidFile("a field must be valid base64url") from None
     if encode(data) != text or (length is not None and len(data) != length):
         raise InvalidFile("a field must be unpadded base64url of the expected length")

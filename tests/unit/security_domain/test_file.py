@@ -344,3 +344,11 @@ def test_the_library_is_a_leaf() -> None:
         timeout=60,
     )
     assert loaded.stdout.strip() == "[]"
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("text", ["+_8", "-/8", "+/8"])
+def test_standard_base64_is_rejected_without_a_warning(text: str) -> None:
+    assert decode("-_8") == b"\xfb\xff"
+    with pytest.raises(InvalidFile, match="unpadded base64url"):
+        decode(text)
