@@ -21,7 +21,7 @@ _POOL_ID = re.compile(r"[!-~]{1,64}")
 _CREATED = re.compile(r"\d{4}-\d{2}-\d{2}T\d{2}:\d{2}:\d{2}Z", re.ASCII)
 _OWNER_KEY_BYTES = 120
 """SubjectPublicKeyInfo of an uncompressed P-384 point (RFC 5480)."""
-_PAYLOAD_BYTES_MAX = 4096
+PAYLOAD_BYTES_MAX = 4096
 
 _FIELDS: dict[str, type] = {
     "format": str,
@@ -154,10 +154,8 @@ def parse(file: bytes) -> SecurityDomainFile:
         key_check_value=decode(fields["key_check_value"], 16),
         payload=decode(fields["payload"]),
     )
-    if len(parsed.payload) > _PAYLOAD_BYTES_MAX:
-        raise InvalidFile(
-            f"the payload must be at most {_PAYLOAD_BYTES_MAX} bytes, got {len(parsed.payload)}"
-        )
+    if len(parsed.payload) > PAYLOAD_BYTES_MAX:
+        raise InvalidFile(f"the payload must be at most {PAYLOAD_BYTES_MAX} bytes, got {len(parsed.payload)}")
     return parsed
 
 

@@ -13,13 +13,14 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from security_domain import container, shares
 from security_domain.container import OfficerEntry, SecurityDomainFile
-from security_domain.encoding import canonical, encode
+from security_domain.encoding import canonical, decode, encode, parse_object
 from security_domain.errors import InvalidFile
 from security_domain.officers import check_officers
 from security_domain.secret import Secret
-from security_domain.wrapping import DerivedKeys, OneTimeKey, raw_public, wrap_to_officer
+from security_domain.wrapping import DerivedKeys, OneTimeKey, wrap_to_officer
 
 ROOT_BYTES = 32
+_CORE_FIELDS: dict[str, type] = {"pool_id": str, "generation": int, "root": str, "owner_key": str}
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +38,27 @@ class Core:
         """The keys derived from the root secret."""
         return DerivedKeys(self.root, self.pool_id, self.generation)
 
+    def serialise(self) -> bytes:
+        """Return the secrets as canonical JSON. The caller must encrypt the result."""
+        fields = {
+            "pool_id": self.pool_id,
+            "generation": self.generation,
+            "root": encode(self.root.reveal()),
+            "owner_key": encode(self.owner_key.reveal()),
+        }
+        return canonical(fields)
+
+    @staticmethod
+    def parse(data: bytes) -> Core:
+        """Parse the result of :meth:`serialise`.
+
+        Raises:
+            InvalidFile: The data is malformed.
+        """
+        fields = parse_object(data, container.PAYLOAD_BYTES_MAX, _CORE_FIELDS)
+        root, owner_key = decode(fields["root"], ROOT_BYTES), decode(fields["owner_key"])
+        return Core(fields["pool_id"], fields["generation"], Secret(root), Secret(owner_key))
+
     def check(self, file: SecurityDomainFile) -> None:
         """Check that a file belongs to this domain.
 
@@ -49,8 +71,8 @@ class Core:
         stated = (file.key_check_value, file.recovery_public_key, file.backup_public_key)
         found = (
             derived.check_value,
-            raw_public(derived.recovery.public_key()),
-            raw_public(derived.backup.public_key()),
+            derived.recovery.public_key().public_bytes_raw(),
+            derived.backup.public_key().public_bytes_raw(),
         )
         if not all(hmac.compare_digest(*pair) for pair in zip(found, stated, strict=True)):
             raise InvalidFile("the key-check value does not match: the file was changed")
@@ -98,7 +120,7 @@ def create(
     derived = core.derived
     return NewDomain(
         file,
-        raw_public(derived.recovery.public_key()),
+        derived.recovery.public_key().public_bytes_raw(),
         core,
         Secret(derived.backup.private_bytes_raw()),
     )
@@ -147,21 +169,15 @@ def split_among_officers(
         required=required,
         created=datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
         officers=tuple(entries),
-        recovery_public_key=raw_public(derived.recovery.public_key()),
-        backup_public_key=raw_public(derived.backup.public_key()),
+        recovery_public_key=derived.recovery.public_key().public_bytes_raw(),
+        backup_public_key=derived.backup.public_key().public_bytes_raw(),
         owner_public_key_der=owner.public_key().public_bytes(
             serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
         ),
         key_check_value=derived.check_value,
         payload=b"",
     )
-    payload = {
-        "pool_id": core.pool_id,
-        "generation": core.generation,
-        "root": encode(core.root.reveal()),
-        "owner_key": encode(core.owner_key.reveal()),
-    }
-    sealed = replace(unsealed, payload=wrapping.seal(canonical(payload), unsealed.header()))
+    sealed = replace(unsealed, payload=wrapping.seal(core.serialise(), unsealed.header()))
     wrapping.key.wipe()
     file = sealed.serialise()
     container.parse(file)  # detect an unreadable file now, not during a recovery

@@ -11,15 +11,9 @@ _BITS_PER_WORD = 10
 
 
 def words(data: bytes) -> str:
-    """Return the first 80 bits of SHA-256 as eight words of the SLIP-39 list.
+    """Return the first 80 bits of SHA-256 as eight words of the SLIP-39 list, separated by spaces.
 
     80 bits protect against mistakes and second-preimage attacks. Automated checks use the full digest.
-
-    Args:
-        data: The data to fingerprint.
-
-    Returns:
-        Eight words, separated by spaces.
     """
     return words_of_digest(hashlib.sha256(data).digest())
 

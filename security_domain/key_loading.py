@@ -37,18 +37,13 @@ _INTEGER: Final = b"\x02"
 _TRADITIONAL_DSA_FIELDS: Final = 6
 
 
-def private_key(data: bytes) -> PrivateKeyTypes:
-    """Load and validate an unencrypted private key: PKCS #8, PKCS #1 or SEC 1.
+def unvalidated_private_key(data: bytes) -> PrivateKeyTypes:
+    """Load an unencrypted private key: PKCS #8, PKCS #1 or SEC 1. Pass it to :func:`validate` before use.
 
     Raises:
-        UnreadableFile: The key is of a rejected type, too large or invalid.
+        UnreadableFile: The key is of a rejected or unknown type.
         ValueError: The data is not a private key.
     """
-    return validate(unvalidated_private_key(data))
-
-
-def unvalidated_private_key(data: bytes) -> PrivateKeyTypes:
-    """Load a key like :func:`private_key`. The caller must pass it to :func:`validate` before using it."""
     fields = list(islice(der.children(der.check(data)), _TRADITIONAL_DSA_FIELDS + 1))
     if len(fields) == _TRADITIONAL_DSA_FIELDS and all(field.startswith(_INTEGER) for field in fields):
         raise _rejected("DSA")

@@ -12,14 +12,13 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X
 
 from security_domain import container, shares
 from security_domain.domain import Core, split_among_officers
-from security_domain.encoding import bind, decode, parse_object
+from security_domain.encoding import bind
 from security_domain.errors import InvalidFile, QuorumMissing, SubmissionRefused, WhyRefused
 from security_domain.secret import Secret
-from security_domain.submission import RECOVERY, Context, open_submission, public_exchange_key
+from security_domain.submission import RECOVERY, Context, open_submission
 from security_domain.wrapping import SUITE, open_payload
 
 SUBMISSIONS_MAX = 64
-_PAYLOAD_FIELDS: dict[str, type] = {"pool_id": str, "generation": int, "root": str, "owner_key": str}
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +91,7 @@ class Recovery:
         self._exchange_key = exchange_key or X25519PrivateKey.generate()
         self._context = Context(
             attempt_id,
-            public_exchange_key(self._exchange_key),
+            self._exchange_key.public_key().public_bytes_raw(),
             purpose,
             detail,
             pool_id=self._domain.pool_id,
@@ -223,12 +222,6 @@ class Recovery:
             decrypted = open_payload(key, domain.payload, domain.header())
         finally:
             key.wipe()
-        payload = parse_object(decrypted, container.FILE_BYTES_MAX, _PAYLOAD_FIELDS)
-        core = Core(
-            payload["pool_id"],
-            payload["generation"],
-            Secret(decode(payload["root"], 32)),
-            Secret(decode(payload["owner_key"])),
-        )
+        core = Core.parse(decrypted)
         core.check(domain)
         return core

@@ -24,7 +24,7 @@ def load(data: bytes) -> Any:
     if not text.strip():
         raise UnreadableFile("it is empty")
     try:
-        return json.loads(text, object_pairs_hook=_reject_duplicates, parse_constant=_reject_constant)
+        return json.loads(text, object_pairs_hook=reject_duplicates, parse_constant=_reject_constant)
     except json.JSONDecodeError as error:
         problem = f"it is not JSON: line {error.lineno}, column {error.colno}"
     except RecursionError:
@@ -51,7 +51,8 @@ class _Refused(ValueError):
     """An error raised by this module, whose message is known to contain no document content."""
 
 
-def _reject_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def reject_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """Build a JSON object, as an ``object_pairs_hook``. Raises ValueError if a field is repeated."""
     fields = dict(pairs)
     if len(fields) != len(pairs):
         raise _Refused("it has a duplicate field")

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from cryptography.exceptions import InvalidSignature
-from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
 
@@ -90,7 +90,7 @@ class AttemptContext:
         """SHA-256 of the exchange key."""
         return hashlib.sha256(self.exchange_public_key).digest()
 
-    def bound(self, label: str, *domain: str | int | bytes, officer: str) -> bytes:
+    def hpke_info(self, label: str, *domain: str | int | bytes, officer: str) -> bytes:
         """Return the HPKE ``info`` value that binds an officer's encrypted share to this attempt.
 
         ``domain`` identifies the security domain: by pool ID and generation in the native format, and by the
@@ -109,7 +109,7 @@ class Context(AttemptContext):
 
     def info(self, officer: str) -> bytes:
         """Return the HPKE info for an officer's share."""
-        return self.bound("mhsm-sd/submission/v1", self.pool_id, self.generation, officer=officer)
+        return self.hpke_info("mhsm-sd/submission/v1", self.pool_id, self.generation, officer=officer)
 
 
 def own_entry(file: SecurityDomainFile, private_key: rsa.RSAPrivateKey) -> OfficerEntry:
@@ -305,8 +305,3 @@ def open_submission(
     except InvalidShare as error:
         raise ShareRefused(str(error), officer) from None
     return entry, mnemonic
-
-
-def public_exchange_key(key: X25519PrivateKey) -> bytes:
-    """Return the raw 32-byte public key of an exchange key."""
-    return key.public_key().public_bytes(serialization.Encoding.Raw, serialization.PublicFormat.Raw)

@@ -6,9 +6,9 @@ import os
 from typing import Any
 
 from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives import hashes, hpke, serialization
+from cryptography.hazmat.primitives import hashes, hpke
 from cryptography.hazmat.primitives.asymmetric import rsa
-from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from joserfc import jwe
@@ -28,13 +28,14 @@ SUITE = hpke.Suite(hpke.KEM.X25519, hpke.KDF.HKDF_SHA256, hpke.AEAD.AES_256_GCM)
 JWE_CHARACTERS_MAX = 4096
 
 
-class _Registry(jwe.JWERegistry):
+class Registry(jwe.JWERegistry):
     """Raises joserfc's size limit, which is too small for RSA keys of more than 6144 bits."""
 
     max_encrypted_key_length = 1366
+    """The encoded length of a key that is encrypted with RSA-8192."""
 
 
-_REGISTRY = _Registry(algorithms=ALGORITHMS)
+_REGISTRY = Registry(algorithms=ALGORITHMS)
 _NONCE_BYTES = 12
 
 
@@ -108,8 +109,3 @@ class DerivedKeys:
         self.recovery = X25519PrivateKey.from_private_bytes(derive("recovery"))
         self.backup = X25519PrivateKey.from_private_bytes(derive("backup"))
         self.check_value = derive("check-value", 16)
-
-
-def raw_public(key: X25519PublicKey) -> bytes:
-    """Return the 32 bytes of a public key."""
-    return key.public_bytes(serialization.Encoding.Raw, serialization.PublicFormat.Raw)

@@ -14,15 +14,12 @@ from security_domain import container
 from security_domain.azure import document
 from security_domain.azure.items import Item
 from security_domain.domain import Core
-from security_domain.encoding import canonical, decode, encode, parse_object
 from security_domain.errors import InvalidFile
 from security_domain.secret import Secret
 
 CORE_TAG = "mhsm_core"
 FILE_TAG = "mhsm_file"
 _PIECE_BYTES = 24 * 1024
-_CORE_BYTES_MAX = 4096
-_CORE_FIELDS: dict[str, type] = {"pool_id": str, "generation": int, "root": str, "owner_key": str}
 
 
 def make(core: Core, file: bytes, officer_certificates_der: Sequence[bytes], required: int) -> bytes:
@@ -32,13 +29,7 @@ def make(core: Core, file: bytes, officer_certificates_der: Sequence[bytes], req
         InvalidOfficers: The officers or the quorum are not acceptable.
         InvalidFile: The file is too large for Azure's format.
     """
-    fields = {
-        "pool_id": core.pool_id,
-        "generation": core.generation,
-        "root": encode(core.root.reveal()),
-        "owner_key": encode(core.owner_key.reveal()),
-    }
-    items = [Item(CORE_TAG, Secret(canonical(fields)))]
+    items = [Item(CORE_TAG, Secret(core.serialise()))]
     for number, start in enumerate(range(0, len(file), _PIECE_BYTES)):
         items.append(Item(f"{FILE_TAG}_{number}", Secret(file[start : start + _PIECE_BYTES])))
     try:
@@ -56,18 +47,11 @@ def open_core(items: Sequence[Item]) -> tuple[Core, bytes]:
     Raises:
         InvalidFile: The items are not from this simulator, or the secrets do not match the file.
     """
-    held = {item.tag: item.plaintext for item in items}
-    core_item = held.pop(CORE_TAG, None)
-    if core_item is None or set(held) != {f"{FILE_TAG}_{number}" for number in range(len(held))}:
+    by_tag = {item.tag: item.plaintext for item in items}
+    core_item = by_tag.pop(CORE_TAG, None)
+    if core_item is None or set(by_tag) != {f"{FILE_TAG}_{number}" for number in range(len(by_tag))}:
         raise InvalidFile("the items do not contain a security domain created by this simulator")
-    fields = parse_object(core_item.reveal(), _CORE_BYTES_MAX, _CORE_FIELDS)
-    file = b"".join(held[f"{FILE_TAG}_{number}"].reveal() for number in range(len(held)))
-    domain = container.parse(file)
-    core = Core(
-        fields["pool_id"],
-        fields["generation"],
-        Secret(decode(fields["root"], 32)),
-        Secret(decode(fields["owner_key"])),
-    )
-    core.check(domain)
+    core = Core.parse(core_item.reveal())
+    file = b"".join(by_tag[f"{FILE_TAG}_{number}"].reveal() for number in range(len(by_tag)))
+    core.check(container.parse(file))
     return core, file

@@ -11,6 +11,7 @@ from typing import Any
 from security_domain.azure import key_derivation, tokens
 from security_domain.encoding import check_object
 from security_domain.errors import InvalidFile
+from security_domain.saved_json import reject_duplicates
 from security_domain.secret import Secret
 
 ITEMS_MAX = 16
@@ -91,16 +92,10 @@ def parse_json(data: bytes, fields: Mapping[str, type]) -> dict[str, Any]:
     if len(data) > DOCUMENT_BYTES_MAX:
         raise InvalidFile(f"the document must be at most {DOCUMENT_BYTES_MAX} bytes")
     try:
-        value = json.loads(data.decode("ascii"), object_pairs_hook=_reject_duplicates)
+        value = json.loads(data.decode("ascii"), object_pairs_hook=reject_duplicates)
     except (ValueError, RecursionError):
         value = None  # not chained: the parser's error would carry the text
     return check_object(value, fields)
-
-
-def _reject_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    if len(dict(pairs)) != len(pairs):
-        raise ValueError("a JSON object has a duplicate field")
-    return dict(pairs)
 
 
 def _check_tags(tags: Sequence[str]) -> None:

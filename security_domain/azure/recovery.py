@@ -11,7 +11,7 @@ from security_domain.domain import Core
 from security_domain.errors import QuorumMissing, SubmissionRefused, WhyRefused
 from security_domain.recovery import SUBMISSIONS_MAX, Progress
 from security_domain.secret import Secret
-from security_domain.submission import RECOVERY, public_exchange_key
+from security_domain.submission import RECOVERY
 
 
 class AzureRecovery:
@@ -42,7 +42,7 @@ class AzureRecovery:
         self._exchange_key = exchange_key
         self._context = Context(
             attempt_id,
-            public_exchange_key(exchange_key),
+            exchange_key.public_key().public_bytes_raw(),
             purpose,
             detail,
             document_digest=self._document.digest,

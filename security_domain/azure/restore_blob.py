@@ -53,12 +53,12 @@ def make_restore_blob(
         raise QuorumMissing(f"{document.required} officers are needed, got {len(officers)}")
     secrets: list[Secret] = []
     try:
-        named: set[str] = set()
+        seen: set[str] = set()
         for private_key, certificate_der in officers[: document.required]:
             officer = thumbprint(certificate_der)
-            if officer in named:
+            if officer in seen:
                 raise ShareRefused("this officer is listed twice", officer)
-            named.add(officer)
+            seen.add(officer)
             secrets.append(_open_share(document, private_key, certificate_der))
         decrypted = open_items(document, secrets)
         secrets += [item.plaintext for item in decrypted]

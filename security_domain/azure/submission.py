@@ -59,7 +59,7 @@ class Context(AttemptContext):
 
     def info(self, officer: str) -> bytes:
         """Return the HPKE info for an officer's share."""
-        return self.bound("mhsm-sd/azure-submission/v1", self.document_digest, officer=officer)
+        return self.hpke_info("mhsm-sd/azure-submission/v1", self.document_digest, officer=officer)
 
 
 def make_submission(
@@ -143,7 +143,7 @@ def open_submission(
     """
     try:
         fields = parse_object(submission, SUBMISSION_BYTES_MAX, _FIELDS)
-        bound = tuple(
+        document_digest, attempt_id, key_digest, detail = (
             decode(fields[name])
             for name in ("document_digest", "attempt_id", "exchange_key_digest", "detail")
         )
@@ -156,11 +156,11 @@ def open_submission(
         raise SubmissionRefused(f"the submission is malformed: {error}") from None
     thumbprint = officer.thumbprint
     check_signature(fields, officer.public_key, thumbprint)
-    if fields["format"] != FORMAT or bound[0] != context.document_digest:
+    if fields["format"] != FORMAT or document_digest != context.document_digest:
         raise SubmissionRefused("the submission is for another security-domain document", thumbprint)
-    if bound[1:3] != (context.attempt_id, context.exchange_key_digest):
+    if (attempt_id, key_digest) != (context.attempt_id, context.exchange_key_digest):
         raise SubmissionRefused("the submission is for another attempt", thumbprint)
-    if (fields["purpose"], bound[3]) != (context.purpose, context.detail):
+    if (fields["purpose"], detail) != (context.purpose, context.detail):
         raise SubmissionRefused(
             "the officer approved a different purpose or different new officers", thumbprint
         )

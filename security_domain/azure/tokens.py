@@ -17,6 +17,7 @@ from joserfc.jwk import OctKey, RSAKey
 from security_domain.encoding import decode
 from security_domain.errors import InvalidFile
 from security_domain.secret import Secret
+from security_domain.wrapping import Registry
 
 ITEM_BYTES_MAX = 32 * 1024
 ITEM_CHARACTERS_MAX = 44 * 1024
@@ -30,13 +31,8 @@ _IV_BYTES = 16
 _TAG_BYTES = 32
 
 
-class _Registry(jwe.JWERegistry):
-    max_encrypted_key_length = 1366
-    """The encoded length of a key that is encrypted with RSA-8192."""
-
-
-_WRAPPING = _Registry(algorithms=["RSA-OAEP-256", _ENCRYPTION])
-_DIRECT = _Registry(algorithms=["dir", _ENCRYPTION])
+_WRAPPING = Registry(algorithms=["RSA-OAEP-256", _ENCRYPTION])
+_DIRECT = Registry(algorithms=["dir", _ENCRYPTION])
 
 
 def wrap(public_key: rsa.RSAPublicKey, plaintext: Secret, key_id: str) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import binascii
 import contextlib
 import hashlib
 import re
@@ -117,7 +116,7 @@ def parse_transfer_key(text: str) -> bytes:
     if len(fields["x5c"]) != 1 or not isinstance(fields["x5c"][0], str):
         raise InvalidFile("x5c of a transfer key must contain exactly one certificate")
     certificate_der = b""
-    with contextlib.suppress(ValueError, binascii.Error):
+    with contextlib.suppress(ValueError):
         certificate_der = base64.b64decode(fields["x5c"][0], validate=True)
     expected = _jwk(certificate_der)
     if any(fields[name] != expected[name] for name in ("e", "kty", "n", "x5t", "x5t#S256")):

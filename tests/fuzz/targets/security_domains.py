@@ -19,7 +19,7 @@ from tests.fuzz.target import Parser, Target, as_text
 
 _POOL_ID, _ATTEMPT, _REQUIRED = "p" * 32, b"a" * 16, 2
 _EXCHANGE_KEY = X25519PrivateKey.from_private_bytes(bytes(range(32)))
-_EXCHANGE = submission.public_exchange_key(_EXCHANGE_KEY)
+_EXCHANGE = _EXCHANGE_KEY.public_key().public_bytes_raw()
 _OFFICERS = [(rsa_key(number), certificate_der(rsa_key(number))) for number in range(3)]
 _KEY, _CERTIFICATE = _OFFICERS[0]
 _CERTIFICATES = [certificate for _, certificate in _OFFICERS]

@@ -33,7 +33,6 @@ from security_domain.submission import (
     SHARE_ROTATION,
     VERIFICATION,
     officers_digest,
-    public_exchange_key,
 )
 from tests.support.running_pool import TestOfficer
 from tests.unit.security_domain.rehearsal import ATTEMPT, create, everything_said
@@ -188,7 +187,7 @@ def test_officer_inputs_are_validated_before_submission(
     """G8: another key's certificate, a non-officer, and an invalid exchange key."""
     _, file = files
     parsed = document.parse(file)
-    exchange_key = public_exchange_key(X25519PrivateKey.generate())
+    exchange_key = X25519PrivateKey.generate().public_key().public_bytes_raw()
     with pytest.raises(InvalidOfficers, match="does not match the certificate"):
         make_submission(parsed, ten[0].key, ten[1].certificate_der, ATTEMPT, exchange_key)
     with pytest.raises(InvalidOfficers, match="no share"):

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from security_domain import shares
 from security_domain.encoding import bind
 from security_domain.secret import Secret
-from security_domain.wrapping import DerivedKeys, raw_public
+from security_domain.wrapping import DerivedKeys
 from tests.support.running_pool import ROOT
 
 ROOT_SECRET = bytes(range(32))
@@ -50,8 +50,8 @@ def test_the_documented_values_are_what_the_code_computes() -> None:
     derived = DerivedKeys(Secret(ROOT_SECRET), POOL, 1)
     computed = [
         bind("mhsm-sd/recovery/v1", "p", 1),
-        raw_public(derived.recovery.public_key()),
-        raw_public(derived.backup.public_key()),
+        derived.recovery.public_key().public_bytes_raw(),
+        derived.backup.public_key().public_bytes_raw(),
         derived.check_value,
         shares.commitment(POOL, 1, 1, "duckling enlarge"),
     ]
@@ -61,5 +61,5 @@ def test_the_documented_values_are_what_the_code_computes() -> None:
 def test_another_implementation_derives_the_same() -> None:
     derived = DerivedKeys(Secret(ROOT_SECRET), POOL, 1)
     assert openssl_hkdf("check-value", 16) == derived.check_value
-    assert openssl_public(openssl_hkdf("recovery", 32)) == raw_public(derived.recovery.public_key())
-    assert openssl_public(openssl_hkdf("backup", 32)) == raw_public(derived.backup.public_key())
+    assert openssl_public(openssl_hkdf("recovery", 32)) == derived.recovery.public_key().public_bytes_raw()
+    assert openssl_public(openssl_hkdf("backup", 32)) == derived.backup.public_key().public_bytes_raw()
