@@ -18,7 +18,6 @@ from dataclasses import dataclass
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
-from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from hsm_pool.errors import EvidenceRefused
@@ -294,9 +293,7 @@ class Signer:
     def __init__(self, attester: Attester, pool_id: str, partition: int, incarnation: int) -> None:
         self._key = Ed25519PrivateKey.generate()
         name = f"{pool_id}/partition/{partition}/{incarnation}"
-        public_key = self._key.public_key().public_bytes(
-            serialization.Encoding.Raw, serialization.PublicFormat.Raw
-        )
+        public_key = self._key.public_key().public_bytes_raw()
         certificate = attester.certify(_statement(name, public_key))
         self.public = SignerKey(name, public_key, certificate)
 

@@ -2,8 +2,8 @@
 
 ::
 
-    records-<first record>.jsonl          a header line, then one record a line
-    checkpoints-<first checkpoint>.jsonl  checkpoints, cosignatures and signers, one a line
+    records-<first record>.jsonl          a header line, then one record per line
+    checkpoints-<first checkpoint>.jsonl  checkpoints, cosignatures and signers, one per line
     peers.json                            newest checkpoints of the other partitions' logs
     peers-after.json                      the same, read after the logs; in an export only
 
@@ -21,13 +21,14 @@ from typing import Any
 
 from hsm_pool import limits
 from hsm_pool.partition.audit.tree import HASH_BYTES
+from security_domain.encoding import canonical
 from security_domain.versions import other_version
 
 RECORDS = "records-"
 CHECKPOINTS = "checkpoints-"
 PEERS = "peers.json"
 FORMAT = 1
-_WHOLE_NUMBER_MAX = 2**63 - 1
+_INDEX_MAX = 2**63 - 1
 
 
 class Unreadable(Exception):
@@ -53,7 +54,7 @@ class Header:
             "log": self.log_id,
             "sequence": self.sequence,
         }
-        return json.dumps(value, sort_keys=True, separators=(",", ":")).encode() + b"\n"
+        return canonical(value) + b"\n"
 
     @staticmethod
     def parse(line: bytes, name: str) -> Header:
@@ -99,8 +100,8 @@ def parse_index(value: Any) -> int:
     Raises:
         ValueError: The value is anything else. Python's parser also accepts Infinity, 1e999 and 1.5.
     """
-    if type(value) is not int or not 0 <= value <= _WHOLE_NUMBER_MAX:
-        raise ValueError(f"the value must be an integer from 0 to {_WHOLE_NUMBER_MAX}")
+    if type(value) is not int or not 0 <= value <= _INDEX_MAX:
+        raise ValueError(f"the value must be an integer from 0 to {_INDEX_MAX}")
     return value
 
 

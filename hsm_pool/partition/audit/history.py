@@ -5,7 +5,6 @@ A checkpoint is synced to disk before any peer sees it, so a checkpoint number i
 
 from __future__ import annotations
 
-import json
 import os
 import threading
 from pathlib import Path
@@ -13,6 +12,7 @@ from typing import Any
 
 from hsm_pool.partition.audit import files
 from hsm_pool.partition.audit.checkpoint import FIRST_PREVIOUS, Checkpoint, Note, SignerKey
+from security_domain.encoding import canonical
 
 _FILE_BYTES = 4 * 1024 * 1024
 
@@ -24,7 +24,7 @@ class CheckpointHistory:
         self._directory = directory
         self._lock = threading.Lock()
         self._file: int | None = None
-        self._signers: dict[tuple[str, str], SignerKey] = {}
+        self._signers: dict[tuple[str, bytes], SignerKey] = {}
         """Signers in the current file, by name and key. A partition that lost its disk reuses names."""
         self.newest: Note | None = None
         self.newest_cosigned: Note | None = None
@@ -49,7 +49,8 @@ class CheckpointHistory:
 
     def _load_entry(self, value: dict[str, Any]) -> None:
         if "signer" in value:
-            self._signers[_name_and_key(value["signer"])] = SignerKey.from_document(value["signer"])
+            signer = SignerKey.from_document(value["signer"])
+            self._signers[signer.name, signer.public_key] = signer
         elif "checkpoint" in value:
             self.newest = Note.parse(value["checkpoint"])
         elif self.newest and value["number"] == self.newest.checkpoint.number:
@@ -88,8 +89,7 @@ class CheckpointHistory:
                 path = self._directory / files.checkpoints_name(note.checkpoint.number)
                 self._file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
                 self._signers.clear()
-            self._write([*self._new_signer(signer), {"checkpoint": note.text}])
-            self._signers[_name_and_key(signer.document())] = signer
+            self._write({"checkpoint": note.text}, signer)
             self.newest = note
 
     def append_cosignature(self, note: Note, line: str, signer: SignerKey) -> None:
@@ -101,20 +101,15 @@ class CheckpointHistory:
         with self._lock:
             if self.newest is None or self.newest.checkpoint != note.checkpoint:
                 return
-            value = {"number": note.checkpoint.number, "cosignatures": [line]}
-            self._write([*self._new_signer(signer), value])
-            self._signers[_name_and_key(signer.document())] = signer
+            self._write({"number": note.checkpoint.number, "cosignatures": [line]}, signer)
             self.newest = self.newest_cosigned = self.newest.with_cosignatures([line])
 
-    def _new_signer(self, signer: SignerKey) -> list[dict[str, Any]]:
-        document = signer.document()
-        return [] if _name_and_key(document) in self._signers else [{"signer": document}]
-
-    def _write(self, values: list[dict[str, Any]]) -> None:
+    def _write(self, entry: dict[str, Any], signer: SignerKey) -> None:
+        """Append and sync an entry, preceded by its signer's key if the current file lacks that key."""
         assert self._file is not None
-        data = b"".join(
-            json.dumps(value, sort_keys=True, separators=(",", ":")).encode() + b"\n" for value in values
-        )
+        data = canonical(entry) + b"\n"
+        if (signer.name, signer.public_key) not in self._signers:
+            data = canonical({"signer": signer.document()}) + b"\n" + data
         before = os.fstat(self._file).st_size
         try:
             if os.write(self._file, data) != len(data):
@@ -123,6 +118,7 @@ class CheckpointHistory:
         except OSError:
             os.ftruncate(self._file, before)
             raise
+        self._signers[signer.name, signer.public_key] = signer
 
     def first_retained(self, first_record: int) -> int:
         """Return the number of the oldest checkpoint that must be retained.
@@ -152,10 +148,6 @@ class CheckpointHistory:
             if self._file is not None:
                 os.close(self._file)
                 self._file = None
-
-
-def _name_and_key(document: dict[str, str]) -> tuple[str, str]:
-    return document["name"], document["public_key"]
 
 
 def _first_number(path: Path) -> int:

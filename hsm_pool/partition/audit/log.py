@@ -30,7 +30,7 @@ from hsm_pool.partition.audit.tree import Forgotten, Tree, leaf_hash
 _log = structlog.get_logger()
 _SYNC_SECONDS = 0.05
 """How long records are batched before a sync."""
-_NOTE = b'"operationName":"NoteCheckpoint"'
+_NOTE_CHECKPOINT = b'"operationName":"NoteCheckpoint"'
 _RETRY_SECONDS = 0.25
 """Interval between retries after a write failure."""
 _UNHASHED_MAX = 128
@@ -78,7 +78,7 @@ class AuditLog:
         self._lock = threading.Lock()
         self._stopping = threading.Event()
         self._dirty = threading.Event()
-        self._old: list[int] = []
+        self._rotated: list[int] = []
         self._size = 0
         self._unhashed: list[bytes] = []
         """The newest records. They are in the file, but not in the tree yet."""
@@ -154,7 +154,7 @@ class AuditLog:
             self._append(records, sequence)
             self.sequence = sequence
             # Committing a checkpoint to the store is a mutation too. It must not trigger another one.
-            if not all(_NOTE in record for record in records):
+            if not all(_NOTE_CHECKPOINT in record for record in records):
                 self.noteworthy_size = self._size
 
     def _append(self, records: Sequence[bytes], sequence: int = 0) -> None:
@@ -226,7 +226,7 @@ class AuditLog:
         self.log_id, self.sequence = header.log_id, header.sequence
         self._tree = Tree(header.first, header.frontier)
         self._offset = len(header.line())
-        for record in _whole_records(path):
+        for record in _complete_records(path):
             self._tree.append(leaf_hash(record))
             self._offset += len(record) + 1
             self.sequence = max(self.sequence, files.sequence_of(record)[0])
@@ -276,7 +276,7 @@ class AuditLog:
             _log.warning("audit log rotation failed", reason=os.strerror(error.errno or 0))
             self._file_bytes += limits.AUDIT_FILE_BYTES
             return
-        self._old.append(finished)
+        self._rotated.append(finished)
         existing = files.list_files(self.directory, files.RECORDS)
         if len(existing) > 1:
             self._tree.forget(files.read_header(existing[-2]).first)
@@ -312,17 +312,17 @@ class AuditLog:
         """Sync all records appended so far to disk."""
         self._dirty.clear()
         with self._lock:
-            old, self._old = self._old, []
+            rotated, self._rotated = self._rotated, []
             current, size = self._file, self._size
         try:
-            for descriptor in (*old, current):
+            for descriptor in (*rotated, current):
                 os.fdatasync(descriptor)
         except OSError as error:
             with self._lock:
                 self._fail_sync(error)
             return
         finally:
-            for descriptor in old:
+            for descriptor in rotated:
                 os.close(descriptor)
         with self._synced:
             self.synced_size = max(self.synced_size, size)
@@ -334,15 +334,6 @@ class AuditLog:
             return self._synced.wait_for(lambda: self.synced_size >= size, timeout_seconds)
 
     # -- proofs --------------------------------------------------------------------------
-
-    def root(self, size: int) -> bytes:
-        """Return the root hash at a recent log size.
-
-        Raises:
-            Forgotten: The hashes for that size are no longer in memory.
-        """
-        with self._lock:
-            return self._current_tree().root(size)
 
     def consistency_proof(self, old_size: int, size: int) -> tuple[bytes, ...]:
         """Return the consistency proof between two log sizes.
@@ -403,7 +394,7 @@ class AuditLog:
         return tree
 
 
-def _whole_records(path: Path) -> list[bytes]:
+def _complete_records(path: Path) -> list[bytes]:
     """Return the records of a file, without those of an incomplete last transaction.
 
     A transaction's records are written together. If a crash interrupted the write, this partition has not

@@ -43,8 +43,8 @@ class LostLog:
         """A description of the lost log and of the sources that prove it existed."""
         checkpoint = f"checkpoint {self.checkpoint.number} of {self.checkpoint.size} records"
         if self.replaced:
-            kept = f"its {checkpoint} is held by {', '.join(self.held_by)}"
-            return f"log {self.log_id} was deleted or replaced; {kept}"
+            holders = f"its {checkpoint} is held by {', '.join(self.held_by)}"
+            return f"log {self.log_id} was deleted or replaced; {holders}"
         return (
             f"there is no log, although {self.held_by[0]} holds a checkpoint of one: {self.log_id}, "
             f"{checkpoint}"
@@ -74,8 +74,8 @@ def find(
             continue
         by_origin.setdefault((partition, origin), []).append(anchor)
     lost = []
-    for (partition, _), kept in sorted(by_origin.items()):
-        newest = max((anchor.checkpoint for anchor in kept), key=lambda checkpoint: checkpoint.size)
-        sources = tuple(dict.fromkeys(entry.source for entry in kept if entry.checkpoint == newest))
+    for (partition, _), log_anchors in sorted(by_origin.items()):
+        newest = max((anchor.checkpoint for anchor in log_anchors), key=lambda checkpoint: checkpoint.size)
+        sources = tuple(dict.fromkeys(entry.source for entry in log_anchors if entry.checkpoint == newest))
         lost.append(LostLog(newest, sources, log_id_of(newest) in known, partition in present))
     return lost

@@ -10,7 +10,7 @@ from typing import Any
 from hsm_pool.partition.audit import files
 from hsm_pool.partition.audit.tree import leaf_hash
 
-Find = Callable[[int, str], None]
+ReportFinding = Callable[[int, str], None]
 """Reports a finding: the partition index (-1 for the whole pool) and a description."""
 
 
@@ -26,15 +26,15 @@ class _Transaction:
     digest: Any = field(default_factory=hashlib.sha256)
 
     @property
-    def whole(self) -> bool:
+    def is_complete(self) -> bool:
         return self.count == self.expected
 
 
 class Mutations:
     """Cross-checks the mutations in all logs of a pool."""
 
-    def __init__(self, find: Find) -> None:
-        self._find = find
+    def __init__(self, add_finding: ReportFinding) -> None:
+        self._add_finding = add_finding
         self._known: dict[int, tuple[int, bytes]] = {}
 
     def of_log(self, partition: int, before: int) -> LogMutations:
@@ -45,7 +45,7 @@ class Mutations:
             before: The sequence number of the last transaction audited before the first record that will be
                 read.
         """
-        return LogMutations(self._find, self._known, partition, before)
+        return LogMutations(self._add_finding, self._known, partition, before)
 
     def compare_spans(self, spans: Iterable[tuple[int, int]]) -> None:
         """Report mutations that have no record in any log.
@@ -61,14 +61,18 @@ class Mutations:
         while expected in self._known:
             expected += 1
         if expected <= last:
-            self._find(-1, f"some committed mutations have no record in any log; the first is {expected}")
+            self._add_finding(
+                -1, f"some committed mutations have no record in any log; the first is {expected}"
+            )
 
 
 class LogMutations:
     """Checks the order and completeness of the mutations in one log."""
 
-    def __init__(self, find: Find, known: dict[int, tuple[int, bytes]], partition: int, before: int) -> None:
-        self._find, self._known, self._partition = find, known, partition
+    def __init__(
+        self, add_finding: ReportFinding, known: dict[int, tuple[int, bytes]], partition: int, before: int
+    ) -> None:
+        self._add_finding, self._known, self._partition = add_finding, known, partition
         self._first, self._last = 0, before
         self._open: _Transaction | None = None
 
@@ -109,35 +113,35 @@ class LogMutations:
             covered: The number of records that the log's checkpoints cover. A transaction after that point
                 may still be incomplete.
         """
-        if self._open and not self._open.whole and self._open.size > covered:
+        if self._open and not self._open.is_complete and self._open.size > covered:
             self._last = self._open.sequence - 1
             self._open = None
         self._close()
 
     def _follow(self, sequence: int) -> None:
         if sequence <= self._last:
-            self._find(
+            self._add_finding(
                 self._partition, f"mutation {sequence} is out of order: it follows mutation {self._last}"
             )
         elif sequence > self._last + 1:
             missing = f"{self._last + 1} to {sequence - 1}"
-            self._find(self._partition, f"mutations {missing} of the chain have no record")
+            self._add_finding(self._partition, f"mutations {missing} of the chain have no record")
         self._first, self._last = self._first or sequence, sequence
 
     def _close(self) -> None:
         closed, self._open = self._open, None
         if closed is None:
             return
-        if not closed.whole:
+        if not closed.is_complete:
             what = f"mutation {closed.sequence} has {closed.count} of its {closed.expected} records"
-            self._find(self._partition, what)
+            self._add_finding(self._partition, what)
             return
         # All partitions must store identical records for a mutation.
         digest = closed.digest.digest()
         other, known = self._known.setdefault(closed.sequence, (self._partition, digest))
         if known != digest:
             what = f"the records of mutation {closed.sequence} differ from those at partition {other}"
-            self._find(self._partition, what)
+            self._add_finding(self._partition, what)
 
 
 def _gap_end(record: bytes) -> int | None:

@@ -44,7 +44,7 @@ class Filter:
     result_type: str = ""
     key_name: str = ""
 
-    def admits(self, record: bytes) -> bool:
+    def matches(self, record: bytes) -> bool:
         """Return whether a record matches the filter."""
         if self == Filter():
             return True
@@ -55,10 +55,10 @@ class Filter:
             and self.operation_name in {"", fields.get("operationName")}
             and self.identity in {"", fields.get("identity")}
             and self.result_type in {"", fields.get("resultType")}
-            and (not self.key_name or self._is_of_key(fields.get("properties", {}).get("keyName")))
+            and (not self.key_name or self._matches_key_name(fields.get("properties", {}).get("keyName")))
         )
 
-    def _is_of_key(self, name: object) -> bool:
+    def _matches_key_name(self, name: object) -> bool:
         """Return whether a record's key name matches the filter, ignoring case."""
         return isinstance(name, str) and name.lower() == self.key_name.lower()
 
@@ -97,11 +97,11 @@ def page(directory: Path, start: int, end: int, size: int, wanted: Filter) -> Pa
     found: list[tuple[int, bytes]] = []
     page_bytes, next_index = 0, start
     for examined, (index, record) in enumerate(records_from(directory, start)):
-        scanned = examined >= limits.AUDIT_SCAN_RECORDS_MAX
-        if index >= end or len(found) == size or page_bytes >= limits.AUDIT_PAGE_BYTES or scanned:
+        at_scan_limit = examined >= limits.AUDIT_SCAN_RECORDS_MAX
+        if index >= end or len(found) == size or page_bytes >= limits.AUDIT_PAGE_BYTES or at_scan_limit:
             break
         next_index = index + 1
-        if wanted.admits(record):
+        if wanted.matches(record):
             found.append((index, record))
             page_bytes += len(record)
     return Page(found, next_index, next_index < end)

@@ -29,7 +29,7 @@ _FILES_MIN = 2
 class _Removal:
     """A removal of old audit files that is committed to the shared store but not yet carried out."""
 
-    kept: RetentionBoundary
+    boundary: RetentionBoundary
     sequence: int
     """The sequence that another partition must have applied before files are removed."""
     size: int
@@ -48,11 +48,11 @@ class Removals:
     def __init__(self, log: AuditLog, history: CheckpointHistory, retention_bytes: int) -> None:
         self.retention_bytes = retention_bytes
         self._records, self._history = log, history
-        self._noted: _Removal | None = None
+        self._pending: _Removal | None = None
         self._counted: dict[Path, tuple[int, int]] = {}
 
     def step(
-        self, noted: RetentionBoundary | None, sequence: int, elsewhere: int
+        self, committed: RetentionBoundary | None, sequence: int, elsewhere: int
     ) -> RetentionBoundary | None:
         """Remove old audit files whose removal is committed, or return a new removal to commit.
 
@@ -62,21 +62,21 @@ class Removals:
         after a restart.
 
         Args:
-            noted: This log's retention boundary in the shared store; None if everything is retained.
-            sequence: The transaction sequence number of the state that ``noted`` was read from.
+            committed: This log's retention boundary in the shared store; None if everything is retained.
+            sequence: The transaction sequence number of the state that ``committed`` was read from.
             elsewhere: The sequence number of the newest transaction that another partition has applied, and
                 therefore audited.
         """
         try:
-            if self._noted and self._is_audited(self._noted, elsewhere):
-                self._remove(self._noted.kept)
-                self._noted = None
+            if self._pending and self._is_audited(self._pending, elsewhere):
+                self._remove(self._pending.boundary)
+                self._pending = None
             written = {self._records.file}
             existing = files.list_files(self._records.directory, files.RECORDS)
             # The log may have rotated meanwhile.
             written.add(self._records.file)
-            if noted and existing and existing[0].name < files.records_name(noted.first_record):
-                self._noted = self._noted or _Removal(noted, sequence, self._records.size)
+            if committed and existing and existing[0].name < files.records_name(committed.first_record):
+                self._pending = self._pending or _Removal(committed, sequence, self._records.size)
                 return None
             return self._beyond_retention(existing, written)
         except files.Unreadable as error:

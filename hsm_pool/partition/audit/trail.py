@@ -71,7 +71,7 @@ class AuditTrail:
         self._known_sizes: dict[int, int] = {}
         self._missing: set[int] = set()
         """Peers that did not cosign the newest checkpoint yet."""
-        self._refusals: dict[int, str] = {}
+        self._peer_errors: dict[int, str] = {}
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="audit-checkpoint", daemon=True)
 
@@ -103,22 +103,22 @@ class AuditTrail:
         """Return the reason that the log cannot be written or cosigned, or "" if it is healthy."""
         if self.log.failure:
             return f"the audit log cannot be written: {self.log.failure}"
-        return "; ".join(f"partition {index}: {text}" for index, text in sorted(self._refusals.items()))
+        return "; ".join(f"partition {index}: {text}" for index, text in sorted(self._peer_errors.items()))
 
     def newest_checkpoints(self) -> Sequence[str]:
         """Return the newest cosigned checkpoint that this partition has of each log, including its own."""
         own = self.history.newest_cosigned or self.history.newest
         return sorted([*([own.text] if own else []), *self.witness.newest()])
 
-    def checkpoint_to_commit(self, noted_size: int) -> Note | None:
+    def checkpoint_to_commit(self, committed_size: int) -> Note | None:
         """Return the newest cosigned checkpoint if it should be committed to the pool's shared store.
 
         Args:
-            noted_size: The number of records covered by this log's last committed checkpoint.
+            committed_size: The number of records covered by this log's last committed checkpoint.
         """
         newest = self.history.newest_cosigned
-        worth = newest is not None and noted_size < min(self.log.noteworthy_size, newest.checkpoint.size)
-        return newest if worth else None
+        is_due = newest is not None and committed_size < min(self.log.noteworthy_size, newest.checkpoint.size)
+        return newest if is_due else None
 
     # -- the thread ----------------------------------------------------------------------
 
@@ -171,9 +171,9 @@ class AuditTrail:
             key.verify_cosignature(note.checkpoint, response.cosignature)
         except MHSMError as error:
             if error.definite and error.reason == "CHECKPOINT_REFUSED":
-                if index not in self._refusals:
+                if index not in self._peer_errors:
                     _log.error("checkpoint refused", peer=index, reason=error.message)
-                self._refusals[index] = error.message
+                self._peer_errors[index] = error.message
                 return True
             return False
         except Forgotten:
@@ -187,14 +187,16 @@ class AuditTrail:
             return True
         except files.Unreadable as error:
             # Continue without this cosignature, and report the reason in the partition's status.
-            if index not in self._refusals:
+            if index not in self._peer_errors:
                 _log.error("no cosignature", peer=index, reason=str(error))
-            self._refusals[index] = f"the consistency proof that it needs depends on a damaged file: {error}"
+            self._peer_errors[index] = (
+                f"the consistency proof that it needs depends on a damaged file: {error}"
+            )
             return True
         except CheckpointInvalid as error:
             _log.warning("no cosignature", peer=index, reason=str(error))
             return True
-        self._refusals.pop(index, None)
+        self._peer_errors.pop(index, None)
         self._known_sizes[index] = note.checkpoint.size
         self.history.append_cosignature(note, response.cosignature, key)
         return True

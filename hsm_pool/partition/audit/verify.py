@@ -110,7 +110,7 @@ class Verifier:
         self._signers = Signers(pool_id, root)
         self._refused: dict[tuple[int, str], None] = {}
         """Rejected signers, as (partition whose files contain the signer, reason)."""
-        self._mutations = Mutations(self._find)
+        self._mutations = Mutations(self._add_finding)
         self._cosignatures = Cosignatures()
         self._claims = Claims()
         self._present: dict[int, str | None] = {}
@@ -135,32 +135,32 @@ class Verifier:
         if self._refused and not self._signers.any():
             # Otherwise each signature would be a finding.
             _, why = next(iter(self._refused))
-            self._find(
+            self._add_finding(
                 -1,
                 f"{why}; no other signer is certified under this root either. The root belongs to another "
                 "owner, or the logs are forged; nothing else was verified",
             )
             return self._report
         for partition, why in self._refused:
-            self._find(partition, why)
+            self._add_finding(partition, why)
         anchors = [*self._witnessed(directories), *self._external_anchors(kept)]
         for partition in range(PARTITIONS):
             own_anchors = [anchor for anchor in anchors if anchor.checkpoint.partition == partition]
             if partition in directories:
                 self._verify_log(partition, directories[partition], own_anchors)
             elif not own_anchors:
-                self._find(partition, "there is no log")
+                self._add_finding(partition, "there is no log")
         self._report.lost = lost_logs.find(anchors, self._present, known_lost)
         for lost in self._report.lost:
             if not lost.known:
-                self._find(lost.checkpoint.partition, lost.description)
+                self._add_finding(lost.checkpoint.partition, lost.description)
         self._check_removals()
         self._check_witnesses(directories)
         self._report.repeated_names = self._signers.repeated_names()
         self._mutations.compare_spans(log.sequences for log in self._report.logs)
         return self._report
 
-    def _find(self, partition: int, what: str) -> None:
+    def _add_finding(self, partition: int, what: str) -> None:
         # The text contains untrusted file content and is printed to a terminal.
         shown = "".join(letter if letter.isprintable() else "\ufffd" for letter in what)
         self._report.findings.append(Finding(partition, shown))
@@ -179,7 +179,7 @@ class Verifier:
                         key for entry in read_peers(directory / name) for key in entry["signers"]
                     )
         except (Unreadable, OSError, KeyError, TypeError) as error:
-            self._find(partition, str(error))
+            self._add_finding(partition, str(error))
         for document in documents:
             try:
                 self._signers.trust(SignerKey.from_document(document))
@@ -204,7 +204,7 @@ class Verifier:
                 self._signers.check_note(note, note.checkpoint.partition)
                 found.append(note.checkpoint)
         except (Unreadable, CheckpointInvalid, OSError) as error:
-            self._find(witness, f"{path.name}: {error}")
+            self._add_finding(witness, f"{path.name}: {error}")
         return found
 
     def _check_witnesses(self, directories: dict[int, Path]) -> None:
@@ -213,7 +213,7 @@ class Verifier:
             path = directory / PEERS_AFTER
             known = self._read_witnessed(witness, path if path.exists() else directory / files.PEERS)
             for what in self._cosignatures.forgotten(witness, known):
-                self._find(witness, what)
+                self._add_finding(witness, what)
 
     def _external_anchors(self, kept: Iterable[tuple[str, str]]) -> list[Anchor]:
         found: list[Anchor] = []
@@ -222,7 +222,7 @@ class Verifier:
                 # Anchors are trusted as given, because their signing keys may have been lost with the log.
                 found.append(Anchor(Note.parse(text).checkpoint, source))
             except CheckpointInvalid as error:
-                self._find(-1, f"{source}: {error}")
+                self._add_finding(-1, f"{source}: {error}")
         return found
 
     # -- one log -------------------------------------------------------------------------
@@ -233,7 +233,7 @@ class Verifier:
         paths = files.list_files(directory, files.RECORDS) if directory.is_dir() else []
         if not paths:
             if not anchors:
-                self._find(partition, "there is no log")
+                self._add_finding(partition, "there is no log")
             return
         self._present[partition] = None
         comparison = Comparison()
@@ -248,9 +248,9 @@ class Verifier:
             roots = [Anchor(checkpoint, _OWN) for checkpoint in checkpoints] + own_anchors
             self._verify_records(report, paths, roots, comparison)
         except (Unreadable, OSError) as error:
-            self._find(partition, str(error))
+            self._add_finding(partition, str(error))
         for what in comparison.findings():
-            self._find(partition, what)
+            self._add_finding(partition, what)
         self._report.beyond |= comparison.sources_beyond()
 
     def _checkpoints(self, report: LogReport, directory: Path, name: str) -> list[Checkpoint]:
@@ -264,12 +264,12 @@ class Verifier:
                         files.parse(line, path.name), name, report.partition, found, cosigned
                     )
                 except (CheckpointInvalid, Unreadable, KeyError, TypeError) as error:
-                    self._find(report.partition, f"{path.name}: {error}")
+                    self._add_finding(report.partition, f"{path.name}: {error}")
         report.checkpoints, report.cosigned = len(found), len(cosigned)
         if found:
             report.first_checkpoint = found[0].number
         else:
-            self._find(report.partition, "there is no checkpoint")
+            self._add_finding(report.partition, "there is no checkpoint")
         return found
 
     def _check_missing(self, partition: int, checkpoints: list[Checkpoint], anchors: list[Anchor]) -> None:
@@ -279,9 +279,11 @@ class Verifier:
         for anchor in anchors:
             number = anchor.checkpoint.number
             if number not in shown and number >= first:
-                self._find(partition, f"checkpoint {number}, which {anchor.source} holds, was dropped")
+                self._add_finding(partition, f"checkpoint {number}, which {anchor.source} holds, was dropped")
             elif number in shown and shown[number] != anchor.checkpoint:
-                self._find(partition, f"{anchor.source} holds a different version of checkpoint {number}")
+                self._add_finding(
+                    partition, f"{anchor.source} holds a different version of checkpoint {number}"
+                )
 
     def _checkpoint_line(
         self,
@@ -342,12 +344,12 @@ class Verifier:
         for path in paths:
             header = files.read_header(path)
             if header.log_id != first.log_id or header.first != tree.size:
-                self._find(
+                self._add_finding(
                     partition, f"{path.name}: records before it are missing, or it belongs to another log"
                 )
                 return
             if header.frontier != tree.frontier():
-                self._find(partition, f"{path.name}: its header does not match the preceding records")
+                self._add_finding(partition, f"{path.name}: its header does not match the preceding records")
             for record in files.read_lines(path, skip_header=True):
                 tree.append(leaf_hash(record))
                 self._progress(len(record) + 1)
@@ -355,7 +357,7 @@ class Verifier:
                 if sequence:
                     self._claims.add_record(partition, record, sequence, tree.size)
                 elif not record.startswith(b'{"'):
-                    self._find(partition, f"record {tree.size - 1} is not a JSON object")
+                    self._add_finding(partition, f"record {tree.size - 1} is not a JSON object")
                 before = position
                 position = _compare(tree, pending, before, comparison)
                 if _OWN in (anchor.source for anchor in pending[before:position]):
@@ -377,10 +379,10 @@ class Verifier:
             boundary = self._claims.kept_from(log.partition, log.log_id)
             if log.first_record > boundary.first_record:
                 what = f"records {boundary.first_record} to {log.first_record - 1} were removed"
-                self._find(log.partition, what)
+                self._add_finding(log.partition, what)
             if log.first_checkpoint > boundary.first_checkpoint:
                 what = f"checkpoints {boundary.first_checkpoint} to {log.first_checkpoint - 1} were removed"
-                self._find(log.partition, what)
+                self._add_finding(log.partition, what)
 
 
 def _compare(tree: Tree, pending: list[Anchor], position: int, comparison: Comparison) -> int:

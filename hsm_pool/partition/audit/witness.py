@@ -50,14 +50,14 @@ class Witness:
             return [entry["checkpoint"] for entry in self._seen.values()]
 
     def cosign(
-        self, request: peer_pb2.CosignRequest, partition: int, noted: CheckpointRecord | None = None
+        self, request: peer_pb2.CosignRequest, partition: int, committed: CheckpointRecord | None = None
     ) -> peer_pb2.CosignResponse:
         """Cosign a checkpoint, or respond with the size from which a consistency proof is needed.
 
         Args:
             request: The other partition's request.
             partition: The other partition's index, from its TLS certificate.
-            noted: The last checkpoint of that partition's log that was committed to the pool's shared store.
+            committed: The last checkpoint of that partition's log in the pool's shared store.
 
         Raises:
             CheckpointRefused: The checkpoint is not signed by that partition, or does not extend the last
@@ -72,29 +72,24 @@ class Witness:
         except CheckpointInvalid as error:
             raise CheckpointRefused(str(error)) from None
         with self._lock:
-            return self._cosign(request, note, key, noted)
+            return self._cosign(request, note, key, committed)
 
     def _cosign(
-        self, request: peer_pb2.CosignRequest, note: Note, key: SignerKey, noted: CheckpointRecord | None
+        self, request: peer_pb2.CosignRequest, note: Note, key: SignerKey, committed: CheckpointRecord | None
     ) -> peer_pb2.CosignResponse:
         checkpoint = note.checkpoint
         entry = self._seen.get(checkpoint.origin)
         if entry is None:
-            self._make_room(checkpoint.partition)
-            known_size = 0
+            self._check_log_limit(checkpoint.partition)
+            known_size, known_root = 0, EMPTY_ROOT
         else:
-            known = _proof_base(Note.parse(entry["checkpoint"]).checkpoint, noted)
+            known = _proof_base(Note.parse(entry["checkpoint"]).checkpoint, committed)
             _check_order(known, checkpoint)
-            known_size = known.size
+            known_size, known_root = known.size, known.root
         response = peer_pb2.CosignResponse(known_size=known_size, signer=self._signer.public.message())
         if request.old_size != known_size:
             return response
-        _check_continues(
-            known_size,
-            known.root if entry else EMPTY_ROOT,
-            checkpoint,
-            list(request.consistency_proof),
-        )
+        _check_consistency(known_size, known_root, checkpoint, list(request.consistency_proof))
         line = self._signer.cosign(checkpoint)
         self._seen[checkpoint.origin] = {
             "checkpoint": Note(checkpoint, (note.signatures[0], line)).text,
@@ -105,7 +100,7 @@ class Witness:
         response.cosignature = line
         return response
 
-    def _make_room(self, partition: int) -> None:
+    def _check_log_limit(self, partition: int) -> None:
         seen = [origin for origin in self._seen if f"/partition/{partition}/" in origin]
         if len(seen) >= limits.AUDIT_LOGS_MAX:
             raise CheckpointRefused(
@@ -117,16 +112,16 @@ class Witness:
         write_atomically(self._path, json.dumps(document, sort_keys=True, indent=1).encode() + b"\n")
 
 
-def _proof_base(known: Checkpoint, noted: CheckpointRecord | None) -> Checkpoint:
+def _proof_base(known: Checkpoint, committed: CheckpointRecord | None) -> Checkpoint:
     """Return the checkpoint that the next one must extend, normally the newest one witnessed here.
 
     If this partition was offline for so long that the records after that checkpoint were removed, no
-    consistency proof exists. The checkpoint committed to the pool's shared store (``noted``), which another
+    consistency proof exists. The checkpoint in the pool's shared store (``committed``), which another
     partition cosigned, is used instead.
     """
-    if noted is None or noted.first_record <= known.size:
+    if committed is None or committed.first_record <= known.size:
         return known
-    newest = Note.parse(noted.checkpoint).checkpoint
+    newest = Note.parse(committed.checkpoint).checkpoint
     return newest if newest.origin == known.origin and newest.number > known.number else known
 
 
@@ -139,7 +134,7 @@ def _check_order(known: Checkpoint, new: Checkpoint) -> None:
         )
 
 
-def _check_continues(size: int, root: bytes, checkpoint: Checkpoint, proof: list[bytes]) -> None:
+def _check_consistency(size: int, root: bytes, checkpoint: Checkpoint, proof: list[bytes]) -> None:
     try:
         verify_consistency(size, root, checkpoint.size, checkpoint.root, proof)
     except ProofRefused as error:

@@ -50,7 +50,7 @@ def test_reopened_log_continues_where_it_stopped(tmp_path: Path) -> None:
     again.append(_record())
     assert again.log_id == log.log_id
     assert again.size == 12
-    assert again.root(12) == _root(_records(tmp_path))
+    assert again.root_of(12) == _root(_records(tmp_path))
     again.close()
     with pytest.raises(AuditUnavailable):
         again.append(_record())
@@ -79,11 +79,11 @@ def test_files_rotate_and_old_proofs_are_read_from_them(tmp_path: Path) -> None:
         verify_inclusion(leaf_hash(records[index]), index, 51, proof, log.root_of(51))
     for old_size in (1, 13, 32, 50):
         verify_consistency(
-            old_size, _root(records[:old_size]), 51, log.root(51), log.consistency_proof(old_size, 51)
+            old_size, _root(records[:old_size]), 51, log.root_of(51), log.consistency_proof(old_size, 51)
         )
     log.close()
     again = AuditLog(tmp_path, IDENTITY, 0, file_bytes=2_000)
-    assert again.root(51) == _root(records)
+    assert again.root_of(51) == _root(records)
     again.close()
 
 
@@ -172,7 +172,7 @@ def test_partial_write_is_removed_entirely(tmp_path: Path, cut: int) -> None:
     assert again.sequence == 1
     assert again.size == 2
     again.append_mutations(2, [_record("KeyUpdate", 2, 3) for _ in range(3)])
-    assert again.root(5) == _root(_records(tmp_path))
+    assert again.root_of(5) == _root(_records(tmp_path))
     again.close()
 
 
@@ -254,7 +254,7 @@ def test_a_full_disk_stops_operations_and_no_record_is_half_written(
     log.append_mutations(1, [_record("KeyCreate", 1, 1)])
     names = [json.loads(record)["operationName"] for record in _records(small_disk / "audit")]
     assert names[-2:] == ["AuditLogResume", "KeyCreate"]
-    assert log.root(log.size) == _root(_records(small_disk / "audit"))
+    assert log.root_of(log.size) == _root(_records(small_disk / "audit"))
 
 
 def test_continue_mode_counts_records_lost_to_a_full_disk(small_disk: Path) -> None:
@@ -353,7 +353,7 @@ def test_key_filter_matches_the_whole_name() -> None:
     for name in ("signer", "Signer", "signer2", None):
         operation = Operation("KeySign", "spiffe://pool/client/one")
         operation.object_id = oid(name) if name else None
-        admitted.append(Filter(key_name="signer").admits(operation.record()))
+        admitted.append(Filter(key_name="signer").matches(operation.record()))
     assert admitted == [True, True, False, False]
 
 
@@ -365,8 +365,8 @@ def test_time_filter_treats_all_formats_alike(text: str) -> None:
     time = query.normalize_time(f"2026-11-26T{text}")
     for shown, after in (("04:59:59.999", False), ("05:00:00.000", True), ("05:00:00.500", True)):
         record = json.dumps({"time": f"2026-11-26T{shown}Z"}).encode()
-        assert Filter(from_time=time).admits(record) == after
-        assert Filter(until_time=time).admits(record) != after
+        assert Filter(from_time=time).matches(record) == after
+        assert Filter(until_time=time).matches(record) != after
 
 
 @pytest.mark.parametrize(
