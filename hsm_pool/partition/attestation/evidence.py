@@ -84,7 +84,7 @@ def debug_status() -> DebugStatus:
 
 def certificate_key(certificate_pem: bytes) -> bytes:
     """Return the SubjectPublicKeyInfo (DER) of a certificate."""
-    return _public_key_info(x509.load_pem_x509_certificate(certificate_pem).public_key())
+    return _public_key_info(x509.load_pem_x509_certificate(certificate_pem))
 
 
 class Signer:
@@ -150,7 +150,7 @@ class Attester:
         self._debug = debug
         self._client_tls_key = _tls_key_digest(settings.client_plane.certificate_file)
         self._peer_tls_key = _tls_key_digest(settings.peer_plane.certificate_file)
-        platform_key = _public_key_info(self._platform.certificate.public_key())
+        platform_key = _public_key_info(self._platform.certificate)
         self._device_id = _RANDOM_DEVICE_ID + hashlib.sha256(platform_key).digest()
         self._signer = _signer(settings)
         self._software_version = importlib.metadata.version(DISTRIBUTION)
@@ -237,11 +237,10 @@ def _signer(settings: PartitionSettings) -> bytes:
     return hashlib.sha256(Path(settings.firmware.root_file).read_bytes()).digest()
 
 
-def _public_key_info(key: object) -> bytes:
-    encoded: bytes = key.public_bytes(  # type: ignore[attr-defined]
+def _public_key_info(certificate: x509.Certificate) -> bytes:
+    return certificate.public_key().public_bytes(
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     )
-    return encoded
 
 
 def _tls_key_digest(certificate_file: str) -> bytes:

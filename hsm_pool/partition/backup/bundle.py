@@ -144,21 +144,20 @@ KeyOf = Callable[[int], SecretBytes | None]
 """Returns the backup key for a security domain generation, or None if the pool does not have it."""
 
 
-def open_manifest(manifest: bytes, pool_id: str, key_of: KeyOf, form: str = FORMAT) -> Manifest:
+def open_manifest(manifest: bytes, pool_id: str, key_of: KeyOf) -> Manifest:
     """Parse a manifest, verify its MAC and decrypt its content key.
 
     Args:
         manifest: The manifest.
         pool_id: The pool id in the security domain.
         key_of: Looks up the backup key for a generation.
-        form: The expected value of the ``format`` field.
 
     Raises:
         BackupRefused: The manifest is malformed, was changed, or belongs to another security domain.
     """
     try:
-        fields = parse_object(manifest, BACKUP_MANIFEST_BYTES_MAX, _FIELDS, form=form)
-        return _verify_manifest(fields, pool_id, key_of, form)
+        fields = parse_object(manifest, BACKUP_MANIFEST_BYTES_MAX, _FIELDS, form=FORMAT)
+        return _verify_manifest(fields, pool_id, key_of, FORMAT)
     except OtherVersion as other:
         raise BackupRefused(f"unsupported format version: the backup was {other}") from None
     except InvalidFile:

@@ -245,10 +245,9 @@ class KeyGenerator:
             assert isinstance(public, rsa.RSAPublicKey)
             # An imported key may have an exponent that generation does not support. Use the default then.
             exponent = public.public_numbers().e if public.public_numbers().e in RSA_EXPONENTS else 0
-        curve, size_bits = key.curve, key.size_bits
-        size_bits = 0 if key.key_type is KeyType.EC else size_bits
+        size_bits = 0 if key.key_type is KeyType.EC else key.size_bits
         return self.generate(
-            key.key_type, curve, size_bits, timeout_seconds=timeout_seconds, public_exponent=exponent
+            key.key_type, key.curve, size_bits, timeout_seconds=timeout_seconds, public_exponent=exponent
         )
 
     def close(self) -> None:

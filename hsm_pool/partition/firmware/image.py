@@ -15,11 +15,12 @@ import struct
 import tempfile
 import zipfile
 import zlib
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from pathlib import Path, PurePosixPath
 
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.partition.firmware.measurement import MANIFEST, PACKAGES, files_of, measure
+from security_domain.encoding import canonical
 
 IMAGE_BYTES_MAX = 16 * 1024 * 1024
 _CONTENT_BYTES_MAX = 64 * 1024 * 1024
@@ -64,12 +65,7 @@ class Manifest:
 
     def serialise(self) -> bytes:
         """Return the manifest as canonical JSON."""
-        fields = {
-            "product_id": self.product_id,
-            "security_version": self.security_version,
-            "version": self.version,
-        }
-        return json.dumps(fields, sort_keys=True, separators=(",", ":")).encode()
+        return canonical(asdict(self))
 
 
 def parse_manifest(data: bytes) -> Manifest:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from functools import cache
 
-from hsm_pool.partition.firmware.image import SECURITY_VERSION, Manifest, installed_roots, parse_manifest
+from hsm_pool.partition.firmware.image import SECURITY_VERSION, installed_roots, parse_manifest
 from hsm_pool.partition.firmware.measurement import MANIFEST, measure
 from hsm_pool.partition.firmware.slots import INSTALLED
 
@@ -31,5 +31,5 @@ def running() -> Running:
     if not file.is_file():
         return Running(INSTALLED, SECURITY_VERSION, measure(roots))
     content = file.read_bytes()
-    manifest: Manifest = parse_manifest(content)
+    manifest = parse_manifest(content)
     return Running(manifest.version, manifest.security_version, measure(roots, content))

@@ -75,17 +75,12 @@ def programs_at(program: Path) -> Path:
 def confine_partition(settings: PartitionSettings) -> bool:
     """Sandbox this partition and its children; return whether it worked. Call before starting threads."""
     firmware = [Path(settings.firmware.directory)] if settings.firmware else []
-    tokens = settings.tokens
-    endpoints = [settings.client_endpoint, settings.peer_endpoint]
-    endpoints += [settings.enclave_endpoint, settings.node_endpoint, settings.metrics_endpoint]
-    endpoints += [settings.rest.endpoint] if settings.rest else []
-    endpoints += settings.payment.endpoints if settings.payment else []
     held = _confine(
         readable=_read_by_partition(settings),
         executable=[],
         writable=[Path(settings.data_directory), Path(settings.audit_directory), *firmware],
         connect_ports=_partition_connects_to(settings),
-        bind_ports=map(_port, [*endpoints, *([tokens.endpoint] if tokens else [])]),
+        bind_ports=_partition_listens_on(settings),
     )
     return held is not None
 
@@ -101,12 +96,7 @@ def confine_agent(settings: NodeSettings, partition: PartitionSettings) -> HeldF
         [url for pair in member.initial_cluster.split(",") for url in pair.split("=")[1:]] if member else []
     )
     node = Path(settings.data_directory)
-    bound = [partition.client_endpoint, partition.peer_endpoint]
-    bound += [partition.enclave_endpoint, partition.node_endpoint, partition.metrics_endpoint]
-    bound += [partition.tokens.endpoint] if partition.tokens else []
-    bound += [partition.rest.endpoint] if partition.rest else []
-    bound += partition.payment.endpoints if partition.payment else []
-    bound += [member.client_url, member.peer_url] if member else []
+    member_urls = [member.client_url, member.peer_url] if member else []
     return _confine(
         # Skip paths in the node's directory: the agent cannot open all of them to create rules.
         readable=[path for path in _read_by_partition(partition) if not path.is_relative_to(node)],
@@ -119,7 +109,7 @@ def confine_agent(settings: NodeSettings, partition: PartitionSettings) -> HeldF
             *map(_port, members),
             *([_port(member.client_url)] if member else []),
         ],
-        bind_ports=map(_port, bound),
+        bind_ports=[*_partition_listens_on(partition), *map(_port, member_urls)],
     )
 
 
@@ -193,6 +183,15 @@ def _read_by_partition(settings: PartitionSettings) -> Iterator[Path]:
 
 def _files_of(identity: Identity) -> Iterator[Path]:
     yield from map(Path, (identity.certificate_file, identity.key_file, identity.ca_file))
+
+
+def _partition_listens_on(settings: PartitionSettings) -> list[int]:
+    endpoints = [settings.client_endpoint, settings.peer_endpoint]
+    endpoints += [settings.enclave_endpoint, settings.node_endpoint, settings.metrics_endpoint]
+    endpoints += [settings.tokens.endpoint] if settings.tokens else []
+    endpoints += [settings.rest.endpoint] if settings.rest else []
+    endpoints += settings.payment.endpoints if settings.payment else []
+    return [_port(endpoint) for endpoint in endpoints]
 
 
 def _partition_connects_to(settings: PartitionSettings) -> list[int]:
