@@ -156,21 +156,19 @@ def as_pfx(key: PrivateKey | None, chain: Sequence[bytes], password: str = "") -
 
 def as_pem(key: PrivateKey | None, chain: Sequence[bytes]) -> SecretBytes:
     """Return the PEM text of the key, if there is one, and of the certificates."""
-    private = [] if key is None else [_block("PRIVATE KEY", _private(key))]
-    return SecretBytes(
-        "".join([*private, *(_block("CERTIFICATE", certificate) for certificate in chain)]).encode()
-    )
+    return _pem([] if key is None else [_private(key)], chain)
 
 
 def pfx_to_pem(data: SecretBytes) -> SecretBytes:
     """Convert a PFX that :func:`as_pfx` wrote with the empty password to PEM."""
     found = pfx.load(data.reveal(), "")
-    blocks = [_block("PRIVATE KEY", key.reveal()) for key in found.keys]
-    return SecretBytes(
-        "".join(
-            [*blocks, *(_block("CERTIFICATE", certificate) for certificate in found.certificates)]
-        ).encode()
-    )
+    return _pem([key.reveal() for key in found.keys], found.certificates)
+
+
+def _pem(keys: Sequence[bytes], chain: Sequence[bytes]) -> SecretBytes:
+    blocks = [_block("PRIVATE KEY", key) for key in keys]
+    blocks += [_block("CERTIFICATE", certificate) for certificate in chain]
+    return SecretBytes("".join(blocks).encode())
 
 
 def _block(label: str, der: bytes) -> str:
@@ -259,16 +257,12 @@ def _checked_password(password: str) -> str:
     return password
 
 
-def _without_key() -> InvalidField:
-    return InvalidField(
-        "the file has no private key: it must contain both the certificate and its key", field="value"
-    )
-
-
 def _import_single_key(keys: Sequence[SecretBytes]) -> KeyMaterial:
     """Require exactly one private key, and validate it like any other imported key."""
     if not keys:
-        raise _without_key()
+        raise InvalidField(
+            "the file has no private key: it must contain both the certificate and its key", field="value"
+        )
     if len({key.reveal() for key in keys}) > 1:
         raise InvalidField(
             f"the file must contain only the certificate's private key, got {len(keys)} private keys",

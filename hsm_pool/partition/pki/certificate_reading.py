@@ -5,7 +5,6 @@ It uses asn1crypto, because pyca/cryptography (used for signing) rejects some ce
 
 from __future__ import annotations
 
-import base64
 import hashlib
 import ipaddress
 from collections.abc import Sequence
@@ -22,9 +21,10 @@ from hsm_pool.partition.core.certificates.certificate_policy import KEY_USAGES
 from hsm_pool.partition.core.certificates.distinguished_names import Attribute
 from hsm_pool.partition.pki.certificates import USER_PRINCIPAL_NAME
 from security_domain import key_loading
+from security_domain.encoding import encode
 from security_domain.errors import UnreadableFile
 
-_DAYS_OF_MONTH: Final = 30.5
+_DAYS_PER_MONTH: Final = 30.5
 """The month length that Azure uses to compute an imported certificate's validity in months."""
 _TEXT_SAN_FIELDS: Final = {
     "dns_name": "dns_names",
@@ -35,7 +35,7 @@ _TEXT_SAN_FIELDS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class CertificateFacts:
-    """The certificate fields needed for API responses and for ordering a chain."""
+    """The certificate fields that API responses need."""
 
     not_before_ms: int
     expires_ms: int
@@ -43,9 +43,6 @@ class CertificateFacts:
     """The subject's distinguished name in Windows notation."""
     x5t: str
     """SHA-1 of the certificate in base64url."""
-    public_key_der: bytes
-    subject_der: bytes
-    issuer_der: bytes
 
 
 class _Attribute(core.Sequence):  # type: ignore[misc]
@@ -63,7 +60,7 @@ class _Name(core.SequenceOf):  # type: ignore[misc]
 
 
 def facts(certificate_der: bytes) -> CertificateFacts:
-    """Parse a DER certificate's validity, names, thumbprint and public key.
+    """Parse a DER certificate's validity, subject and thumbprint.
 
     Raises:
         InvalidField: The certificate cannot be parsed.
@@ -71,15 +68,11 @@ def facts(certificate_der: bytes) -> CertificateFacts:
     try:
         certificate = asn1_x509.Certificate.load(certificate_der, strict=True)["tbs_certificate"]
         validity = certificate["validity"]
-        subject_der = certificate["subject"].dump()
         return CertificateFacts(
             _milliseconds(validity["not_before"].native),
             _milliseconds(validity["not_after"].native),
-            _subject(subject_der),
-            base64.urlsafe_b64encode(hashlib.sha1(certificate_der).digest()).rstrip(b"=").decode(),  # noqa: S324
-            certificate["subject_public_key_info"].dump(),
-            subject_der,
-            certificate["issuer"].dump(),
+            _subject(certificate["subject"].dump()),
+            encode(hashlib.sha1(certificate_der).digest()),  # noqa: S324
         )
     except Exception:  # noqa: BLE001 - the parser raises many kinds
         raise _unreadable() from None
@@ -181,7 +174,7 @@ def _milliseconds(moment: datetime) -> int:
 
 def _months(lifetime_ms: int) -> int:
     days = lifetime_ms / (24 * 3600 * 1000)
-    return max(1, -int(-days // _DAYS_OF_MONTH))
+    return max(1, -int(-days // _DAYS_PER_MONTH))
 
 
 def _subject(name_der: bytes) -> str:

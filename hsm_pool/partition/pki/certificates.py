@@ -59,8 +59,7 @@ def signing_request(policy: CertificatePolicy, key: PrivateKey) -> bytes:
     except ValueError:
         raise InvalidField(
             "the policy cannot be encoded in a certificate: an object identifier is invalid, or a "
-            "subject "
-            "attribute contains characters that are not allowed in it",
+            "subject attribute contains characters that are not allowed in it",
             field="policy.x509_props",
         ) from None
 

@@ -26,11 +26,11 @@ from security_domain.errors import UnreadableFile
 from security_domain.key_derivation import Budget
 from security_domain.password_encryption import NO_PASSWORD, Mac, Password, Scheme
 
-_ROUNDS: Final = 2000
+_TRIPLE_DES_ITERATIONS: Final = 2000
 _AES_ITERATIONS: Final = 20_000
 _SALT_BYTES: Final = 8
 _LOCAL_KEY_ID: Final = b"\1\0\0\0"
-_SAFES_MAX: Final = 8
+_NESTING_MAX: Final = 8
 """Maximum SafeContents nesting depth."""
 _ITEMS_MAX: Final = 1000
 """The maximum number of safes and bags in one file."""
@@ -151,8 +151,8 @@ class _Reader:
         return self._bags(pkcs12.SafeContents.load(der.check(data)), 1)
 
     def _bags(self, bags: Any, depth: int) -> list[_Item]:
-        if depth > _SAFES_MAX:
-            raise UnreadableFile(f"the safes of a PFX must be nested at most {_SAFES_MAX} deep")
+        if depth > _NESTING_MAX:
+            raise UnreadableFile(f"the safes of a PFX must be nested at most {_NESTING_MAX} deep")
         items: list[_Item] = []
         for bag in bags:
             self._count_item()
@@ -217,14 +217,18 @@ def serialize(key: SecretBytes | None, chain: Sequence[bytes], leaf: int, passwo
         safes.insert(0, {"content_type": "data", "content": pkcs12.SafeContents([bag]).dump()})
     data = pkcs12.AuthenticatedSafe(safes).dump()
     mac: dict[str, Any] = {"digest_algorithm": {"algorithm": "sha256" if password else "sha1"}, "digest": b""}
-    mac_data = {"mac": mac, "mac_salt": salts[2], "iterations": _AES_ITERATIONS if password else _ROUNDS}
+    mac_data = {
+        "mac": mac,
+        "mac_salt": salts[2],
+        "iterations": _AES_ITERATIONS if password else _TRIPLE_DES_ITERATIONS,
+    }
     mac["digest"] = Mac(pkcs12.MacData(mac_data), budget).compute(secret, data)
     pfx = {"version": "v3", "auth_safe": {"content_type": "data", "content": data}, "mac_data": mac_data}
     return SecretBytes(pkcs12.Pfx(pfx).dump())
 
 
 def _triple_des(salt: bytes) -> Any:
-    parameters = {"salt": salt, "iterations": _ROUNDS}
+    parameters = {"salt": salt, "iterations": _TRIPLE_DES_ITERATIONS}
     return algos.EncryptionAlgorithm({"algorithm": "pkcs12_sha1_tripledes_3key", "parameters": parameters})
 
 

@@ -118,7 +118,7 @@ def test_built_in_ca_issues_certificates_that_openssl_verifies(tmp_path: Path) -
         "sslserver",
         tmp_path / "leaf",
     )
-    assert certificate_reading.facts(issued).public_key_der == public_der(key())
+    assert certificate_reading.has_public_key(issued, public_der(key()))
 
 
 @given(st.lists(st.sampled_from(KEY_USAGES), unique=True), st.booleans())
