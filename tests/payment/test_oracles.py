@@ -7,6 +7,7 @@ import random
 import pytest
 
 from tests.payment.hsm import MemoryHsm
+from tests.payment.vectors import option_b
 
 pytestmark = pytest.mark.filterwarnings("ignore::cryptography.utils.CryptographyDeprecationWarning")
 TABLE = "9876543210123456"
@@ -119,6 +120,6 @@ def test_cryptograms_agree_with_pyemv(cases):
             )
             found = hsm.ask(f"KQ1{scheme}{hsm.key(issuer.hex(), 'E0')}{fields.decode('latin-1')}")["arpc"]
             assert found.encode("latin-1") == ac.generate_arpc_1(card, arqc, code)
-        assert emv.card_key(tdes(issuer), emv.option_b(pan, sequence)).material == kd.derive_icc_mk_b(
+        assert emv.card_key(tdes(issuer), option_b(pan, sequence)).material == kd.derive_icc_mk_b(
             issuer, pan, sequence
         )

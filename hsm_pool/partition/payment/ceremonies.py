@@ -42,7 +42,7 @@ class Ceremonies:
     now_ms: int
 
     def __post_init__(self) -> None:
-        self._keep_authorizations(
+        self._set_authorizations(
             [
                 entry
                 for entry in self.activity.authorizations
@@ -154,29 +154,29 @@ class Ceremonies:
 
     def _describe(self, proposal: Proposal) -> tuple[str, int]:
         """Validate a proposal. Return what the officers sign, and how many must sign it."""
-        change, two = proposal.WhichOneof("change"), limits.OFFICERS_REQUIRED
+        change, required = proposal.WhichOneof("change"), limits.OFFICERS_REQUIRED
         if change is None:
             raise InvalidField("proposal must contain a change", field="proposal")
         if proposal.lmk_id >= limits.LMKS_MAX:
             raise InvalidField(f"lmk_id must be 0 to {limits.LMKS_MAX - 1}", field="lmk_id")
         if change == "reset_fraud_detection":
-            return "Allow PIN verification again after too many failures", two
+            return "Allow PIN verification again after too many failures", required
         if change == "create_lmk":
             return self._describe_creation(proposal.lmk_id, proposal.create_lmk)
         lmk = self._lmk(proposal.lmk_id, old=proposal.delete_lmk.old_only)
         name = f"LMK {lmk.id} ({lmk.check_value})"
         if change == "delete_lmk":
             which = f"the old {name}" if proposal.delete_lmk.old_only else name
-            return f"Delete {which}; all keys under it become unusable", two
+            return f"Delete {which}; all keys under it become unusable", required
         if change == "authorize":
             _check_authorization(proposal.authorize)
             activities = ", ".join(dict.fromkeys(proposal.authorize.activities))
-            return f"Authorize {activities} with {name} for {proposal.authorize.seconds} seconds", two
+            return f"Authorize {activities} with {name} for {proposal.authorize.seconds} seconds", required
         if change == "end_authorization":
             return f"End the authorized state of {name}", 0
         if change == "encrypt_table":
             _check_table(proposal.encrypt_table.table)
-            return f"Encrypt the decimalization table {proposal.encrypt_table.table} under {name}", two
+            return f"Encrypt the decimalization table {proposal.encrypt_table.table} under {name}", required
         wanted = proposal.load_key
         _check_key(wanted, lmk)
         return (
@@ -216,16 +216,16 @@ class Ceremonies:
         match proposal.WhichOneof("change"):
             case "create_lmk":
                 ceremony.check_value = self._create(lmk_id, proposal.create_lmk, combined)
-                self._keep_authorizations(others)
+                self._set_authorizations(others)
             case "delete_lmk":
                 self.lmks.old.pop(lmk_id, None)
                 if not proposal.delete_lmk.old_only:
                     del self.lmks.current[lmk_id]
-                    self._keep_authorizations(others)
+                    self._set_authorizations(others)
             case "authorize":
                 self._authorize(lmk_id, proposal.authorize)
             case "end_authorization":
-                self._keep_authorizations(others)
+                self._set_authorizations(others)
             case "load_key":
                 key = _form_key(proposal.load_key, combined)
                 ceremony.check_value, ceremony.result = key.check_value(), self._lmk(lmk_id).encrypt_key(key)
@@ -248,16 +248,16 @@ class Ceremonies:
 
     def _authorize(self, lmk_id: int, wanted: payment_pb2.Authorize) -> None:
         known = self.activity.authorizations
-        self._keep_authorizations(
+        self._set_authorizations(
             [e for e in known if e.lmk_id != lmk_id or e.activity not in wanted.activities]
         )
         for activity in dict.fromkeys(wanted.activities):
             added = self.activity.authorizations.add(lmk_id=lmk_id, activity=activity)
             added.expire_time.FromMilliseconds(self.now_ms + 1000 * wanted.seconds)
 
-    def _keep_authorizations(self, kept: list[payment_pb2.Authorization]) -> None:
+    def _set_authorizations(self, authorizations: list[payment_pb2.Authorization]) -> None:
         self.activity.ClearField("authorizations")
-        self.activity.authorizations.extend(kept)
+        self.activity.authorizations.extend(authorizations)
 
     def _lmk(self, lmk_id: int, *, old: bool = False) -> Lmk:
         table = self.lmks.old if old else self.lmks.current

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import hashlib
-
 from hsm_pool.partition.payment.crypto import macs
 from hsm_pool.partition.payment.crypto.ciphers import CipherKey, tdes, with_odd_parity, xor
-from hsm_pool.partition.payment.crypto.verification_values import decimalize
 
 
 def card_key(issuer_key: CipherKey, card_data: bytes) -> CipherKey:
-    """Derive a card's master key from the 8 bytes of :func:`option_a` or :func:`option_b`.
+    """Derive a card's master key from the 8 bytes of :func:`option_a`.
 
     Raises:
         Rejected: The issuer master key is not a double-length Triple DES key.
@@ -22,14 +19,6 @@ def card_key(issuer_key: CipherKey, card_data: bytes) -> CipherKey:
 def option_a(pan: str, sequence_number: str) -> bytes:
     """Return the card data of derivation option A."""
     return bytes.fromhex((pan + sequence_number)[-16:].zfill(16))
-
-
-def option_b(pan: str, sequence_number: str) -> bytes:
-    """Return the card data of derivation option B, which hashes a PAN of more than 16 digits."""
-    if len(pan) <= 16:
-        return option_a(pan, sequence_number)
-    digits = "0" * (len(pan) % 2) + pan + sequence_number
-    return bytes.fromhex(decimalize(hashlib.sha1(bytes.fromhex(digits)).digest(), 16))  # noqa: S324
 
 
 def session_key(card: CipherKey, diversifier: bytes) -> CipherKey:
@@ -46,8 +35,3 @@ def arqc(key: CipherKey, data: bytes, padding: int) -> bytes:
 def arpc_method_1(key: CipherKey, request_cryptogram: bytes, response_code: bytes) -> bytes:
     """Return the issuer's response cryptogram for a two-byte authorization response code."""
     return key.encrypt(xor(request_cryptogram, response_code + bytes(6)))
-
-
-def arpc_method_2(key: CipherKey, request_cryptogram: bytes, card_update: bytes) -> bytes:
-    """Return the issuer's response cryptogram for a card status update and any proprietary data."""
-    return macs.retail_mac(key, macs.pad(request_cryptogram + card_update, 2))[:4]
