@@ -5,106 +5,120 @@ from __future__ import annotations
 from typing import Final
 
 PARTITIONS: Final = 3
-"""Partitions of a pool, as in Azure Managed HSM."""
+"""The number of partitions in a pool, as in Azure Managed HSM."""
 
 KEY_ID_LENGTH_MAX: Final = 127
-"""Characters of a key id (Azure Key Vault, service limits)."""
+"""Maximum length of a key id (Azure Key Vault, service limits)."""
 
 KEYS_MAX: Final = 5_000
-"""Keys per pool, soft-deleted ones included (Azure Managed HSM service limits)."""
+"""Maximum number of keys per pool, soft-deleted ones included (Azure Managed HSM service limits)."""
 
 VERSIONS_PER_KEY_MAX: Final = 100
-"""Versions per key (Azure Managed HSM service limits)."""
+"""Maximum number of versions per key (Azure Managed HSM service limits)."""
 
 VAULTS_MAX: Final = 1_000
-"""Vaults of a pool, soft-deleted ones included."""
+"""Maximum number of vaults of a pool, soft-deleted ones included."""
 
 VAULT_OBJECTS_MAX: Final = 25_000
-"""Keys, secrets and certificates of one vault, soft-deleted ones included."""
+"""Maximum number of keys, secrets and certificates of one vault, soft-deleted ones included."""
 
 VAULT_VERSIONS_MAX: Final = 500
-"""Versions of a vault object; the most that an Azure backup supports."""
+"""Maximum number of versions of a key, secret or certificate in a vault. This is the most that an Azure
+backup supports.
+"""
 
 SECRET_BYTES_MAX: Final = 25 * 1024
-"""Bytes of a secret's value (Azure Key Vault)."""
+"""Maximum size in bytes of a secret's value (Azure Key Vault)."""
 
 CONTENT_TYPE_LENGTH_MAX: Final = 255
-"""Characters of a secret's content type (Azure Key Vault)."""
+"""Maximum length of a secret's content type (Azure Key Vault)."""
 
 ACCESS_POLICIES_MAX: Final = 1_024
-"""Access policies of a vault (Azure Key Vault)."""
+"""Maximum number of access policies of a vault (Azure Key Vault)."""
 
 VERBATIM_POLICIES_BYTES_MAX: Final = 768 * 1024
-"""Bytes of a vault's access policies that are stored verbatim. Larger lists are merged by principal."""
+"""Maximum size in bytes of a vault's access policy list that is stored exactly as it was sent. In a larger
+list, the entries of each principal are merged.
+"""
 
 VAULT_RESOURCE_BYTES_MAX: Final = 64 * 1024
-"""Bytes of a vault's Resource Manager properties that are only stored, including tags."""
+"""Maximum size in bytes of the Resource Manager properties that a vault stores but does not interpret,
+including tags.
+"""
 
 VAULT_NETWORKS_MAX: Final = 1_000
-"""Allowed networks of a vault (Azure Key Vault)."""
+"""Maximum number of allowed networks of a vault (Azure Key Vault)."""
 
 TAGS_MAX: Final = 15
-"""Tags per key version (Azure Key Vault)."""
+"""Maximum number of tags per key version (Azure Key Vault)."""
 
 TAG_LENGTH_MAX: Final = 256
-"""Characters of a tag's name and of its value (Azure Key Vault)."""
+"""Maximum length of a tag's name and of its value (Azure Key Vault)."""
 
 VAULT_TAG_LENGTH_MAX: Final = 512
-"""Characters of a tag's name and of its value, for vault objects."""
+"""Maximum length of a tag's name and of its value, for vault objects."""
 
 PAGE_SIZE_MAX: Final = 25
-"""Items of a page (Key Vault REST API, maxresults)."""
+"""Maximum number of items of a page (Key Vault REST API, maxresults)."""
 
 BATCH_ITEMS_MAX: Final = 256
-"""Items of a batch with an EC or oct key: about 10 ms of work."""
+"""Maximum number of items in a batch request with an EC or symmetric key. A full batch takes about 10 ms."""
 
 BATCH_ITEMS_RSA_MAX: Final = 32
-"""Items of a batch with an RSA key: about 30 ms of work at 2048 bits."""
+"""Maximum number of items in a batch request with an RSA key. A full batch takes about 30 ms with a 2048-bit
+key.
+"""
 
 PAYLOAD_BYTES_MAX: Final = 64 * 1024
-"""Bytes of one plaintext, ciphertext or additional data."""
+"""Maximum size in bytes of one plaintext, ciphertext or additional data."""
 
 GCM_CALLER_IV_BYTES: Final = range(8, 129)
 """Lengths of an AES-GCM IV that a PKCS #11 application chooses; Java's default is 16."""
 
 WRAPPED_KEY_BYTES_MAX: Final = 1024
-"""Bytes of a key to wrap with AES-KW; more than any key of this pool."""
+"""Maximum size in bytes of a key that is wrapped with AES-KW. It is larger than any key that this pool holds.
+"""
 
 MESSAGE_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Bytes of one gRPC message; also grpcio's own default for receiving."""
+"""Maximum size in bytes of one gRPC message; also grpcio's own default for receiving."""
 
 REQUEST_BYTES_MAX: Final = 3 * 1024 * 1024
-"""Bytes of one request, so that the response to a full batch, with IVs and tags, fits one message."""
+"""Maximum size in bytes of one request. It is below MESSAGE_BYTES_MAX so that the response to a full batch,
+which adds IVs and tags, still fits in one gRPC message.
+"""
 
 DECRYPT_REQUEST_BYTES_MAX: Final = REQUEST_BYTES_MAX + BATCH_ITEMS_MAX * 64
-"""Bytes of a request that decrypts: encryption adds an IV and a tag or padding to each item of a batch."""
+"""Maximum size in bytes of a decryption request. It exceeds REQUEST_BYTES_MAX because encryption adds an IV
+and a tag or padding to each item of a batch.
+"""
 
 REQUEST_READ_SECONDS_MAX: Final = 10.0
 """How long a call may take to send its request."""
 
 IMPORT_BYTES_MAX: Final = 16 * 1024
-"""Bytes of imported key material; an RSA-4096 PKCS#8 has about 2.4 KiB."""
+"""Maximum size in bytes of imported key material; an RSA-4096 PKCS#8 has about 2.4 KiB."""
 
 CERTIFICATE_BYTES_MAX: Final = 64 * 1024
-"""Bytes of a certificate that is imported or merged, with its key and its chain."""
+"""Maximum size in bytes of a certificate that is imported or merged, with its key and its chain."""
 
 CERTIFICATE_SUBJECT_LENGTH_MAX: Final = 200
-"""Characters of the subject of a certificate that is issued (Azure Key Vault, service limits)."""
+"""Maximum length of the subject of a certificate that is issued (Azure Key Vault, service limits)."""
 
 CERTIFICATE_PASSWORD_LENGTH_MAX: Final = 200
-"""Characters of the password of an imported PFX (Azure Key Vault, service limits)."""
+"""Maximum length of the password of an imported PFX (Azure Key Vault, service limits)."""
 
 RANDOM_BYTES_MAX: Final = 128
-"""Bytes of one GetRandomBytes (Key Vault REST API, /rng)."""
+"""Maximum size in bytes of one GetRandomBytes (Key Vault REST API, /rng)."""
 
 REQUEST_RETENTION_MS: Final = 24 * 3600 * 1000
 """How long the response to a request_id is stored for idempotent retries."""
 
 REQUESTS_MAX: Final = 20_000
-"""Stored responses for idempotent retries; the oldest are dropped first."""
+"""Maximum number of stored responses for idempotent retries; the oldest are dropped first."""
 
 REQUESTS_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Total bytes of those stored responses; the oldest are dropped first."""
+"""Maximum total size in bytes of the responses stored for idempotent retries. The oldest are dropped first.
+"""
 
 RECOVERABLE_DAYS_MIN: Final = 7
 """Minimum soft-delete retention in days (Azure Managed HSM)."""
@@ -122,7 +136,7 @@ ROTATION_DAYS_MAX: Final = 36_525
 """Longest duration in a rotation policy: a century."""
 
 DURATION_LENGTH_MAX: Final = 24
-"""Characters of a duration in a rotation policy; the longest meaningful one has 24."""
+"""Maximum length of a duration in a rotation policy; the longest meaningful one has 24."""
 
 DUE_KEYS_PER_PASS: Final = 1_000
 """Keys that one pass of the purge and rotation scheduler examines: about a millisecond of work."""
@@ -140,43 +154,52 @@ QUORUM_MIN: Final = 2
 """Minimum quorum of a security domain (Azure Managed HSM)."""
 
 CALLS_IN_FLIGHT_MAX: Final = 64
-"""Concurrent calls at a listener for other partitions, the fabric controller or the node agent."""
+"""Maximum number of concurrent calls at a listener for other partitions, the fabric controller or the node
+agent.
+"""
 
 CLIENT_CALLS_MAX: Final = 512
-"""Concurrent calls that a listener for clients accepts and passes to admission control."""
+"""Maximum number of concurrent calls that a listener for clients accepts and passes to admission control."""
 
 CLIENT_CALLS_PENDING_MAX: Final = 3_000
-"""Calls queued inside gRPC for a client listener. gRPC cancels any more without a typed error."""
+"""Maximum number of calls queued inside gRPC for a client listener. gRPC cancels any more without a typed
+error.
+"""
 
 UNREAD_BYTES_COUNTED: Final = 16 * 1024
-"""Smaller responses do not count toward UNREAD_BYTES_MAX: 512 of them are only 8 MiB."""
+"""Responses smaller than this many bytes do not count toward UNREAD_BYTES_MAX. Even 512 of them, one for each
+concurrent call, take only 8 MiB.
+"""
 
 UNREAD_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Response bytes per listener that callers have not read yet. One principal may use half."""
+"""Maximum number of response bytes per listener that callers have not read yet. One principal may use half.
+"""
 
 UNREAD_SECONDS_MAX: Final = 30.0
 """How long a caller may take to read a large response."""
 
 REQUESTS_READ_MAX: Final = 64
-"""Calls per client listener whose request has not arrived yet. Each occupies a thread."""
+"""Maximum number of calls per client listener whose request has not arrived yet. Each occupies a thread."""
 
 STREAMS_MAX: Final = 8
-"""Open streams of one partition; each keeps a thread of its server."""
+"""Maximum number of open streams of one partition; each keeps a thread of its server."""
 
 CALL_STREAMS_MAX: Final = 32
-"""Open StreamCalls streams of one partition, counted separately; three quarters of them for one principal."""
+"""Maximum number of open StreamCalls streams per partition. They do not count toward STREAMS_MAX. One
+principal may use three quarters of them.
+"""
 
 STREAMED_CALLS_MAX: Final = 32
-"""Calls in one StreamCalls message."""
+"""Maximum number of calls in one StreamCalls message."""
 
 STREAMED_CALL_BYTES_MAX: Final = 8 * 1024
-"""Bytes of the request of one such call."""
+"""Maximum size in bytes of one call's request within a StreamCalls message."""
 
 CONTROL_STREAMS_MAX: Final = 4
-"""Open streams of one partition that need no role: reflection."""
+"""Maximum number of open gRPC reflection streams per partition. Callers need no role to open these."""
 
 HEALTH_WATCHERS_MAX: Final = 2_048
-"""Open health Watch streams of one partition; three quarters of them for one principal."""
+"""Maximum number of open health Watch streams per partition. One principal may use three quarters of them."""
 
 HEALTH_SEND_SECONDS_MAX: Final = 2.0
 """How long a health watcher may take to accept a status before its stream is cancelled."""
@@ -188,37 +211,45 @@ STREAM_WAIT_SECONDS: Final = 10.0
 """How long a stream message waits in the admission queue."""
 
 OPERATIONS_RUNNING_MAX: Final = 4
-"""Concurrent operations and reads per partition. Kept low because lease renewal shares the interpreter."""
+"""Maximum number of concurrent operations and reads per partition. Kept low because lease renewal shares the
+interpreter.
+"""
 
 OPERATIONS_PAUSED_MAX: Final = 16
-"""Operations that released their concurrency slot to wait for the serving lease or a pending write."""
+"""Maximum number of operations that released their concurrency slot to wait for the serving lease or a
+pending write.
+"""
 
 OPERATIONS_WAITING_MAX: Final = 32
-"""Queued operations and reads. Any more are rejected as OVERLOADED."""
+"""Maximum number of queued operations and reads. Any more are rejected as OVERLOADED."""
 
 MUTATIONS_RUNNING_MAX: Final = 24
-"""Concurrent mutations per partition; they mostly wait for the store."""
+"""Maximum number of concurrent mutations per partition; they mostly wait for the store."""
 
 MUTATIONS_WAITING_MAX: Final = 24
-"""Queued mutations."""
+"""Maximum number of queued mutations."""
 
 CONTROL_RUNNING_MAX: Final = 8
-"""Concurrent health, status, evidence and ceremony requests."""
+"""Maximum number of concurrent health, status, evidence and ceremony requests."""
 
 CONTROL_WAITING_MAX: Final = 8
-"""Queued health, status, evidence and ceremony requests."""
+"""Maximum number of queued health, status, evidence and ceremony requests."""
 
 RSA_KEYS_RUNNING_MAX: Final = 2
-"""Concurrent RSA key generations per partition, each on its own thread."""
+"""Maximum number of concurrent RSA key generations per partition, each on its own thread."""
 
 RSA_KEYS_WAITING_MAX: Final = 6
-"""Mutations queued for RSA key generation. With the running ones, a third of the mutation slots."""
+"""Maximum number of mutations that wait for RSA key generation. Together with RSA_KEYS_RUNNING_MAX, this is a
+third of MUTATIONS_RUNNING_MAX.
+"""
 
 RSA_KEY_WAIT_SECONDS: Final = 10.0
 """How long a mutation waits for the RSA generator. A 4096-bit key takes about a second."""
 
 QUEUE_SECONDS_MAX: Final = 1.0
-"""How long any other call is queued, and never more than half of its remaining deadline."""
+"""How long a call may wait in the admission queue, unless a more specific limit applies. A call never waits
+for more than half of the time left until its deadline.
+"""
 
 RETRY_SECONDS_MIN: Final = 0.02
 """Minimum RetryInfo delay of a rejected call."""
@@ -227,49 +258,54 @@ RETRY_SECONDS_MAX: Final = 2.0
 """Maximum RetryInfo delay of a rejected call. Clients also cap the delay at this value."""
 
 ROLE_DEFINITIONS_MAX: Final = 50
-"""Custom role definitions of a pool (Azure Managed HSM service limits)."""
+"""Maximum number of custom role definitions of a pool (Azure Managed HSM service limits)."""
 
 ROLE_ASSIGNMENTS_AT_POOL_MAX: Final = 50
-"""Role assignments at the scope of the whole pool (Azure Managed HSM service limits)."""
+"""Maximum number of role assignments at the scope of the whole pool (Azure Managed HSM service limits)."""
 
 ROLE_ASSIGNMENTS_AT_KEY_MAX: Final = 10
-"""Role assignments at one key's scope (Azure Managed HSM service limits)."""
+"""Maximum number of role assignments at one key's scope (Azure Managed HSM service limits)."""
 
 ROLE_ASSIGNMENTS_AT_VAULT_MAX: Final = 200
-"""Role assignments at one vault's scope."""
+"""Maximum number of role assignments at one vault's scope."""
 
 ROLE_ASSIGNMENTS_MAX: Final = 5_000
-"""Role assignments of a pool: each new one is compared with all of them, about 5 ms."""
+"""Maximum number of role assignments in a pool. Each new assignment is compared with all existing ones, which
+takes about 5 ms at this limit.
+"""
 
 ROLE_ASSIGNMENTS_OF_PRINCIPAL_MAX: Final = 200
-"""Role assignments of one principal. Every authorization check reads them all."""
+"""Maximum number of role assignments of one principal. Every authorization check reads them all."""
 
 ROLE_ASSIGNMENT_DESCRIPTION_LENGTH_MAX: Final = 2_048
-"""Characters of a role assignment's description."""
+"""Maximum length of a role assignment's description."""
 
 ROLE_ASSIGNMENT_DESCRIPTIONS_BYTES_MAX: Final = 256 * 1024
-"""Total bytes of the descriptions and conditions of a pool's role assignments."""
+"""Maximum total size in bytes of the descriptions and conditions of a pool's role assignments."""
 
 ROLE_CONDITION_LENGTH_MAX: Final = 8_192
-"""Characters of a role assignment's condition."""
+"""Maximum length of a role assignment's condition."""
 
 ROLE_CONDITION_DEPTH_MAX: Final = 32
-"""Nesting depth of the parentheses and negations in a role assignment's condition."""
+"""Maximum nesting depth of the parentheses and negations in a role assignment's condition."""
 
 ROLE_NAME_LENGTH_MAX: Final = 256
-"""Characters of a custom role's name."""
+"""Maximum length of a custom role's name."""
 
 ROLE_DESCRIPTION_LENGTH_MAX: Final = 1024
-"""Characters of a custom role's description."""
+"""Maximum length of a custom role's description."""
 
 PRINCIPAL_ID_LENGTH_MAX: Final = 256
-"""Characters of a principal: client/NAME of a certificate, or the GUID of a user, application or group."""
+"""Maximum length of a principal: client/NAME of a certificate, or the GUID of a user, application or group.
+"""
 
 TOKEN_BYTES_MAX: Final = 24 * 1024
-"""Characters of a token; 200 groups alone take 10,400. REST headers and gRPC metadata may have 32 KiB."""
+"""Maximum length of a bearer token. A token with 200 groups needs 10,400 characters for the groups alone. The
+token must fit in REST headers or gRPC metadata, which are limited to 32 KiB.
+"""
 
 TOKEN_GROUPS_MAX: Final = 200
-"""Groups of a bearer token (Microsoft Entra ID puts no more into one)."""
+"""Maximum number of groups of a bearer token (Microsoft Entra ID puts no more into one)."""
 
 DEVELOPMENT_TOKEN_SECONDS: Final = 3600
 """Lifetime of a token from the development issuer."""
@@ -278,10 +314,10 @@ TOKEN_SKEW_SECONDS: Final = 60
 """Allowed clock skew when a token's times are checked."""
 
 TOKEN_KEYS_BYTES_MAX: Final = 64 * 1024
-"""Bytes of a token issuer's key set (JWKS)."""
+"""Maximum size in bytes of a token issuer's key set (JWKS)."""
 
 TOKEN_KEYS_MAX: Final = 32
-"""Keys of a token issuer."""
+"""Maximum number of keys of a token issuer."""
 
 TOKEN_KEYS_PAUSE_SECONDS: Final = 5.0
 """An issuer's keys are fetched at most this often, whatever callers send."""
@@ -307,31 +343,45 @@ TOKEN_KEYS_RETRY_SECONDS: Final = 15
 """Longest wait after a failed fetch from a remote issuer."""
 
 COMMANDS_PER_TRANSACTION_MAX: Final = 40
-"""Mutations committed together (group commit)."""
+"""Maximum number of mutations that are committed in one etcd transaction (group commit)."""
 
 OPERATIONS_PER_TRANSACTION_MAX: Final = 120
-"""Puts and deletes of mutations that are committed together; etcd's default allows 128 at one level."""
+"""Maximum number of puts and deletes in one etcd transaction of grouped mutations. By default, etcd allows
+128 operations at each nesting level.
+"""
 
 TRANSACTION_BYTES_MAX: Final = 1024 * 1024
-"""Stored bytes of one transaction's records. etcd's default limit for a whole request is 1.5 MiB."""
+"""Maximum stored size in bytes of one transaction's records. etcd's default limit for a whole request is 1.5
+MiB.
+"""
 
 GROUP_BYTES_MAX: Final = 256 * 1024
-"""Bytes of the records in one group commit; etcd keeps its last 6,000 transactions in memory."""
+"""Maximum size in bytes of the records in one group commit. It is kept small because etcd holds its last
+6,000 transactions in memory.
+"""
 
 KEY_STORED_BYTES_MAX: Final = 900_000
-"""Stored bytes of a key with all its versions and tags, which must fit one restore transaction."""
+"""Maximum stored size in bytes of a key with all its versions and tags, which must fit one restore
+transaction.
+"""
 
 LOG_RING_ENTRIES: Final = 65_536
-"""Log entries kept in the store (sequence modulo this number)."""
+"""The number of transaction log entries kept in etcd. The log is a ring: an entry's position is its sequence
+number modulo this number.
+"""
 
 LOG_ENTRY_BYTES: Final = 16 * 1024
 """Bytes of the log entry of one group commit (about 72 changes and 24 audit records)."""
 
 KEYS_BYTES_MAX: Final = 512 * 1024 * 1024
-"""Stored bytes of all keys of a pool with their versions. Every partition also holds them in memory."""
+"""Maximum stored size in bytes of all keys of a pool with their versions. Every partition also holds them in
+memory.
+"""
 
 STAGED_BYTES_MAX: Final = KEYS_BYTES_MAX + KEYS_BYTES_MAX // 8
-"""Bytes that a full restore stages next to the existing keys: KEYS_BYTES_MAX plus room for roles."""
+"""Maximum number of bytes that a full restore stages next to the existing keys: KEYS_BYTES_MAX plus room for
+roles.
+"""
 
 STORE_QUOTA_BYTES: Final = 4 * 1024 * 1024 * 1024
 """Quota of a store member that the pool runs. At its quota, etcd rejects all writes.
@@ -350,7 +400,9 @@ STORE_QUOTA_EXTERNAL_BYTES: Final = 2 * 1024 * 1024 * 1024
 """Assumed quota of an external etcd cluster: etcd's default."""
 
 STORE_FULL_SHARE: Final = 0.7
-"""Above this fraction of the quota, clients cannot add data. The rest is for renewals and deletions."""
+"""When etcd uses more than this fraction of its quota, clients cannot add data. The rest of the quota is
+reserved for lease renewals and deletions.
+"""
 
 STORE_FILE_SHARE: Final = 0.9
 """A member's database file is defragmented at this fraction of the quota, if that shrinks it."""
@@ -359,7 +411,7 @@ STORE_COMPACT_SHARE: Final = 1 / 32
 """The store is compacted after this fraction of the quota has been written."""
 
 LEASE_SECONDS: Final = 3.0
-"""The lease duration T: how long a committed renewal lets a partition serve, on its own clock."""
+"""How long a partition may serve requests after renewing its lease, measured on its own clock."""
 
 RENEWAL_SECONDS: Final = 0.5
 """Interval between lease renewals. One is also sent immediately after each mutation."""
@@ -368,32 +420,40 @@ IDLE_SECONDS: Final = 10.0
 """A healthy pool stops renewing its leases after this long without a request."""
 
 IDLE_RENEWAL_SECONDS: Final = 30.0
-"""Interval between the renewals with which a sleeping partition shows that it is alive."""
+"""The interval between lease renewals while the pool is idle. These renewals only show that the partition is
+alive.
+"""
 
 CLOCK_RATE_ERROR: Final = 0.01
 """Bound on the difference of clock rates between machines."""
 
 WAIT_MARGIN_SECONDS: Final = 0.010
-"""Safety margin added to T x (1 + rate error) when waiting for a lease to expire."""
+"""The safety margin that is added to LEASE_SECONDS x (1 + CLOCK_RATE_ERROR) when waiting for another
+partition's lease to expire.
+"""
 
 CLOCK_SKEW_SECONDS_MAX: Final = 1.0
-"""Maximum difference of a partition's clock from the median; beyond it, it gets no lease."""
+"""Maximum difference between a partition's clock and the median of all partitions' clocks. A partition whose
+clock differs by more gets no lease.
+"""
 
 CLOCK_OFFSET_DAYS_MAX: Final = 365_000
-"""How far a testing pool's object clock may be ahead of real time."""
+"""How far the clock of a testing pool may be advanced beyond real time. That clock controls the expiry,
+rotation and purging of objects.
+"""
 
 BASELINE_BYTES_MAX: Final = 128 * 1024 * 1024
-"""Stored size of the seeded state that a testing pool keeps for resets."""
+"""Maximum stored size of the seeded state that a testing pool keeps for resets."""
 
 FAULTS_MAX: Final = 64
-"""Injected faults in a testing pool."""
+"""Maximum number of injected faults in a testing pool."""
 FAULT_OPERATIONS_MAX: Final = 32
-"""Operations that one fault may name."""
+"""Maximum number of operations that one fault may name."""
 FAULT_LATENCY_MS_MAX: Final = 60_000
 FAULT_RETRY_AFTER_SECONDS_MAX: Final = 3_600
 FAULT_COUNT_MAX: Final = 1_000_000
 FAULT_SEED_MAX: Final = 2**64 - 1
-"""The highest values of a fault's fields."""
+"""The maximum values of an injected fault's latency, Retry-After header, count and seed."""
 
 CRYPTO_SECONDS_MAX: Final = 10.0
 """How long a cryptographic call may take, regardless of the caller's deadline."""
@@ -405,22 +465,26 @@ MUTATION_SECONDS_MAX: Final = 15.0
 """How long a mutation may wait for its acknowledgement when the caller sets no deadline."""
 
 EPOCH_HOLD_SECONDS: Final = 15.0
-"""How long a partition waits for its peers to fetch a new key-encryption key, and how long they try."""
+"""How long a partition waits for the other partitions to fetch a new key-encryption key. They keep trying to
+fetch it for the same time.
+"""
 
 CEREMONY_SECONDS: Final = 3600
 """How long a ceremony waits for its officers."""
 
 BACKUP_MANIFEST_BYTES_MAX: Final = 256 * 1024
-"""Bytes of a full backup's manifest, which is sent with each restore."""
+"""Maximum size in bytes of a full backup's manifest, which is sent with each restore."""
 
 BACKUP_PART_BYTES_MAX: Final = 2 * 1024 * 1024
-"""Bytes of one part of a full backup."""
+"""Maximum size in bytes of one part of a full backup."""
 
 KEY_BACKUP_BYTES_MAX: Final = 2 * 1024 * 1024
-"""Bytes of the backup of a single key with all its versions."""
+"""Maximum size in bytes of the backup of a single key with all its versions."""
 
 ENCLAVE_MESSAGE_BYTES_MAX: Final = 64
-"""Bytes of one request of the enclave interface; the largest legal one has about 20."""
+"""Maximum size in bytes of a request from the fabric controller. The largest valid request has about 20
+bytes.
+"""
 
 ENCLAVE_CALLS_PER_SECOND: Final = 50
 """Rate limit of the maintenance API per identity, for commands and queries each.
@@ -438,7 +502,9 @@ COMMAND_SECONDS_MAX: Final = 60
 """Maximum validity of a fabric controller command."""
 
 EVIDENCE_TOKEN_BYTES_MAX: Final = 4096
-"""Bytes of one attestation evidence token: claims, a signature and a P-256 certificate have about 1.2 KiB."""
+"""Maximum size in bytes of one attestation evidence token: claims, a signature and a P-256 certificate have
+about 1.2 KiB.
+"""
 
 EVIDENCE_NONCE_BYTES_MIN: Final = 16
 """Minimum length of an evidence nonce (RFC 9711 allows 8)."""
@@ -447,61 +513,69 @@ EVIDENCE_NONCE_BYTES_MAX: Final = 64
 """Maximum length of an evidence nonce (RFC 9711)."""
 
 ATTESTATION_AUTHORITIES_MAX: Final = 8
-"""Attestation authorities that can be trusted for key release."""
+"""Maximum number of attestation authorities that can be trusted for key release."""
 
 RELEASE_NONCE_LENGTH_MAX: Final = 256
-"""Characters of the nonce of a key release."""
+"""Maximum length of the nonce of a key release."""
 
 RELEASE_POLICY_BYTES_MAX: Final = 16 * 1024
-"""Bytes of a release policy or admission policy."""
+"""Maximum size in bytes of a release policy or admission policy."""
 
 RELEASE_POLICY_DEPTH_MAX: Final = 8
-"""Nesting depth of allOf and anyOf below an authority in a release policy."""
+"""Maximum nesting depth of allOf and anyOf below an authority in a release policy."""
 
 RELEASE_POLICY_CONDITIONS_MAX: Final = 256
-"""Total number of conditions and authorities in a release policy."""
+"""Maximum total number of conditions and authorities in a release policy."""
 
 RELEASE_POLICY_NAME_LENGTH_MAX: Final = 256
-"""Characters of a claim's name and of an authority."""
+"""Maximum length of a claim's name and of an authority."""
 
 AUDIT_LINE_BYTES_MAX: Final = 16 * 1024
-"""Bytes of one line in an audit log file; a record has about 400 bytes."""
+"""Maximum size in bytes of one line in an audit log file; a record has about 400 bytes."""
 
 AUDIT_FILE_BYTES: Final = 16 * 1024 * 1024
 """Size at which an audit record file is rotated."""
 
 AUDIT_PEERS_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Bytes of a partition's file of peer checkpoints: AUDIT_LOGS_MAX for each peer, with two signers."""
+"""Maximum size in bytes of the file in which a partition records the other partitions' audit checkpoints. It
+has room for AUDIT_LOGS_MAX checkpoints per partition, each with two signers.
+"""
 
 AUDIT_RETENTION_MEBIBYTES: Final = 1024
 """Audit records that a partition keeps, unless its settings say otherwise."""
 
 AUDIT_RETENTION_MEBIBYTES_MIN: Final = 64
-"""The minimum retention; any less would keep two files or fewer."""
+"""The minimum configurable audit retention in MiB. A smaller value would keep at most two audit files."""
 
 AUDIT_RETENTION_MEBIBYTES_MAX: Final = 1024 * 1024
 """The maximum configurable audit retention: 1 TiB."""
 
 AUDIT_PAGE_RECORDS_MAX: Final = 1000
-"""Records of one page of QueryRecords."""
+"""Maximum number of records of one page of QueryRecords."""
 
 AUDIT_PAGE_BYTES: Final = 1024 * 1024
-"""Bytes of one page of QueryRecords or ExportRecords."""
+"""Maximum size in bytes of one page of QueryRecords or ExportRecords."""
 
 AUDIT_SCAN_RECORDS_MAX: Final = 50_000
-"""Records that one QueryRecords call scans. The next page continues from there."""
+"""Maximum number of records that one QueryRecords call scans. The next page continues from there."""
 
 AUDIT_PROOF_BYTES_MAX: Final = 256 * 1024
-"""Bytes of an audit proof file: a record, a checkpoint, three certificates and at most 64 hashes."""
+"""Maximum size in bytes of an audit proof file: a record, a checkpoint, three certificates and at most 64
+hashes.
+"""
 
 AUDIT_NOTE_SECONDS: Final = 30.0
 """Interval at which each partition's checkpoint is recorded in the etcd transaction log, if it changed."""
 
 AUDIT_LOGS_MAX: Final = 16
-"""Audit logs per partition that a peer tracks. A new log starts only when a partition is replaced."""
+"""Maximum number of audit logs per partition that a peer tracks. A new log starts only when a partition is
+replaced.
+"""
 
 REST_CONNECTIONS_MAX: Final = 512
-"""Open REST connections per partition. Past it, the one that has been idle longest is closed."""
+"""Maximum number of open REST connections per partition. Past it, the one that has been idle longest is
+closed.
+"""
 
 REST_SILENCE_SECONDS: Final = 120
 """Idle timeout of a REST connection."""
@@ -516,25 +590,29 @@ REST_STOP_SECONDS: Final = 2
 """Grace period for requests in progress when the partition stops."""
 
 REST_HEADER_BYTES_MAX: Final = 32 * 1024
-"""Bytes of a REST request line and headers together; a token may have TOKEN_BYTES_MAX."""
+"""Maximum size in bytes of a REST request line and headers together; a token may have TOKEN_BYTES_MAX."""
 
 REST_BODY_BYTES_MAX: Final = 2 * 1024 * 1024
-"""Bytes of a REST request body. A secret or certificate backup, base64-encoded twice, is up to 1.5 MB."""
+"""Maximum size in bytes of a REST request body. A secret or certificate backup, base64-encoded twice, is up
+to 1.5 MB.
+"""
 
 REST_BODY_DEPTH_MAX: Final = 16
-"""Nesting levels of a JSON request body that is checked for restrictions."""
+"""Maximum number of nesting levels of a JSON request body that is checked for restrictions."""
 
 REST_BODY_VALUES_MAX: Final = 1_000
-"""Fields and list items of a JSON request body that is checked for restrictions."""
+"""Maximum number of fields and list items of a JSON request body that is checked for restrictions."""
 
 REST_VAULT_BODY_VALUES_MAX: Final = 100_000
-"""Fields and list items of a vault resource: ACCESS_POLICIES_MAX policies with every permission."""
+"""Maximum number of fields and list items of a vault resource: ACCESS_POLICIES_MAX policies with every
+permission.
+"""
 
 REST_BODIES_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Total bytes of the request bodies that a partition receives concurrently."""
+"""Maximum total size in bytes of the request bodies that a partition receives concurrently."""
 
 STORAGE_TEXT_LENGTH_MAX: Final = 2048
-"""Characters of a backup storage URL, SAS signature or folder. Each becomes part of a URL."""
+"""Maximum length of a backup storage URL, SAS signature or folder. Each becomes part of a URL."""
 
 EXTERNAL_KEY_ANSWER_SECONDS: Final = 0.25
 """Response timeout of an external key manager (EKM Proxy API of Azure Managed HSM)."""
@@ -543,19 +621,20 @@ EXTERNAL_KEY_CONNECT_SECONDS: Final = 1.0
 """Timeout for resolving and connecting to an external key manager, including the TLS handshake."""
 
 EXTERNAL_KEY_ANSWER_BYTES_MAX: Final = 64 * 1024
-"""Bytes of an external key manager's response, with headers. A wrapped key has at most 1 KiB."""
+"""Maximum size in bytes of an external key manager's response, with headers. A wrapped key has at most 1 KiB.
+"""
 
 EXTERNAL_KEY_CALLS_MAX: Final = 8
-"""Concurrent calls from one partition to the external key manager."""
+"""Maximum number of concurrent calls from one partition to the external key manager."""
 
 EXTERNAL_KEY_ITEMS_MAX: Final = 8
-"""Items of a batch with an external key. Each needs its own request."""
+"""Maximum number of items of a batch with an external key. Each needs its own request."""
 
 EXTERNAL_KEY_CERTIFICATES_MAX: Final = 8
-"""CA certificates for verifying the external key manager."""
+"""Maximum number of CA certificates for verifying the external key manager."""
 
 EXTERNAL_KEY_CERTIFICATE_BYTES_MAX: Final = 8 * 1024
-"""Bytes of one DER CA certificate for the external key manager."""
+"""Maximum size in bytes of one DER CA certificate for the external key manager."""
 
 FIRST_USER_ID: Final = 59_990
 """A pool's first Unix user id, at the top of the range for accounts (Debian policy, 9.2.2)."""
@@ -567,7 +646,7 @@ FIRST_USER_ID_MAX: Final = 2**31 - 16
 # -- the local cloud -------------------------------------------------------------------------
 
 GATEWAY_REQUEST_BYTES_MAX: Final = 8 * 1024
-"""Bytes of a CONNECT request to the gateway, including its headers."""
+"""Maximum size in bytes of a CONNECT request to the gateway, including its headers."""
 
 GATEWAY_REQUEST_SECONDS: Final = 10.0
 """Time to send a CONNECT request."""
@@ -576,16 +655,16 @@ GATEWAY_CONNECT_SECONDS: Final = 20.0
 """How long the gateway tries to connect to a server; a restarting pool is back sooner."""
 
 GATEWAY_PENDING_MAX: Final = 512
-"""Connections whose CONNECT request is incomplete. Past it, the oldest is closed."""
+"""Maximum number of connections whose CONNECT request is incomplete. Past it, the oldest is closed."""
 
 GATEWAY_TUNNELS_MAX: Final = 4096
-"""Open tunnels through the gateway. Beyond this, a CONNECT request gets a 503."""
+"""Maximum number of open tunnels through the gateway. Beyond this, a CONNECT request gets a 503."""
 
 GATEWAY_WATCHERS_MAX: Final = 256
-"""Concurrent ``mhsm run`` commands that watch the gateway for rejected connections."""
+"""Maximum number of concurrent ``mhsm run`` commands that watch the gateway for rejected connections."""
 
 GATEWAY_REPORTED_HOSTS_MAX: Final = 1000
-"""Different rejected hosts that a gateway logs, or that ``mhsm run`` prints."""
+"""Maximum number of different rejected hosts that a gateway logs, or that ``mhsm run`` prints."""
 
 GATEWAY_ALLOWED_HOSTS_MAX: Final = 100
 """Maximum number of ``--allow-host`` patterns."""
@@ -594,40 +673,52 @@ FEDERATED_TOKEN_SECONDS: Final = 365 * 86_400
 """Lifetime of the token in AZURE_FEDERATED_TOKEN_FILE. Nothing renews it while a program runs."""
 
 GRAPH_IDS_MAX: Final = 1000
-"""Object ids that one request looks up (Microsoft Graph)."""
+"""Maximum number of object ids that one request looks up (Microsoft Graph)."""
 
 RESOURCE_MANAGER_SECONDS: Final = 45.0
 """How long Resource Manager waits for the first pool."""
 
 RESOURCE_GROUPS_MAX: Final = 980
-"""Resource groups (Azure's limit for a subscription)."""
+"""Maximum number of resource groups (Azure's limit for a subscription)."""
 
 RESOURCE_TAGS_MAX: Final = (50, 512, 256)
-"""Tags of a resource, and the characters of a name and of a value (Azure Resource Manager)."""
+"""The limits on a resource's tags: their number, the length of a name and the length of a value (Azure
+Resource Manager).
+"""
 
 MANAGED_HSMS_DEFAULT: Final = 3
-"""Managed HSMs that Resource Manager runs beside the first pool, unless the user chooses another quota."""
+"""The default quota of Managed HSMs that Resource Manager may run in addition to the pool that ``mhsm up``
+started.
+"""
 
 MANAGED_HSMS_MAX: Final = 20
 """The highest quota of additional Managed HSMs that a user may choose."""
 
 MANAGED_HSM_RECORDS_MAX: Final = 100
-"""Running, soft-deleted and purged Managed HSMs together. The oldest purged one is forgotten first."""
+"""Maximum number of running, soft-deleted and purged Managed HSMs together. The oldest purged one is
+forgotten first.
+"""
 
 MANAGED_HSM_ADMINISTRATORS_MAX: Final = 10
-"""Initial administrators of a Managed HSM."""
+"""Maximum number of initial administrators of a Managed HSM."""
 
 FINDINGS_PER_RULE_MAX: Final = 50
-"""Compatibility findings that a partition keeps for each rule. The least recently seen is discarded."""
+"""Maximum number of compatibility findings that a partition keeps for each rule. The least recently seen is
+discarded.
+"""
 
 FINDING_TIMES_MAX: Final = 100
-"""Times of requests that a finding keeps, to count those since a given time."""
+"""Maximum number of request timestamps that a compatibility finding keeps. They are used to count the
+requests since a given time.
+"""
 
 TRANSITION_SECONDS: Final = 2.0
 """How long a deletion, recovery, purge or issuance in a vault counts as in progress (Azure: 2 to 6 s)."""
 
 TRANSITIONS_MAX: Final = 10_000
-"""Operations that count as in progress at once. Beyond that, the oldest counts as completed."""
+"""Maximum number of deletions, recoveries, purges and issuances that are simulated as in progress at once.
+Beyond it, the oldest is treated as complete.
+"""
 
 THROTTLING_WINDOW_SECONDS: Final = 10.0
 """The period of a vault's throttling budgets (Azure Key Vault service limits)."""

@@ -25,7 +25,10 @@ T = TypeVar("T")
 
 
 class AsyncPool(AsyncMethods):
-    """An asyncio client that fails over between partitions. Use it in one event loop; see Pool."""
+    """An asyncio client that fails over between partitions.
+
+    It takes the same arguments as :class:`hsm_pool.client.pool.Pool`. Use it in one event loop only.
+    """
 
     def __init__(
         self,

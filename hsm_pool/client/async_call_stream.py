@@ -19,7 +19,10 @@ from mhsm.crypto.v1 import crypto_pb2
 
 
 class AsyncCallStream:
-    """Opens a stream to a partition while it is useful, and sends calls over it. For one event loop."""
+    """Sends calls to a partition over a stream, which is open only while calls are frequent.
+
+    Use it in one event loop only.
+    """
 
     def __init__(self) -> None:
         self._changed = asyncio.Event()
@@ -54,7 +57,10 @@ class AsyncCallStream:
         return pending.response()
 
     def record_unary_success(self, start: Callable[[], Any]) -> None:
-        """Count a call that a stream could have carried. If a stream should open, ``start`` its RPC."""
+        """Record a successful unary call that could have been sent over a stream.
+
+        After several such calls in a short time, this calls ``start`` to open the StreamCalls RPC.
+        """
         state = self._policy.record_unary_success(time.monotonic())
         if state:
             self._state, self._task = state, asyncio.create_task(self._exchange(state, start))
@@ -80,7 +86,11 @@ class AsyncCallStream:
             rpc.cancel()
 
     async def _wait_for_calls(self, state: StreamState) -> bool:
-        """Return False if the stream has been idle. A late timer counts: the partition may have ended it."""
+        """Wait for a call to be queued. Return False if none arrives within the idle timeout.
+
+        If the event loop handles the timeout late, the stream still counts as idle, because the partition may
+        already have closed it.
+        """
         try:
             async with asyncio.timeout(streamed_calls.IDLE_SECONDS):
                 while not state.waiting:

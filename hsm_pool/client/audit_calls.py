@@ -93,9 +93,9 @@ def export_pool(pool: Pool, output: Path, root_file: Path | None, progress: Prog
     """Export the audit logs of all partitions to a new directory and return the partitions' indexes.
 
     Partitions cosign each other's log checkpoints and keep a record of those that they signed. The pool keeps
-    running during the export, so these records are read twice. The copy read before the logs mentions no
-    checkpoint that is newer than the exported logs. The copy read afterwards covers every cosignature in
-    them.
+    running during the export, so these records are read twice. The first copy is read before the logs, so it
+    mentions no checkpoint that is newer than the exported logs. The second copy is read after the logs, so it
+    includes every cosignature that the logs contain.
 
     Args:
         pool: A client with administrator rights.

@@ -160,7 +160,10 @@ def _is_address(host: str) -> bool:
 
 @contextmanager
 def _translate_errors(url: str) -> Iterator[None]:
-    """Convert the library's verbose errors to a one-line OSError, except "not found" and "exists"."""
+    """Convert the Azure library's errors to an OSError with a one-line message.
+
+    ResourceNotFoundError and ResourceExistsError are raised unchanged.
+    """
     from azure.core.exceptions import AzureError, ResourceExistsError, ResourceNotFoundError
 
     try:
@@ -172,7 +175,10 @@ def _translate_errors(url: str) -> Iterator[None]:
 
 
 def _cause(error: BaseException) -> str:
-    """Return why a request failed, omitting the library's message, which may contain a SAS token."""
+    """Return a short description of why a storage request failed.
+
+    The Azure library's own message is not used, because it may contain a SAS token.
+    """
     code = getattr(error, "error_code", None)
     if code:
         reason = str(getattr(code, "value", code))

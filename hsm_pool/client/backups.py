@@ -126,7 +126,10 @@ def locate(url: str) -> Location:
 
 
 def _backups_below(url: str, names: set[str]) -> list[str]:
-    """Return the complete backups directly below a location; newest first if their names are dates."""
+    """Return the URLs of the complete backups in the immediate subdirectories of a location.
+
+    They are sorted by name in descending order, so the newest is first if the names are dates.
+    """
     found = []
     for name in sorted(names, reverse=True)[:_SUBDIRECTORIES_SEARCHED_MAX]:
         child = f"{url.rstrip('/')}/{name}"
@@ -217,7 +220,8 @@ def restore_key(
 ) -> keys_pb2.Key:
     """Restore one key, which must not exist, from a full backup.
 
-    With ``accept_existing``, a key that already has all the backed-up versions is left unchanged.
+    If ``accept_existing`` is true and the key already exists with all the backed-up versions, it is left
+    unchanged and no error is raised.
 
     An exact name match is preferred; otherwise a unique case-insensitive match is used.
 

@@ -29,7 +29,7 @@ _exchanges: weakref.WeakSet[_Exchange] = weakref.WeakSet()
 
 
 class CallStream:
-    """Opens a stream to a partition while it is useful, and sends calls over it. Thread-safe."""
+    """Sends calls to a partition over a stream, which is open only while calls are frequent. Thread-safe."""
 
     def __init__(self) -> None:
         self._policy = OpeningPolicy()
@@ -44,7 +44,10 @@ class CallStream:
         return self._exchange.send(call, deadline) if self._exchange else None
 
     def record_unary_success(self, start: _Start) -> None:
-        """Count a call that a stream could have carried. If a stream should open, ``start`` its RPC."""
+        """Record a successful unary call that could have been sent over a stream.
+
+        After several such calls in a short time, this calls ``start`` to open the StreamCalls RPC.
+        """
         with _opening:
             state = self._policy.record_unary_success(time.monotonic())
             if state:
@@ -92,7 +95,11 @@ class _Exchange:
             thread.join(_STOP_SECONDS)
 
     def _messages(self) -> Iterator[crypto_pb2.StreamCallsRequest]:
-        """Yield the requests, and read the response to each. Reading here saves a thread and a hand-over."""
+        """Yield the stream's request messages, and read the response to each before yielding the next.
+
+        gRPC runs this generator on its own thread. Reading the responses here avoids a second thread and the
+        cost of switching to it.
+        """
         self._threads.append(threading.current_thread())
         with self._lock:
             state, rpc = self._state, self._rpc
@@ -112,7 +119,11 @@ class _Exchange:
                 message = state.next_message(time.monotonic())
 
     def _end(self, opener: threading.Thread, _: object) -> None:
-        """Handle the end of the RPC, on the channel's thread, or on ``opener`` if it had already ended."""
+        """Complete the pending calls when the RPC ends.
+
+        gRPC normally calls this on the channel's thread. If the RPC had already ended when the callback was
+        added, it runs on ``opener``, the thread that opened the stream.
+        """
         # A cancelled RPC is its own error, and exception() would raise.
         error = self._rpc if self._rpc.cancelled() else self._rpc.exception()
         with self._lock:
@@ -124,7 +135,10 @@ class _Exchange:
 
 
 def _stop_before_fork() -> None:
-    """End all streams. gRPC is unusable in a child that was forked while a thread was inside gRPC."""
+    """End all streams before the process forks.
+
+    gRPC is unusable in the child process if any thread was running gRPC code during the fork.
+    """
     _opening.acquire()
     while _exchanges:
         with suppress(KeyError):  # the last one was collected meanwhile

@@ -30,10 +30,14 @@ CALL_SECONDS: dict[Kind, float] = {"read": 10.0, "crypto": 10.0, "mutation": 20.
 """Timeout of a whole call, including retries."""
 
 LEASE_SECONDS = 5.0
-"""How long a call to one specific partition is retried while it lacks the lease to serve requests."""
+"""How long a call to one specific partition is retried while that partition has no lease. A partition needs a
+lease, which shows that its data is current, to serve requests.
+"""
 
 LEASE_PAUSE_SECONDS = 0.1
-"""Pause between those retries; short, because the partition itself also waits for its lease."""
+"""The pause between retries while a partition has no lease. It is short because the partition also waits for
+its lease before it responds.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -310,7 +314,9 @@ class VersionedBytes(bytes):
     """A signature or wrapped key, with the name of the key version that can verify or unwrap it."""
 
     key_name: str
-    """keys/NAME/VERSION, even if the request named no version (Azure's kid)."""
+    """The name of the key version, keys/NAME/VERSION, like Azure's ``kid``. It includes the version even if
+    the request did not specify one.
+    """
 
     def __new__(cls, value: bytes, key_name: str) -> Self:
         """Return the bytes, tagged with the name of the key version that produced them."""
@@ -320,7 +326,7 @@ class VersionedBytes(bytes):
 
 
 Made = VersionedBytes
-"""The former name, which programs may use in annotations and pickles."""
+"""The former name of VersionedBytes. Programs may still use it in type annotations and pickled data."""
 
 
 def sign_batch(name: str, algorithm: str, digests: Sequence[bytes]) -> Call[list[VersionedBytes]]:

@@ -106,9 +106,10 @@ def credentials(connection: Connection, client: str) -> grpc.ChannelCredentials:
 
 
 def _expiry(certificate_pem: bytes) -> datetime | None:
-    """Return the notAfter of an X.509 v3 certificate; None if it is malformed, which TLS then reports.
+    """Return the expiry time (notAfter) of an X.509 v3 certificate, or None if it is malformed.
 
-    Importing a complete X.509 library would add a fifth to the start-up time of every command.
+    A malformed certificate is reported later, by the TLS handshake. The field is parsed directly because
+    importing a complete X.509 library would add 20 % to the start-up time of every command.
     """
     try:
         encoded = base64.b64decode(certificate_pem.split(b"-----")[2])

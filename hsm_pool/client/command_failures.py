@@ -8,11 +8,11 @@ UNREACHABLE = 5
 """The exit code when the pool cannot be reached."""
 
 STILL_STARTING, ETCD_UNUSABLE = "STILL_STARTING", "ETCD_UNUSABLE"
-"""Reasons of failures of ``mhsm up``."""
+"""Values of the ``error.reason`` field that ``mhsm up --json`` prints when it fails."""
 
 
 def reason_in(stderr: str) -> str:
-    """Return the reason from the standard error of a command that failed with ``--json``, or ""."""
+    """Return ``error.reason`` from the stderr of a failed ``mhsm --json`` command, or "" if it has none."""
     try:
         return str(json.loads(stderr.splitlines()[-1])["error"]["reason"])
     except (ValueError, LookupError, TypeError):

@@ -75,7 +75,9 @@ class PartitionConnection:
     failures: dict[str, int] = field(default_factory=dict)
     """The number of consecutive failed starts of each process, keyed like process_ids."""
     store_disk_lost: bool = False
-    """Whether the store member has lost its data; it stays down until the partition is replaced."""
+    """Whether the partition's etcd member has lost its data. If so, the member stays down until the partition
+    is replaced.
+    """
     rest_endpoint: str | None = None
     """The HTTPS endpoint of the Azure REST API; None if the pool accepts no tokens."""
 
@@ -115,10 +117,13 @@ class GatewayConnection:
 
 @dataclass(frozen=True, slots=True)
 class PaymentConnection:
-    """How a host reaches the Payment HSM, with the certificate of the development host."""
+    """The settings with which a host application connects to the Payment HSM.
+
+    The certificate is the one that ``mhsm up --payment`` creates for development.
+    """
 
     endpoint: str
-    """The host:port that all serving partitions accept mutual TLS on."""
+    """The host:port, shared by all serving partitions, that accepts mutual TLS connections."""
     ca_file: str
     certificate_file: str
     key_file: str
@@ -143,7 +148,7 @@ class Connection:
     supervisor_process_id: int | None
     """The supervisor's process id; None if the pool runs on other machines."""
     token_issuer: dict[str, Any] | None = None
-    """The development profile's issuer: issuer, audience and process id."""
+    """The built-in development token issuer's URL, audience and process id; None if the pool has none."""
     users: dict[str, Any] = field(default_factory=dict)
     """Whether the supervisor runs the processes as separate users, and the reason if it does not."""
     rest: RestConnection | None = None
@@ -157,7 +162,11 @@ class Connection:
 
     @property
     def is_machine_directory(self) -> bool:
-        """Whether this file is from one server of a three-machine pool, which has no client with roles."""
+        """Whether this file belongs to one of the servers of a three-machine pool.
+
+        Such a server has no client certificate with roles, so its directory cannot be used for key
+        operations.
+        """
         return "administrator" not in self.clients
 
     @property

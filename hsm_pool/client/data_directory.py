@@ -82,7 +82,10 @@ NODE_SETTINGS = ("node.json", "partition.json")
 
 
 def missing_files(directory: Path, index: int) -> list[str]:
-    """Return a node's missing identity and settings files, which cannot be regenerated."""
+    """Return the paths of a node's identity and settings files that are missing.
+
+    These files cannot be regenerated, and the node cannot start without them.
+    """
     node = directory / "nodes" / str(index)
     needed = [*NODE_SETTINGS, "pki", "platform", "owner"]
     if any(node.parent.glob("*/firmware")):

@@ -29,7 +29,10 @@ def object_id(pool_id: str, name: str) -> str:
 
 
 def chosen_client_id(directory: Path) -> str:
-    """Return the client id from ``mhsm up --client-id``, or "". The object id is always valid too."""
+    """Return the client id that was set with ``mhsm up --client-id``, or "" if none was set.
+
+    In either case, the development client can also use its object id as its client id.
+    """
     file = directory / CLIENT_ID_FILE
     return file.read_text().strip() if file.is_file() else ""
 

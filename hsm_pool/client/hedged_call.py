@@ -53,7 +53,7 @@ class Balancer:
         self.counts = RetryCounts()
 
     def stay(self, index: int) -> None:
-        """Record a successful streamed call; see :meth:`Rotation.stay`."""
+        """Record that a streamed call succeeded, so that the next call may use the same partition."""
         with self.lock:
             self.rotation.stay(index)
 
@@ -89,7 +89,10 @@ class HedgedCall:
         self._final_error: MHSMError | None = None
 
     def next(self, now: float) -> Send | HealthCheck | float:
-        """Return the next action. A number means: wait that many seconds, or until an attempt completes."""
+        """Return what the client must do next: send the call, check a partition's health, or wait.
+
+        A number tells the client to wait that many seconds, or until an attempt completes if that is sooner.
+        """
         balancer = self._balancer
         with balancer.lock:
             due = balancer.rotation.check_due(now)
@@ -169,10 +172,10 @@ class HedgedCall:
         return len(self._attempts.tried | self._in_flight.keys()) < self._balancer.partitions
 
     def _settle(self, *, late: bool) -> None:
-        """Update the hedging accounts after an attempt whose timeout was shortened to allow a failover.
+        """Update the hedging budget and counters if the last attempt had a shortened timeout.
 
-        If the attempt timed out (``late``), count the call as hedged. Otherwise return the credit that was
-        taken from the hedging budget for it.
+        The timeout is shortened to leave time for another partition. If the attempt timed out (``late``),
+        count the call as hedged. Otherwise return the credit that was taken from the hedging budget for it.
         """
         if self._short and late:
             self._shortened += 1

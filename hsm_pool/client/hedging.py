@@ -17,9 +17,13 @@ HEDGED_FRACTION = 0.05
 """The fraction of calls that may be hedged."""
 _INITIAL_CREDIT = 10.0
 _CREDIT_MAX = 100.0
-"""Maximum saved credit: this many calls in progress can fail over at once when a partition stops."""
+"""The maximum number of credits that can accumulate. Each hedged call spends one, so this many calls can fail
+over at once when a partition stops.
+"""
 _MARGIN = 2.0
-"""Multiplier for the usual latency. A partition rejects a call that would queue for half its timeout."""
+"""The hedging delay is this multiple of the estimated latency. The margin is needed because a partition
+rejects a call that would be queued for half of its timeout.
+"""
 
 
 @dataclass(slots=True)

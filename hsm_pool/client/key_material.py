@@ -24,7 +24,8 @@ class KeyMaterial:
     material: dict[str, bytes]
     """Keyword arguments for import_key."""
     is_jwk: bool = False
-    """Whether the file is a JWK, whose key operations :func:`hsm_pool.client.jwk.operations` can read."""
+    """Whether the file is a JWK. If so, :func:`hsm_pool.client.jwk.operations` can read its key operations.
+    """
     written_as: str = ""
     """HEX or BASE64 for a symmetric key that was encoded as text; otherwise ""."""
 

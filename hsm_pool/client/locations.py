@@ -23,7 +23,10 @@ _MESSAGE_LENGTH_MAX = 200
 
 
 class Location(Protocol):
-    """A flat collection of objects, each written once and atomically."""
+    """A place that stores a backup's files, such as a directory or a bucket.
+
+    It has no subdirectories. Each object is written once, atomically.
+    """
 
     def names(self) -> set[str]:
         """Return the names of all objects."""

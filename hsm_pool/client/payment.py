@@ -72,7 +72,11 @@ class PaymentHost:
         return cls(load_running(Path(path)), client, partition=partition)
 
     def command(self, request: bytes) -> bytes:
-        """Send a request and return its response. Both start at the command code."""
+        """Send a host command and return its response.
+
+        The request starts with the command code and the response with the response code. This class adds and
+        removes the length prefix and the message header.
+        """
         self.send(request)
         return self.receive()
 
@@ -106,7 +110,7 @@ class PaymentHost:
 
 
 class PaymentAdmin:
-    """The calls of PaymentService, with the failover and retries of a pool client.
+    """Manages the Payment HSM through PaymentService, using a pool client's failover and retries.
 
     Raises:
         OperationNotPermitted: The pool has no Payment HSM.
@@ -123,14 +127,20 @@ class PaymentAdmin:
         return found
 
     def begin(self, proposal: payment_pb2.Proposal, request_id: str | None = None) -> payment_pb2.Ceremony:
-        """Propose a change. If it needs no officers, the ceremony is complete at once."""
+        """Start a ceremony for a proposed change.
+
+        If the change needs no approval by officers, the returned ceremony is already complete.
+        """
         request = payment_pb2.BeginPaymentCeremonyRequest(
             request_id=request_id_or_new(request_id), proposal=proposal
         )
         return self._step("BeginPaymentCeremony", request)
 
     def approve(self, ceremony_id: str, signature: bytes, component: bytes = b"") -> payment_pb2.Ceremony:
-        """Submit an officer's signature, and the officer's component if the ceremony takes components."""
+        """Approve a ceremony with an officer's signature.
+
+        If the ceremony forms a key from components, also pass this officer's key component.
+        """
         request = payment_pb2.ApprovePaymentCeremonyRequest(
             ceremony_id=ceremony_id, signature=signature, component=component
         )

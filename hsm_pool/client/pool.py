@@ -167,7 +167,10 @@ class Pool(Methods):
         return self._receive(call, lambda: self._start(method, call.request, timeout=seconds))
 
     def _begin(self, call: Call[Any], step: Send, end: Callable[[int], None]) -> Any:
-        """Start an RPC without blocking. This uses twice the CPU time of a blocking RPC (:meth:`_unary`)."""
+        """Start an RPC without blocking, and call ``end`` with the partition's index when it completes.
+
+        This takes twice the CPU time of a blocking RPC (:meth:`_unary`).
+        """
         method = getattr(self._stub(call.stub, step.index), call.method)
         pending = self._start(method.future, call.request, timeout=step.seconds)
         pending.add_done_callback(lambda _: end(step.index))

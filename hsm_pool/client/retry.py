@@ -17,11 +17,17 @@ from hsm_pool.errors import AvailabilityError, InternalError, MHSMError, NotActi
 _FIRST_BACKOFF_SECONDS = 0.01
 _LAST_BACKOFF_SECONDS = 0.5
 _RETRY_ROUNDS_MAX = 4
-"""Maximum multiplier of the delay that the server requests in RetryInfo."""
+"""The retry delay that a server requests (RetryInfo) is multiplied by the number of rounds through all
+partitions so far, up to this maximum.
+"""
 STAYS_MAX = 15
-"""How many streamed calls in a row may follow the previous one to its partition."""
+"""The maximum number of consecutive streamed calls that are sent to the same partition as the previous call,
+before round-robin selection moves on.
+"""
 UNHEALTHY_SECONDS = 1.0
-"""Health check interval for an unresponsive partition, which is tried last until it serves again."""
+"""The interval between health checks of an unresponsive partition. Until a check succeeds, calls try that
+partition last.
+"""
 
 
 def retriable(error: MHSMError) -> bool:
@@ -60,8 +66,8 @@ class Rotation:
     def stay(self, index: int) -> None:
         """Send the next call to the partition that has just completed one, up to STAYS_MAX times in a row.
 
-        That partition's data is still in the processor's cache. Concurrent calls still spread, because
-        :meth:`choose` advances.
+        This is faster because that partition's data is still in the CPU cache. Concurrent calls are still
+        distributed over all partitions, because each :meth:`choose` moves on to the next partition.
         """
         self._stays = (self._stays + 1) % (STAYS_MAX + 1)
         if self._stays:
@@ -106,7 +112,9 @@ class Attempts:
     tried: set[int] = field(default_factory=set)
     count: int = 0
     indefinite: MHSMError | None = None
-    """The first error with an unknown outcome; a later definite error does not resolve it."""
+    """The first error after which the call's outcome was unknown. It is kept even if a later attempt is
+    rejected, because the earlier attempt may still have taken effect.
+    """
     _retry_seconds: float = 0.0
     """The longest retry delay that a partition requested in this round."""
 

@@ -23,7 +23,9 @@ from mhsm.crypto.v1 import crypto_pb2
 IDLE_SECONDS: Final = 1.0
 """How long a stream stays open without calls."""
 CALLS_BEFORE_OPENING: Final = 4
-"""Successful unary calls to a partition, without an idle period between them, after which a stream opens."""
+"""The number of successful unary calls to a partition after which a stream is opened. The count restarts
+after IDLE_SECONDS without a call.
+"""
 REOPEN_SECONDS: Final = 10.0
 """The pause before the next attempt if a partition did not accept a stream."""
 _WAITING_MAX: Final = 8 * limits.STREAMED_CALLS_MAX
@@ -41,7 +43,9 @@ _METHODS: Final[dict[str, tuple[str, Callable[[bytes], Any]]]] = {
 """The request's batch field and the response parser of each method that a stream can carry."""
 _PRIVATE: Final = frozenset({"Sign", "Decrypt", "UnwrapKey"})
 _SLOW: Final = ("RS", "PS", "ML-")
-"""Prefixes of the algorithms whose private-key operations a partition always defers."""
+"""Prefixes of the algorithms whose private-key operations are too slow for a stream. A partition always
+defers them, which tells the client to send a unary call instead.
+"""
 
 
 def is_traced() -> bool:
@@ -66,7 +70,7 @@ class PendingCall:
 
     call: Call[Any]
     deadline: float
-    """In monotonic seconds."""
+    """The attempt's deadline, as a value of ``time.monotonic()``."""
     wake: Callable[[], object]
     """Called once, when the attempt has ended."""
     outcome: crypto_pb2.StreamedResult | MHSMError | None = field(default=None, repr=False)
@@ -89,7 +93,7 @@ class PendingCall:
 
 
 def timed_out() -> CallIndefinite:
-    """Return the error of an attempt that got no result in time, which is that of a unary call."""
+    """Return the error for a streamed call that timed out. It is the same as for a unary call."""
     return CallIndefinite("no response (deadline_exceeded); the outcome is not known")
 
 
@@ -129,7 +133,7 @@ class StreamState:
         return message
 
     def deliver(self, response: crypto_pb2.StreamCallsResponse) -> None:
-        """End the calls of the last message with their results."""
+        """Complete the calls of the last request message with the results in the partition's response."""
         self.accepted = True
         sent, self._sent = self._sent, []
         for pending, result in zip(sent, response.results, strict=False):
@@ -137,14 +141,17 @@ class StreamState:
             pending.wake()
 
     def stop(self) -> None:
-        """Send no more messages. The waiting calls become unary calls."""
+        """Stop sending messages on this stream. Queued calls are sent as unary calls instead."""
         self.ended = True
         waiting, self.waiting = self.waiting, []
         for pending in waiting:
             pending.wake()
 
     def end(self, error: Callable[[], MHSMError] | None) -> None:
-        """Like :meth:`stop`, and fail each call in flight with a new ``error()``."""
+        """Stop the stream, and fail each call that was already sent with the result of ``error()``.
+
+        If ``error`` is None, those calls are sent again as unary calls.
+        """
         self.stop()
         sent, self._sent = self._sent, []
         for pending in sent:
@@ -161,7 +168,10 @@ class OpeningPolicy:
         self._calls = 0
 
     def record_unary_success(self, now: float) -> StreamState | None:
-        """Count a call that a stream could have carried. Return a new stream's state if one should open."""
+        """Record a successful unary call that could have been sent over a stream.
+
+        Return the state for a new stream if one should be opened now, or None otherwise.
+        """
         last = self._state
         if last and not (last.ended and (last.accepted or now - self._opened_at >= REOPEN_SECONDS)):
             return None

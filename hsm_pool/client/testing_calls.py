@@ -71,7 +71,9 @@ def advance_clock(
 
 
 def check_progress(pending_actions: list[int]) -> None:
-    """Check that the due work shrinks, given the pending actions that successive calls have reported.
+    """Check that the pool is working through the actions that became due when its clock was advanced.
+
+    ``pending_actions`` holds the number of remaining actions that each AdvanceClock call reported, in order.
 
     Raises:
         Overloaded: The last few calls made no progress.

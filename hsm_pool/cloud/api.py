@@ -1,4 +1,7 @@
-"""The local cloud's APIs in the token issuer's process: dispatches by host and authenticates the caller."""
+"""Serves the simulated Entra ID, Resource Manager and Graph APIs from the token issuer's process.
+
+This module selects the API by the Host header and authenticates the caller.
+"""
 
 from __future__ import annotations
 
@@ -82,7 +85,7 @@ class CloudApi:
         self._resource_manager = ResourceManager(principals.tenant_id, store, hsms, first_pool)
 
     def handle(self, request: Request, *, tls: bool = True) -> Response:
-        """Return the response to a request. Without TLS only the managed identity endpoint is served."""
+        """Return the response to a request. If ``tls`` is false, serve only the managed identity endpoint."""
         try:
             return self._dispatch(request) if tls else self._entra.managed_identity(request)
         except ApiError as error:

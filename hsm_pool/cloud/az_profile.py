@@ -1,4 +1,4 @@
-"""A configuration directory for the Azure CLI in which it is already signed in as a service principal."""
+"""Creates an Azure CLI configuration directory that is already signed in as a service principal."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from hsm_pool.common.atomic_write import write_atomically
 
 
 def prepare(directory: Path, tenant_id: str, subscription_id: str, client_id: str, secret: str) -> None:
-    """Write what ``az login --service-principal`` would, replacing any other sign-in."""
+    """Write the files that ``az login --service-principal`` would write, replacing any other sign-in."""
     directory.mkdir(mode=0o700, exist_ok=True)
     if not (directory / "config").exists():
         write_atomically(directory / "config", b"[core]\ncollect_telemetry = false\nsurvey_message = false\n")

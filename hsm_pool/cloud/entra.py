@@ -1,6 +1,6 @@
 """Sign-in like Microsoft Entra ID: the client credentials grant, discovery and managed identity.
 
-Any tenant in a URL is accepted, and any scope. Tokens always name the pool's tenant.
+A request may name any tenant in its URL and any scope, but tokens are always issued for the pool's tenant.
 
 Sources: RFC 6749, 4.4; RFC 7523; OpenID Connect Discovery; App Service's managed identity endpoint.
 """
@@ -70,9 +70,10 @@ class Entra:
     def managed_identity(self, request: Request) -> Response:
         """Handle a request to the managed identity endpoint.
 
-        The secret selects the principal. It is in the header ``X-IDENTITY-HEADER``, or it is the last path
-        segment for clients that cannot send that header. A requested ``client_id`` is ignored, so that a
-        program with its production identity in its configuration gets a token.
+        The principal is identified by the secret in the request. The secret is in the header
+        ``X-IDENTITY-HEADER``, or it is the last path segment for clients that cannot send that header. A
+        requested ``client_id`` is ignored, so that a program with its production identity in its
+        configuration gets a token.
         """
         if "/" + "/".join(request.parts[:2]) != MANAGED_IDENTITY_PATH:
             return Response(

@@ -1,4 +1,7 @@
-"""The environment variables that send a program to the local cloud, and the files that they name."""
+"""Builds the environment variables that direct a program to the simulated Azure cloud.
+
+It also writes the files that those variables refer to, such as CA bundles and token files.
+"""
 
 from __future__ import annotations
 
@@ -87,7 +90,8 @@ def prepare(
 def _urls(gateway: GatewayConnection, inherited: Mapping[str, str], vault: str) -> dict[str, str]:
     """Return the URL variables. A production URL that the user has already set is kept.
 
-    A vault's local URL, from ``mhsm env --vault`` or a pytest fixture, becomes that vault's production URL.
+    If AZURE_KEYVAULT_URL holds a vault's localhost URL, as set by ``mhsm env --vault`` or a pytest fixture,
+    it is replaced by that vault's URL under vault.azure.net.
     """
     urls = {}
     if not vault and (local := _LOCAL_VAULT_URL.fullmatch(inherited.get("AZURE_KEYVAULT_URL", ""))):

@@ -85,7 +85,7 @@ class Gateway:
         return _Request(self)
 
     def rest_protocol(self) -> asyncio.Protocol:
-        """Return the protocol for a new connection to the REST port on the pool's second address."""
+        """Return the protocol for a new connection to the REST port on the ``mhsm up --listen`` address."""
         return _RestConnection(self)
 
     def begin_reading(self, request: _Request) -> None:
@@ -122,7 +122,10 @@ class Gateway:
         client.write(b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n")
 
     def open_tunnel(self, client: asyncio.Transport, host: str, port: int, early: bytes) -> None:
-        """Connect a client to a host, or reject it. ``early`` is what it sent after its request."""
+        """Open a tunnel from a client to the host in its CONNECT request, or send an error response.
+
+        ``early`` holds any bytes that the client sent after the request. They are forwarded to the host.
+        """
         try:
             target = self._read_routes().target(host, port, self._also_allowed, exposed=self.exposed)
         except routes.Rejected as error:
@@ -134,7 +137,11 @@ class Gateway:
             self._open(client, target, early, _ESTABLISHED, retry=azure_hosts.is_simulated(host))
 
     def relay(self, client: asyncio.Transport, port_in: Callable[[routes.Routes], int], early: bytes) -> None:
-        """Connect a client that sent no CONNECT request to a port of the pool. ``early`` is what it sent."""
+        """Forward a connection that did not start with a CONNECT request to one of the pool's ports.
+
+        ``port_in`` selects the port from the routing table. ``early`` holds the bytes that were already
+        received.
+        """
         try:
             port = port_in(self._read_routes())
         except OSError:
@@ -192,7 +199,11 @@ class Gateway:
 async def _connection(
     target: tuple[str, int], protocol: Callable[[], _Relay], *, retry: bool
 ) -> asyncio.Transport:
-    """Connect to a server. With ``retry``, wait for one that is restarting; no bytes were sent to it yet."""
+    """Connect to a server.
+
+    If ``retry`` is true, keep trying while the connection fails, because the server may be restarting. This
+    is safe because no data has been sent yet.
+    """
     while True:
         try:
             transport, _ = await asyncio.get_running_loop().create_connection(protocol, *target)

@@ -1,6 +1,6 @@
 """The lookups of Microsoft Graph that az and Terraform use to turn names into object ids.
 
-Nothing is stored: every name and every GUID is a principal.
+No directory is stored. A lookup of any name or GUID succeeds and returns a principal.
 """
 
 from __future__ import annotations

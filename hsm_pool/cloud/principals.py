@@ -1,7 +1,7 @@
 """The principals of the local tenant, their credentials and their access tokens.
 
-Every name is a principal. Its client id equals its object id, and both are derived from the name. Secrets
-are derived too, so nothing is stored for a principal.
+Principals do not have to be created: any name can be used. A principal's object id and secret are derived
+from its name, and its client id equals its object id, so nothing is stored for it.
 """
 
 from __future__ import annotations

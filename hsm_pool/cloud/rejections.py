@@ -1,4 +1,7 @@
-"""Tells the user of ``mhsm run`` which hosts the gateway rejected. Most programs hide a proxy's error."""
+"""Tells the user of ``mhsm run`` which hosts the gateway rejected.
+
+This is needed because most programs do not show the error that a proxy returns.
+"""
 
 from __future__ import annotations
 

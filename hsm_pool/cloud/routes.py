@@ -33,13 +33,13 @@ class Rejected(Exception):
 
 @dataclass(frozen=True, slots=True)
 class HsmRoute:
-    """One Managed HSM, as the supervisor observes it."""
+    """The status and port of one Managed HSM, as last observed by the supervisor."""
 
     status: Status
     port: int = 0
     """The port of its pool's REST URL; 0 while it is not known."""
     instance_id: str = ""
-    """Distinguishes it from a purged Managed HSM of the same name."""
+    """A unique id that distinguishes this Managed HSM from a purged one that had the same name."""
     public: bool = True
     """Whether its network rules admit callers on this machine."""
 
@@ -60,7 +60,7 @@ class FirstPool:
 
 @dataclass(frozen=True, slots=True)
 class Routes:
-    """Where each host is served. All ports are on loopback."""
+    """The routing table, which maps Azure's host names to ports on the loopback address."""
 
     api_port: int
     first_pool: FirstPool
@@ -74,7 +74,8 @@ class Routes:
     ) -> tuple[str, int]:
         """Return the address to connect to for a CONNECT request.
 
-        An ``exposed`` gateway, which other machines can reach, allows no host. It would be an open proxy.
+        If ``exposed`` is true, other machines can reach the gateway. The allowed hosts are then ignored and
+        only the simulated hosts are served, because the gateway would otherwise be an open proxy.
 
         Raises:
             Rejected: The host is neither served nor allowed.

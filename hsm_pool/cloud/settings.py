@@ -27,7 +27,10 @@ _PORT_MAX: Final = 65_535
 
 @dataclass(frozen=True, slots=True)
 class CloudSettings:
-    """The user's choices. A pool stored by an older version has the defaults."""
+    """The ``mhsm up`` options that configure the simulated Azure cloud.
+
+    A pool that an older version created has no such file and uses the defaults.
+    """
 
     name: str = ""
     """The Managed HSM's name. A pool without one serves every name that no other Managed HSM has."""
@@ -36,9 +39,9 @@ class CloudSettings:
     allowed_hosts: tuple[str, ...] = ()
     """Patterns of other hosts that the gateway connects to."""
     managed_hsms_max: int = limits.MANAGED_HSMS_DEFAULT
-    """How many more Managed HSMs may run."""
+    """The maximum number of Managed HSMs that may run in addition to this pool."""
     hosted: bool = False
-    """Whether another pool created this one and runs it."""
+    """Whether this pool was created through another pool's Resource Manager, whose supervisor runs it."""
     listen: str = LOOPBACK
     """The address of the REST port and the gateway. Both are always served on loopback too."""
 
@@ -59,12 +62,15 @@ class CloudSettings:
 
     @property
     def second_address(self) -> str:
-        """The single address on which the pool listens in addition to loopback, or ""."""
+        """The specific address on which the pool listens in addition to 127.0.0.1.
+
+        It is "" if the pool listens only on 127.0.0.1, or on all addresses.
+        """
         return "" if self.listen in {LOOPBACK, ALL_ADDRESSES} else self.listen
 
     @property
     def bound_address(self) -> str:
-        """The address of the sockets that serve loopback: 127.0.0.1 or 0.0.0.0."""
+        """The address to bind for connections from this machine: 0.0.0.0 if configured, else 127.0.0.1."""
         return LOOPBACK if self.second_address else self.listen
 
     @property

@@ -1,4 +1,4 @@
-"""Chooses which of a vault's two URLs a command prints."""
+"""Chooses whether a command prints a vault's localhost URL or its URL under vault.azure.net."""
 
 from __future__ import annotations
 
@@ -14,8 +14,9 @@ from hsm_pool.common import azure_hosts
 def url_for_programs(connection: Connection, vault: str) -> str:
     """Return the URL at which the user's programs reach a vault; "" if the pool has no development client.
 
-    It is the production URL if they use the gateway: under ``mhsm run`` or ``mhsm env --proxy``, and from
-    other machines, where ``localhost`` is not the pool.
+    If the programs connect through the gateway, this is the URL under vault.azure.net. They do so under
+    ``mhsm run`` or ``mhsm env --proxy``, and when the pool listens for other machines. Otherwise it is the
+    vault's localhost URL.
     """
     if gateway := connection.gateway:
         proxied = "HTTPS_PROXY" in os.environ and os.environ.get("AZURE_TENANT_ID") == gateway.tenant_id

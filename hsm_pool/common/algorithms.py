@@ -55,9 +55,13 @@ class Algorithm:
     hash: hashes.HashAlgorithm | None = None
     curve: Curve = Curve.NONE
     size_bits: int = 0
-    """The required key size, or 0 for any. For AKP, the public key size, which implies the parameter set."""
+    """The required key size in bits, or 0 if any size is accepted. For ML-DSA and ML-KEM (key type AKP), this
+    is the size of the public key, which identifies the parameter set.
+    """
     preview: bool = False
-    """Whether the algorithm is a preview, because it is a preview in Azure or does not exist there."""
+    """Whether the algorithm is marked as a preview. This applies if Azure offers it only as a preview, or not
+    at all.
+    """
     digest_bytes: int = field(init=False)
     """The length of the digests that it signs, or 0 if it has no hash."""
 
@@ -123,7 +127,9 @@ CURVE_BITS = {curve: curve.size_bits for curve in Curve if curve}
 RSA_SIZES_BITS = (2048, 3072, 4096)
 RSA_EXPONENT = 65_537
 RSA_EXPONENTS = (3, 5, 17, 257, RSA_EXPONENT)
-"""Allowed exponents for generated keys: the Fermat primes. Azure lists none, and its tests use 17."""
+"""The public exponents allowed for generated RSA keys: the Fermat primes. Azure does not document which
+exponents it allows, but its SDK tests use 17.
+"""
 
 OCT_SIZES_BITS = (128, 192, 256)
 AKP_SIZES_BITS = tuple(algorithm.size_bits for algorithm in ALGORITHMS if algorithm.key_type is KeyType.AKP)

@@ -38,6 +38,9 @@ def write_atomically(path: Path, content: bytes, mode: int = 0o600) -> None:
 
 
 def remove_temporary_files(directory: Path) -> None:
-    """Delete what interrupted writes left in a directory. The caller must be its only writer."""
+    """Delete the temporary files that interrupted writes left in a directory.
+
+    No other process or thread may be writing to the directory.
+    """
     for path in directory.glob(f"*{_TEMPORARY_SUFFIX}"):
         path.unlink(missing_ok=True)

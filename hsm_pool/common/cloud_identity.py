@@ -15,7 +15,9 @@ from typing import Final
 from hsm_pool.common.settings import PartitionSettings
 
 SETTINGS_FILE: Final = "cloud.json"
-"""Holds ``tenant_id``, ``hsm_name`` and ``keys``, so it is also the JWKS for the tenant's tokens."""
+"""The file that holds ``tenant_id``, ``hsm_name`` and ``keys``. Because it has a ``keys`` field, it also
+serves as the key set (JWKS) that verifies the tenant's tokens.
+"""
 CERTIFICATE_FILE: Final = "cloud.pem"
 """The TLS certificate for the production host names, and its private key."""
 
@@ -26,7 +28,7 @@ class CloudIdentity:
 
     tenant_id: str
     hsm_name: str
-    """The Managed HSM's name, in the case that it was created with."""
+    """The Managed HSM's name, with the capitalization that it was created with."""
     token_keys_file: str
     certificate_file: str
 

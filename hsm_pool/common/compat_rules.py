@@ -22,7 +22,9 @@ class CompatRule:
     remedy: str
     source: str
     detectable: bool = True
-    """False if a correct and an incorrect client send the same requests. There is then no finding."""
+    """Whether the pool can detect a violation. It is false if correct and incorrect clients send the same
+    requests, in which case no finding is recorded.
+    """
 
 
 _RECORDINGS: Final = "Recorded traffic in the tests of Microsoft's SDKs"

@@ -20,7 +20,10 @@ _create_method: Final = getattr(dataclasses, _HOOK, None)
 
 
 class _DeferredMethod:
-    """A descriptor that replaces itself with the compiled method. Threads that race compile equal methods."""
+    """A descriptor that compiles a dataclass method on first use and replaces itself with the result.
+
+    It needs no lock: if two threads compile the method at once, their results are equivalent.
+    """
 
     def __init__(self, name: str, *arguments: Any, **options: Any) -> None:
         assert _create_method

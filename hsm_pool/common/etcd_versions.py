@@ -25,7 +25,9 @@ class Fault:
     what: str
     fixed_in: str
     refused: bool = False
-    """Whether any killed member is affected, so the version is rejected. Avoidable bugs only warn."""
+    """Whether this version is rejected, because killing any member can trigger the bug. If the bug can be
+    avoided, the version only causes a warning.
+    """
     defragmenting: bool = False
     """Whether defragmentation triggers the bug. If so, defragmentation is disabled."""
 

@@ -131,7 +131,7 @@ _MOVED: Final = {
         "proto_commands"
     ),
 }
-"""Modules that kept their name, by (former package, current package)."""
+"""Modules that moved to another package without being renamed, keyed by (former package, current package)."""
 _RENAMED: Final = {
     "cli.begun_ceremony": "cli.security_domain.interrupted_ceremony",
     "cli.ending": "cli.common.exit_codes",

@@ -24,7 +24,9 @@ _ABSOLUTE_FORM: Final = re.compile(r"https?://([^/?#@]++)((?:[/?].*+)?)", re.ASC
 _CONTENT_LENGTH: Final = re.compile(r"[0-9]{1,19}")
 _CHUNKED_HEAD: Final = b"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n"
 _CHUNKED_OVERHEAD: Final = 8
-"""A body sent in one-byte chunks is six times its own size; more than eight times is rejected."""
+"""The maximum size of a chunked body with its framing, as a multiple of the body size limit. One-byte chunks
+make a body six times larger, so this allows any chunk size.
+"""
 
 
 def split_target(target: str) -> tuple[str, str]:
@@ -86,7 +88,10 @@ class _LimitedLines:
 
 class _Headers(HTTPMessage):
     def get_content_type(self) -> str:
-        """Keep the email parser from reading a multipart boundary, which takes quadratic time."""
+        """Always return text/plain, so that the header parser never looks for a multipart boundary.
+
+        Parsing a crafted boundary takes quadratic time.
+        """
         return "text/plain"
 
 
@@ -115,7 +120,9 @@ class RequestHandler(BaseHTTPRequestHandler):
     MessageClass = _Headers
     body_bytes_max: ClassVar[int] = 32 * 1024
     request_seconds: ClassVar[float] = 10.0
-    """Time limit for receiving one request; ``timeout`` limits each silence."""
+    """The time limit for receiving a whole request. The separate ``timeout`` attribute limits each wait for
+    more data.
+    """
     keep_alive: ClassVar[bool] = False
 
     def allowed_methods(self) -> Sequence[str]:

@@ -75,7 +75,8 @@ _CONTRACT_NAME = re.compile(rf"\b(?:{'|'.join(_AZURE_NAMES)})\b")
 def with_azure_names(text: str) -> str:
     """Replace protobuf enum names in ``text`` with Azure's names, such as CURVE_P256 with P-256.
 
-    The name of a key is never replaced by mistake: enum names contain an underscore, and key names cannot.
+    A key name in ``text`` is never replaced by mistake, because every enum name contains an underscore and
+    key names cannot contain one.
     """
     return _CONTRACT_NAME.sub(lambda found: _AZURE_NAMES[found[0]], text)
 

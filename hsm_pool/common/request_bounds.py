@@ -12,11 +12,17 @@ from typing import Any, Final
 from hsm_pool.errors import InvalidField
 
 ITEMS_MAX: Final = 4096
-"""Items of one list, or fields of one object. The longest valid list is a vault's 1,024 access policies."""
+"""The maximum number of items in one list, or fields in one object. The longest valid list is a vault's 1,024
+access policies.
+"""
 VALUES_MAX: Final = 100_000
-"""Values of a whole request. 1,024 access policies with every permission have about 70,000."""
+"""The maximum number of values in a whole request. A vault with 1,024 access policies that grant every
+permission has about 70,000.
+"""
 DEPTH_MAX: Final = 64
-"""Nested JSON arrays and objects. Parts of a request are stored and returned; orjson writes 254 levels."""
+"""The maximum nesting depth of JSON arrays and objects. Parts of a request are stored and later returned in
+responses, so this must stay below the 254 levels that orjson can serialize.
+"""
 
 
 def load_json(data: bytes, parse: Callable[[bytes], Any], field: str) -> Any:

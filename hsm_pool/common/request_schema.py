@@ -81,7 +81,8 @@ _HARMLESS: Final = {
     "enabled": True,
     **dict.fromkeys(("immutable", "hsm", "hardwareprotected", "enablepurgeprotection"), False),
 }
-"""Flag values that impose no restriction."""
+"""For boolean fields that can restrict access, the value that restricts nothing and may therefore be ignored.
+"""
 
 
 def checked(body: dict[str, Any], schema: Schema) -> dict[str, Any]:

@@ -8,7 +8,9 @@ from dataclasses import dataclass, field
 from typing import Final, Generic, Protocol, TypeVar
 
 _FORMATS: Final = {"version": re.compile(r"[0-9a-fA-F]{32}")}
-"""Named segments with a fixed format. Other text matches them only if no other route matches."""
+"""The expected format of certain path parameters. A segment in another format matches the parameter only if
+no other route matches the request.
+"""
 
 
 class Routed(Protocol):
@@ -48,7 +50,7 @@ class _Node(Generic[R]):
     literal: dict[str, _Node[R]] = field(default_factory=dict)
     """The children for literal segments, keyed by the lowercase segment."""
     spellings: set[str] = field(default_factory=set)
-    """How the routes spell the segment that leads here."""
+    """The capitalizations that the routes use for the literal path segment that leads to this node."""
     any: _Node[R] | None = None
     name: str = ""
     """The name of the path parameter that the ``any`` child matches."""

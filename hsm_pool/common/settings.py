@@ -25,13 +25,15 @@ from hsm_pool.errors import InvalidField
 REST_SOCKET = "MHSM_REST_SOCKET"
 """Environment variable with the descriptor of the inherited REST socket that all partitions share."""
 ISSUER_TENANT = "adfs"
-"""The built-in issuer's tenant: the only one for which Azure's identity libraries skip instance discovery."""
+"""The tenant name of the built-in token issuer. It is "adfs" because that is the only tenant for which
+Azure's identity libraries skip instance discovery.
+"""
 REQUESTED_RESOURCE_CLAIM = "mhsm_resource"
 """The claim in which the built-in issuer records the resource of a token request."""
 PAYMENT_HOST = "payment-host"
-"""The client that ``mhsm up --payment`` creates as a development host."""
+"""The name of the client certificate that ``mhsm up --payment`` creates for sending host commands."""
 PLAIN_PAYMENT_HOST = "payment-host-plain"
-"""The client that all connections to the Payment HSM's plain TCP port count as."""
+"""The client name that is assigned to every connection to the Payment HSM's plain TCP port."""
 
 T = TypeVar("T")
 _LOOPBACK = frozenset({"127.0.0.1", "localhost", "::1"})
@@ -65,7 +67,9 @@ class StoreSettings:
     identity: Identity
     prefix: str
     member_peer_urls: tuple[str, ...]
-    """Peer URL of each partition's own member, by index; empty when the store is external."""
+    """The peer URL of each partition's etcd member, by partition index. It is empty if the pool uses an
+    external etcd cluster.
+    """
     quota_bytes: int
     """The quota that each store member was started with."""
 
@@ -177,7 +181,9 @@ class PaymentSettings:
     header_bytes: int = 4
     """The length of the message header."""
     pin_failures_max: int = 300
-    """The PIN verifications that may fail within a minute. Each partition allows a third of them."""
+    """The maximum number of failed PIN verifications per minute in the pool. Each partition allows a third of
+    this number.
+    """
 
     @property
     def endpoints(self) -> list[str]:
@@ -232,15 +238,21 @@ class PartitionSettings:
     platform: PlatformSettings
     owner: OwnerSettings
     admission_policy_file: str
-    """Policy that evidence must meet, in release policy syntax. If absent, the code must be identical."""
+    """The file with the policy that another partition's attestation evidence must meet, in the syntax of
+    release policies. If the file does not exist, both partitions must run identical code.
+    """
     sealing: Literal["platform", "none"]
     recoverable_days: int
     purge_protection: bool
     keys_max: int
     versions_per_key_max: int
-    """These four settings are stored at activation and cannot change afterwards."""
+    """``recoverable_days``, ``purge_protection``, ``keys_max`` and this setting are stored when the pool is
+    activated, and cannot change afterwards.
+    """
     initial_administrators: tuple[str, ...]
-    """Principals that start as Administrators, and may run ceremonies while roles are unreadable."""
+    """The principals that initially have the Administrator role. They may also run security domain ceremonies
+    while the pool cannot read its role assignments.
+    """
     initial_assignments: tuple[InitialAssignment, ...]
     tokens: TokenSettings | None
     rest: RestSettings | None
@@ -251,7 +263,9 @@ class PartitionSettings:
     """The firmware settings; None if the pool has no repository and runs the installed code."""
     audit_directory: str
     audit_failure: Literal["stop", "continue"]
-    """What happens to operations while the audit log cannot be written."""
+    """Whether operations are rejected ("stop") or still served ("continue") while the audit log cannot be
+    written.
+    """
     audit_retention_mebibytes: int
     metrics_endpoint: str
     """Where metrics are scraped, host:port on loopback."""
@@ -344,7 +358,7 @@ class NodeSettings:
     log_directory: str
     identity: Identity
     peer_node_endpoints: tuple[str, ...]
-    """Node endpoints of all other partitions: they receive exit notices."""
+    """The node endpoints of the other partitions. The agent notifies them when its own partition exits."""
     store_member: StoreMemberSettings | None
     firmware: FirmwareSettings | None
 

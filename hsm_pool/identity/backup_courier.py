@@ -19,7 +19,9 @@ from hsm_pool.common.backup_job import BackupJob, Status
 from hsm_pool.errors import MHSMError
 
 JOB_SECONDS_MAX: Final = 3_000.0
-"""Job timeout, shorter than a token's lifetime. An overdue job fails at once and stops after its step."""
+"""The timeout of a job, which is shorter than the lifetime of the caller's token. A job that exceeds it is
+reported as failed immediately, and stops when its current step ends.
+"""
 _RUNNING_MAX: Final = 4
 _RETAINED_JOBS_MAX: Final = 256
 _SHORTEST_SECONDS: Final = 2.0

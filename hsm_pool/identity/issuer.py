@@ -188,7 +188,11 @@ def _token_response(token: str, seconds: int) -> dict[str, Any]:
 
 
 def _resource_of(form: dict[str, list[str]]) -> str:
-    """Return the resource that a token request names, in a /.default scope or as in version 1.0; else ""."""
+    """Return the resource that a token request asks for, or "" if it names none.
+
+    The resource is taken from a scope that ends in /.default, or else from the ``resource`` parameter that
+    version 1.0 of the endpoint uses.
+    """
     scopes = form.get("scope", [""])[0].split()
     resources = [scope.removesuffix("/.default") for scope in scopes if scope.endswith("/.default")]
     return (resources or form.get("resource", [""]))[0][:_RESOURCE_LENGTH_MAX]

@@ -33,5 +33,5 @@ def load_or_create_key(file: Path) -> ECKey:
 
 
 def tenant_id_of(directory: Path) -> str:
-    """Return the GUID of the tenant and of the subscription that a stored pool represents."""
+    """Return the tenant ID of the pool in ``directory``. The same GUID is also its subscription ID."""
     return str(uuid.UUID(pool_settings(directory)["pool_id"]))

@@ -103,13 +103,16 @@ def _get(url: str, ca_file: str) -> bytes:
 
 
 def _quote(value: object) -> str:
-    """Return text that the server may have chosen, shortened and without control characters."""
+    """Shorten a value and escape its control characters, so that text from a server is safe to log."""
     return str(value)[:_QUOTED_LENGTH_MAX].encode("unicode_escape").decode()
 
 
 @contextmanager
 def _time_limit(url: str, seconds: float) -> Iterator[None]:
-    """Limit a whole request. A socket timeout would restart with every byte received."""
+    """Raise FetchFailed if the block takes longer than ``seconds``.
+
+    A socket timeout is not enough, because it restarts whenever a byte is received.
+    """
 
     def interrupt(*_: object) -> NoReturn:
         raise FetchFailed(f"{url}: no complete response within {seconds:g} s")

@@ -54,7 +54,7 @@ def provision(first_pool: Path, directory: Path, hsm: state.ManagedHsm) -> None:
 
 
 def main() -> None:
-    """Prepare the pool and replace this process by its supervisor."""
+    """Provision the pool if it is new, then replace this process with the pool's supervisor."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--first-pool", type=Path, required=True)
     parser.add_argument("--name", required=True)

@@ -29,7 +29,10 @@ class Call:
 
     @property
     def subscription(self) -> str:
-        """The subscription's resource id. All subscription ids refer to the same subscription."""
+        """The resource id of the subscription in the request path.
+
+        Any subscription id is accepted, and all of them refer to the same resources.
+        """
         return f"/subscriptions/{quote(self.names['subscription'], safe='')}"
 
     def body(self, schema: request_schema.Schema) -> JsonFields:

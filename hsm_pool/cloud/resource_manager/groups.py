@@ -1,7 +1,7 @@
 """Resource groups, and the lists of the resources in them.
 
-A group exists if it was created here, or if it contains a resource: vaults can be created without the
-gateway, and the first pool is in a group too.
+A group exists if it was created through this API, or implicitly if a resource names it. Implicit groups are
+needed for vaults that were created through another API, and for the pool that ``mhsm up`` started.
 """
 
 from __future__ import annotations

@@ -77,7 +77,9 @@ def new_hsm(name: str, group: str, body: JsonFields, now: int) -> ManagedHsm:
 
 
 def apply_update(hsm: ManagedHsm, body: JsonFields, *, merge: bool) -> ManagedHsm:
-    """Return a Managed HSM after a PUT request, or with ``merge`` after a PATCH request.
+    """Return a copy of a Managed HSM resource with the changes in a request body applied.
+
+    If ``merge`` is true (PATCH), omitted fields keep their values. Otherwise (PUT), they are reset.
 
     Raises:
         InvalidField: The request is invalid, or changes what was fixed at creation.
@@ -124,7 +126,10 @@ def _check_fixed_fields(hsm: ManagedHsm, body: JsonFields) -> None:
 
 
 def _admits_loopback(properties: JsonFields) -> bool:
-    """Return whether the network rules admit this machine, which is where all callers of the gateway are."""
+    """Return whether the resource's network rules allow access from 127.0.0.1.
+
+    All callers of the gateway are treated as coming from that address.
+    """
     rules = properties.nested("networkAcls")
     access = properties.string("publicNetworkAccess").lower()
     if access not in {"", "enabled", "disabled"}:

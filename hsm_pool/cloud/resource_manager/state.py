@@ -77,7 +77,10 @@ class ManagedHsm:
 
 @dataclass(slots=True)
 class Resources:
-    """All resources, by lower-case name. Purged Managed HSMs stay, so that their pools get removed."""
+    """All stored resources, keyed by lowercase name.
+
+    Purged Managed HSMs remain listed, so that the supervisor knows to delete their data directories.
+    """
 
     groups: dict[str, Group] = field(default_factory=dict)
     hsms: dict[str, ManagedHsm] = field(default_factory=dict)

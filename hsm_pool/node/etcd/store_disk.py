@@ -37,7 +37,9 @@ class StoreDisk:
         noted = json.loads(path.read_text())["admission"] if path.exists() else None
         self._had_log = noted == admission
         self.lost = False
-        """Whether the member's write-ahead log was missing at its last start attempt, which keeps it down."""
+        """Whether the member's write-ahead log was missing when the agent last tried to start it. If so, the
+        member is not started.
+        """
 
     @property
     def _path(self) -> Path:

@@ -22,14 +22,18 @@ _CIPHERS = ",".join(
 _HEARTBEAT_MS = 100
 _ELECTION_MS = 1000
 _SNAPSHOT_COUNT = 1000
-"""Transactions between snapshots. etcd keeps this many, plus 5,000, in memory."""
+"""The number of transactions between etcd's snapshots. etcd keeps this many transactions, plus 5,000, in
+memory.
+"""
 _BATCHING = {"backend-batch-interval": "10s", "backend-batch-limit": "500"}
 """How long and for how many changes etcd defers updating its database file; the default is 100 ms.
 
 A change is durable before that, in the write-ahead log. The limit keeps the buffer that reads copy small.
 """
 _BATCHING_QUOTA_BYTES_MIN = 1024 * 1024 * 1024
-"""The size that etcd reports excludes the deferred changes, so a small store could overrun its quota."""
+"""The smallest quota for which etcd may defer updates to its database file. The size that etcd reports
+excludes the deferred changes, so a smaller store could exceed its quota unnoticed.
+"""
 _VERSION_SECONDS = 5.0
 """Timeout for ``etcd --version``, which blocks the agent's loop."""
 _FEATURE_GATES_SINCE = (3, 6, 0)

@@ -1,7 +1,8 @@
 """Renews the certificates of clients in a data directory.
 
-A principal is the URI in its certificate, so a renewed one keeps its roles and PINs. The key stays the same:
-one file changes, atomically, and the pool does not have to run.
+A client is identified by the URI in its certificate, so it keeps its roles and PINs after a renewal. The
+private key is reused, so only the certificate file is replaced, atomically. The pool does not have to be
+running.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ class NotRenewable(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Renewal:
-    """A client's certificate as it will be after :func:`store`."""
+    """The result of preparing a client certificate's renewal. :func:`store` writes it to disk."""
 
     name: str
     file: Path

@@ -14,10 +14,14 @@ _AUTHORITY: Final = "localhost"
 _KEEPALIVE_TIME_MS: Final = 3_000
 _KEEPALIVE_TIMEOUT_MS: Final = 2_000
 _RECONNECT_BACKOFF_MAX_MS: Final = 1_000
-"""Maximum reconnect backoff. A client must reconnect before a rolling patch drains the next partition."""
+"""The maximum delay between reconnection attempts. It is short because, during a rolling update, a client
+must reconnect to a restarted partition before the next one is taken out of service.
+"""
 
 _RETRYABLE: Final = ["UNAVAILABLE", "RESOURCE_EXHAUSTED", "CANCELLED"]
-"""A gRPC server that stops returns CANCELLED for the calls that it has received but not started."""
+"""The status codes that clients should retry. CANCELLED is included because a gRPC server that is stopping
+returns it for calls that it has received but not started.
+"""
 
 _SERVICE_CONFIG: Final = {
     "loadBalancingConfig": [{"round_robin": {}}],
@@ -38,8 +42,10 @@ _SERVICE_CONFIG: Final = {
 }
 
 _GRPC_JS_ATTEMPTS: Final = 20
-"""grpc-js ignores healthCheckConfig, so with concurrent calls each attempt reaches a drained partition with a
-probability of 1/3. Five attempts would lose 1 call in 243; twenty lose 1 in 3 billion."""
+"""The maximum number of attempts for grpc-js clients. grpc-js ignores healthCheckConfig, so with concurrent
+calls each attempt reaches a drained partition with a probability of 1/3. With five attempts, 1 call in 243
+would fail; with twenty, 1 in 3 billion.
+"""
 _GRPC_JS_SERVICE_CONFIG: Final = {
     "loadBalancingConfig": [{"round_robin": {}}],
     "methodConfig": [

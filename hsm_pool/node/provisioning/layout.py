@@ -56,7 +56,9 @@ from hsm_pool.pkcs11 import pins
 
 _CONCURRENT_SYNCS = 16
 _KEY_ROLES = ("21dbd100-6940-42c2-9190-5d6cb909625b", "515eb02d-2335-4d2d-92f2-b1cbdf9c3778")
-"""Azure's ids of Crypto User and Crypto Officer. Importing the roles would load the partition's core."""
+"""Azure's ids of the Crypto User and Crypto Officer roles. They are repeated here because importing the role
+definitions would load the partition's core modules.
+"""
 
 STORE_PREFIX = "/mhsm/"
 AUDIENCE = "https://managedhsm.azure.net"
@@ -129,7 +131,7 @@ class NewPool:
     purge_protection: bool = False
     strict: bool = False
     strict_except: tuple[str, ...] = ()
-    """Whether to enforce the compatibility rules, and which of them not to."""
+    """The compatibility rules that are not enforced even if ``strict`` is true."""
     testing: bool = False
     """Whether the pool offers the test controls."""
     first_user_id: int = limits.FIRST_USER_ID
@@ -144,7 +146,7 @@ class NewPool:
     keys_max: int = limits.KEYS_MAX
     versions_per_key_max: int = limits.VERSIONS_PER_KEY_MAX
     rest_port: int | None = None
-    """Port of the pool's URL on one machine; None for a free one."""
+    """The REST port of a single-machine pool, or None to choose a free port."""
     key_users: tuple[str, ...] | None = None
     """Principals that start as Crypto User and Crypto Officer; None for the pool's own clients."""
     pool_id: str | None = None

@@ -18,12 +18,15 @@ from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
 
 
 def stored(directory: Path) -> list[PaymentSettings | None]:
-    """Return each partition's settings."""
+    """Return the stored Payment HSM settings of each partition; an entry is None if it is turned off."""
     return [settings.load(PartitionSettings, file).payment for file in _files(directory)]
 
 
 def wanted(directory: Path, changes: Mapping[str, Any]) -> list[PaymentSettings | None]:
-    """Return each partition's settings with some fields changed. Missing settings get free ports."""
+    """Return each partition's Payment HSM settings with ``changes`` applied, without storing them.
+
+    If the Payment HSM is not configured yet, free ports are chosen for it.
+    """
     current = [entry for entry in stored(directory) if entry]
     if len(current) < PARTITIONS:
         chosen = (changes.get(name) for name in ("shared_endpoint", "plain_endpoint"))

@@ -20,7 +20,9 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from hsm_pool.common.settings import is_address
 
 POOL_VALIDITY = timedelta(days=36_525)
-"""A century, because certificates cannot be renewed once their CA's key is discarded."""
+"""The lifetime of most of a pool's certificates. It is a century because they cannot be renewed: their CA's
+private key is discarded after provisioning.
+"""
 SHORT_VALIDITY = timedelta(days=825)
 """Lifetime of renewable certificates. Apple systems reject server certificates that last longer."""
 _BACKDATED = timedelta(minutes=5)
@@ -36,7 +38,8 @@ def private_key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
 class Authority:
     """A certificate authority (ECDSA P-256, path length 0).
 
-    With ``domains`` it is name-constrained: valid for those DNS names and their subdomains, and no address.
+    If ``domains`` is given, the CA has name constraints: it can issue certificates only for those DNS names
+    and their subdomains, and not for IP addresses.
     """
 
     def __init__(

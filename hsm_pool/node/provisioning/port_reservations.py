@@ -1,8 +1,9 @@
 """Records which ports belong to which of this user's pools, so that a new pool does not choose them.
 
-A stopped pool, and a pool that is still being created, listens on nothing: the kernel reports its ports as
-free. The record is in /var/tmp because it must survive a reboot and must not depend on HOME, which test
-suites and services change. It is advisory: if it cannot be used, pools are still created and started.
+The record is needed because a pool that is stopped or still being created does not listen on its ports, so
+the kernel reports them as free. The record is in /var/tmp because it must survive a reboot and must not
+depend on HOME, which test suites and services change. It is advisory: if it cannot be used, pools are still
+created and started.
 """
 
 from __future__ import annotations
@@ -23,7 +24,9 @@ from hsm_pool.common.regular_files import read_own_file
 
 PARENT = Path("/var/tmp")  # noqa: S108 - _lock checks the owner and mode of the directory in it
 RESERVATIONS_MAX: Final = 500
-"""Maximum reservations; the least recently started pools lose theirs. The port range fits about 780."""
+"""The maximum number of pools with reserved ports. Beyond it, the least recently started pools lose their
+reservations. The port range has room for about 780 pools.
+"""
 _FILE: Final = "reservations.json"
 _FILE_BYTES_MAX: Final = 8 * 1024 * 1024
 _LOCK_SECONDS: Final = 30.0

@@ -1,6 +1,7 @@
 """Renews the partitions' client-facing server certificates when a pool starts.
 
-Older certificates lack the vault host names, and Apple systems reject long-lived certificates.
+Renewal is needed because these certificates are short-lived (Apple systems reject long-lived ones), and
+because certificates from older versions do not cover the vault host names.
 """
 
 from __future__ import annotations
@@ -17,7 +18,9 @@ from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
 
 VAULT_HOSTS: Final = "*.vault.localhost"
 _REMAINING_MIN: Final = timedelta(days=500)
-"""Minimum remaining validity at startup, and so the time that a pool can run without a restart."""
+"""A certificate with less validity left than this is renewed at startup. A pool can therefore run at least
+this long without a restart.
+"""
 
 
 def renew(directory: Path, pool_id: str, nodes: Iterable[int], address: str = "") -> None:

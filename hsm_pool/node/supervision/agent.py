@@ -37,7 +37,9 @@ _PARTITION_BACKOFF_SECONDS = (0.05, 3.0)
 _STORE_BACKOFF_SECONDS = (0.05, 3.0)
 _PARTITION_STOP_SECONDS = 5.0
 _STORE_STOP_SECONDS = 1.0
-"""Short stop timeout: etcd cannot transfer leadership when all members stop, and a kill loses no data."""
+"""How long etcd may take to stop before it is killed. This is short because etcd would wait in vain to
+transfer leadership when all members stop together, and killing it loses no data.
+"""
 _LOOP_SECONDS = 5.0
 _JOINING_SECONDS = 0.2
 _LOST_DISK_SECONDS = 5.0

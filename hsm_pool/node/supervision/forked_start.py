@@ -29,7 +29,9 @@ if TYPE_CHECKING:
 
 _log = structlog.get_logger()
 OPTION: Final = "--fork"
-"""The launcher's option for one fork. Its value lists the descriptors of the output, log and REST socket."""
+"""The launcher's command-line option that requests one forked agent. Its value lists the file descriptors of
+that agent's standard output, log file and REST socket.
+"""
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_CHILD_SUBREAPER: Final = 36
 _LAUNCH_SECONDS: Final = 20.0
@@ -38,9 +40,9 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def start_together(children: Sequence[Child], command: Sequence[str]) -> None:
-    """Start children from one launcher. Each then waits for :func:`release`.
+    """Start several children by forking one launcher process. Each waits until :func:`release` is called.
 
-    If the launcher fails, the children stay due, and the caller starts them one by one.
+    If the launcher fails, the children remain scheduled to start, and the caller starts them one by one.
 
     Args:
         children: They run as the same user, have a log directory and write their output to a pipe.
@@ -128,7 +130,11 @@ def _keep_own_descriptors(inherited: Sequence[Sequence[int]], position: int) -> 
 
 
 def _await_release(supervisor: int) -> None:
-    """Wait for the supervisor's release, and arrange to die with it. Exit if it has given up or died."""
+    """Block until the supervisor lets this forked agent continue.
+
+    From then on, the kernel kills the agent if the supervisor exits. If the supervisor has closed the
+    connection or has already exited, the agent exits at once.
+    """
     released = os.read(sys.stdout.fileno(), 1)
     # A fork does not inherit the signal. Set any earlier, the launcher's exit would have triggered it.
     _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
@@ -142,7 +148,9 @@ def _prctl(option: int, value: int) -> None:
 
 
 class _Adopted:
-    """An adopted child, with the methods of ``subprocess.Popen`` that supervision needs.
+    """A forked agent that became a child of this process when its launcher exited.
+
+    It provides the methods of ``subprocess.Popen`` that supervision needs.
 
     Raises:
         OSError: The process is not a child of this one.

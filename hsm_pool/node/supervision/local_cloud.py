@@ -1,6 +1,7 @@
 """The supervisor's part of the local cloud: runs the gateway, and one pool for each Managed HSM.
 
-It compares what Resource Manager has stored with what runs, and publishes the result as the routing table.
+It starts and stops pools to match the Managed HSM resources that Resource Manager has stored, and publishes
+their status and ports in the gateway's routing table.
 """
 
 from __future__ import annotations
@@ -70,7 +71,9 @@ class _HostedPool:
         command = [sys.executable, "-m", "hsm_pool.node.hosted_pool", f"--first-pool={first_pool}"]
         self.child = Child(name, [*command, f"--name={name}"], self._directory.parent, _BACKOFF_SECONDS)
         self.kill_at: float | None = None
-        """Set while it is stopping."""
+        """The monotonic time at which the process is killed if it has not exited. It is None until the pool
+        is told to stop.
+        """
         self._observer = _Observer(self._directory)
         self._port = 0
 
@@ -236,7 +239,10 @@ class LocalCloud:
 
 
 def _listen(address: str, port: int) -> socket.socket:
-    """Return a gateway socket. The supervisor keeps it, so connections wait while a gateway restarts."""
+    """Return a listening socket for the gateway.
+
+    The supervisor keeps the socket open, so new connections are queued while the gateway restarts.
+    """
     try:
         return socket.create_server((address, port), backlog=limits.GATEWAY_TUNNELS_MAX)
     except OSError as error:

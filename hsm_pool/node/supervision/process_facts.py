@@ -66,7 +66,9 @@ def startup_message(connection: Connection) -> str:
 
 
 def signal_own(process_id: int, number: signal.Signals, connection: Connection) -> bool:
-    """Signal a process only if it is the pool's supervisor or its descendant; return whether it was.
+    """Send a signal to a process if it is the pool's supervisor or one of its descendants.
+
+    Return whether the signal was sent.
 
     The check is needed because the kernel reuses the ids of processes that have exited.
     """

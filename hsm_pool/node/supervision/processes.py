@@ -22,7 +22,9 @@ from hsm_pool.common.settings import REST_SOCKET
 _log = structlog.get_logger()
 _LOGS_RETAINED = 5
 _LOG_BYTES_MAX = 16 * 1024 * 1024
-"""Size at which a log is rotated. A process may run for a year, and any caller can make it log."""
+"""The size at which a log is rotated. A limit is needed because a process may run for a year, and any caller
+can cause it to write log lines.
+"""
 _STABLE_SECONDS = 10.0
 _STOP_CHECK_SECONDS = 0.05
 _DOUBLINGS_MAX = 16
@@ -206,7 +208,10 @@ class Child:
             self.process.wait()
 
     def stop(self, timeout_seconds: float, worth_waiting: Callable[[], bool] = lambda: True) -> None:
-        """Send SIGTERM, then SIGKILL after the timeout or once ``worth_waiting`` is false, and reap it."""
+        """Stop the process with SIGTERM and wait for it to exit.
+
+        The process is killed with SIGKILL after the timeout, or earlier if ``worth_waiting()`` returns false.
+        """
         if self.process is None:
             return
         self.process.terminate()

@@ -25,7 +25,9 @@ from hsm_pool.partition.sandbox.confinement import HeldFiles
 
 _log = structlog.get_logger()
 _FAILURES_MIN: Final = 2
-"""Consecutive failed starts required; a partition that exited for another reason recovers before that."""
+"""The number of consecutive failed partition starts after which the agent may exit. A partition that exited
+for an unrelated reason starts successfully before this number is reached.
+"""
 _SLOT_SECONDS: Final = 2.0
 _CONNECT_SECONDS: Final = 0.5
 _WAITING_SECONDS: Final = 0.25

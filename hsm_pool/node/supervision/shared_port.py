@@ -32,11 +32,15 @@ _MIGRATES: Final = Path("/proc/sys/net/ipv4/tcp_migrate_req")
 _PAUSED_OR_GONE: Final = frozenset(["T", "t", "Z", "X", ""])
 """Process states as shown in /proc; "" means that the process does not exist."""
 _CHECKS_MAX: Final = 9
-"""Consecutive checks with queued connections before a socket is shut down; no longer than a lease."""
+"""A paused or dead partition's socket is shut down after this many consecutive checks have found queued
+connections. The total wait is no longer than a partition's lease.
+"""
 
 
 class SharedPort:
-    """A pool's sockets, bound but not yet listening. The owner must call :meth:`poll` periodically.
+    """The partitions' sockets for the shared REST port. They are bound here; each partition calls listen.
+
+    The owner must call :meth:`poll` periodically.
 
     It starts no thread, because the supervisor must be single-threaded to change its mounts (bind_mounts.py).
 

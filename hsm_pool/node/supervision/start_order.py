@@ -17,11 +17,15 @@ from hsm_pool.node.etcd import store_member
 
 _POLL_SECONDS: Final = 0.01
 _WAIT_SECONDS_MAX: Final = 2.0
-"""A longer wait would cost more than it saves. The previous member may also fail to start."""
+"""The longest time that an agent waits for the previous node's etcd member, which may have failed to start.
+Waiting longer would take more time than starting in order saves.
+"""
 
 
 class StartOrder:
-    """The agents that are still waiting. Not thread-safe; the supervisor's loop calls :meth:`poll`.
+    """Releases the waiting node agents one at a time.
+
+    The supervisor's loop must call :meth:`poll`. Not thread-safe.
 
     Args:
         nodes: For each node, its member's data directory (None if it has no member) and a function that lets

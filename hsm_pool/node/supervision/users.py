@@ -59,7 +59,10 @@ class Users:
 
 
 class NotSeparated(Exception):
-    """All processes run as the user that started the pool; the message says why."""
+    """The pool's processes cannot run as separate users; the message says why.
+
+    They then all run as the user that started the pool.
+    """
 
 
 def separate(directory: Path, first: int, etcd: str, partitions: Sequence[PartitionSettings]) -> Users:
