@@ -487,7 +487,10 @@ def test_status_reports_why_users_and_controller_are_not_separated(
     (programs / "etcd").symlink_to(etcd)
     monkeypatch.setenv("PATH", str(programs))
     if os.geteuid() == 0:
-        option, why = ("--first-user-id", str(TAKEN)), f"user {TAKEN} is {pwd.getpwuid(TAKEN)[0]}"
+        option, why = (
+            ("--first-user-id", str(TAKEN)),
+            f"user id {TAKEN} already belongs to {pwd.getpwuid(TAKEN)[0]}",
+        )
     else:
         option, why = (), "not root"
     mhsm("up", *option, "--data-dir", str(directory))

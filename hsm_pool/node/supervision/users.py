@@ -94,7 +94,7 @@ def separate(directory: Path, first: int, etcd: str, partitions: Sequence[Partit
         expose_paths([directory, *_code_paths(), *outside])
     except PathNotReachable as closed:
         directory.chmod(before)
-        raise NotSeparated(f"other users cannot access {closed}") from None
+        raise NotSeparated(f"the separate users have no permission to access {closed}") from None
     _assign(directory, users, [partition.index for partition in partitions])
     return users
 
@@ -130,7 +130,7 @@ def _find_id_conflict(users: Users) -> str:
                 name = find(number)[0]
             except KeyError:
                 continue
-            return f"{kind} {number} is {name}"
+            return f"{kind} id {number} already belongs to {name}"
     return ""
 
 

@@ -68,5 +68,5 @@ def test_a_user_id_that_is_in_use_is_reported(
     nobody = pwd.getpwnam("nobody")
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     monkeypatch.setattr(users, "_assign", lambda *_: pytest.fail("it was not refused"))
-    with pytest.raises(NotSeparated, match=f"user {nobody.pw_uid} is nobody"):
+    with pytest.raises(NotSeparated, match=f"user id {nobody.pw_uid} already belongs to nobody"):
         separate(tmp_path, nobody.pw_uid - before, "", [])
