@@ -101,6 +101,9 @@ class PoolOnHosts(PoolUnderTest):
         """Return whether every host's node agent reports a running partition."""
         return all(entry.process_ids.get("partition") for entry in self.connection.partitions)
 
+    def is_asleep(self) -> None:
+        """Return None (unknown), because each partition serves its metrics only on its host's loopback."""
+
     def processes(self) -> list[int]:
         """Return an empty list, because the PIDs are valid only on their hosts."""
         return []

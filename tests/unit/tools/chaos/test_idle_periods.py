@@ -6,18 +6,21 @@ import random
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
 
 from hsm_pool.errors import KeyNotFound
+from hsm_pool.tools.chaos import under_test
 from hsm_pool.tools.chaos.checkers.linearizability import Verdict
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault
 from hsm_pool.tools.chaos.gate import Gate
 from hsm_pool.tools.chaos.idle import IdlePeriods, LoadNotPaused
 from hsm_pool.tools.chaos.injector import FaultInjector
 from hsm_pool.tools.chaos.observations import Findings, Observations
+from hsm_pool.tools.chaos.on_hosts import PoolOnHosts
 from hsm_pool.tools.chaos.plan import Plan, PlanRefused
 from hsm_pool.tools.chaos.report import page
 from hsm_pool.tools.chaos.result import FaultRecord, IdleRecord, Result
@@ -191,6 +194,20 @@ def test_a_run_in_which_the_pool_never_slept_is_inconclusive(asleep: list[bool |
     run = _Run(PLAN, cast("Any", Simulation()), print)
     run._idle.records += [IdleRecord(0, 15, one) for one in asleep]
     assert run._verdict().value == verdict
+
+
+def test_sleep_is_unknown_on_simulated_hosts(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """Their partitions look local, but the metrics ports are in other network namespaces."""
+
+    def refuse(_endpoint: str) -> str:
+        raise ConnectionRefusedError
+
+    connection = SimpleNamespace(partitions=[SimpleNamespace(is_here=True, metrics_endpoint="loopback")] * 3)
+    monkeypatch.setattr(under_test.PoolUnderTest, "connection", connection)
+    monkeypatch.setattr(PoolOnHosts, "connection", connection)
+    monkeypatch.setattr(under_test, "_metrics", refuse)
+    assert under_test.PoolUnderTest(tmp_path).is_asleep() is False
+    assert PoolOnHosts(cast("Any", None), tmp_path).is_asleep() is None
 
 
 def test_the_report_counts_and_describes_the_periods() -> None:
