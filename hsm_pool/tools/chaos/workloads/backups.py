@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import random
+from functools import partial
 
 from hsm_pool.client.pool import Pool
 from hsm_pool.tools.chaos.checkers.signatures import is_signature
@@ -16,17 +17,17 @@ class Backups(Workload):
     name = "backups"
     description = "back up, purge and restore a key; the restored key must be identical"
     workers = 2
+    _client: Pool
 
     def __init__(self, context: WorkloadContext) -> None:
         super().__init__(context)
         self._keys = [f"chaos-saved-{context.seed}-{worker}" for worker in range(self.workers)]
         self._public_keys: list[bytes] = []
-        self._client: Pool | None = None
         self._restored = 0
 
     def prepare(self) -> None:
         """Create one key per worker."""
-        client = self._client = self.context.pool.client()
+        client = self._client = self.connect()
         self._public_keys = [
             client.create_key(key, key_type="EC", curve="P-256").public_key_der for key in self._keys
         ]
@@ -34,16 +35,10 @@ class Backups(Workload):
     def step(self, worker: int, rng: random.Random) -> None:
         """Run one cycle. Calls without a response are retried, so the key exists again afterwards."""
         client, name = self._client, f"keys/{self._keys[worker]}"
-        assert client
         backup = self.context.observations.observe("read", lambda: client.backup_key(name))
-        self.retry_until_resolved(lambda request_id: client.delete_key(name, request_id))
-
-        def purge(request_id: str) -> bool:
-            client.purge_deleted_key(name, request_id)
-            return True
-
-        self.retry_until_resolved(purge)
-        self.retry_until_resolved(lambda request_id: client.restore_key(backup, request_id))
+        self.retry_until_resolved(partial(client.delete_key, name))
+        self.retry_until_resolved(partial(client.purge_deleted_key, name))
+        self.retry_until_resolved(partial(client.restore_key, backup))
         digest = hashlib.sha256(rng.randbytes(32)).digest()
         signature = self.context.observations.observe(
             "cryptography", lambda: client.sign(name, "ES256", digest)
@@ -51,11 +46,6 @@ class Backups(Workload):
         if not is_signature(self._public_keys[worker], digest, signature):
             self.context.findings.add("wrong answer", f"{name} was restored with different key material")
         self._restored += 1
-
-    def close(self) -> None:
-        """Close the client."""
-        if self._client:
-            self._client.close()
 
     def report(self) -> dict[str, object]:
         """Return the number of restored keys."""

@@ -17,23 +17,21 @@ class Ceremonies(Workload):
     description = "rotate the key-encryption key and verify the officers' shares"
     workers = 1
     pause_seconds = 1.0
+    _administrator: Pool
 
     def __init__(self, context: WorkloadContext) -> None:
         super().__init__(context)
-        self._administrator: Pool | None = None
         self._done = {"rotations": 0, "verifications": 0, "interrupted": 0}
 
     def prepare(self) -> None:
         """Connect as the administrator."""
-        self._administrator = self.context.pool.client("administrator")
+        self._administrator = self.connect("administrator")
 
     def step(self, _worker: int, rng: random.Random) -> None:
         """Rotate the key-encryption key, or verify that a quorum can decrypt the security domain."""
-        client = self._administrator
-        assert client
         try:
             if rng.random() < 0.5:
-                self.context.observations.observe("write", client.rotate_key_encryption_key)
+                self.context.observations.observe("write", self._administrator.rotate_key_encryption_key)
                 self._done["rotations"] += 1
             elif development_officers.has_domain(self.context.pool.directory):
                 development_officers.verify(self.context.pool.directory, rng.randrange(3))
@@ -52,11 +50,6 @@ class Ceremonies(Workload):
                 self.context.findings.add(
                     "broken invariant", f"the officers' shares failed to verify: {error!r}"
                 )
-
-    def close(self) -> None:
-        """Close the client."""
-        if self._administrator:
-            self._administrator.close()
 
     def report(self) -> dict[str, object]:
         """Return the number of rotations, verifications and interrupted ceremonies."""

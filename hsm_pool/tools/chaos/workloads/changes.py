@@ -33,22 +33,20 @@ class Changes(Workload):
     name = "changes"
     description = "keys are disabled, enabled, deleted and recovered while others use them on each partition"
     workers = 5
+    _changer: Pool
 
     def __init__(self, context: WorkloadContext) -> None:
         super().__init__(context)
         self._keys = [f"chaos-changed-{context.seed}-{number}" for number in range(_KEYS)]
         self._logs = [ChangeLog(usable=True) for _ in self._keys]
-        self._usable = [True] * _KEYS
         self._undo: list[Change | None] = [None] * _KEYS
-        self._changer: Pool | None = None
+        """For each unusable key, the change that makes it usable again."""
         self._pinned: list[Pool] = []
 
     def prepare(self) -> None:
         """Connect to each partition and create the keys."""
-        self._changer = self.context.pool.client()
-        self._pinned = [
-            self.context.pool.client(partition=index, timeout_seconds=_CALL_SECONDS) for index in PARTITIONS
-        ]
+        self._changer = self.connect()
+        self._pinned = [self.connect(partition=index, timeout_seconds=_CALL_SECONDS) for index in PARTITIONS]
         for key in self._keys:
             self._changer.create_key(key, key_type="EC", curve="P-256")
 
@@ -75,27 +73,19 @@ class Changes(Workload):
 
     def _change(self, number: int, rng: random.Random) -> None:
         client, name = self._changer, f"keys/{self._keys[number]}"
-        assert client
 
         def enable(request_id: str, *, enabled: bool = True) -> object:
             attributes = calls.attributes(enabled=enabled)
             return client.update_key(name, key_attributes=attributes, request_id=request_id)
 
-        make: Change | None = self._undo[number]
+        change: Change | None = self._undo[number]
         undo: Change | None = None
-        if make is None and rng.random() < 0.5:
-            make, undo = partial(enable, enabled=False), enable
-        elif make is None:
-            make = partial(client.delete_key, name)
+        if change is None and rng.random() < 0.5:
+            change, undo = partial(enable, enabled=False), enable
+        elif change is None:
+            change = partial(client.delete_key, name)
             undo = partial(client.recover_deleted_key, name)
-        self._usable[number] = not self._usable[number]
-        self._logs[number].change(usable=self._usable[number])
-        if self.retry_until_resolved(make) is not None:
+        self._logs[number].change(usable=undo is None)
+        if self.retry_until_resolved(change) is not None:
             self._logs[number].changed()
         self._undo[number] = undo
-
-    def close(self) -> None:
-        """Close the clients."""
-        for client in (self._changer, *self._pinned):
-            if client:
-                client.close()

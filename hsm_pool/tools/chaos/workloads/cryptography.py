@@ -28,7 +28,7 @@ class Cryptography(Workload):
 
     def prepare(self) -> None:
         """Create an EC key and an AES key."""
-        self._clients = [self.context.pool.client() for _ in range(self.workers)]
+        self._clients = [self.connect() for _ in range(self.workers)]
         client = self._clients[0]
         self._public_key = client.create_key(self._signer, key_type="EC", curve="P-256").public_key_der
         client.create_key(self._sealer, key_type="oct", size_bits=256)
@@ -60,8 +60,3 @@ class Cryptography(Workload):
             wrapped = observe("cryptography", lambda: client.wrap_key(name, "A256KW", data))
             if observe("cryptography", lambda: client.unwrap_key(name, "A256KW", wrapped)) != data:
                 wrong("wrong answer", "an unwrapped key differs from the original")
-
-    def close(self) -> None:
-        """Close the clients."""
-        for client in self._clients:
-            client.close()

@@ -106,12 +106,11 @@ class RecordedWorkload(Workload):
 
     def prepare(self) -> None:
         """Create a client for each combination of partition and call timeout, and one that fails over."""
-        pool = self.context.pool
         self._pinned = [
-            [pool.client(partition=index, timeout_seconds=seconds) for seconds in _CALL_SECONDS]
+            [self.connect(partition=index, timeout_seconds=seconds) for seconds in _CALL_SECONDS]
             for index in PARTITIONS
         ]
-        self._client = pool.client()
+        self._client = self.connect()
 
     def step(self, worker: int, rng: random.Random) -> None:
         """Send one request for one of the objects currently under test, and record it."""
@@ -213,9 +212,7 @@ class RecordedWorkload(Workload):
     def close(self) -> None:
         """Close the clients and stop the checker process."""
         self._checker.shutdown(cancel_futures=True)
-        for client in (self._client, *(client for pinned in self._pinned for client in pinned)):
-            if client:
-                client.close()
+        super().close()
 
     def report(self) -> dict[str, object]:
         """Return the number of checked histories for each linearizability verdict."""

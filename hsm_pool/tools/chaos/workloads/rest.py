@@ -28,7 +28,7 @@ _HTTP_SERVER_ERROR: Final = 500
 _HTTP_TOO_MANY: Final = 429
 
 
-class _NoAnswer(Exception):
+class _NoResponse(Exception):
     """The request got no response or a retryable error, so its outcome is unknown."""
 
 
@@ -45,7 +45,7 @@ class _Caller:
         """Send a request; return status and content.
 
         Raises:
-            _NoAnswer: The connection failed, or the pool returned 429 or 5xx.
+            _NoResponse: The connection failed, or the pool returned 429 or 5xx.
         """
         headers = {"Content-Type": "application/json", "Authorization": f"Bearer {self._bearer()}"}
         content = None if body is None else json.dumps(body)
@@ -57,9 +57,9 @@ class _Caller:
             response_body = response.read()
         except (OSError, http.client.HTTPException) as error:
             self.close()
-            raise _NoAnswer(type(error).__name__) from None
+            raise _NoResponse(type(error).__name__) from None
         if response.status >= _HTTP_SERVER_ERROR or response.status == _HTTP_TOO_MANY:
-            raise _NoAnswer(f"HTTP {response.status}")
+            raise _NoResponse(f"HTTP {response.status}")
         return response.status, json.loads(response_body) if response_body else None
 
     def _connect(self, url: str) -> http.client.HTTPSConnection:
@@ -86,7 +86,7 @@ class _Caller:
                 self._token = response["access_token"]
                 self._token_until = time.monotonic() + response["expires_in"] - _RENEWAL_SECONDS
             except (OSError, http.client.HTTPException, ValueError, KeyError) as error:
-                raise _NoAnswer(f"cannot get an access token: {type(error).__name__}") from None
+                raise _NoResponse(f"cannot get an access token: {type(error).__name__}") from None
             finally:
                 connection.close()
         return self._token
@@ -143,7 +143,7 @@ class Rest(Workload):
                     signature = base64.urlsafe_b64decode(response["value"] + "==")
                     if not is_signature(self._public_key, digest, signature):
                         self.context.findings.add("wrong answer", "a signature over REST does not verify")
-        except _NoAnswer as error:
+        except _NoResponse as error:
             self.context.observations.failed("rest", str(error))
             return
         if status == _HTTP_OK:
@@ -159,7 +159,7 @@ class Rest(Workload):
         while left:
             try:
                 status, _ = caller.call("GET", f"/keys/{left[-1]}")
-            except _NoAnswer as error:
+            except _NoResponse as error:
                 if time.monotonic() > given_up_at:
                     self.context.findings.add("broken invariant", f"REST is unreachable: {error}")
                     return

@@ -25,13 +25,13 @@ class Roles(Workload):
     name = "roles"
     description = "assign and revoke a role while the principal uses a key"
     workers = 3
+    _administrator: Pool
 
     def __init__(self, context: WorkloadContext) -> None:
         super().__init__(context)
         self._client, self._key = f"chaos-{context.seed}", f"chaos-guarded-{context.seed}"
         self._log = ChangeLog(usable=False)
         self._assignment = ""
-        self._administrator: Pool | None = None
         self._pinned: list[Pool] = []
 
     def prepare(self) -> None:
@@ -40,9 +40,9 @@ class Roles(Workload):
         mhsm("client", "create", self._client, "--data-dir", str(pool.directory))
         with pool.client() as client:
             client.create_key(self._key, key_type="EC", curve="P-256")
-        self._administrator = pool.client("administrator")
+        self._administrator = self.connect("administrator")
         self._pinned = [
-            pool.client(self._client, partition=index, timeout_seconds=_CALL_SECONDS) for index in PARTITIONS
+            self.connect(self._client, partition=index, timeout_seconds=_CALL_SECONDS) for index in PARTITIONS
         ]
 
     def step(self, worker: int, rng: random.Random) -> None:
@@ -64,7 +64,6 @@ class Roles(Workload):
 
     def _change(self) -> None:
         client, scope, old = self._administrator, f"/keys/{self._key}", self._assignment
-        assert client
         self._log.change(usable=not old)
         if old:
             changed = self.retry_until_resolved(
@@ -79,9 +78,3 @@ class Roles(Workload):
         if changed is not None:
             self._log.changed()
             self._assignment = "" if old else changed.name
-
-    def close(self) -> None:
-        """Close the clients."""
-        for client in (self._administrator, *self._pinned):
-            if client:
-                client.close()

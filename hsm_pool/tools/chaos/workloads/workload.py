@@ -8,8 +8,9 @@ import time
 import uuid
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import ClassVar, Final, TypeVar
+from typing import Any, ClassVar, Final, TypeVar
 
+from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError, NotActivated, PoolLocked, RequestError, StateError
 from hsm_pool.tools.chaos.observations import Findings, Observations
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
@@ -53,6 +54,13 @@ class Workload:
 
     def __init__(self, context: WorkloadContext) -> None:
         self.context = context
+        self._connected: list[Pool] = []
+
+    def connect(self, name: str = "application", **options: Any) -> Pool:
+        """Connect as one of the pool's clients. The client stays open until :meth:`close`."""
+        client = self.context.pool.client(name=name, **options)
+        self._connected.append(client)
+        return client
 
     def prepare(self) -> None:
         """Create the clients and keys that the workers need. Called while the pool is healthy."""
@@ -64,19 +72,18 @@ class Workload:
     def after_idle(self, rng: random.Random, /) -> None:
         """Send the first requests after an idle period. The workers are still paused."""
 
-    def retry_until_resolved(self, send: Callable[[str], T], request_id: str = "") -> T | None:
+    def retry_until_resolved(self, send: Callable[[str], T]) -> T | None:
         """Retry a change with the same request ID until its outcome is known.
 
         A rejection is reported as a failure of the run.
 
         Args:
             send: Performs the change, given the request ID.
-            request_id: The ID used by an earlier attempt, if any.
 
         Returns:
             The response, or None if the change was rejected or still failed RESOLVE_SECONDS after the load.
         """
-        request_id, given_up_at = request_id or str(uuid.uuid4()), 0.0
+        request_id, given_up_at = str(uuid.uuid4()), 0.0
         while not given_up_at or time.monotonic() < given_up_at:
             try:
                 return self.context.observations.observe("write", lambda: send(request_id))
@@ -98,6 +105,8 @@ class Workload:
 
     def close(self) -> None:
         """Release resources. Called even if the run failed."""
+        for client in self._connected:
+            client.close()
 
     def report(self) -> dict[str, object]:
         """Return workload-specific statistics for the report."""

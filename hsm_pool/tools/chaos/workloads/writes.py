@@ -129,9 +129,7 @@ class Writes(Workload):
 
     def prepare(self) -> None:
         """Connect to each partition."""
-        self._clients = [
-            self.context.pool.client(partition=index, timeout_seconds=_CALL_SECONDS) for index in PARTITIONS
-        ]
+        self._clients = [self.connect(partition=index, timeout_seconds=_CALL_SECONDS) for index in PARTITIONS]
 
     def step(self, worker: int, rng: random.Random) -> None:
         """Write, retry an unresolved write, or check that a key has its expected state."""
@@ -251,12 +249,7 @@ class Writes(Workload):
             self.context.findings.add("lost write", text)
 
     def _resolve(self, write: Write, client: Pool) -> bytes | None:
-        return self.retry_until_resolved(lambda _: write.send(client), write.request_id)
-
-    def close(self) -> None:
-        """Close the clients."""
-        for client in self._clients:
-            client.close()
+        return self.retry_until_resolved(lambda _: write.send(client))  # a write has its own request ID
 
     def report(self) -> dict[str, object]:
         """Return the number of acknowledged writes for each type of operation, and of comparisons."""
