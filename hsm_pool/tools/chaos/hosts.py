@@ -28,7 +28,6 @@ import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from types import TracebackType
 from typing import Final, Self
 
 from hsm_pool.tools.chaos import relay
@@ -108,9 +107,7 @@ class Hosts:
             raise
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self._end()
 
     def process_id(self, host: int) -> int:
@@ -238,13 +235,13 @@ def _create_namespaces() -> _Namespaces:
     """Create a set of namespaces with the loopback interface up."""
     keeper = _start(["unshare", *_NAMESPACES, "sh", "-c", _KEEPER])
     (process_id,) = Path(f"/proc/{keeper.pid}/task/{keeper.pid}/children").read_text().split()
-    place = _Namespaces(keeper, int(process_id))
+    namespaces = _Namespaces(keeper, int(process_id))
     try:
-        _run(place.command(["ip", "link", "set", "lo", "up"]))
+        _run(namespaces.command(["ip", "link", "set", "lo", "up"]))
     except BaseException:
         _end(keeper)
         raise
-    return place
+    return namespaces
 
 
 def _start(command: Sequence[str]) -> subprocess.Popen[bytes]:

@@ -53,12 +53,8 @@ class IdlePeriods:
         is_asleep: Callable[[], bool | None],
         first_requests: Callable[[random.Random], None],
     ) -> None:
-        self._seconds, self._gate, self._observations, self._stop = (
-            plan.idle_seconds,
-            gate,
-            observations,
-            stop,
-        )
+        self._seconds = plan.idle_seconds
+        self._gate, self._observations, self._stop = gate, observations, stop
         self._is_asleep, self._first_requests = is_asleep, first_requests
         self._rng = random.Random(f"{plan.seed}/idle")  # noqa: S311 - no secret
         self._timings = itertools.cycle(_TIMINGS)

@@ -15,7 +15,7 @@ from hsm_pool.errors import MHSMError
 
 T = TypeVar("T")
 Kind = Literal["cryptography", "write", "read", "rest", "program"]
-Fault = Literal[
+FindingKind = Literal[
     "lost write",
     "stale operation",
     "wrong answer",
@@ -38,17 +38,17 @@ class Findings:
 
     def __init__(self, found: threading.Event) -> None:
         self._found = found
-        self.counts: Counter[Fault] = Counter()
+        self.counts: Counter[FindingKind] = Counter()
         self.texts: list[str] = []
         self._lock = threading.Lock()
 
-    def add(self, fault: Fault, text: str) -> None:
+    def add(self, kind: FindingKind, text: str) -> None:
         """Record a violation."""
         self._found.set()
         with self._lock:
-            self.counts[fault] += 1
-            if self.counts[fault] <= _TEXTS_MAX:
-                self.texts.append(f"{fault}: {text}")
+            self.counts[kind] += 1
+            if self.counts[kind] <= _TEXTS_MAX:
+                self.texts.append(f"{kind}: {text}")
 
 
 @dataclass(slots=True)
@@ -67,7 +67,7 @@ class Observations:
         self.load_ended = math.inf
         """When the load ended, in seconds since the start. The final checks run a few more operations."""
         self.seconds: defaultdict[Kind, defaultdict[int, Second]] = defaultdict(lambda: defaultdict(Second))
-        self.refusals: Counter[str] = Counter()
+        self.errors: Counter[str] = Counter()
         self._succeeded: Counter[Kind] = Counter()
         self._last: dict[Kind, float] = {}
         self._gaps: dict[Kind, list[tuple[float, float]]] = defaultdict(list)
@@ -113,7 +113,7 @@ class Observations:
         """Record a failed operation."""
         with self._lock:
             self.seconds[kind][int(self.now())].failed += 1
-            self.refusals[f"{kind}: {why}"] += 1
+            self.errors[f"{kind}: {why}"] += 1
 
     def succeeded(self, kind: Kind, started: float, count: int = 1) -> None:
         """Record an operation that has just succeeded. ``started`` is a monotonic time."""

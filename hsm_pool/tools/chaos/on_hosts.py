@@ -29,12 +29,12 @@ class PoolOnHosts(PoolUnderTest):
 
     Args:
         hosts: The three hosts.
-        place: The directory created by ``mhsm machines create``.
+        root: The directory created by ``mhsm machines create``.
     """
 
-    def __init__(self, hosts: Hosts, place: Path) -> None:
-        super().__init__(place / "operator")
-        self.hosts, self._place = hosts, place
+    def __init__(self, hosts: Hosts, root: Path) -> None:
+        super().__init__(root / "operator")
+        self.hosts, self._root = hosts, root
 
     @property
     def connection(self) -> Connection:
@@ -51,26 +51,15 @@ class PoolOnHosts(PoolUnderTest):
     @property
     def files(self) -> Path:
         """The directory that contains all of the pool's files."""
-        return self._place
+        return self._root
 
     def _machine(self, index: int) -> Path:
-        return self._place / f"machine-{index}"
+        return self._root / f"machine-{index}"
 
     def start(self, index: int) -> None:
         """Start the processes of a host."""
-        self._run(
-            index,
-            [
-                sys.executable,
-                "-P",
-                "-m",
-                "hsm_pool.cli",
-                "up",
-                "--ignore-env",
-                "--data-dir",
-                str(self._machine(index)),
-            ],
-        )
+        arguments = ["up", "--ignore-env", "--data-dir", str(self._machine(index))]
+        self._run(index, [sys.executable, "-P", "-m", "hsm_pool.cli", *arguments])
 
     def _run(self, index: int, command: Sequence[str]) -> subprocess.CompletedProcess[str]:
         return subprocess.run(self.hosts.command(index, command), capture_output=True, text=True, check=False)
@@ -110,7 +99,7 @@ class PoolOnHosts(PoolUnderTest):
 
 
 @contextmanager
-def pool_on_hosts(place: Path, say: Callable[[str], None]) -> Iterator[PoolOnHosts]:
+def pool_on_hosts(root: Path, say: Callable[[str], None]) -> Iterator[PoolOnHosts]:
     """Create hosts and a pool on them, and move this thread into the bridge's network for the block.
 
     New threads and child processes inherit that network but existing threads do not, so call this before the
@@ -119,10 +108,10 @@ def pool_on_hosts(place: Path, say: Callable[[str], None]) -> Iterator[PoolOnHos
     Raises:
         NoHosts: This machine cannot simulate hosts.
     """
-    with Hosts() as hosts, _at_the_bridge(hosts):
+    with Hosts() as hosts, _in_bridge_network(hosts):
         addresses = [part for address in hosts.addresses for part in ("--address", address)]
-        mhsm("machines", "create", *addresses, "--output-dir", str(place))
-        pool = PoolOnHosts(hosts, place)
+        mhsm("machines", "create", *addresses, "--output-dir", str(root))
+        pool = PoolOnHosts(hosts, root)
         for index in PARTITIONS:
             pool.start(index)
         development_officers.activate(pool.directory)
@@ -131,7 +120,7 @@ def pool_on_hosts(place: Path, say: Callable[[str], None]) -> Iterator[PoolOnHos
 
 
 @contextmanager
-def _at_the_bridge(hosts: Hosts) -> Iterator[None]:
+def _in_bridge_network(hosts: Hosts) -> Iterator[None]:
     before = os.open(_OWN_NETWORK, os.O_RDONLY)
     bridge = os.open(f"/proc/{hosts.process_id(BRIDGE)}/ns/net", os.O_RDONLY)
     try:

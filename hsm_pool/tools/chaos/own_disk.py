@@ -27,16 +27,16 @@ _MOUNTED_AT: Final = "mounted"
 class OwnDisk:
     """A file system image that is loop-mounted for one pool. Requires root.
 
-    The image file is ``place/image-N`` and the mount point is ``place/mounted``.
+    The image file is ``parent/image-N`` and the mount point is ``parent/mounted``.
     """
 
-    def __init__(self, place: Path) -> None:
-        self._place, self.directory = place, place / _MOUNTED_AT
+    def __init__(self, parent: Path) -> None:
+        self._parent, self.directory = parent, parent / _MOUNTED_AT
 
     def create(self) -> None:
         """Create and mount the image."""
         self.directory.mkdir(parents=True)
-        image = self._place / f"{_IMAGE}-0"
+        image = self._parent / f"{_IMAGE}-0"
         with image.open("xb") as file:
             file.truncate(SIZE_BYTES)
         _run("mkfs.ext4", "-q", "-F", str(image))
@@ -57,8 +57,8 @@ class OwnDisk:
         references it, for example from another mount namespace.
         """
         self.unmount()
-        (old,) = self._place.glob(f"{_IMAGE}-*")
-        new = self._place / f"{_IMAGE}-{int(old.name.rpartition('-')[2]) + 1}"
+        (old,) = self._parent.glob(f"{_IMAGE}-*")
+        new = self._parent / f"{_IMAGE}-{int(old.name.rpartition('-')[2]) + 1}"
         _run("cp", "--sparse=always", str(old), str(new))
         old.unlink()
         self._mount(new)

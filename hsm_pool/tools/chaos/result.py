@@ -130,7 +130,7 @@ class Result:
                 for kind in latencies
                 if (seconds := seen.availability(kind))
             },
-            "without_success": dict(seen.refusals.most_common()),
+            "without_success": dict(seen.errors.most_common()),
             "workloads": self.details,
             "skipped_faults": self.skipped,
             "files": self.files,

@@ -95,14 +95,14 @@ class PoolUnderTest:
     def all_processes_run(self) -> bool:
         """Return whether all of the pool's processes are running."""
         try:
-            found = [process_id for _, process_id in processes_of(self.connection)]
+            found = list(_process_ids(self.connection))
         except NoConnection:
             return False
         return all(process_id is not None and is_running(process_id) for process_id in found)
 
     def processes(self) -> list[int]:
         """Return the PIDs of the pool's running processes."""
-        return [process_id for _, process_id in processes_of(self.connection) if process_id]
+        return [process_id for process_id in _process_ids(self.connection) if process_id]
 
     @property
     def files(self) -> Path:
@@ -145,15 +145,12 @@ class PoolUnderTest:
 
     def wait_for_leader(self) -> int:
         """Wait until the store has a leader, and return that partition's index."""
-        found: list[int] = []
-
-        def has_leader() -> bool:
-            leader = self.store_leader()
-            found.extend([] if leader is None else [leader])
-            return bool(found)
-
-        self._until(has_leader, RECOVERY_SECONDS, lambda: "the store has no leader")
-        return found[-1]
+        deadline = time.monotonic() + RECOVERY_SECONDS
+        while (leader := self.store_leader()) is None:
+            if time.monotonic() > deadline:
+                raise _timeout(RECOVERY_SECONDS, "the store has no leader")
+            time.sleep(_POLL_SECONDS)
+        return leader
 
     def statuses(self) -> list[pool_pb2.GetPartitionStatusResponse | None]:
         """Return each partition's status, with None for one that does not respond."""
@@ -183,26 +180,21 @@ class PoolUnderTest:
         except (NoConnection, OSError, http.client.HTTPException):
             return False
 
-    def wait_until_healthy(self, seconds: float = RECOVERY_SECONDS) -> float:
+    def wait_until_healthy(self, seconds: float = RECOVERY_SECONDS) -> None:
         """Wait until all processes run, the store has a leader and all partitions serve.
-
-        Returns:
-            How many seconds it took.
 
         Raises:
             RecoveryTimeout: The pool did not recover within ``seconds``.
         """
-        began = time.monotonic()
-
-        def is_healthy() -> bool:
-            return (
-                self.all_processes_run()
-                and all(serves(status) for status in self.statuses())
-                and self.store_leader() is not None
-            )
-
-        self._until(is_healthy, seconds, self._describe_state)
-        return time.monotonic() - began
+        deadline = time.monotonic() + seconds
+        while not (
+            self.all_processes_run()
+            and all(serves(status) for status in self.statuses())
+            and self.store_leader() is not None
+        ):
+            if time.monotonic() > deadline:
+                raise _timeout(seconds, self._describe_state())
+            time.sleep(_POLL_SECONDS)
 
     def retry_while_unavailable(self, call: Callable[[], T]) -> T:
         """Call a function on a pool with no active faults, retrying if a partition is unavailable.
@@ -229,13 +221,9 @@ class PoolUnderTest:
         ]
         return f"the partitions are {', '.join(states)}"
 
-    @staticmethod
-    def _until(condition: Callable[[], bool], seconds: float, describe_state: Callable[[], str]) -> None:
-        deadline = time.monotonic() + seconds
-        while not condition():
-            if time.monotonic() > deadline:
-                raise RecoveryTimeout(f"the pool did not recover within {seconds:.0f} s: {describe_state()}")
-            time.sleep(_POLL_SECONDS)
+
+def _timeout(seconds: float, state: str) -> RecoveryTimeout:
+    return RecoveryTimeout(f"the pool did not recover within {seconds:.0f} s: {state}")
 
 
 def store_credentials(connection: Connection) -> grpc.ChannelCredentials:
@@ -263,12 +251,11 @@ def _metrics(endpoint: str) -> str:
         return connection.getresponse().read(_METRICS_BYTES_MAX).decode(errors="replace")
 
 
-def processes_of(connection: Connection) -> Iterator[tuple[str, int | None]]:
-    """Yield (name, PID) for each of a pool's processes. The PID is None if the process is down."""
-    yield "supervisor", connection.supervisor_process_id
-    yield "fabric_controller", connection.fabric_controller.get("process_id")
+def _process_ids(connection: Connection) -> Iterator[int | None]:
+    """Yield the PID of each of a pool's processes, or None for one that is down."""
+    yield connection.supervisor_process_id
+    yield connection.fabric_controller.get("process_id")
     if connection.token_issuer:
-        yield "token_issuer", connection.token_issuer.get("process_id")
+        yield connection.token_issuer.get("process_id")
     for entry in connection.partitions:
-        for part in PARTS:
-            yield f"{part} {entry.index}", entry.process_ids.get(part)
+        yield from map(entry.process_ids.get, PARTS)

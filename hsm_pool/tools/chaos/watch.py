@@ -6,7 +6,6 @@ import contextlib
 import resource
 import threading
 from pathlib import Path
-from types import TracebackType
 from typing import Final, Self
 
 from hsm_pool.client.connection import NoConnection
@@ -46,9 +45,7 @@ class Watch:
             thread.start()
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self._stop.set()
         for thread in self._threads:
             thread.join()

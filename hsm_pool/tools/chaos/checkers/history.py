@@ -6,13 +6,12 @@
 from __future__ import annotations
 
 import json
-import sys
 import threading
 import time
 from collections.abc import Hashable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, BinaryIO, Final, TextIO
+from typing import Any, BinaryIO, Final
 
 from hsm_pool.tools.chaos.checkers.linearizability import Operation
 from hsm_pool.tools.chaos.checkers.models import SPECIFICATIONS
@@ -123,10 +122,6 @@ class History:
                     Operation(call.process, call.key, call.invoked_at, returned_at, call.operation, result)
                 )
         return operations
-
-    def announce(self, stream: TextIO | None = None) -> None:
-        """Print the seed and the command that repeats the run (standard error by default)."""
-        print(f"seed: {self.seed}\nreplay: {self.replay_command}", file=stream or sys.stderr)
 
     def dump(self, path: Path) -> None:
         """Write the history as JSON lines, after a header with the seed, replay command and model."""

@@ -12,8 +12,8 @@ from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest
 _JUMPS_MS: Final = (-3_600_000, -10_000, -800, 800, 10_000, 3_600_000)
 
 
-def _jump(pool: PoolUnderTest, draw: random.Random) -> ActiveFault:
-    index, milliseconds = draw.choice(PARTITIONS), draw.choice(_JUMPS_MS)
+def _jump(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
+    index, milliseconds = rng.choice(PARTITIONS), rng.choice(_JUMPS_MS)
     clock = clock_of(pool.directory)
     assert clock
     clock.move(milliseconds, index)

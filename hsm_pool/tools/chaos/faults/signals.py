@@ -74,7 +74,7 @@ def _service(name: str, number: signal.Signals, pool: PoolUnderTest, _: random.R
 
 def _kill_pool(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
     pool.kill_supervisor()
-    return ActiveFault("every process", lambda: _start(pool))
+    return ActiveFault("every process", partial(start_existing, pool.directory))
 
 
 def _kill_all_partitions(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
@@ -94,10 +94,6 @@ def _no_officers(pool: PoolUnderTest) -> str:
     if pool.connection.attended and not development_officers.has_domain(pool.directory):
         return "its officers would have to unlock the pool"
     return ""
-
-
-def _start(pool: PoolUnderTest) -> None:
-    start_existing(pool.directory)
 
 
 def _cannot_start(pool: PoolUnderTest) -> str:

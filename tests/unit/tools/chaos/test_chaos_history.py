@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 import json
 import subprocess
 import sys
@@ -104,12 +103,6 @@ def test_dump_and_load_keep_everything(tmp_path: Path) -> None:
     assert list(recorded.operations) == history.operations()
     assert (recorded.seed, recorded.replay_command) == (7, history.replay_command)
     assert check(recorded.operations, KEY_LIFE_CYCLE).verdict is Verdict.VALID
-
-
-def test_announce_prints_seed_and_replay_command() -> None:
-    stream = io.StringIO()
-    _history().announce(stream)
-    assert stream.getvalue() == "seed: 7\nreplay: python -m pytest tests/chaos --seed 7\n"
 
 
 HEADER = json.dumps({"format_version": 1, "seed": 1, "replay_command": "x"})
