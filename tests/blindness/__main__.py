@@ -12,11 +12,11 @@ import time
 from pathlib import Path
 from typing import Any
 
-from hsm_pool.tools.chaos.checkers.secrets import Unreadable
 from tests.blindness import mutants
 from tests.blindness.control import ControlFailed
 from tests.blindness.proof import NothingProved, Proof, Result
 from tests.blindness.tested import in_words
+from tests.support.process_memory import Unreadable
 from tests.support.running_pool import ROOT
 
 _HITS_SHOWN = 20

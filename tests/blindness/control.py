@@ -6,9 +6,10 @@ import os
 from collections import Counter
 from pathlib import Path
 
-from hsm_pool.tools.chaos.checkers.secrets import Scanner, Unreadable
+from hsm_pool.tools.chaos.checkers.secrets import Scanner
 from tests.blindness.planted import Planted
 from tests.support.canaries import holding_process
+from tests.support.process_memory import Unreadable, scan_process
 from tests.support.running_pool import RunningPool
 
 _PADDING_BYTES = 512
@@ -27,10 +28,10 @@ def control_process(planted: Planted, scanner: Scanner) -> int:
     """
     pieces = planted.pieces()
     with holding_process() as (process_id, give):
-        if scanner.scan_process(process_id)[0]:
+        if scan_process(scanner, process_id)[0]:
             raise ControlFailed("something was found in a process that holds nothing")
         give(pieces)
-        found = scanner.scan_process(process_id)[0]
+        found = scan_process(scanner, process_id)[0]
     return _count(planted, found, "a process")
 
 
@@ -68,7 +69,7 @@ def partition_memory(pool: RunningPool, scanner: Scanner) -> dict[str, int]:
         process_id = pool.process_id(index, "partition")
         if process_id is None:
             raise Unreadable(f"partition {index} does not run")
-        found += scanner.scan_process(process_id)[0]
+        found += scan_process(scanner, process_id)[0]
     keys = {hit: count for hit, count in found.items() if hit.startswith(("RSA", "EC", "oct"))}
     if not keys:
         raise ControlFailed("no imported key was found in a partition that has just used it")

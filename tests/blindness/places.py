@@ -8,6 +8,7 @@ from pathlib import Path
 
 from hsm_pool.tools.chaos.checkers.secrets import Scanner, files_under
 from tests.blindness import recording
+from tests.support.process_memory import scan_process
 from tests.support.running_pool import RunningPool
 
 
@@ -34,7 +35,7 @@ def scan_memory(pool: RunningPool, scanner: Scanner, moment: str) -> Scanned:
         AssertionError: Hardly anything was readable.
     """
     process_id = pool.connection.fabric_controller["process_id"]
-    found, size = scanner.scan_process(process_id)
+    found, size = scan_process(scanner, process_id)
     if size < 1024 * 1024:
         raise AssertionError(f"hardly any memory of the controller was read: {size} bytes")
     return Scanned("memory", moment, size, found)

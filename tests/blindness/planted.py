@@ -16,11 +16,12 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from hsm_pool.tools.chaos.checkers.factors import ORDERS, form
-from hsm_pool.tools.chaos.checkers.secrets import Piece, Scanner
+from hsm_pool.tools.chaos.checkers.secrets import Scanner
 from mhsm.keys.v1 import keys_pb2
 from security_domain.azure import document
 from security_domain.officers import make_officer, save_private_key
 from tests.support.canaries import (
+    Piece,
     every_form,
     import_and_use,
     learn_secrets,

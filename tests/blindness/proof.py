@@ -8,12 +8,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from hsm_pool.tools.chaos.checkers.secrets import Scanner, Unreadable
+from hsm_pool.tools.chaos.checkers.secrets import Scanner
 from tests.blindness import control, recording
 from tests.blindness.chaos import Chaos, publish_firmware
 from tests.blindness.places import Scanned, scan_files, scan_memory
 from tests.blindness.planted import Ceremonies, Planted, make_keyholders, plant
 from tests.blindness.tested import by_kind, facts, kind_of
+from tests.support.process_memory import Unreadable
 from tests.support.running_pool import RunningPool
 
 SHORT_VERBS = frozenset({"GetStatus", "Drain", "Resume", "Relinquish", "Restart"})

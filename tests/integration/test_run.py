@@ -18,9 +18,10 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
 from hsm_pool.node.supervision.processes import is_running
 from hsm_pool.partition.core.access.roles import CRYPTO_USER
-from hsm_pool.tools.chaos.checkers.secrets import Scanner, may_trace
+from hsm_pool.tools.chaos.checkers.secrets import Scanner
 from security_domain.encoding import decode, encode
 from tests.support.gateway_client import GatewayClient, proxy_variables
+from tests.support.process_memory import may_trace, scan_process
 from tests.support.running_pool import mhsm, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
@@ -185,7 +186,7 @@ def test_the_gateway_sees_neither_secrets_nor_tokens_nor_tls_keys(pool, client):
     scanner = Scanner(secrets, {})
     assert scanner.scan(encode(key).encode())
     assert scanner.scan(token.encode())
-    found, size = scanner.scan_process(pool.connection.gateway.process_id)
+    found, size = scan_process(scanner, pool.connection.gateway.process_id)
     assert (dict(found), size > 1024 * 1024) == ({}, True)
 
 

@@ -14,15 +14,16 @@ import pytest
 
 from hsm_pool.client import backups
 from hsm_pool.client.locations import open_location
-from hsm_pool.tools.chaos.checkers import secrets as scan
-from hsm_pool.tools.chaos.checkers.secrets import Scanner, Unreadable, files_under
+from hsm_pool.tools.chaos.checkers.secrets import Scanner, files_under
 from mhsm.record.v1 import record_pb2
 from security_domain.azure import document, transfer_key
 from security_domain.azure import submission as azure_submission
 from security_domain.azure.restore_blob import make_restore_blob
 from security_domain.submission import VERIFICATION
 from tests.selection import default_cases
+from tests.support import process_memory
 from tests.support.canaries import every_form, holding_process, import_and_use, learn_secrets, use
+from tests.support.process_memory import Unreadable, scan_process
 from tests.support.running_pool import RunningPool, TestOfficer, ceremony_children, until
 from tests.support.store_access import StoreAccess
 
@@ -50,7 +51,7 @@ class Used:
 
 def cannot_look(why: str) -> NoReturn:
     """End a test that could not read process memory: fail if tracing is permitted, else skip."""
-    if scan.may_trace():
+    if process_memory.may_trace():
         pytest.fail(f"{why}, although this user may trace every process: nothing was proved")
     pytest.skip(f"{why}: run as root, or with CAP_SYS_PTRACE")
 
@@ -144,7 +145,7 @@ def residues_in_partitions(pool: RunningPool, scanner: Scanner) -> dict[str, Cou
     for index in range(3):
         process_id = pool.process_id(index, "partition")
         assert process_id
-        residues[f"partition {index}"], size = scanner.scan_process(process_id)
+        residues[f"partition {index}"], size = scan_process(scanner, process_id)
         assert size > 1024 * 1024
         assert not ceremony_children(process_id), "a ceremony child outlives its ceremony"
     return residues
@@ -247,7 +248,7 @@ def test_no_process_other_than_a_partition_contains_a_secret(used: Used) -> None
     for name, process_id in processes.items():
         assert process_id
         try:
-            found[name], size = scanner.scan_process(process_id)
+            found[name], size = scan_process(scanner, process_id)
         except Unreadable as error:
             cannot_look(f"the memory of the {name} cannot be read: {error}")
         assert size > 1024 * 1024, f"hardly any memory of the {name} was read"
@@ -310,19 +311,19 @@ def test_the_scanner_sees_planted_secrets_in_a_process(used: Used) -> None:
     pieces = every_form(used.secrets, used.mnemonics)
     with holding_process() as (process_id, give):
         try:
-            assert not scanner.scan_process(process_id)[0]
+            assert not scan_process(scanner, process_id)[0]
         except Unreadable as error:
             cannot_look(f"not even the memory of an own child can be read: {error}")
         give(pieces)
-        seen = scanner.scan_process(process_id)[0]
+        seen = scan_process(scanner, process_id)[0]
     assert {f"{name} ({kind})" for name, kind, _ in pieces} <= set(seen)
 
 
 def test_unreadable_memory_fails_as_root_and_skips_otherwise(monkeypatch: pytest.MonkeyPatch) -> None:
     """Unreadable memory fails the test where it must be readable; elsewhere the skip is counted."""
     if os.geteuid() == 0:
-        assert scan.may_trace(), "root without CAP_SYS_PTRACE proves nothing about memory"
+        assert process_memory.may_trace(), "root without CAP_SYS_PTRACE proves nothing about memory"
     for may, ending in ((True, pytest.fail.Exception), (False, pytest.skip.Exception)):
-        monkeypatch.setattr(scan, "may_trace", lambda may=may: may)
+        monkeypatch.setattr(process_memory, "may_trace", lambda may=may: may)
         with pytest.raises(ending):
             cannot_look("the memory cannot be read")

@@ -32,6 +32,7 @@ from security_domain.officers import load_private_key
 from tests.payment import vectors
 from tests.payment.hsm import ACCOUNT, ACTIVITIES, PAN, Hsm, iso_0
 from tests.payment.requests import KEYS, PIN, valid_requests
+from tests.support.process_memory import read_memory, scan_process
 from tests.support.retries import report_retry
 from tests.support.running_pool import ROOT, TestOfficer, mhsm, until
 
@@ -346,8 +347,8 @@ def test_the_audit_log_names_commands_but_no_file_or_other_process_holds_a_secre
     if full:
         partitions = {pool.process_id(index, "partition") for index in range(3)}
         for process_id in set(pool.all_process_ids()) - partitions:
-            assert not scanner.scan_process(process_id)[0]
-            assert not any(form in chunk for chunk in secrets._memory(process_id) for form in digits[::2])
+            assert not scan_process(scanner, process_id)[0]
+            assert not any(form in chunk for chunk in read_memory(process_id) for form in digits[::2])
 
 
 @pytest.mark.full

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from hsm_pool.errors import MHSMError
-from hsm_pool.tools.chaos.checkers.secrets import Piece, encodings, mnemonic_encodings
+from hsm_pool.tools.chaos.checkers.secrets import encodings, mnemonic_encodings
 from mhsm.record.v1 import record_pb2
 from security_domain import container, shares
 from security_domain.encoding import decode, parse_object
@@ -26,6 +26,9 @@ from tests.support.running_pool import RunningPool, TestOfficer
 from tests.support.store_access import StoreAccess
 
 DIGEST = b"d" * 32
+
+Piece = tuple[str, str, bytes]
+"""A secret's name, the name of an encoding, and the encoded bytes."""
 
 _PAYLOAD_FIELDS: dict[str, type] = {"pool_id": str, "generation": int, "root": str, "owner_key": str}
 

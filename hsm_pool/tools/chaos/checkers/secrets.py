@@ -1,4 +1,4 @@
-"""Searches files and process memory for secrets (guarantee G3, key secrecy).
+"""Searches files and other data for secrets (guarantee G3, key secrecy).
 
 Each secret is matched raw, reversed (as OpenSSL stores big numbers), in hexadecimal, in base64 at all three
 alignments, and as mnemonic words. Partial matches count, because a freed buffer is often overwritten only at
@@ -9,7 +9,6 @@ are covered too.
 from __future__ import annotations
 
 import base64
-import os
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
@@ -25,11 +24,6 @@ RUN_BYTES = 16
 WORD_RUN_CHARACTERS = 24
 """Number of consecutive characters of a mnemonic that count as a match (at least three words)."""
 
-_CAP_SYS_PTRACE = 19
-"""Number of the capability (linux/capability.h)."""
-
-_CHUNK_BYTES = 8 * 1024 * 1024
-_OVERLAP_BYTES = 4096
 _BLOCK_BYTES = 4096
 _ZERO_BLOCK = bytes(_BLOCK_BYTES)
 _SEPARATORS = (" ", "\n", ",", '","', '", "', "', '")
@@ -43,21 +37,6 @@ class Needle:
     encoding: str
     pattern: bytes
     run: int
-
-
-Piece = tuple[str, str, bytes]
-"""A secret's name, the name of an encoding, and the encoded bytes."""
-
-
-class Unreadable(Exception):
-    """The kernel does not let this user read a process's memory; the text says why."""
-
-
-def may_trace() -> bool:
-    """Whether the kernel gives this process the right to read any other one (CAP_SYS_PTRACE)."""
-    status = Path("/proc/self/status").read_text()
-    (effective,) = (line.split()[1] for line in status.splitlines() if line.startswith("CapEff:"))
-    return bool(int(effective, 16) >> _CAP_SYS_PTRACE & 1)
 
 
 def encodings(secret: bytes, run: int = RUN_BYTES) -> Iterator[tuple[str, bytes, int]]:
@@ -154,32 +133,6 @@ class Scanner:
         """Scan a file's bytes."""
         return self.scan(path.read_bytes())
 
-    def scan_process(self, process_id: int) -> tuple[Counter[str], int]:
-        """Scan a process: its arguments, its environment and its readable memory.
-
-        Pages of libraries that it cannot have changed are left out. Secret memory
-        (memfd_secret) is not readable by anybody, which is its purpose.
-
-        Returns:
-            (occurrences, bytes of memory that were read).
-
-        Raises:
-            Unreadable: The kernel denies access to the process.
-        """
-        found: Counter[str] = Counter()
-        size = 0
-        try:
-            for name in ("cmdline", "environ"):
-                found += self.scan(Path(f"/proc/{process_id}/{name}").read_bytes())
-            for chunk in _memory(process_id):
-                found += self.scan(chunk)
-                size += len(chunk)
-        except PermissionError as error:
-            dumpable = Path(f"/proc/{process_id}/mem").stat().st_uid == os.getuid()
-            why = "the kernel's ptrace policy" if dumpable else "the process is not dumpable"
-            raise Unreadable(f"cannot read the memory of the process: {why}: {error.strerror}") from None
-        return found, size
-
 
 def _run_start(data: bytes, position: int, needle: Needle, offset: int) -> int | None:
     """Extend an 8-byte match at ``position`` in both directions, and return where it starts in ``data``.
@@ -195,38 +148,6 @@ def _run_start(data: bytes, position: int, needle: Needle, offset: int) -> int |
     while right < room and data[position + right] == pattern[offset + right]:
         right += 1
     return position - left if left + right >= min(needle.run, len(pattern)) else None
-
-
-def _memory(process_id: int) -> Iterator[bytes]:
-    """Yield a process's readable memory in overlapping chunks."""
-    with Path(f"/proc/{process_id}/mem").open("rb", buffering=0) as memory:
-        for line in Path(f"/proc/{process_id}/maps").read_text().splitlines():
-            fields = line.split(maxsplit=5)
-            access, path = fields[1], fields[5] if len(fields) > 5 else ""
-            in_file = path.startswith("/") and not path.endswith(" (deleted)")
-            library = in_file and access[1] != "w" and access[3] == "p"
-            if access[0] != "r" or path in {"[vvar]", "[vsyscall]", "[vdso]"} or library:
-                continue
-            start, end = (int(part, 16) for part in fields[0].split("-"))
-            if in_file and access[3] == "s":  # etcd maps much more than its file has
-                end = min(end, start + max(0, Path(path).stat().st_size - int(fields[2], 16)))
-            yield from _region(memory.fileno(), start, end)
-
-
-def _region(descriptor: int, start: int, end: int) -> Iterator[bytes]:
-    position, tail = start, b""
-    while position < end:
-        try:
-            chunk = os.pread(descriptor, min(_CHUNK_BYTES, end - position), position)
-        except (OSError, OverflowError) as error:
-            if isinstance(error, PermissionError):
-                raise
-            return  # secret memory, or unmapped meanwhile
-        if not chunk:
-            return
-        yield tail + chunk
-        tail = chunk[-_OVERLAP_BYTES:]
-        position += len(chunk)
 
 
 def files_under(directory: Path, excluded: Iterable[Path] = ()) -> list[Path]:
