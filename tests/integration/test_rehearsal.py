@@ -60,6 +60,6 @@ def test_the_comparison_can_fail() -> None:
         def list_role_assignments(self, scope: str) -> list[object]:  # noqa: ARG002
             return []
 
-    before = keys.Record([keys.Recorded("lost", False, [b"version"], [b""])])
+    before = [keys.Recorded("lost", False, [b"version"], [b""])]
     assert keys.mismatches(before, Empty(), lambda _: None) == ["lost exists in only one of the pools"]  # type: ignore[arg-type]
     assert len(roles.mismatches({b"lost"}, Empty())) == 1  # type: ignore[arg-type]

@@ -1,1 +1,1 @@
-"""An end-to-end demo on real processes, and the workload that it shares with chaos runs."""
+"""An end-to-end demo on real processes."""

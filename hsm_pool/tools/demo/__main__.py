@@ -9,7 +9,6 @@ import random
 import signal
 import sys
 import tempfile
-import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -22,7 +21,7 @@ from hsm_pool.node.supervision.processes import is_running
 from hsm_pool.tools.demo import files
 from hsm_pool.tools.demo.workload import Workload
 from hsm_pool.tools.interruption import interruptible
-from hsm_pool.tools.operator_command import down, mhsm
+from hsm_pool.tools.operator_command import down, download_security_domain, mhsm, submit_share
 from mhsm.enclave.v1 import enclave_pb2
 from mhsm.keys.v1 import keys_pb2
 
@@ -40,10 +39,9 @@ class Demo:
         self._directory = directory
         self._data = directory / "pool"
         self._seed = seed
-        self._seconds = seconds
+        self._seconds = max(0.0, seconds)
         self._quiet = quiet
         self._started = time.monotonic()
-        self._pause = threading.Event()
 
     def say(self, text: str) -> None:
         """Print a line of progress."""
@@ -52,13 +50,12 @@ class Demo:
 
     def run(self) -> dict[str, Any]:
         """Start the pool, run the scenario, stop the pool and return the summary."""
-        at = ("--data-dir", str(self._data))
         process_ids: list[int] = []
         try:
-            mhsm("up", "--ignore-env", "--attended", *at)
+            mhsm("up", "--ignore-env", "--attended", "--data-dir", str(self._data))
             self.say("started an attended pool: three partitions, three store members, the fabric controller")
             process_ids = self._process_ids()
-            return self._main_job(at)
+            return self._run_scenario()
         finally:
             process_ids += self._process_ids()
             down(self._data)
@@ -67,8 +64,8 @@ class Demo:
                 raise RuntimeError(f"processes are still running: {left}")
             self.say("the pool is stopped; no process is left")
 
-    def _main_job(self, at: tuple[str, str]) -> dict[str, Any]:
-        officers, domain_file = self._activate(at)
+    def _run_scenario(self) -> dict[str, Any]:
+        officers, domain_file = self._activate()
         with Pool.connect(self._data) as pool:
             rsa = pool.create_key("signing-rsa", key_type=keys_pb2.KEY_TYPE_RSA, size_bits=3072)
             pool.create_key("signing-ec", key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P256)
@@ -80,23 +77,21 @@ class Demo:
             files.verify_with_openssl(rsa.public_key_der, signature, wheel, self._directory)
             self.say(f"signed {wheel.name}; the openssl program verifies it with the exported public key")
             plain, sealed = self._directory / "large-file", self._directory / "large-file.sealed"
-            files.make_large_file(plain)
+            files.create_large_file(plain)
             data_key = os.urandom(32)
             wrapped = pool.wrap_key("keys/wrapping-aes", "A256KW", data_key)
             files.encrypt_file(plain, sealed, data_key)
             del data_key
             self._check_file(pool, wrapped, plain, sealed)
             self.say("envelope-encrypted a 10 MiB file with a wrapped data key and decrypted it")
-        workload = Workload(
-            lambda: Pool.connect(self._data), "keys/signing-ec", self._seed, signers=2, writers=2
-        )
+        workload = Workload(self._data, "keys/signing-ec", self._seed)
         workload.start()
         try:
             figures = self._kill_one(workload)
         finally:
             workload.stop()
         self._report_load(workload)
-        unlock_ms = self._lose_all(at, officers, domain_file)
+        unlock_ms = self._lose_all(officers, domain_file)
         with Pool.connect(self._data) as pool:
             lost = workload.ledger.lost(pool)
             pool.verify(rsa.name, "RS256", digest, signature)
@@ -118,46 +113,20 @@ class Demo:
             "seed": self._seed,
         }
 
-    def _activate(self, at: tuple[str, str]) -> tuple[list[dict[str, str]], Path]:
-        created = mhsm("officers", "make", "--count", "3", "--output-dir", str(self._directory / "officers"))
+    def _activate(self) -> tuple[list[dict[str, str]], Path]:
+        created = mhsm(
+            "officers", "create", "--count", "3", "--output-dir", str(self._directory / "officers")
+        )
         officers: list[dict[str, str]] = created["officers"]
         domain_file = self._directory / "security-domain.json"
         attempt = self._directory / "activation.json"
-        certificates = [part for officer in officers for part in ("--officer", officer["certificate_file"])]
-        mhsm(
-            "security-domain",
-            "download",
-            "--required",
-            "2",
-            "--output",
-            str(domain_file),
-            "--attempt-output",
-            str(attempt),
-            *certificates,
-            *at,
-        )
+        download_security_domain(self._data, officers, domain_file, attempt)
         for officer in officers:
-            progress = self._submit_share(attempt, domain_file, officer, at)
+            progress = submit_share(self._data, officer, domain_file, attempt)
             self.say(f"an officer verified a share: {progress['accepted']} of {progress['required']}")
         self._await(lambda: self._all_in(_SERVING), "three serving partitions")
         self.say("three officers hold shares of the security domain, any two open it; the pool is active")
         return officers, domain_file
-
-    def _submit_share(
-        self, attempt: Path, domain_file: Path, officer: dict[str, str], at: tuple[str, str]
-    ) -> dict[str, Any]:
-        return mhsm(
-            "security-domain",
-            "submit-share",
-            "--yes",
-            "--attempt",
-            str(attempt),
-            "--security-domain",
-            str(domain_file),
-            "--officer-key",
-            officer["key_file"],
-            *at,
-        )
 
     def _check_file(self, pool: Pool, wrapped: bytes, plain: Path, sealed: Path) -> None:
         data_key = pool.unwrap_key("keys/wrapping-aes", "A256KW", wrapped)
@@ -166,7 +135,7 @@ class Demo:
 
     def _kill_one(self, workload: Workload) -> dict[str, int]:
         """Kill a partition and its etcd member under load; measure the outage and the recovery time."""
-        self._pause.wait(self._seconds / 2)
+        time.sleep(self._seconds / 2)
         victim = random.Random(self._seed).randrange(3)  # noqa: S311 - not used for secrets
         before = self._incarnation(victim)
         self._await(lambda: workload.writes_in_flight > 0, "a write in flight")
@@ -178,7 +147,7 @@ class Demo:
         self.say(f"kill -9 of partition {victim} and its store member, under load")
         self._await(lambda: self._healed(victim, before), "the partition to recover")
         heal_ms = round((time.monotonic() - killed_at) * 1000)
-        self._pause.wait(self._seconds / 2)
+        time.sleep(self._seconds / 2)
         figures = {
             "crypto_gap_ms": workload.crypto.gap_ms(),
             "write_gap_ms": workload.writes.gap_ms(),
@@ -192,13 +161,13 @@ class Demo:
 
     def _report_load(self, workload: Workload) -> None:
         for name, tally in (("signatures", workload.crypto), ("writes", workload.writes)):
-            detail = f" {tally.refusals}" if tally.refusals else ""
+            detail = f" {tally.errors}" if tally.errors else ""
             self.say(
                 f"{name}: {tally.acknowledged} acknowledged, {tally.refused} refused, "
                 f"{tally.unknown} unknown{detail}"
             )
 
-    def _lose_all(self, at: tuple[str, str], officers: list[dict[str, str]], domain_file: Path) -> int:
+    def _lose_all(self, officers: list[dict[str, str]], domain_file: Path) -> int:
         """Kill all partitions, see that the pool is locked, and unlock it with two officers."""
         for index in range(3):
             self._kill(index, "partition")
@@ -212,9 +181,9 @@ class Demo:
             raise RuntimeError("a locked pool served a request")
         began = time.monotonic()
         attempt = self._directory / "recovery.json"
-        mhsm("security-domain", "init-recovery", "--output", str(attempt), *at)
+        mhsm("security-domain", "init-recovery", "--output", str(attempt), "--data-dir", str(self._data))
         for officer in (officers[0], officers[2]):
-            progress = self._submit_share(attempt, domain_file, officer, at)
+            progress = submit_share(self._data, officer, domain_file, attempt)
             self.say(f"an officer submitted a share: {progress['accepted']} of {progress['required']}")
         self._await(lambda: self._all_in(_SERVING), "three serving partitions")
         return round((time.monotonic() - began) * 1000)
@@ -262,7 +231,7 @@ class Demo:
         while not condition():
             if time.monotonic() > deadline:
                 raise RuntimeError(f"timed out after {_WAIT_SECONDS:.0f} s waiting for {what}")
-            self._pause.wait(_POLL_SECONDS)
+            time.sleep(_POLL_SECONDS)
 
 
 def main() -> int:

@@ -45,7 +45,7 @@ def build_wheel(directory: Path) -> Path:
     return wheels[0]
 
 
-def make_large_file(path: Path) -> None:
+def create_large_file(path: Path) -> None:
     """Create a 10 MiB file from a truncated archive of an installed library."""
     archive = path.with_suffix(".tar")
     with tarfile.open(archive, "w") as tar:

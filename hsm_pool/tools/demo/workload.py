@@ -15,11 +15,14 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import Enum
 from functools import partial
+from pathlib import Path
 
-from hsm_pool.client.errors import CallIndefinite
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import DeletedKeyNotFound, KeyNotFound, KeySoftDeleted, MHSMError
 from mhsm.keys.v1 import keys_pb2
+
+_SIGNERS = 2
+_WRITERS = 2
 
 
 class KeyState(Enum):
@@ -75,7 +78,7 @@ class Tally:
     unknown: int = 0
     gap_seconds: float = 0.0
     last_success: float = field(default_factory=time.monotonic)
-    refusals: dict[str, int] = field(default_factory=dict)
+    errors: dict[str, int] = field(default_factory=dict)
     lock: threading.Lock = field(default_factory=threading.Lock)
 
     def mark(self) -> None:
@@ -91,15 +94,15 @@ class Tally:
             self.last_success = now
             self.acknowledged += 1
 
-    def failure(self, error: Exception, *, definite: bool) -> None:
+    def failure(self, error: MHSMError) -> None:
         """Count an operation that was not acknowledged."""
         with self.lock:
-            if definite:
+            if error.definite:
                 self.refused += 1
             else:
                 self.unknown += 1
             name = type(error).__name__
-            self.refusals[name] = self.refusals.get(name, 0) + 1
+            self.errors[name] = self.errors.get(name, 0) + 1
 
     def gap_ms(self) -> int:
         """Return the longest time without success, up to now, in milliseconds."""
@@ -110,22 +113,20 @@ class Tally:
 class Workload:
     """Threads that use a pool until :meth:`stop`. Owns and joins its threads."""
 
-    def __init__(
-        self, connect: Callable[[], Pool], signing_key: str, seed: int, *, signers: int = 2, writers: int = 1
-    ) -> None:
+    def __init__(self, data_directory: Path, signing_key: str, seed: int) -> None:
         self.crypto = Tally()
         self.writes = Tally()
         self.ledger = Ledger()
-        self._connect = connect
+        self._data_directory = data_directory
         self._signing_key = signing_key
         self._stop = threading.Event()
         self._in_flight = 0
         self._in_flight_lock = threading.Lock()
         self._threads = [
-            threading.Thread(target=self._sign, args=(seed + n,), name=f"signer-{n}") for n in range(signers)
+            threading.Thread(target=self._sign, args=(seed + n,), name=f"signer-{n}") for n in range(_SIGNERS)
         ] + [
             threading.Thread(target=self._write, args=(seed + 1_000 + n, n), name=f"writer-{n}")
-            for n in range(writers)
+            for n in range(_WRITERS)
         ]
 
     def start(self) -> None:
@@ -139,10 +140,6 @@ class Workload:
         for thread in self._threads:
             thread.join()
 
-    def wait(self, seconds: float) -> None:
-        """Wait while the workload runs."""
-        self._stop.wait(seconds)
-
     @property
     def writes_in_flight(self) -> int:
         """The number of writes that are awaiting a response."""
@@ -152,18 +149,15 @@ class Workload:
         """Run an operation. Return True if acknowledged, False if rejected, or None if unknown."""
         try:
             operation()
-        except CallIndefinite as error:
-            tally.failure(error, definite=False)
-            return None
         except MHSMError as error:
-            tally.failure(error, definite=error.definite)
+            tally.failure(error)
             return False if error.definite else None
         tally.success()
         return True
 
     def _sign(self, seed: int) -> None:
         generator = random.Random(seed)  # noqa: S311 - not used for secrets
-        with self._connect() as pool:
+        with Pool.connect(self._data_directory) as pool:
             while not self._stop.is_set():
                 digest = hashlib.sha256(generator.randbytes(16)).digest()
                 self._attempt(self.crypto, partial(pool.sign, self._signing_key, "ES256", digest))
@@ -172,7 +166,7 @@ class Workload:
         generator = random.Random(seed)  # noqa: S311 - not used for secrets
         alive: list[str] = []
         created = 0
-        with self._connect() as pool:
+        with Pool.connect(self._data_directory) as pool:
             while not self._stop.is_set():
                 with self._in_flight_lock:
                     self._in_flight += 1

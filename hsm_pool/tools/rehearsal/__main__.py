@@ -21,7 +21,7 @@ from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
 from hsm_pool.limits import KEYS_MAX
 from hsm_pool.tools.interruption import interruptible
-from hsm_pool.tools.operator_command import down, mhsm
+from hsm_pool.tools.operator_command import down, download_security_domain, mhsm, submit_share
 from hsm_pool.tools.rehearsal import keys, roles
 from mhsm.enclave.v1 import enclave_pb2
 
@@ -106,10 +106,10 @@ class Rehearsal:
             self.say(f"MISMATCH: {text}")
         parts = ("new_pool", "recover_domain", "restore")
         self.seconds["recovery_total"] = round(sum(self.seconds[part] for part in parts), 3)
-        self.say(f"{len(before.keys)} keys compared, {len(wrong)} mismatches; {len(roles_before)} roles")
+        self.say(f"{len(before)} keys compared, {len(wrong)} mismatches; {len(roles_before)} roles")
         return {
-            "ok": not wrong and len(before.keys) == self._count,
-            "keys": len(before.keys),
+            "ok": not wrong and len(before) == self._count,
+            "keys": len(before),
             "roles": len(roles_before),
             "mismatches": len(wrong),
             "seconds": self.seconds,
@@ -119,16 +119,13 @@ class Rehearsal:
         at = ("--data-dir", str(data))
         with self.step("first_pool", "pool A runs (attended)"):
             mhsm("up", "--ignore-env", "--attended", *at)
-        created = mhsm("officers", "make", "--output-dir", str(self._directory / "officers"))
+        created = mhsm("officers", "create", "--output-dir", str(self._directory / "officers"))
         officers: list[dict[str, str]] = created["officers"]
         domain_file, attempt = self._directory / "security-domain.json", self._directory / "activation.json"
-        certificates = [part for officer in officers for part in ("--officer", officer["certificate_file"])]
         with self.step("download", "three officers verified their shares (quorum two); A is active"):
-            mhsm(
-                "security-domain", "download", "--required", "2", "--output", str(domain_file),
-                "--attempt-output", str(attempt), *certificates, *at,
-            )  # fmt: skip
-            self._submit(officers, attempt, domain_file, at)
+            download_security_domain(data, officers, domain_file, attempt)
+            for officer in officers:
+                submit_share(data, officer, domain_file, attempt)
             self._await(data, enclave_pb2.PARTITION_STATE_SERVING)
         return officers, domain_file
 
@@ -143,7 +140,8 @@ class Rehearsal:
         self._await(data, enclave_pb2.PARTITION_STATE_LOCKED)
         with self.step("unlock", "kill -9 of all three partitions; two officers unlocked the pool"):
             mhsm("security-domain", "init-recovery", "--output", str(attempt), *at)
-            self._submit(officers[1:], attempt, domain_file, at)
+            for officer in officers[1:]:
+                submit_share(data, officer, domain_file, attempt)
             self._await(data, enclave_pb2.PARTITION_STATE_SERVING)
 
     def _recover(self, data: Path, officers: list[dict[str, str]], domain_file: Path) -> None:
@@ -156,17 +154,9 @@ class Rehearsal:
                 "security-domain", "init-recovery", "--security-domain", str(domain_file),
                 "--output", str(attempt), *at,
             )  # fmt: skip
-            self._submit([officers[0], officers[2]], attempt, domain_file, at)
+            for officer in (officers[0], officers[2]):
+                submit_share(data, officer, domain_file, attempt)
             self._await(data, enclave_pb2.PARTITION_STATE_SERVING)
-
-    def _submit(
-        self, officers: list[dict[str, str]], attempt: Path, domain_file: Path, at: tuple[str, str]
-    ) -> None:
-        for officer in officers:
-            mhsm(
-                "security-domain", "submit-share", "--yes", "--attempt", str(attempt), "--security-domain",
-                str(domain_file), "--officer-key", officer["key_file"], *at,
-            )  # fmt: skip
 
     def _await(self, data: Path, state: enclave_pb2.PartitionState.ValueType) -> None:
         deadline = time.monotonic() + _STATE_SECONDS

@@ -9,7 +9,7 @@ import hashlib
 import random
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -46,13 +46,6 @@ class Recorded:
     ciphertext: crypto_pb2.Ciphertext | None = None
 
 
-@dataclass(slots=True)
-class Record:
-    """A snapshot of the pool's keys before the disaster."""
-
-    keys: list[Recorded] = field(default_factory=list)
-
-
 def _run_parallel(
     work: Callable[[Any], Any], items: Iterable[Any], progress: Callable[[int], None]
 ) -> list[Any]:
@@ -85,7 +78,7 @@ def create(pool: Pool, count: int, seed: int, progress: Callable[[int], None]) -
     _run_parallel(process, plan, progress)
 
 
-def record(pool: Pool, progress: Callable[[int], None], *, use: bool) -> Record:
+def record(pool: Pool, progress: Callable[[int], None], *, use: bool) -> list[Recorded]:
     """Record everything that a client can see. If ``use`` is set, also sign or encrypt with each key."""
     active = [key.name.split("/versions/")[0] for key in pool.list_keys()]
 
@@ -110,14 +103,14 @@ def record(pool: Pool, progress: Callable[[int], None], *, use: bool) -> Record:
         key_id = deleted.key.name.split("/")[1]
         seen = deleted.SerializeToString(deterministic=True)
         keys.append(Recorded(key_id, True, [seen], [deleted.key.public_key_der]))
-    return Record(keys)
+    return keys
 
 
-def mismatches(before: Record, pool: Pool, progress: Callable[[int], None]) -> list[str]:
+def mismatches(before: list[Recorded], pool: Pool, progress: Callable[[int], None]) -> list[str]:
     """Return the differences between a pool's keys and the snapshot. A successful recovery has none."""
     after = record(pool, lambda _: None, use=False)
-    found = {entry.key_id: entry for entry in after.keys}
-    uneven = {entry.key_id for entry in before.keys} ^ set(found)
+    found = {entry.key_id: entry for entry in after}
+    uneven = {entry.key_id for entry in before} ^ set(found)
     wrong = [f"{key_id} exists in only one of the pools" for key_id in sorted(uneven)]
 
     def process(entry: Recorded) -> None:
@@ -132,7 +125,7 @@ def mismatches(before: Record, pool: Pool, progress: Callable[[int], None]) -> l
         except (MHSMError, InvalidSignature) as error:
             wrong.append(f"{entry.key_id}: {type(error).__name__}")
 
-    _run_parallel(process, before.keys, progress)
+    _run_parallel(process, before, progress)
     return wrong
 
 
