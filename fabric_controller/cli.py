@@ -10,7 +10,6 @@ import contextlib
 import json
 import os
 import sys
-import threading
 import time
 from datetime import UTC, datetime
 from pathlib import Path
@@ -36,12 +35,12 @@ from fabric_controller.console import (
     try_open_journal,
     with_settings,
 )
-from fabric_controller.journal import JournalDamaged, JournalLocked
+from fabric_controller.journal import Journal, JournalDamaged, JournalLocked
+from fabric_controller.work import Work
 
 if TYPE_CHECKING:
     from fabric_controller.observe import PoolSnapshot
     from fabric_controller.settings import FabricSettings
-    from fabric_controller.work import Work
 
 WATCH_SECONDS: Final = 1.0
 """Polling interval of ``status --watch``."""
@@ -68,15 +67,13 @@ for command in (*operator_commands.COMMANDS, *goal_commands.COMMANDS):
 def serve(settings: FabricSettings) -> None:
     """Run the controller until SIGTERM; logs are JSON lines on standard error."""
     from fabric_controller import controller
-    from fabric_controller.journal import JournalDamaged
 
     try:
         controller.serve(settings)
     except controller.AlreadyRunningError:
         fail("another controller is already running with this data directory", "mhsm-fabric status")
     except JournalDamaged as error:
-        directory = settings.data_directory
-        fail(f"{directory}: {error}", error.hint)
+        fail_on_damaged_journal(settings, error)
     except OSError as error:
         fail(f"{error.filename}: {error.strerror}", "check the paths in the settings file")
 
@@ -132,13 +129,10 @@ def status(settings: FabricSettings, *, watch: bool, as_json: bool) -> None:
     the journal is damaged, shows the partitions and exits with 1.
     """
     from fabric_controller.controller import running_controller, status_document
-    from fabric_controller.journal import Journal
     from fabric_controller.observe import initial_snapshot
     from fabric_controller.report import damaged_document, suggestions, work_document
-    from fabric_controller.work import Work
 
     snapshot, work = initial_snapshot(settings.indexes), Work()
-    pause = threading.Event()
     found = try_open_journal(settings)
     journal = found if isinstance(found, Journal) else None
     with (
@@ -161,7 +155,7 @@ def status(settings: FabricSettings, *, watch: bool, as_json: bool) -> None:
                     _render(document, snapshot, work, now_ms)
                 if not watch:
                     break
-                pause.wait(WATCH_SECONDS)
+                time.sleep(WATCH_SECONDS)
         except KeyboardInterrupt:
             # Ctrl-C is the normal way to end --watch, so it is not a failure.
             if not watch:

@@ -7,11 +7,10 @@ from __future__ import annotations
 
 import contextlib
 import signal
-import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -32,11 +31,11 @@ from fabric_controller.console import (
     print_result,
     with_settings,
 )
+from fabric_controller.work import INCARNATION_MAX, Goal, Replacement, RollOut, Work, goal_entry
 
 if TYPE_CHECKING:
     from fabric_controller.observe import PartitionView, PoolSnapshot
     from fabric_controller.settings import FabricSettings
-    from fabric_controller.work import Goal, Work
 
 FOLLOW_SECONDS: Final = 0.25
 """Interval for polling the journal while a goal is in progress."""
@@ -64,8 +63,6 @@ def restart(
 
     The controller does the work and continues it after a crash. Exits with 1 if the work halts.
     """
-    from fabric_controller.work import RollOut
-
     if all_partitions == bool(partitions):
         raise click.UsageError("specify either partitions or --all")
     if all_partitions:
@@ -100,8 +97,6 @@ def patch(settings: FabricSettings, *, version: int, no_wait: bool, dry_run: boo
     Each partition fetches and verifies the firmware itself. If the new version fails to start, the partition
     rolls back and the work halts (exit code 1). The controller continues the work after a crash.
     """
-    from fabric_controller.work import RollOut
-
     snapshot = _poll_pool(settings)
     goal = RollOut(settings.indexes, _incarnations(snapshot, settings.indexes), version)
     for view in snapshot.partitions:
@@ -137,7 +132,6 @@ def replace(
     partition still responds and is not quarantined. Exits with 1 if the work halts.
     """
     from fabric_controller.planner import capacity_blocker
-    from fabric_controller.work import Replacement
 
     check_partition(settings, partition)
     snapshot = _poll_pool(settings)
@@ -183,7 +177,6 @@ def _ask_before_replacing(settings: FabricSettings, view: PartitionView, *, dry_
 def _last_incarnation(settings: FabricSettings, view: PartitionView) -> int:
     """Return a partition's incarnation (start count). If it is unreachable, use the last one seen, or 0."""
     from fabric_controller.controller import read_status_file
-    from fabric_controller.work import INCARNATION_MAX
 
     if view.status is not None:
         return view.status.incarnation
@@ -235,7 +228,6 @@ def _submit_goal(
         as_json: Print JSON.
     """
     from fabric_controller.report import format_goal, partitions_of
-    from fabric_controller.work import goal_entry
 
     if dry_run:
         return _print_dry_run(settings, snapshot, goal, document, done, as_json=as_json)
@@ -279,7 +271,6 @@ def _print_dry_run(
     from fabric_controller.forecast import forecast, format_command
     from fabric_controller.planner import Halt, Wait
     from fabric_controller.report import format_goal
-    from fabric_controller.work import RollOut
 
     with contextlib.closing(open_journal(settings)) as journal:
         work = journal.work
@@ -338,7 +329,6 @@ def _follow(settings: FabricSettings, entries_seen: int) -> None:
 
     # In a pool that has just started, the controller may not have written its status yet.
     startup_deadline = time.monotonic() + SILENCE_SECONDS
-    pause = threading.Event()
     waits = ""
     try:
         with _treat_signals_as_interrupt(), contextlib.closing(open_journal(settings)) as journal:
@@ -368,9 +358,10 @@ def _follow(settings: FabricSettings, entries_seen: int) -> None:
                 if (reason := _reason(settings)) and reason != waits:
                     echo(f"waits: {reason}", err=True)
                 waits = reason
-                pause.wait(FOLLOW_SECONDS)
+                time.sleep(FOLLOW_SECONDS)
     except KeyboardInterrupt:
-        _interrupted()
+        message = "interrupted; the controller continues the work"
+        fail(message, "mhsm-fabric halt", EXIT_INTERRUPTED, definite=False)
 
 
 def _reason(settings: FabricSettings) -> str:
@@ -379,12 +370,6 @@ def _reason(settings: FabricSettings) -> str:
 
     work = read_status_file(Path(settings.data_directory)).get("work")
     return str(work.get("reason", "")) if isinstance(work, dict) and work.get("state") == "running" else ""
-
-
-def _interrupted() -> NoReturn:
-    fail(
-        "interrupted; the controller continues the work", "mhsm-fabric halt", EXIT_INTERRUPTED, definite=False
-    )
 
 
 COMMANDS: Final = (restart, patch, replace)

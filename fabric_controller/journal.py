@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import json
 import os
-import threading
 import time
 import zlib
 from collections.abc import Collection, Iterator
@@ -165,14 +164,13 @@ class Journal:
             fcntl.flock(self._descriptor, fcntl.LOCK_UN)
 
     def _lock(self, deadline: float) -> None:
-        pause = threading.Event()
         while True:
             try:
                 return fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
                 if time.monotonic() >= deadline:
                     raise JournalLocked("another process has locked the controller's journal") from None
-                pause.wait(_LOCK_POLL_SECONDS)
+                time.sleep(_LOCK_POLL_SECONDS)
 
     def append(self, entry: Entry) -> Work:
         """Append a timestamped entry and sync it to disk. The caller must hold :meth:`exclusive`."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import threading
 import time
 from typing import TYPE_CHECKING, Final
 
@@ -21,12 +20,12 @@ from fabric_controller.console import (
     print_result,
     with_settings,
 )
+from fabric_controller.work import Issuer, Verb
 
 if TYPE_CHECKING:
     from fabric_controller.enclave_client import EnclaveClient
     from fabric_controller.observe import PartitionView, State
     from fabric_controller.settings import FabricSettings
-    from fabric_controller.work import Verb
 
 POLL_SECONDS: Final = 0.25
 """Polling interval while waiting for another partition to take the housekeeping role."""
@@ -38,7 +37,6 @@ HANDOVER_SECONDS: Final = 10.0
 def _send(settings: FabricSettings, client: EnclaveClient, verb: Verb, partition: int) -> State:
     from fabric_controller.enclave_client import EnclaveError
     from fabric_controller.issuing import issue
-    from fabric_controller.work import Issuer
 
     name = verb.value.lower()
     with contextlib.closing(open_journal(settings)) as journal, journal.exclusive():
@@ -59,8 +57,6 @@ def _send(settings: FabricSettings, client: EnclaveClient, verb: Verb, partition
 
 def _failure_hints(verb: Verb, partition: int) -> str:
     """Return extra hints for a failed command, one per line."""
-    from fabric_controller.work import Verb
-
     if verb is Verb.DRAIN:
         return (
             f"\nif the drain took effect, the partition stays drained until you resume it"
@@ -83,14 +79,13 @@ def drain(settings: FabricSettings, *, partition: int, dry_run: bool, as_json: b
     """Take PARTITION out of service. Fails if fewer than two partitions would keep serving."""
     from fabric_controller.planner import others_serving
     from fabric_controller.report import drain_blocker, recovery_hints
-    from fabric_controller.work import Verb
 
     check_partition(settings, partition)
     with open_client(settings) as client:
         # Check first to give a useful error: a partition rejects without giving a reason. The partition
         # still makes the final decision.
         snapshot = poll_or_exit(settings, client)
-        _check_answering(snapshot.view(partition))
+        _check_responding(snapshot.view(partition))
         blocker = drain_blocker(snapshot, partition)
         if blocker:
             with contextlib.closing(open_journal(settings)) as journal:
@@ -119,7 +114,6 @@ def drain(settings: FabricSettings, *, partition: int, dry_run: bool, as_json: b
 def resume(settings: FabricSettings, *, partition: int | None, dry_run: bool, as_json: bool) -> None:
     """Put PARTITION back into service. Without PARTITION, continue the halted work."""
     from fabric_controller.report import half_replaced, resume_blocker
-    from fabric_controller.work import Verb
 
     if partition is None:
         return _continue(settings, dry_run=dry_run, as_json=as_json)
@@ -128,7 +122,7 @@ def resume(settings: FabricSettings, *, partition: int | None, dry_run: bool, as
         work = journal.work
     with open_client(settings) as client:
         view = poll_or_exit(settings, client).view(partition)
-        _check_answering(view)
+        _check_responding(view)
         blocker = resume_blocker(view, work)
         if blocker:
             halved = half_replaced(view, work)
@@ -169,8 +163,6 @@ def _continue(settings: FabricSettings, *, dry_run: bool, as_json: bool) -> None
 @with_settings
 def halt(settings: FabricSettings, *, abandon: bool, dry_run: bool, as_json: bool) -> None:
     """Pause the controller's current work. Drained partitions stay drained."""
-    from fabric_controller.work import Issuer
-
     if abandon:
         return _abandon(settings, dry_run=dry_run, as_json=as_json)
     with contextlib.closing(open_journal(settings)) as journal, journal.exclusive() as work:
@@ -189,7 +181,6 @@ def halt(settings: FabricSettings, *, abandon: bool, dry_run: bool, as_json: boo
 
 
 def _abandon(settings: FabricSettings, *, dry_run: bool, as_json: bool) -> None:
-    from fabric_controller.work import Issuer
 
     with contextlib.closing(open_journal(settings)) as journal, journal.exclusive() as work:
         if work.goal is None:
@@ -211,7 +202,6 @@ def _abandon(settings: FabricSettings, *, dry_run: bool, as_json: bool) -> None:
 def failover(settings: FabricSettings, *, dry_run: bool, as_json: bool) -> None:
     """Move the housekeeping role (compaction, scheduled work) to the next serving partition."""
     from fabric_controller.planner import others_serving
-    from fabric_controller.work import Verb
 
     with open_client(settings) as client:
         snapshot = poll_or_exit(settings, client)
@@ -235,16 +225,16 @@ def failover(settings: FabricSettings, *, dry_run: bool, as_json: bool) -> None:
 
 
 def _await_successor(settings: FabricSettings, client: EnclaveClient, holder: int) -> int | None:
-    pause, until = threading.Event(), time.monotonic() + HANDOVER_SECONDS
+    until = time.monotonic() + HANDOVER_SECONDS
     while time.monotonic() < until:
         found = poll_or_exit(settings, client).housekeeper
         if found not in {None, holder}:
             return found
-        pause.wait(POLL_SECONDS)
+        time.sleep(POLL_SECONDS)
     return None
 
 
-def _check_answering(view: PartitionView) -> None:
+def _check_responding(view: PartitionView) -> None:
     """Exit without sending the command if the target partition does not respond."""
     if not view.responding:
         fail(f"partition {view.index} does not respond", "mhsm-fabric status", EXIT_UNREACHABLE)

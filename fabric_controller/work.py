@@ -7,7 +7,7 @@ the attempts so far, and the partitions that an operator drained.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Any, Final
@@ -276,14 +276,6 @@ def _result(work: Work, entry: Entry) -> Work:
         if code != OK and code not in OPEN_CODES:
             # The drain was rejected, so the partition is not drained.
             work = replace(work, drained=work.drained - {drain.partition})
-    return work
-
-
-def replay(entries: Iterable[Entry], pool: Collection[int]) -> Work:
-    """Replay a whole journal and return the resulting state."""
-    work = Work()
-    for entry in entries:
-        work = fold(work, entry, pool)
     return work
 
 

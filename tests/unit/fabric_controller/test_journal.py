@@ -29,8 +29,8 @@ from fabric_controller.work import (
     checkpoint_entry,
     fold,
     goal_entry,
-    replay,
 )
+from tests.unit.fabric_controller.replay import replay
 
 if TYPE_CHECKING:
     from fabric_controller.enclave_client import EnclaveClient

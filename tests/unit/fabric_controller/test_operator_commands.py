@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import signal
+import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -125,13 +126,11 @@ def test_commands_wait_for_a_controller_that_is_still_starting(
     with journal.exclusive():
         journal.append(goal_entry(RollOut((1,), {1: 4})))
 
-    class Pause:
-        """A sleep during which the controller starts and completes the goal."""
+    def sleep(_: float) -> None:
+        """Meanwhile, the controller starts and completes the goal."""
+        with journal.exclusive():
+            journal.append({"kind": "done"})
 
-        def wait(self, _: float) -> None:
-            with journal.exclusive():
-                journal.append({"kind": "done"})
-
-    monkeypatch.setattr(goal_commands, "threading", SimpleNamespace(Event=Pause))
+    monkeypatch.setattr(goal_commands, "time", SimpleNamespace(monotonic=time.monotonic, sleep=sleep))
     goal_commands._follow(load(Path(PLACE) / "fabric" / "fabric.json"), 1)
     assert journal.refresh().goal is None

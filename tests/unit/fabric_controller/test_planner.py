@@ -31,7 +31,8 @@ from fabric_controller.planner import (
     Wait,
     plan,
 )
-from fabric_controller.work import Attempt, Replacement, RollOut, Verb, Work, goal_entry, replay
+from fabric_controller.work import Attempt, Replacement, RollOut, Verb, Work, goal_entry
+from tests.unit.fabric_controller.replay import replay
 
 STEP_MS = 500
 
