@@ -42,7 +42,7 @@ class Session:
     """The signature that the active verify operation checks."""
     found: deque[int] | None = None
     """The handles that the active search has not returned yet; None if there is no search."""
-    own: set[int] = field(default_factory=set)
+    handles: set[int] = field(default_factory=set)
     """The handles of the session objects that this session created."""
 
 
@@ -93,14 +93,14 @@ class Application:
         )
 
     def _close(self, numbers: Iterable[int]) -> None:
-        own: dict[int, list[int]] = {}
+        by_slot: dict[int, list[int]] = {}
         for number in numbers:
             if closed := self.sessions.pop(number, None):
-                own.setdefault(closed.token.slot, []).extend(closed.own)
-        for slot, handles in own.items():
-            self._end(slot, handles)
+                by_slot.setdefault(closed.token.slot, []).extend(closed.handles)
+        for slot, handles in by_slot.items():
+            self._destroy(slot, handles)
             if not self.sessions_at(slot):
-                self._leave(slot)
+                self._remove_login(slot)
 
     def login(self, token: Token, pin: SecretBytes) -> None:
         """Log in to a token as the client that the PIN belongs to."""
@@ -117,12 +117,12 @@ class Application:
             session.operations.clear()
             session.found = None
         session_objects = self.session_objects(token.slot).items()
-        self._end(
+        self._destroy(
             token.slot, [handle for handle, item in session_objects if item.key_name or item.is_private]
         )
-        self._leave(token.slot)
+        self._remove_login(token.slot)
 
-    def _leave(self, slot: int) -> None:
+    def _remove_login(self, slot: int) -> None:
         """Remove a slot's login and invalidate its private object handles; the next user may differ."""
         self._users.pop(slot, None)
         objects = list(self._objects.items())
@@ -143,7 +143,7 @@ class Application:
 
     def check_capacity(self) -> None:
         """Fail with CKR_DEVICE_MEMORY if another object would exceed the limits."""
-        session_objects = sum(len(item.own) for item in list(self.sessions.values()))
+        session_objects = sum(len(item.handles) for item in list(self.sessions.values()))
         if session_objects >= SESSION_OBJECTS_MAX or len(self._objects) >= OBJECTS_MAX:
             raise Refused(ReturnValue.DEVICE_MEMORY)
 
@@ -181,19 +181,19 @@ class Application:
         check_mechanism(key, mechanism)
         return key
 
-    def keep(self, session: Session, created: TokenObject) -> int:
+    def register(self, session: Session, created: TokenObject) -> int:
         """Return a handle for a newly created object, and tie a session object to its session."""
         handle = self.handle(session, created)
         if created.is_session_object:
-            session.own.add(handle)
+            session.handles.add(handle)
         return handle
 
     def session_objects(self, slot: int) -> dict[int, TokenObject]:
         """Return a slot's session objects, keyed by handle."""
-        handles = [handle for session in self.sessions_at(slot) for handle in list(session.own)]
+        handles = [handle for session in self.sessions_at(slot) for handle in list(session.handles)]
         return {handle: self._objects[handle][1] for handle in handles if handle in self._objects}
 
-    def is_own(self, key: TokenObject) -> bool:
+    def is_visible(self, key: TokenObject) -> bool:
         """Return whether a key is visible to this application: a token object, or its own session key."""
         return not key.is_session_object or key.identity in self._handles
 
@@ -208,16 +208,17 @@ class Application:
                     removed.append(found)
         invalid = set(handles)
         for session in list(self.sessions.values()):
-            session.own -= session.own & invalid  # linear in the smaller set, not in sessions times handles
+            # Linear in the smaller set, not in sessions times handles.
+            session.handles -= session.handles & invalid
         return removed
 
-    def _end(self, slot: int, handles: Collection[int]) -> None:
+    def _destroy(self, slot: int, handles: Collection[int]) -> None:
         """Destroy session objects, and delete their keys from the pool."""
         user = self._users.get(slot)
         for key in [item for item in self.forget(handles) if item.is_key]:
             try:
                 if user:
-                    user.end(key)
+                    user.delete_session_key(key)
             except MHSMError as error:
                 if retriable(error):  # the pool is unavailable, so the remaining deletions would fail too
                     return

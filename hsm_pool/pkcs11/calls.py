@@ -15,6 +15,9 @@ from typing import Final
 ERROR: Final = 0
 """The call number of an error response, which contains only a return value."""
 
+_WORD_BOUNDARY: Final = re.compile(r"(?<=[a-z])(?=[A-Z])")
+_CODE: Final = re.compile(r"[af].\*?|.")
+
 
 @dataclass(frozen=True, slots=True)
 class Call:
@@ -30,11 +33,11 @@ class Call:
     @property
     def function(self) -> str:
         """The name of the handler function, such as get_slot_list for C_GetSlotList."""
-        return re.sub(r"(?<=[a-z])(?=[A-Z])", "_", self.name).replace("PIN", "_pin").lower()
+        return _WORD_BOUNDARY.sub("_", self.name).replace("PIN", "_pin").lower()
 
 
 def _codes(signature: str) -> tuple[str, ...]:
-    return tuple(re.findall(r"[af].\*?|.", signature))
+    return tuple(_CODE.findall(signature))
 
 
 _TABLE: Final = """

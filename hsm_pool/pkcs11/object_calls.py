@@ -37,7 +37,7 @@ def _create(application: Application, session: Session, template: Template) -> i
     user = application.user(session)
     if template.get(Attribute.TOKEN) or kind is ObjectClass.PRIVATE_KEY or _encrypts(template):
         _check_writable(session, template)
-        return application.keep(session, user.add(template))
+        return application.register(session, user.add(template))
     attributes = _secret_key(template) if kind is ObjectClass.SECRET_KEY else template
     if kind not in _WITH_VALUE:
         attributes = parse_public_object(template)
@@ -45,7 +45,7 @@ def _create(application: Application, session: Session, template: Template) -> i
     created = TokenObject(
         f"session {secrets.token_hex(16)}", with_defaults({Attribute.TOKEN: False} | attributes), hidden
     )
-    return application.keep(session, created)
+    return application.register(session, created)
 
 
 def _check_size(template: Template) -> None:
@@ -78,7 +78,7 @@ def copy_object(application: Application, session: int, handle: int, template: T
         return (_create(application, own, found.attributes | template),)
     token_object = application.user(own).change(found, template)
     for item in application.sessions_at(own.token.slot):  # it is no longer a session object
-        item.own.discard(handle)
+        item.handles.discard(handle)
     return (application.handle(own, token_object),)
 
 
@@ -93,7 +93,7 @@ def destroy_object(application: Application, session: int, handle: int) -> tuple
         if public_half := application.user(own).delete(found):
             application.handle(own, public_half)
     elif found.is_key:
-        application.user(own).end(found)
+        application.user(own).delete_session_key(found)
     application.forget([handle])
     return ()
 
@@ -157,7 +157,7 @@ def find_objects_init(application: Application, session: int, template: Template
     found = [handle for handle, item in session_objects if not item.key_name and item.matches(template)]
     if application.is_logged_in(own.token):
         others = application.user(own).find(template)
-        found += [application.handle(own, item) for item in others if application.is_own(item)]
+        found += [application.handle(own, item) for item in others if application.is_visible(item)]
     elif public := application.tokens.public_user(own.token):
         found += [application.handle(own, item) for item in public.find_public(template)]
     own.found = deque(found)
@@ -210,7 +210,7 @@ def _generate(
     _check_writable(own, templates[0] | templates[-1])
     application.check_capacity()
     created = application.user(own).generate(mechanism.number, *templates)
-    return [application.keep(own, item) for item in created]
+    return [application.register(own, item) for item in created]
 
 
 def wrap_key(

@@ -18,7 +18,7 @@ class Replacements:
     def __init__(self, stored: Iterable[TokenObject]) -> None:
         self._names = {name for item in stored for name in _names(item)}
 
-    def replace(self, derived: TokenObject) -> bool:
+    def hides(self, derived: TokenObject) -> bool:
         """Return whether a stored public key has the key material of ``derived``, and its label or CKA_ID."""
         return not self._names.isdisjoint(_names(derived))
 

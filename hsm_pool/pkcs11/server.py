@@ -48,7 +48,6 @@ _READ_BYTES: Final = 1024 * 1024
 _PAUSE_SECONDS: Final = 0.1
 _FRAME: Final = struct.Struct(">III")
 _LENGTH: Final = struct.Struct(">I")
-_TOO_LARGE: Final = ReturnValue.DEVICE_MEMORY
 _log: Final = structlog.wrap_logger(structlog.PrintLogger(sys.stderr))
 """Logs to standard error, because standard output may carry the protocol."""
 
@@ -113,10 +112,10 @@ class Stream:
             rest = rest[os.write(self._target, rest) :]
 
 
-def handle_request(application: Application, asked: SecretBytes) -> bytes:
+def handle_request(application: Application, request: SecretBytes) -> bytes:
     """Handle one request, which may contain a PIN or a key, and return the encoded response."""
     try:
-        call, values = _read(asked.reveal(), version=application.client_version)
+        call, values = _read(request.reveal(), version=application.client_version)
         function = FUNCTIONS.get(call.number)
         if function is None:
             raise Refused(ReturnValue.FUNCTION_NOT_SUPPORTED)
@@ -198,10 +197,11 @@ class Connection:
                     with contextlib.suppress(RuntimeError):  # out of threads: this one handles it later
                         another.start()
                         self._threads.append(another)
-            code, asked = frame
-            response = (
-                handle_request(self._application, asked) if asked is not None else _error_response(_TOO_LARGE)
-            )
+            code, request = frame
+            if request is None:
+                response = _error_response(ReturnValue.DEVICE_MEMORY)
+            else:
+                response = handle_request(self._application, request)
             with self._writing, contextlib.suppress(OSError):  # the application has disconnected
                 self._stream.write(_FRAME.pack(code, 0, len(response)) + response)
 

@@ -62,12 +62,12 @@ class SessionKeys:
         hidden.rename(self._directory / self._name)
         return file
 
-    def delete_orphaned_keys(self, end: Callable[[str, str, str], None]) -> None:
+    def delete_orphaned_keys(self, delete: Callable[[str, str, str], None]) -> None:
         """Delete the session keys of servers that have exited.
 
         Args:
-            end: Called with (client, vault, tag) to delete the matching keys. If it raises an exception, the
-                next server retries.
+            delete: Called with (client, vault, tag) to delete the matching keys. If it raises an exception,
+                the next server retries.
         """
         for file in self._directory.glob(_FILES):
             try:
@@ -75,7 +75,7 @@ class SessionKeys:
                     fcntl.flock(left, fcntl.LOCK_EX | fcntl.LOCK_NB)
                     for line in left:
                         client, vault = json.loads(line)
-                        end(client, vault, file.name)
+                        delete(client, vault, file.name)
                     file.unlink()
             except (OSError, ValueError):  # its server is still running, or another server cleaned up first
                 continue

@@ -131,18 +131,18 @@ class Tokens:
         directory = self._directory / "pkcs11" / (f"vaults/{vault}" if vault else "hsm")
         return User(client, pool, vault, StoredObjects(directory), signatures, self._session_keys)
 
-    def end_left_keys(self) -> None:
+    def start_orphan_cleanup(self) -> None:
         """Start deleting the session keys that killed servers left behind, in a background thread.
 
         Each key is deleted with the credentials of the client that created it.
         """
 
-        def end(client: str, vault: str, tag: str) -> None:
+        def delete(client: str, vault: str, tag: str) -> None:
             with contextlib.suppress(NoClient):
                 self._user(client, vault).delete_orphaned_keys(tag)
 
-        def end_all() -> None:
+        def delete_all() -> None:
             with contextlib.suppress(MHSMError):  # the next server tries again
-                self._session_keys.delete_orphaned_keys(end)
+                self._session_keys.delete_orphaned_keys(delete)
 
-        threading.Thread(target=end_all, daemon=True).start()
+        threading.Thread(target=delete_all, daemon=True).start()

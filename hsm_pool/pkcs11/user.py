@@ -75,7 +75,7 @@ class User:
         name: The client's name.
         pool: The connection, authenticated as this client.
         vault: The token's vault; "" for the Managed HSM.
-        kept: The token's objects that are stored in files instead of the pool.
+        stored: The token's objects that are stored in files instead of the pool.
         signatures: Signs as this client.
         session_keys: This server's record of session keys.
     """
@@ -83,7 +83,7 @@ class User:
     name: str
     pool: Pool
     vault: str
-    kept: StoredObjects
+    stored: StoredObjects
     signatures: Signatures
     session_keys: SessionKeys
 
@@ -91,14 +91,14 @@ class User:
         """Yield the objects in the pool and in the token's files that match a template."""
         wanted = template.get(Attribute.CLASS)
         is_stored = wanted is None or wanted in _PUBLIC_CLASSES
-        stored = list(self.kept) if is_stored else []
+        stored = list(self.stored) if is_stored else []
         if wanted is None or wanted in _KEYS:
             replacements = Replacements(stored)
             for key in self._keys(template):
                 yield from (
                     found
                     for found in objects_of(key)
-                    if found.matches(template) and not replacements.replace(found)
+                    if found.matches(template) and not replacements.hides(found)
                 )
         if self.vault and is_stored and wanted != ObjectClass.PUBLIC_KEY:
             yield from (found for found in self._certificates() if found.matches(template))
@@ -171,9 +171,8 @@ class User:
                 exponent = int.from_bytes(
                     key_templates.bytes_attribute(attributes, Attribute.PUBLIC_EXPONENT)
                 )
-                if (
-                    Attribute.PUBLIC_EXPONENT in attributes and not exponent
-                ):  # the pool would treat 0 as the default
+                # The pool would treat 0 as the default.
+                if Attribute.PUBLIC_EXPONENT in attributes and not exponent:
                     raise Refused(ReturnValue.ATTRIBUTE_VALUE_INVALID)
                 size = _number(attributes, Attribute.MODULUS_BITS)
                 kind, fields = KeyType.RSA, {"key_type": "RSA", "public_exponent": exponent}
@@ -183,11 +182,8 @@ class User:
                 kind, size = KeyType.EC, 0
                 fields = {"key_type": "EC", "curve": key_templates.curve_of(attributes).azure_name}
             case _:
-                kind, size, fields = (
-                    KeyType.AES,
-                    8 * _number(attributes, Attribute.VALUE_LEN),
-                    {"key_type": "oct"},
-                )
+                size = 8 * _number(attributes, Attribute.VALUE_LEN)
+                kind, fields = KeyType.AES, {"key_type": "oct"}
                 if size not in _AES_BITS:
                     raise Refused(ReturnValue.KEY_SIZE_RANGE)
         if any(template.get(Attribute.KEY_TYPE, kind) != kind for template in templates):
@@ -197,29 +193,29 @@ class User:
         return self._new_key(name, partial(self.pool.create_key, size_bits=size, **fields), *templates)
 
     def _new_key(
-        self, name: str, make: Callable[..., keys_pb2.Key], *templates: Template
+        self, name: str, create: Callable[..., keys_pb2.Key], *templates: Template
     ) -> list[TokenObject]:
         """Create a key named ``name``, or under another name if a concurrent request has just taken it.
 
         Args:
             name: The preferred name.
-            make: Creates or imports the key.
+            create: Creates or imports the key.
             templates: The public key's template, if any, followed by the private or secret key's.
         """
         public, private = templates[0] if len(templates) > 1 else {}, templates[-1]
-        own = PUBLIC_TAGS.updated(PRIVATE_TAGS.updated({}, private), public)
+        extra_tags = PUBLIC_TAGS.updated(PRIVATE_TAGS.updated({}, private), public)
         if public.get(Attribute.MODIFIABLE) is False:  # both halves share their label and ID
-            own[FIXED_TAG] = "yes"
+            extra_tags[FIXED_TAG] = "yes"
         is_pair = len(templates) > 1 or private.get(Attribute.CLASS) == ObjectClass.PRIVATE_KEY
         if is_pair and not public.get(Attribute.TOKEN):
-            own[PUBLIC_TAG] = PUBLIC_IMPLICIT
+            extra_tags[PUBLIC_TAG] = PUBLIC_IMPLICIT
         start, end = restrictions.validity(*templates)
         dates = calls.attributes(not_before=start, expires=end) if start or end else None
         for _ in range(_TRIES_MAX):
-            tags = self._tags(public | private, name) | own
+            tags = self._tags(public | private, name) | extra_tags
             try:
                 return objects_of(
-                    make(name, tags=tags, key_attributes=dates, must_not_exist=True, **self._vault_argument)
+                    create(name, tags=tags, key_attributes=dates, must_not_exist=True, **self._vault_argument)
                 )
             except KeyExists:
                 name = key_templates.with_random_suffix(name)
@@ -235,7 +231,7 @@ class User:
                     template, key_bytes=key_templates.bytes_attribute(template, Attribute.VALUE)
                 )
             case ObjectClass.CERTIFICATE | ObjectClass.PUBLIC_KEY:
-                return self.kept.add(parse_public_object(template))
+                return self.stored.add(parse_public_object(template))
             case _:
                 # A data object would be stored unencrypted on disk.
                 raise Refused(ReturnValue.ATTRIBUTE_VALUE_INVALID)
@@ -250,8 +246,8 @@ class User:
         # These attributes describe the key before import; in the pool it is always sensitive.
         usage = {use: value for use, value in template.items() if use not in _SECRECY_ATTRIBUTES}
         operations = key_templates.operations_for(kind, usage)
-        make = partial(self.pool.import_key, key_operations=operations, **material)  # type: ignore[arg-type]
-        return self._new_key(name, make, template)[0]
+        create = partial(self.pool.import_key, key_operations=operations, **material)  # type: ignore[arg-type]
+        return self._new_key(name, create, template)[0]
 
     def _tags(self, template: Template, name: str, before: dict[str, str] | None = None) -> dict[str, str]:
         """Return the tags that store a template's attributes on the key ``name``.
@@ -287,7 +283,7 @@ class User:
             if not found.identity.startswith("kept "):
                 raise Refused(ReturnValue.ATTRIBUTE_READ_ONLY)
             changed = replace(found, attributes=found.attributes | template)
-            self.kept.write(changed)
+            self.stored.write(changed)
             return changed
         key = self.pool.get_key(found.key_name)
         name = key.name.split("/")[-3]
@@ -310,17 +306,17 @@ class User:
                 self._hide_public_half(self.pool.get_key(found.key_name))
         elif found.get(Attribute.CLASS) == ObjectClass.PUBLIC_KEY:
             self._hide_replaced_by(found)
-        self.kept.remove(found)
+        self.stored.remove(found)
         return None
 
     def _keep_public_half(self, deleted: keys_pb2.Key) -> TokenObject | None:
         if PUBLIC_TAG in deleted.tags or SESSION_TAG in deleted.tags:
             return None
         for half in objects_of(deleted)[1:]:
-            if not Replacements(self.kept).replace(half):
+            if not Replacements(self.stored).hides(half):
                 # The private key is gone, so a full store must not make the call fail.
                 with contextlib.suppress(Refused, OSError):
-                    return self.kept.add(half.attributes, half.identity)
+                    return self.stored.add(half.attributes, half.identity)
         return None
 
     def _hide_public_half(self, key: keys_pb2.Key) -> None:
@@ -336,10 +332,10 @@ class User:
             for key in [
                 key for key in self.pool.list_keys(**self._vault_argument) if key.public_key_der == material
             ]:
-                if any(replacements.replace(half) and half.is_destroyable for half in objects_of(key)):
+                if any(replacements.hides(half) and half.is_destroyable for half in objects_of(key)):
                     self._hide_public_half(key)
 
-    def end(self, key: TokenObject) -> None:
+    def delete_session_key(self, key: TokenObject) -> None:
         """Delete a session key, and purge it if permitted so that such keys do not fill the pool."""
         self.pool.delete_key(_without_version(key.key_name))
         with contextlib.suppress(PermissionDenied, PurgeProtected):

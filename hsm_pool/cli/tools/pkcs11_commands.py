@@ -72,7 +72,7 @@ def serve(path: Path | None, public_client: str | None, data_dir: Path, as_json:
             )
         raise
     signal.signal(signal.SIGTERM, _exit)
-    tokens.end_left_keys()
+    tokens.start_orphan_cleanup()
     report(
         {"address": _address(location)},
         as_json=as_json,
@@ -103,7 +103,7 @@ def stdio(public_client: str | None, data_dir: Path) -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is meant for the program, which may go on
     connection = load_running(data_dir)
     tokens = Tokens(connection, _optional_client(connection, public_client))
-    tokens.end_left_keys()
+    tokens.start_orphan_cleanup()
     Served(Stream(0, 1), tokens).serve()
 
 
