@@ -17,7 +17,7 @@ from click.core import ParameterSource
 
 from hsm_pool.cli.common.exit_codes import USAGE, fail
 from hsm_pool.cli.common.input_files import read_token
-from hsm_pool.cli.common.options import data_directory_option, json_option
+from hsm_pool.cli.common.options import EXISTING_FILE, data_directory_option, json_option
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo
 
@@ -29,7 +29,6 @@ _SECRET_LENGTH_MIN = 16
 _SECRET_BYTES_MAX = 1024
 _CONNECTIONS_MAX = 128
 _SHUTDOWN_SECONDS = 3
-_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 
 
 @click.command()
@@ -51,7 +50,7 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 )
 @click.option(
     "--secret-file",
-    type=_FILE,
+    type=EXISTING_FILE,
     default=None,
     help=f"File with a secret to sign in with, in place of the one-time link; or set {_SECRET_VARIABLE}.",
 )
@@ -71,7 +70,9 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
     default="",
     help="Client whose certificate is used for every request; by default the same clients as other commands.",
 )
-@click.option("--token-file", type=_FILE, default=None, help="Bearer token to use in place of a certificate.")
+@click.option(
+    "--token-file", type=EXISTING_FILE, default=None, help="Bearer token to use in place of a certificate."
+)
 @data_directory_option
 @json_option
 @click.pass_context

@@ -8,7 +8,7 @@ import click
 from google.protobuf.json_format import MessageToDict
 
 from hsm_pool.cli.common.exit_codes import fail
-from hsm_pool.cli.common.options import caller_options, connect, request_id_option
+from hsm_pool.cli.common.options import as_administrator, connect, request_id_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.plain_table import align
 from hsm_pool.client.pool import Pool
@@ -28,7 +28,6 @@ _scope = click.option(
     show_default=True,
     help="/ or /keys for the whole pool, /keys/NAME for one key, /vaults/NAME for a vault.",
 )
-_as_administrator = caller_options("administrator")
 
 
 @click.group("role")
@@ -47,7 +46,7 @@ def assignment_group() -> None:
 
 
 @definition_group.command("list")
-@_as_administrator
+@as_administrator
 def list_definitions(**common: Any) -> None:
     """List all role definitions: first the Managed HSM's roles, then the vault roles."""
     with connect(common) as pool:
@@ -62,7 +61,7 @@ def list_definitions(**common: Any) -> None:
 
 @definition_group.command("show")
 @click.argument("role")
-@_as_administrator
+@as_administrator
 def show_definition(role: str, **common: Any) -> None:
     """Show a role, by name or GUID, with its data actions."""
     with connect(common) as pool:
@@ -81,7 +80,7 @@ def show_definition(role: str, **common: Any) -> None:
     "--id", "role_definition_id", default="", help="GUID of the role; replaces a custom role that has it."
 )
 @request_id_option
-@_as_administrator
+@as_administrator
 def create_definition(
     name: str, data_actions: tuple[str, ...], not_data_actions: tuple[str, ...], **options: Any
 ) -> None:
@@ -104,7 +103,7 @@ def create_definition(
 @definition_group.command("delete")
 @click.argument("role")
 @request_id_option
-@_as_administrator
+@as_administrator
 def delete_definition(role: str, request_id: str, **common: Any) -> None:
     """Delete a custom role. Its assignments then grant nothing."""
     with connect(common) as pool:
@@ -119,7 +118,7 @@ def delete_definition(role: str, request_id: str, **common: Any) -> None:
 @click.option("--name", default="", help="GUID of the assignment; a new one by default.")
 @click.option("--condition", help="Azure ABAC condition that restricts a vault role to some secrets.")
 @request_id_option
-@_as_administrator
+@as_administrator
 def create_assignment(role: str, assignee: str, scope: str, **options: Any) -> None:
     """Give a role to a principal."""
     with connect(options) as pool:
@@ -143,7 +142,7 @@ def create_assignment(role: str, assignee: str, scope: str, **options: Any) -> N
     help="/ or /keys for the whole pool, /keys/NAME for one key, /vaults/NAME for a vault; all by default.",
 )
 @click.option("--assignee", default="", help="Only the assignments of this principal.")
-@_as_administrator
+@as_administrator
 def list_assignments(scope: str, assignee: str, **common: Any) -> None:
     """List all role assignments, or only those at one scope."""
     with connect(common) as pool:
@@ -165,7 +164,7 @@ def list_assignments(scope: str, assignee: str, **common: Any) -> None:
 @assignment_group.command("show")
 @click.argument("name")
 @_scope
-@_as_administrator
+@as_administrator
 def show_assignment(name: str, scope: str, **common: Any) -> None:
     """Show a role assignment, by its GUID."""
     with connect(common) as pool:
@@ -179,7 +178,7 @@ def show_assignment(name: str, scope: str, **common: Any) -> None:
 @click.argument("name")
 @_scope
 @request_id_option
-@_as_administrator
+@as_administrator
 def delete_assignment(name: str, scope: str, request_id: str, **common: Any) -> None:
     """Delete a role assignment by its GUID. No partition honors it afterwards."""
     with connect(common) as pool:

@@ -8,7 +8,7 @@ import click
 
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
-from hsm_pool.cli.common.options import data_directory_option, json_option
+from hsm_pool.cli.common.options import NEW_FILE, data_directory_option, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.client.connection import load_connection
@@ -18,7 +18,7 @@ from hsm_pool.client.tokens import NoIssuer, development_token
 @click.command("token")
 @click.option("--as", "name", required=True, help="Principal name; each name has its own object id.")
 @click.option("--group", "groups", multiple=True, help="Group that the principal belongs to; repeatable.")
-@click.option("--output", type=click.Path(path_type=Path), required=True, help="File for the token.")
+@click.option("--output", type=NEW_FILE, required=True, help="File for the token.")
 @json_option
 @data_directory_option
 @typed_errors

@@ -28,7 +28,7 @@ from hsm_pool.cli.audit.audit_proof_commands import prove, verify_proof
 from hsm_pool.cli.common.exit_codes import VERIFICATION, fail
 from hsm_pool.cli.common.files import refuse_existing, reject_stdout
 from hsm_pool.cli.common.input_files import read_bounded
-from hsm_pool.cli.common.options import common_options, connect
+from hsm_pool.cli.common.options import EXISTING_FILE, common_options, connect
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client import audit_calls
@@ -162,7 +162,7 @@ def export(output: Path, **common: Any) -> None:
     "--anchor",
     "anchors",
     multiple=True,
-    type=click.Path(path_type=Path, exists=True, dir_okay=False),
+    type=EXISTING_FILE,
     help="A backup manifest, ceremony transcript or saved checkpoint that the logs must agree with.",
 )
 @owner_root_option

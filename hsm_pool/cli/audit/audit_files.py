@@ -10,6 +10,7 @@ from cryptography import x509
 
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.input_files import errors_for_file, read_bounded
+from hsm_pool.cli.common.options import EXISTING_FILE
 from hsm_pool.client.data_directory import OWNER_ROOT
 from hsm_pool.partition.audit.checkpoint import CheckpointInvalid, Note
 from hsm_pool.partition.audit.files import parse_json
@@ -19,7 +20,7 @@ FILE_BYTES_MAX = 16 * 1024 * 1024
 
 owner_root_option = click.option(
     "--owner-root",
-    type=click.Path(path_type=Path, exists=True, dir_okay=False),
+    type=EXISTING_FILE,
     help="Root certificate of the pool's owner (PEM) from a source that you trust.",
 )
 

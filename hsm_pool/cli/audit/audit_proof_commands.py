@@ -17,7 +17,14 @@ from hsm_pool.cli.audit.audit_files import load_root, owner_root_option, read_ch
 from hsm_pool.cli.common.exit_codes import VERIFICATION, fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import read_bounded
-from hsm_pool.cli.common.options import common_options, connect, data_directory_option, json_option
+from hsm_pool.cli.common.options import (
+    EXISTING_FILE,
+    NEW_FILE,
+    common_options,
+    connect,
+    data_directory_option,
+    json_option,
+)
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo
@@ -34,7 +41,6 @@ _WAIT_SECONDS = 5.0
 """Wait this long for the next checkpoint (made every second) to get both cosignatures."""
 _GIVE_UP_SECONDS = 30.0
 """Wait this long for at least one cosignature, which can be slow on a busy machine."""
-_file = click.Path(path_type=Path, exists=True, dir_okay=False)
 
 
 @click.command("prove")
@@ -42,10 +48,10 @@ _file = click.Path(path_type=Path, exists=True, dir_okay=False)
 @click.option("--partition", type=click.IntRange(0, 2), required=True, help="Partition whose log to use.")
 @click.option(
     "--old-checkpoint",
-    type=_file,
+    type=EXISTING_FILE,
     help="A backup manifest, ceremony transcript or saved checkpoint: prove that the log extends it.",
 )
-@click.option("--output", type=click.Path(path_type=Path), required=True, help="File; must not exist.")
+@click.option("--output", type=NEW_FILE, required=True, help="File; must not exist.")
 @owner_root_option
 @common_options
 def prove(
@@ -87,8 +93,8 @@ def prove(
 
 
 @click.command("verify-proof")
-@click.argument("file", type=_file)
-@click.option("--old-checkpoint", type=_file, help="The checkpoint that the proof must start from.")
+@click.argument("file", type=EXISTING_FILE)
+@click.option("--old-checkpoint", type=EXISTING_FILE, help="The checkpoint that the proof must start from.")
 @owner_root_option
 @json_option
 @data_directory_option

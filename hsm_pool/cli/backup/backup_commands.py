@@ -10,7 +10,7 @@ import click
 from hsm_pool.cli.backup import restore_progress
 from hsm_pool.cli.common.exit_codes import INTERRUPTED, Failure, fail
 from hsm_pool.cli.common.files import reject_stdout
-from hsm_pool.cli.common.options import caller_options, connect, request_id_option
+from hsm_pool.cli.common.options import as_administrator, connect, request_id_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.progress import progress_bars
 from hsm_pool.cli.common.prompts import confirmed
@@ -42,7 +42,7 @@ def backup_group() -> None:
 @backup_group.command("create")
 @_to
 @click.option("--partition", type=click.IntRange(0, 2), default=0, show_default=True)
-@caller_options("administrator")
+@as_administrator
 def create(output: str, partition: int, **common: Any) -> None:
     """Take a full backup. Run it again with the same --output to resume an interrupted one."""
     with connect(common) as pool, interruptible(), progress_bars(common) as progress:
@@ -69,7 +69,7 @@ def create(output: str, partition: int, **common: Any) -> None:
 
 @backup_group.command("check")
 @_from
-@caller_options("administrator")
+@as_administrator
 def check(location: str, **common: Any) -> None:
     """Check whether a backup can be restored in this pool, without changing anything."""
     with connect(common) as pool:
@@ -88,7 +88,7 @@ def check(location: str, **common: Any) -> None:
 @backup_group.command("restore")
 @_from
 @click.option("--yes", is_flag=True, help="Do not ask.")
-@caller_options("administrator")
+@as_administrator
 def restore(location: str, yes: bool, **common: Any) -> None:
     """Replace ALL keys of this pool with those of a backup. Run it again to resume after an interruption."""
     source = backups.locate(location)
@@ -123,7 +123,7 @@ def _fail_if_restoring(pool: Pool, location: str) -> None:
 @click.argument("name")
 @_from
 @request_id_option
-@caller_options("administrator")
+@as_administrator
 def restore_key(name: str, location: str, request_id: str, **common: Any) -> None:
     """Restore one key, which must not exist here, from a full backup."""
     with connect(common) as pool, progress_bars(common) as progress:
@@ -137,7 +137,7 @@ def restore_key(name: str, location: str, request_id: str, **common: Any) -> Non
 
 
 @backup_group.command("status")
-@caller_options("administrator")
+@as_administrator
 def status(**common: Any) -> None:
     """Show the restore in progress, or the last one."""
     with connect(common) as pool:
@@ -149,7 +149,7 @@ def status(**common: Any) -> None:
 
 
 @backup_group.command("cancel")
-@caller_options("administrator")
+@as_administrator
 def cancel(**common: Any) -> None:
     """Cancel a restore that is not committed yet; the pool keeps its previous keys."""
     with connect(common) as pool, progress_bars(common) as progress:

@@ -15,14 +15,13 @@ from hsm_pool.cli.certificates.certificate_policies import file_option, read_pol
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, read_text
-from hsm_pool.cli.common.options import connect, request_id_option
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, connect, request_id_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.vaults.vault_objects import in_vault, tag_option, version_of, version_option
 from hsm_pool.errors import InvalidField
 from hsm_pool.limits import CERTIFICATE_PASSWORD_LENGTH_MAX
 from security_domain import pem
 
-_FILE: Final = click.Path(exists=True, dir_okay=False, path_type=Path)
 _FILE_FIELDS: Final = {"value", "password", "pwd", "material"}
 """Request fields whose values come from the imported file."""
 _FORMAT_OF_SUFFIX: Final = {".pfx": "pfx", ".p12": "pfx", ".der": "der", ".cer": "der"}
@@ -30,7 +29,7 @@ _FORMAT_OF_SUFFIX: Final = {".pfx": "pfx", ".p12": "pfx", ".der": "der", ".cer":
 
 @click.command("download")
 @click.argument("name")
-@click.option("--output", type=click.Path(path_type=Path), required=True)
+@click.option("--output", type=NEW_FILE, required=True)
 @click.option("--with-key", is_flag=True, help="Include the private key.")
 @click.option(
     "--format",
@@ -40,7 +39,7 @@ _FORMAT_OF_SUFFIX: Final = {".pfx": "pfx", ".p12": "pfx", ".der": "der", ".cer":
     help="By default from the extension of --output, otherwise pem.",
 )
 @click.option(
-    "--password-file", type=_FILE, default=None, help="File with the PFX password; by default none."
+    "--password-file", type=EXISTING_FILE, default=None, help="File with the PFX password; by default none."
 )
 @version_option
 @in_vault
@@ -103,13 +102,16 @@ def _name_file_in_errors(file: Path, next_steps: str) -> Iterator[None]:
 @click.option(
     "--file",
     "files",
-    type=_FILE,
+    type=EXISTING_FILE,
     multiple=True,
     required=True,
     help="A PFX or PEM file; repeat it if certificate, chain and key are separate files.",
 )
 @click.option(
-    "--password-file", type=_FILE, default=None, help="File with the password; by default you are prompted."
+    "--password-file",
+    type=EXISTING_FILE,
+    default=None,
+    help="File with the password; by default you are prompted.",
 )
 @file_option
 @click.option("--disabled", is_flag=True)

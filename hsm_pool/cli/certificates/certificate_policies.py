@@ -12,6 +12,7 @@ import click
 from hsm_pool.cli.common.any_case import AnyCase
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.input_files import errors_for_file, read_value
+from hsm_pool.cli.common.options import EXISTING_FILE
 from hsm_pool.partition.core.certificates.certificate_policy_fields import (
     AZ_NAMES,
     POLICY,
@@ -42,7 +43,7 @@ _POLICY_FIELDS: Final = {
 file_option = click.option(
     "--policy",
     "policy_file",
-    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    type=EXISTING_FILE,
     default=None,
     help="JSON, as mhsm certificate policy or az writes it.",
 )

@@ -11,7 +11,7 @@ import click
 from hsm_pool.cli.certificates import certificate_files
 from hsm_pool.cli.certificates.certificate_output import resource, show_certificate
 from hsm_pool.cli.common.files import refuse_existing, write_new
-from hsm_pool.cli.common.options import connect, request_id_option
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, connect, request_id_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.vaults.vault_objects import document, in_vault, tag_option
 from mhsm.certificates.v1 import certificates_pb2
@@ -25,7 +25,7 @@ _OUTCOMES = {
 
 @click.command("request")
 @click.argument("name")
-@click.option("--output", type=click.Path(path_type=Path), default=None, help="New file; else it is printed.")
+@click.option("--output", type=NEW_FILE, default=None, help="New file; else it is printed.")
 @in_vault
 def request(name: str, vault: str, output: Path | None, **common: Any) -> None:
     """Write the certificate signing request (PKCS #10) for a CA."""
@@ -56,7 +56,7 @@ def _pem(request_der: bytes) -> str:
 @click.option(
     "--file",
     "files",
-    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    type=EXISTING_FILE,
     multiple=True,
     required=True,
     help="PEM, DER or PKCS #7; repeat it for the CA certificates.",

@@ -19,6 +19,10 @@ if TYPE_CHECKING:
 
 F = TypeVar("F", bound=Callable[..., Any])
 
+EXISTING_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+NEW_FILE = click.Path(path_type=Path)
+"""An output file. The command checks that it does not exist, with ``files.refuse_existing``."""
+
 
 def request_id_option(function: F) -> F:
     """Add --request-id. The default is generated here, so that a failure message can include it."""
@@ -53,14 +57,14 @@ def common_options(function: F) -> F:
     )(typed_errors(function))
     with_token = click.option(
         "--token-file",
-        type=click.Path(exists=True, dir_okay=False, path_type=Path),
+        type=EXISTING_FILE,
         default=None,
         help="Bearer token to use in place of a client certificate.",
     )(with_timeout)
     return json_option(data_directory_option(with_token))
 
 
-def caller_options(default: str) -> Callable[[F], F]:
+def _caller_options(default: str) -> Callable[[F], F]:
     """Return a decorator that adds the common options, and --as: which client calls the pool.
 
     Args:
@@ -79,6 +83,10 @@ def caller_options(default: str) -> Callable[[F], F]:
         return as_client(common_options(function))
 
     return decorate
+
+
+as_administrator = _caller_options("administrator")
+as_application = _caller_options("application")
 
 
 def connect(common: dict[str, Any], client: str = "") -> Pool:

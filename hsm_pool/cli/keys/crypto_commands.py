@@ -18,10 +18,10 @@ from hsm_pool.cli.common.any_case import AnyCase
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import fail_on_parse_error, read_bounded, read_value
-from hsm_pool.cli.common.options import connect
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, as_application, connect
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.keys.key_output import argument, resource
-from hsm_pool.cli.vaults.vault_objects import as_application, using_keys
+from hsm_pool.cli.vaults.vault_objects import using_keys
 from hsm_pool.client.pool import Pool
 from hsm_pool.common import algorithms
 from hsm_pool.common.key_kinds import KeyOperation
@@ -31,8 +31,6 @@ from mhsm.crypto.v1 import crypto_pb2
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
-_IN_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
-_OUT_FILE = click.Path(path_type=Path)
 _BLOCK_BYTES = 16
 _ZEROS = "A*CBC pads with zeros to 16 bytes, and decrypt does not remove them; A*CBCPAD removes its padding"
 
@@ -123,8 +121,8 @@ def _adds_zeros(algorithm: str) -> bool:
 @crypto.command()
 @click.argument("name")
 @_algorithm_option(KeyOperation.SIGN)
-@click.option("--file", "file", type=_IN_FILE, required=True)
-@click.option("--output", type=_OUT_FILE, required=True)
+@click.option("--file", "file", type=EXISTING_FILE, required=True)
+@click.option("--output", type=NEW_FILE, required=True)
 @click.option("--der", is_flag=True, help="EC: write DER instead of r || s, as openssl needs it.")
 @using_keys
 def sign(name: str, algorithm: str, file: Path, output: Path, der: bool, **common: Any) -> None:
@@ -153,8 +151,8 @@ def sign(name: str, algorithm: str, file: Path, output: Path, der: bool, **commo
 @crypto.command()
 @click.argument("name")
 @_algorithm_option(KeyOperation.VERIFY)
-@click.option("--file", "file", type=_IN_FILE, required=True)
-@click.option("--signature", type=_IN_FILE, required=True)
+@click.option("--file", "file", type=EXISTING_FILE, required=True)
+@click.option("--signature", type=EXISTING_FILE, required=True)
 @click.option("--der", is_flag=True, help="EC: the signature is DER, not r || s.")
 @using_keys
 def verify(name: str, algorithm: str, file: Path, signature: Path, der: bool, **common: Any) -> None:
@@ -174,8 +172,8 @@ def verify(name: str, algorithm: str, file: Path, signature: Path, der: bool, **
 @crypto.command()
 @click.argument("name")
 @_algorithm_option(KeyOperation.ENCRYPT)
-@click.option("--file", "file", type=_IN_FILE, required=True, help="At most 64 KiB.")
-@click.option("--output", type=_OUT_FILE, required=True)
+@click.option("--file", "file", type=EXISTING_FILE, required=True, help="At most 64 KiB.")
+@click.option("--output", type=NEW_FILE, required=True)
 @using_keys
 def encrypt(name: str, algorithm: str, file: Path, output: Path, **common: Any) -> None:
     """Encrypt a small file into a JSON file for decrypt."""
@@ -202,8 +200,8 @@ def encrypt(name: str, algorithm: str, file: Path, output: Path, **common: Any) 
 
 
 @crypto.command()
-@click.option("--file", "file", type=_IN_FILE, required=True, help="A file written by encrypt.")
-@click.option("--output", type=_OUT_FILE, required=True)
+@click.option("--file", "file", type=EXISTING_FILE, required=True, help="A file written by encrypt.")
+@click.option("--output", type=NEW_FILE, required=True)
 @as_application
 def decrypt(file: Path, output: Path, **common: Any) -> None:
     """Decrypt a file written by encrypt."""
@@ -229,8 +227,8 @@ def decrypt(file: Path, output: Path, **common: Any) -> None:
 @crypto.command()
 @click.argument("name")
 @_algorithm_option(KeyOperation.WRAP_KEY)
-@click.option("--file", "file", type=_IN_FILE, required=True, help="The raw key to wrap.")
-@click.option("--output", type=_OUT_FILE, required=True)
+@click.option("--file", "file", type=EXISTING_FILE, required=True, help="The raw key to wrap.")
+@click.option("--output", type=NEW_FILE, required=True)
 @using_keys
 def wrap(name: str, algorithm: str, file: Path, output: Path, **common: Any) -> None:
     """Wrap the raw key bytes that a file contains."""
@@ -251,8 +249,8 @@ def wrap(name: str, algorithm: str, file: Path, output: Path, **common: Any) -> 
 @crypto.command()
 @click.argument("name")
 @_algorithm_option(KeyOperation.UNWRAP_KEY)
-@click.option("--file", "file", type=_IN_FILE, required=True)
-@click.option("--output", type=_OUT_FILE, required=True)
+@click.option("--file", "file", type=EXISTING_FILE, required=True)
+@click.option("--output", type=NEW_FILE, required=True)
 @using_keys
 def unwrap(name: str, algorithm: str, file: Path, output: Path, **common: Any) -> None:
     """Unwrap a wrapped key."""
@@ -265,7 +263,7 @@ def unwrap(name: str, algorithm: str, file: Path, output: Path, **common: Any) -
 
 @crypto.command()
 @click.argument("count", type=click.IntRange(1, 128))
-@click.option("--output", type=_OUT_FILE, required=True)
+@click.option("--output", type=NEW_FILE, required=True)
 @as_application
 def random(count: int, output: Path, **common: Any) -> None:
     """Write random bytes from the pool to a file."""

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives import serialization
 
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, fail_on_parse_error, read_bounded, read_value
-from hsm_pool.cli.common.options import connect, data_directory_option, json_option
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, connect, data_directory_option, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.keys.key_output import resource
@@ -23,13 +23,12 @@ from hsm_pool.errors import EvidenceRefused
 from hsm_pool.partition.attestation.key_attestation import KeyAttestation, verify
 from security_domain import key_files
 
-_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 _FILE_BYTES_MAX = 64 * 1024
 
 
 @click.command()
 @click.argument("name")
-@click.option("--output", type=click.Path(path_type=Path), required=True, help="File for the attestation.")
+@click.option("--output", type=NEW_FILE, required=True, help="File for the attestation.")
 @using_keys
 def attestation(name: str, output: Path, **common: Any) -> None:
     """Write an attestation of a key's type and of the pool that holds it. It contains no secret."""
@@ -53,9 +52,9 @@ def attestation(name: str, output: Path, **common: Any) -> None:
 
 
 @click.command("verify-attestation")
-@click.argument("file", type=_FILE)
+@click.argument("file", type=EXISTING_FILE)
 @click.option(
-    "--public-key", type=_FILE, default=None, help="PEM public key that must match the attested key."
+    "--public-key", type=EXISTING_FILE, default=None, help="PEM public key that must match the attested key."
 )
 @root_options
 @json_option

@@ -14,7 +14,7 @@ from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, read_bounded, read_utf8
 from hsm_pool.cli.common.lazy import Deferred, LazyGroup
-from hsm_pool.cli.common.options import connect, request_id_option
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, connect, request_id_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.prompts import confirm_by_name
 from hsm_pool.cli.common.terminal import echo
@@ -204,7 +204,7 @@ def _material(file: Path, encoding: str | None, options: dict[str, Any]) -> dict
 @click.option(
     "--file",
     "file",
-    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    type=EXISTING_FILE,
     default=None,
     help="PEM, DER, OpenSSH or JWK for RSA and EC; 16, 24 or 32 bytes, raw, hex or base64, or JWK, for oct.",
 )
@@ -216,7 +216,7 @@ def _material(file: Path, encoding: str | None, options: dict[str, Any]) -> dict
 )
 @click.option(
     "--byok",
-    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    type=EXISTING_FILE,
     default=None,
     help="Key transfer blob, encrypted to a key of the pool whose only operation is import.",
 )
@@ -376,7 +376,7 @@ def purge(name: str, yes: bool, request_id: str | None, **common: Any) -> None:
 
 @key.command("public-key")
 @click.argument("name")
-@click.option("--output", type=click.Path(path_type=Path), required=True, help="PEM; - for standard output.")
+@click.option("--output", type=NEW_FILE, required=True, help="PEM; - for standard output.")
 @using_keys
 def public_key(name: str, output: Path, **common: Any) -> None:
     """Write a key's public key as PEM."""
@@ -407,7 +407,7 @@ def public_key(name: str, output: Path, **common: Any) -> None:
 
 @key.command()
 @click.argument("name")
-@click.option("--output", type=click.Path(path_type=Path), required=True)
+@click.option("--output", type=NEW_FILE, required=True)
 @using_keys
 def backup(name: str, output: Path, **common: Any) -> None:
     """Back up a key with all its versions, encrypted to the security domain."""
@@ -423,7 +423,7 @@ def backup(name: str, output: Path, **common: Any) -> None:
 
 
 @key.command()
-@click.option("--file", type=click.Path(exists=True, dir_okay=False, path_type=Path), required=True)
+@click.option("--file", type=EXISTING_FILE, required=True)
 @request_id_option
 @using_keys
 def restore(file: Path, request_id: str, **common: Any) -> None:

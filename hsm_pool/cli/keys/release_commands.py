@@ -12,11 +12,10 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, read_bounded, read_token
-from hsm_pool.cli.common.options import connect, data_directory_option, json_option
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, connect, data_directory_option, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.keys.key_output import resource
-from hsm_pool.cli.keys.release_policy_options import FILE
 from hsm_pool.cli.vaults.vault_objects import using_keys
 from hsm_pool.client.connection import load_connection
 from hsm_pool.client.tokens import NoIssuer, development_attestation, development_authority
@@ -62,7 +61,7 @@ _claim_option = click.option(
     default=None,
     help="Attestation authority (iss); by default the pool's development authority.",
 )
-@click.option("--output", type=click.Path(path_type=Path), required=True)
+@click.option("--output", type=NEW_FILE, required=True)
 @json_option
 @data_directory_option
 @typed_errors
@@ -91,9 +90,12 @@ def new_release_policy(
 @click.command("attestation-token")
 @_claim_option
 @click.option(
-    "--public-key", type=FILE, required=True, help="RSA public key (PEM) to encrypt released keys to."
+    "--public-key",
+    type=EXISTING_FILE,
+    required=True,
+    help="RSA public key (PEM) to encrypt released keys to.",
 )
-@click.option("--output", type=click.Path(path_type=Path), required=True, help="File for the token.")
+@click.option("--output", type=NEW_FILE, required=True, help="File for the token.")
 @json_option
 @data_directory_option
 @typed_errors
@@ -147,7 +149,9 @@ def _nest_claims(claims: dict[str, Any]) -> dict[str, Any]:
 
 @click.command()
 @click.argument("name")
-@click.option("--attestation-token", type=FILE, required=True, help="JWT of an attestation authority.")
+@click.option(
+    "--attestation-token", type=EXISTING_FILE, required=True, help="JWT of an attestation authority."
+)
 @click.option(
     "--encryption-algorithm",
     type=click.Choice(ENCRYPTION_ALGORITHMS),
@@ -155,7 +159,7 @@ def _nest_claims(claims: dict[str, Any]) -> dict[str, Any]:
     show_default=True,
 )
 @click.option("--nonce", default="", help="Value to echo in the response.")
-@click.option("--output", type=click.Path(path_type=Path), required=True, help="File for the JWS.")
+@click.option("--output", type=NEW_FILE, required=True, help="File for the JWS.")
 @using_keys
 def release(
     name: str,

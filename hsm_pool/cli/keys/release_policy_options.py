@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from hsm_pool.cli.common.input_files import errors_for_file, read_utf8
+from hsm_pool.cli.common.options import EXISTING_FILE
 from hsm_pool.limits import RELEASE_POLICY_BYTES_MAX
 
 if TYPE_CHECKING:
     from mhsm.keys.v1 import keys_pb2
 
 F = TypeVar("F")
-FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 
 
 def exportable_option(function: F) -> F:
@@ -32,7 +32,10 @@ def release_policy_options(function: F) -> F:
     for option in (
         click.option("--immutable", is_flag=True, help="The release policy can never be replaced."),
         click.option(
-            "--release-policy", type=FILE, default=None, help="JSON file with the key's release policy."
+            "--release-policy",
+            type=EXISTING_FILE,
+            default=None,
+            help="JSON file with the key's release policy.",
         ),
     ):
         function = option(function)  # type: ignore[type-var]

@@ -10,7 +10,7 @@ import click
 from hsm_pool.cli.common.any_case import AnyCase
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import read_bounded, read_token
-from hsm_pool.cli.common.options import connect
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, connect
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.keys.key_output import argument, resource
 from hsm_pool.cli.vaults.vault_objects import using_keys
@@ -18,7 +18,6 @@ from hsm_pool.common import algorithms
 from hsm_pool.common.key_kinds import KeyOperation
 from hsm_pool.limits import PAYLOAD_BYTES_MAX, TOKEN_BYTES_MAX
 
-_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 _algorithm_option = click.option(
     "--algorithm", type=AnyCase(algorithms.names(KeyOperation.SECURE_WRAP_KEY)), required=True
 )
@@ -27,7 +26,7 @@ _algorithm_option = click.option(
 @click.command("secure-wrap")
 @click.argument("name")
 @_algorithm_option
-@click.option("--output", type=click.Path(path_type=Path), required=True, help="File for the wrapped key.")
+@click.option("--output", type=NEW_FILE, required=True, help="File for the wrapped key.")
 @using_keys
 def secure_wrap(name: str, algorithm: str, output: Path, **common: Any) -> None:
     """Generate a wrapped 256-bit AES key that only an attested environment can get in plaintext."""
@@ -48,9 +47,11 @@ def secure_wrap(name: str, algorithm: str, output: Path, **common: Any) -> None:
 @click.command("secure-unwrap")
 @click.argument("name")
 @_algorithm_option
-@click.option("--file", "file", type=_FILE, required=True, help="A file written by secure-wrap.")
-@click.option("--attestation-token", type=_FILE, required=True, help="JWT of an attestation authority.")
-@click.option("--output", type=click.Path(path_type=Path), required=True, help="File for the JWS.")
+@click.option("--file", "file", type=EXISTING_FILE, required=True, help="A file written by secure-wrap.")
+@click.option(
+    "--attestation-token", type=EXISTING_FILE, required=True, help="JWT of an attestation authority."
+)
+@click.option("--output", type=NEW_FILE, required=True, help="File for the JWS.")
 @using_keys
 def secure_unwrap(
     name: str, algorithm: str, file: Path, attestation_token: Path, output: Path, **common: Any

@@ -14,7 +14,12 @@ from google.protobuf.json_format import MessageToDict
 from hsm_pool.cli.common.exit_codes import QUORUM, fail
 from hsm_pool.cli.common.failures import failure_of
 from hsm_pool.cli.common.files import refuse_existing, write_new
-from hsm_pool.cli.common.options import caller_options, connect, request_id_option
+from hsm_pool.cli.common.options import (
+    EXISTING_FILE,
+    as_administrator,
+    connect,
+    request_id_option,
+)
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.prompts import confirmed
 from hsm_pool.cli.common.terminal import echo
@@ -27,8 +32,6 @@ from hsm_pool.partition.payment.ceremonies import state_name
 from mhsm.payment.v1.payment_pb2 import CEREMONY_STATE_PENDING, Ceremony, Proposal
 
 F = TypeVar("F", bound=Callable[..., Any])
-_EXISTING_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
-as_administrator = caller_options("administrator")
 
 
 @contextmanager
@@ -75,9 +78,9 @@ def propose(proposal: Proposal, common: dict[str, Any], next_steps: str = "mhsm 
 @click.command()
 @click.argument("ceremony_id", required=False)
 @click.option(
-    "--officer-key", "key_file", type=_EXISTING_FILE, required=True, help="The officer's private key."
+    "--officer-key", "key_file", type=EXISTING_FILE, required=True, help="The officer's private key."
 )
-@click.option("--component", "component_file", type=_EXISTING_FILE, help="The officer's component file.")
+@click.option("--component", "component_file", type=EXISTING_FILE, help="The officer's component file.")
 @click.option("--check-value", metavar="HEX", help="The component's check value; required with --component.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @as_administrator

@@ -6,10 +6,10 @@ from typing import Any
 
 import click
 
-from hsm_pool.cli.common.options import request_id_option
+from hsm_pool.cli.common.options import as_administrator, request_id_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.payment import ceremony_commands, components, send_command
-from hsm_pool.cli.payment.ceremony_commands import as_administrator, connect_admin, proposal_options, propose
+from hsm_pool.cli.payment.ceremony_commands import connect_admin, proposal_options, propose
 from hsm_pool.partition.payment import limits
 from mhsm.payment.v1 import payment_pb2
 from mhsm.payment.v1.payment_pb2 import Proposal

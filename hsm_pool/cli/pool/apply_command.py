@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from hsm_pool.cli.common.exit_codes import fail
-from hsm_pool.cli.common.options import data_directory_option, json_option
+from hsm_pool.cli.common.options import EXISTING_FILE, data_directory_option, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.plain_table import align
 from hsm_pool.cli.common.runner import failure_of, typed_errors
@@ -104,7 +104,7 @@ def apply_at_start(connection: Connection, loaded: Seed, *, as_json: bool) -> No
 
 
 @click.command("apply")
-@click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.argument("file", type=EXISTING_FILE)
 @click.option("--check", is_flag=True, help="Only validate the file; no pool is needed.")
 @click.option(
     "--baseline",

@@ -19,7 +19,7 @@ from click.core import ParameterSource
 
 from hsm_pool import limits
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
-from hsm_pool.cli.common.options import data_directory_option
+from hsm_pool.cli.common.options import EXISTING_FILE, data_directory_option
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.pool import cloud_options, run_findings, strict_options
@@ -40,7 +40,7 @@ _NOT_EXECUTABLE, _NOT_FOUND, _SIGNALED = 126, 127, 128
 @click.option("--name", callback=cloud_options.checked_hsm_name, help="The temporary Managed HSM's name.")
 @click.option(
     "--seed-file",
-    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    type=EXISTING_FILE,
     help="YAML or JSON file to apply to the temporary pool (mhsm help seed).",
 )
 @strict_options.options

@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 
 from hsm_pool.cli.common.exit_codes import fail
-from hsm_pool.cli.common.options import json_option
+from hsm_pool.cli.common.options import EXISTING_FILE, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.prompts import confirmed
 from hsm_pool.cli.common.terminal import echo
@@ -18,9 +18,7 @@ from hsm_pool.node.etcd import etcd_archive, etcd_binary, etcd_package
 
 @click.command()
 @click.option(
-    "--package",
-    type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help="Take etcd from this downloaded .deb file or tar archive.",
+    "--package", type=EXISTING_FILE, help="Take etcd from this downloaded .deb file or tar archive."
 )
 @click.option(
     "--sha256", metavar="HEX", help="Published checksum of --package, unless mhsm knows the package."

@@ -16,6 +16,7 @@ import click
 
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.input_files import read_token
+from hsm_pool.cli.common.options import EXISTING_FILE
 from hsm_pool.cli.pool import up_variables
 from hsm_pool.client import development_client
 from hsm_pool.client.connection import load_connection
@@ -41,7 +42,7 @@ def options(function: F) -> F:
         ),
         click.option(
             "--client-secret-file",
-            type=click.Path(exists=True, dir_okay=False, path_type=Path),
+            type=EXISTING_FILE,
             help=f"File with the development client's secret, from now on; or set {_SECRET_VARIABLE}. "
             "By default the secret is random.",
         ),

@@ -8,6 +8,7 @@ from typing import Any, Final, TypeVar
 
 import click
 
+from hsm_pool.cli.common.options import EXISTING_FILE
 from hsm_pool.cli.pool import strict_options, up_clients, up_cloud
 from hsm_pool.limits import (
     FIRST_USER_ID,
@@ -63,7 +64,7 @@ _OPTIONS: Final[tuple[Callable[[Any], Any], ...]] = (
     ),
     click.option(
         "--external-store",
-        type=click.Path(exists=True, dir_okay=False, path_type=Path),
+        type=EXISTING_FILE,
         default=None,
         help="JSON file with endpoints, ca_file, certificate_file and key_file of an etcd cluster. For an "
         "existing pool, it updates how its cluster is reached.",
@@ -87,7 +88,7 @@ _OPTIONS: Final[tuple[Callable[[Any], Any], ...]] = (
     click.option(
         "--attestation-authority",
         "attestation_authorities",
-        type=click.Path(exists=True, dir_okay=False, path_type=Path),
+        type=EXISTING_FILE,
         multiple=True,
         help="Attestation authority to trust for key release, in addition to the development authority: JSON "
         "file with issuer, keys (a file, or an https URL on loopback) and keys_ca_file; repeatable.",
@@ -173,7 +174,7 @@ _OPTIONS: Final[tuple[Callable[[Any], Any], ...]] = (
     ),
     click.option(
         "--seed-file",
-        type=click.Path(exists=True, dir_okay=False, path_type=Path),
+        type=EXISTING_FILE,
         default=None,
         help="YAML or JSON file to apply once the pool is active (mhsm help seed).",
     ),

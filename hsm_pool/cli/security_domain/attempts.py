@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from hsm_pool.cli.common.exit_codes import QUORUM, USAGE, fail
 from hsm_pool.cli.common.files import write_new
 from hsm_pool.cli.common.input_files import errors_for_file, fail_on_parse_error, read_bounded, read_value
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE
 from hsm_pool.cli.common.prompts import has_terminal
 from hsm_pool.cli.common.terminal import echo, escape
 from hsm_pool.cli.security_domain import evidence_files
@@ -37,8 +38,6 @@ from security_domain.azure.document import Document
 from security_domain.errors import InvalidOfficers
 from security_domain.fingerprints import words
 
-NEW_FILE = click.Path(path_type=Path)
-EXISTING_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 attempt_option = click.option(
     "--attempt",
     "attempt_file",

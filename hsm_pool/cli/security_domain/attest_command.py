@@ -16,9 +16,8 @@ import click
 from hsm_pool import limits
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import fail_on_parse_error, read_value
-from hsm_pool.cli.common.options import common_options, connect
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, common_options, connect
 from hsm_pool.cli.common.output import report
-from hsm_pool.cli.security_domain.attempts import EXISTING_FILE, NEW_FILE
 from hsm_pool.cli.security_domain.evidence_files import Anchors, anchor_options, decode, encode
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.partition.attestation.claims import Claims

@@ -17,13 +17,11 @@ import click
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, read_json
-from hsm_pool.cli.common.options import common_options, connect, json_option
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, common_options, connect, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.security_domain.attempts import (
-    EXISTING_FILE,
-    NEW_FILE,
     azure_output_option,
     exchange_certificate,
     new_officers,

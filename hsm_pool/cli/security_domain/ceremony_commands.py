@@ -17,7 +17,7 @@ from hsm_pool.cli.common import exit_codes
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.files import refuse_existing, reject_stdout, write_new
 from hsm_pool.cli.common.input_files import fail_on_parse_error, read_bounded, read_value
-from hsm_pool.cli.common.options import data_directory_option, json_option
+from hsm_pool.cli.common.options import EXISTING_FILE, data_directory_option, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import failure_of
 from hsm_pool.cli.common.terminal import echo
@@ -97,7 +97,7 @@ def list_plans(as_json: bool) -> None:
 @click.option(
     "--answers",
     "answers_file",
-    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    type=EXISTING_FILE,
     help='Answers for an unattended run: {"parameters": {NAME: VALUE}, "confirm": ["continue", ...]}.',
 )
 @data_directory_option
@@ -224,13 +224,13 @@ def _run(
 @click.argument("transcript_file", metavar="TRANSCRIPT", type=click.Path(dir_okay=False, path_type=Path))
 @click.option(
     "--ca-file",
-    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    type=EXISTING_FILE,
     help="Certificate of the pool's client CA, stored separately from the transcript.",
 )
 @click.option(
     "--file",
     "files",
-    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    type=EXISTING_FILE,
     multiple=True,
     help="An input, output or plan file whose digest must be in the transcript.",
 )

@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives import serialization
 
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.input_files import errors_for_file, read_bounded
+from hsm_pool.cli.common.options import EXISTING_FILE
 from hsm_pool.client import data_directory
 from hsm_pool.client.connection import NoConnection, load_connection
 from hsm_pool.errors import EvidenceRefused
@@ -29,7 +30,6 @@ from security_domain.fingerprints import words
 
 F = TypeVar("F", bound=Callable[..., Any])
 _ROOT_NAME = re.compile(r"CN=pool ([0-9a-f]{8}) ")
-_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 _DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
 
 
@@ -38,7 +38,7 @@ def anchor_options(function: F) -> F:
     text = "A copy of the publisher's firmware repository; the images in it are also trusted."
     function = click.option("--firmware-repository", type=_DIRECTORY, default=None, help=text)(function)
     text = "Admission policy (JSON); by default the data directory's, else only the installed code."
-    return root_options(click.option("--policy", type=_FILE, default=None, help=text)(function))
+    return root_options(click.option("--policy", type=EXISTING_FILE, default=None, help=text)(function))
 
 
 def root_options(function: F) -> F:
@@ -47,7 +47,7 @@ def root_options(function: F) -> F:
         ("--owner-root", "The pool owner's root, PEM; by default the data directory's."),
         ("--platform-root", "The platform's root, PEM; by default the data directory's."),
     ):
-        function = click.option(option, type=_FILE, default=None, help=text)(function)
+        function = click.option(option, type=EXISTING_FILE, default=None, help=text)(function)
     return function
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 import click
 
 from hsm_pool.cli.common.files import refuse_existing, reject_stdout, write_new
+from hsm_pool.cli.common.options import json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.security_domain.ceremony_progress import download_command
 from security_domain import officers
@@ -23,7 +24,7 @@ def officers_group() -> None:
 @officers_group.command("create")
 @click.option("--count", type=click.IntRange(1, 10), default=3, show_default=True)
 @click.option("--output-dir", type=click.Path(path_type=Path), callback=reject_stdout, required=True)
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+@json_option
 def create(count: int, output_dir: Path, as_json: bool) -> None:
     """Create officers' keys and certificates, for rehearsals.
 

@@ -10,11 +10,9 @@ import click
 from hsm_pool.cli.common.exit_codes import QUORUM, fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, read_json
-from hsm_pool.cli.common.options import common_options, connect
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, common_options, connect
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.security_domain.attempts import (
-    EXISTING_FILE,
-    NEW_FILE,
     attempt_option,
     certificates,
     private_key,

@@ -9,13 +9,11 @@ import click
 
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
-from hsm_pool.cli.common.options import common_options, connect
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, common_options, connect
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.security_domain import begin_ceremony_commands, ceremony_progress, restore_blob_commands
 from hsm_pool.cli.security_domain.attempts import (
-    EXISTING_FILE,
-    NEW_FILE,
     azure_output_option,
     exchange_certificate,
     partition_option,

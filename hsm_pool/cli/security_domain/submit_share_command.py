@@ -13,14 +13,12 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from hsm_pool.cli.common.exit_codes import QUORUM, fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, read_json
-from hsm_pool.cli.common.options import common_options, connect
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, common_options, connect
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.prompts import confirmed
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.security_domain import ceremony_progress
 from hsm_pool.cli.security_domain.attempts import (
-    EXISTING_FILE,
-    NEW_FILE,
     Attempt,
     attempt_option,
     certificates,

@@ -6,15 +6,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from hsm_pool.cli.common.options import caller_options, connect, request_id_option
+from hsm_pool.cli.common.options import as_administrator, connect, request_id_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.common import durations
 
 if TYPE_CHECKING:
     from mhsm.testing.v1 import testing_pb2
-
-_as_administrator = caller_options("administrator")
 
 
 @click.group("clock")
@@ -23,7 +21,7 @@ def clock_group() -> None:
 
 
 @clock_group.command("show")
-@_as_administrator
+@as_administrator
 def show(**common: Any) -> None:
     """Show the clock's time, and how far it is ahead of real time."""
     with connect(common) as pool:
@@ -33,7 +31,7 @@ def show(**common: Any) -> None:
 @clock_group.command("advance")
 @click.argument("duration")
 @request_id_option
-@_as_administrator
+@as_administrator
 def advance(duration: str, **options: Any) -> None:
     """Move the clock forward, and wait for the rotations, renewals and purges that become due.
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from hsm_pool.cli.common.options import caller_options, connect, request_id_option
+from hsm_pool.cli.common.options import as_administrator, connect, request_id_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.plain_table import print_table
 from hsm_pool.common import durations
@@ -14,7 +14,6 @@ from hsm_pool.common import durations
 if TYPE_CHECKING:
     from mhsm.testing.v1 import testing_pb2
 
-_as_administrator = caller_options("administrator")
 _RESETS = (None, "before", "after")
 """Names of the values of mhsm.testing.v1.ConnectionReset."""
 
@@ -48,7 +47,7 @@ def fault_group() -> None:
 )
 @click.option("--vault", metavar="NAME", default="", help="Affect only requests to this vault.")
 @request_id_option
-@_as_administrator
+@as_administrator
 def add(**options: Any) -> None:
     """Add a fault. A request gets at most one fault: the oldest that selects it."""
     fields = ("latency", "connection_reset", "count", "rate", "seed", "operations", "vault", "request_id")
@@ -63,7 +62,7 @@ def add(**options: Any) -> None:
 
 
 @fault_group.command("list")
-@_as_administrator
+@as_administrator
 def list_(**common: Any) -> None:
     """List the faults, and how many requests each has affected."""
     with connect(common) as pool:
@@ -82,7 +81,7 @@ def list_(**common: Any) -> None:
 @fault_group.command("clear")
 @click.argument("fault_id", metavar="[ID]", type=click.IntRange(1), required=False)
 @request_id_option
-@_as_administrator
+@as_administrator
 def clear(fault_id: int | None, **options: Any) -> None:
     """Remove all faults, or the one with this ID."""
     with connect(options) as pool:

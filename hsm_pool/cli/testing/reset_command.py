@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from hsm_pool.cli.common.exit_codes import fail
-from hsm_pool.cli.common.options import caller_options, connect, request_id_option
+from hsm_pool.cli.common.options import as_administrator, connect, request_id_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.prompts import confirmed
 from hsm_pool.cli.common.terminal import echo
@@ -16,7 +16,7 @@ from hsm_pool.cli.common.terminal import echo
 @click.command("reset")
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @request_id_option
-@caller_options("administrator")
+@as_administrator
 def reset(yes: bool, request_id: str, **common: Any) -> None:
     """Return a pool that was created with --testing to its seeded state, or empty it if it has no seed.
 

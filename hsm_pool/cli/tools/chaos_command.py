@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from hsm_pool.cli.common.exit_codes import FAILED, INTERRUPTED, NO_VERDICT, UNKNOWN, Failure, fail
-from hsm_pool.cli.common.options import json_option
+from hsm_pool.cli.common.options import EXISTING_FILE, json_option
 from hsm_pool.cli.common.runner import failure_of, typed_errors
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client.data_directory import DirectoryRefused
@@ -86,10 +86,7 @@ def _names(given: tuple[str, ...]) -> tuple[str, ...]:
 @click.option("--output", type=click.Path(path_type=Path), default=None, help="New directory for the report.")
 @click.option("--list", "listed", is_flag=True, help="List the workloads and faults.")
 @click.option(
-    "--judge",
-    type=click.Path(path_type=Path, exists=True, dir_okay=False),
-    default=None,
-    help="Only check the recorded history of an earlier run.",
+    "--judge", type=EXISTING_FILE, default=None, help="Only check the recorded history of an earlier run."
 )
 @json_option
 @_exit_distinctly_on_crash

@@ -9,14 +9,12 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from hsm_pool.cli.common.exit_codes import FAILED, UNREACHABLE, fail
-from hsm_pool.cli.common.options import caller_options, connect
+from hsm_pool.cli.common.options import as_administrator, connect
 from hsm_pool.cli.common.output import report
 from hsm_pool.client.compat_summary import summary_lines
 
 if TYPE_CHECKING:
     from mhsm.compat.v1 import compat_pb2
-
-_as_administrator = caller_options("administrator")
 
 
 @click.group("compat")
@@ -26,7 +24,7 @@ def compat_group() -> None:
 
 @compat_group.command("report")
 @click.option("--check", is_flag=True, help="Exit with 1 if there are findings, or 5 if some may be missing.")
-@_as_administrator
+@as_administrator
 def report_(check: bool, **options: Any) -> None:
     """List the findings, each with a count and a remedy."""
     with connect(options) as pool:
@@ -49,7 +47,7 @@ def report_(check: bool, **options: Any) -> None:
 
 
 @compat_group.command("clear")
-@_as_administrator
+@as_administrator
 def clear(**options: Any) -> None:
     """Remove all findings."""
     with connect(options) as pool:

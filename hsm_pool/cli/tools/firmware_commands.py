@@ -12,7 +12,7 @@ import click
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.files import refuse_existing, reject_stdout, write_new
 from hsm_pool.cli.common.input_files import read_bounded
-from hsm_pool.cli.common.options import json_option
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from hsm_pool.tools.firmware_repository import Repository
 
 _DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
-_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 _repository = click.option("--repository", type=_DIRECTORY, required=True)
 _keys = click.option(
     "--keys", type=_DIRECTORY, required=True, help="Key directory created by new-repository."
@@ -95,7 +94,7 @@ def new_repository(output: Path, keys_output: Path, as_json: bool) -> None:
     default=None,
     help="A checkout, or a directory of the packages; the installed distribution by default.",
 )
-@click.option("--output", type=click.Path(path_type=Path), required=True, help="The image file to create.")
+@click.option("--output", type=NEW_FILE, required=True, help="The image file to create.")
 @json_option
 @typed_errors
 def build(version: int, security_version: int, sources: Path | None, output: Path, as_json: bool) -> None:
@@ -124,7 +123,7 @@ def build(version: int, security_version: int, sources: Path | None, output: Pat
 
 @firmware_group.command("publish")
 @_repository
-@click.option("--image", "image_file", type=_FILE, required=True)
+@click.option("--image", "image_file", type=EXISTING_FILE, required=True)
 @_keys
 @json_option
 @typed_errors

@@ -8,13 +8,13 @@ from pathlib import Path
 import click
 
 from hsm_pool.cli.common.files import refuse_existing, write_new
-from hsm_pool.cli.common.options import json_option
+from hsm_pool.cli.common.options import NEW_FILE, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 
 
 @click.command("openapi")
-@click.option("--output", type=click.Path(path_type=Path), required=True, help="File for the document.")
+@click.option("--output", type=NEW_FILE, required=True, help="File for the document.")
 @json_option
 @typed_errors
 def openapi(output: Path, as_json: bool) -> None:

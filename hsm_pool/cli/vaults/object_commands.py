@@ -11,7 +11,7 @@ import click
 
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import read_bounded
-from hsm_pool.cli.common.options import connect, request_id_option
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, connect, request_id_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.prompts import confirm_by_name
 from hsm_pool.cli.vaults.vault_objects import document, in_vault, plain_name
@@ -116,7 +116,7 @@ def _add_backup(group: click.Group, kind: ObjectType) -> None:
 
     @group.command("backup", help=kind.help["backup"])
     @click.argument("name")
-    @click.option("--output", type=click.Path(path_type=Path), required=True)
+    @click.option("--output", type=NEW_FILE, required=True)
     @in_vault
     def backup(name: str, vault: str, output: Path, **common: Any) -> None:
         refuse_existing(output)
@@ -126,7 +126,7 @@ def _add_backup(group: click.Group, kind: ObjectType) -> None:
         report({"output": str(output)}, as_json=common["as_json"], text=text, next_steps=next_steps)
 
     @group.command("restore", help="Restore a backup into any vault of the pool.")
-    @click.option("--file", type=click.Path(exists=True, dir_okay=False, path_type=Path), required=True)
+    @click.option("--file", type=EXISTING_FILE, required=True)
     @request_id_option
     @in_vault
     def restore(vault: str, file: Path, request_id: str, **common: Any) -> None:

@@ -13,7 +13,7 @@ from hsm_pool.cli.common.attribute_options import TIME, utc
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import read_text
 from hsm_pool.cli.common.lazy import Deferred, LazyGroup
-from hsm_pool.cli.common.options import connect, request_id_option
+from hsm_pool.cli.common.options import NEW_FILE, connect, request_id_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.plain_table import print_table
 from hsm_pool.cli.common.terminal import write_exact
@@ -99,7 +99,7 @@ def set_(name: str, vault: str, value: str | None, file: Path | None, **options:
 @secret_group.command("get")
 @click.argument("name")
 @version_option
-@click.option("--output", type=click.Path(path_type=Path), default=None, help="New file for the value.")
+@click.option("--output", type=NEW_FILE, default=None, help="New file for the value.")
 @in_vault
 def get(name: str, vault: str, version: str, output: Path | None, **common: Any) -> None:
     """Print the value of a secret.

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from hsm_pool.cli.common.lazy import Deferred, LazyGroup
-from hsm_pool.cli.common.options import caller_options, connect, request_id_option
+from hsm_pool.cli.common.options import as_administrator, connect, request_id_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.plain_table import print_table
 from hsm_pool.cli.common.prompts import confirm_by_name
@@ -17,7 +17,6 @@ from hsm_pool.limits import RECOVERABLE_DAYS_MAX, RECOVERABLE_DAYS_MIN
 if TYPE_CHECKING:
     from mhsm.vaults.v1 import vaults_pb2
 
-_as_administrator = caller_options("administrator")
 _DEFERRED = {
     "run": Deferred(
         "hsm_pool.cli.vaults.vault_run_command:run", "Run a program that finds vaults by their names."
@@ -55,7 +54,7 @@ def vault_group() -> None:
     help="Azure's pricing tier. HSM keys in a standard vault break a rule (mhsm help compatibility).",
 )
 @request_id_option
-@_as_administrator
+@as_administrator
 def create(name: str, administrators: tuple[str, ...], **options: Any) -> None:
     """Create a vault."""
     with connect(options) as pool:
@@ -84,7 +83,7 @@ def _own_clients(options: dict[str, Any]) -> list[str]:
 
 @vault_group.command("list")
 @click.option("--deleted", is_flag=True, help="List the soft-deleted vaults.")
-@_as_administrator
+@as_administrator
 def list_(deleted: bool, **common: Any) -> None:
     """List the vaults."""
     with connect(common) as pool:
@@ -102,7 +101,7 @@ def list_(deleted: bool, **common: Any) -> None:
 
 @vault_group.command("show")
 @click.argument("name")
-@_as_administrator
+@as_administrator
 def show(name: str, **common: Any) -> None:
     """Show a vault, even if it is soft-deleted."""
     with connect(common) as pool:
@@ -125,7 +124,7 @@ def show(name: str, **common: Any) -> None:
 )
 @click.option("--allow-all-networks", is_flag=True)
 @request_id_option
-@_as_administrator
+@as_administrator
 def update(name: str, networks: tuple[str, ...], **options: Any) -> None:
     """Update a vault's access settings. Omitted settings are unchanged."""
     changes = (
@@ -156,7 +155,7 @@ def update(name: str, networks: tuple[str, ...], **options: Any) -> None:
     help="Such as secrets/get, keys/sign or certificates/all; repeatable. Omit it to remove the policy.",
 )
 @request_id_option
-@_as_administrator
+@as_administrator
 def set_policy(name: str, assignee: str, permissions: tuple[str, ...], **options: Any) -> None:
     """Set a principal's access policy."""
     with connect(options) as pool:
@@ -174,7 +173,7 @@ def set_policy(name: str, assignee: str, permissions: tuple[str, ...], **options
 @vault_group.command("delete")
 @click.argument("name")
 @request_id_option
-@_as_administrator
+@as_administrator
 def delete(name: str, request_id: str, **common: Any) -> None:
     """Soft-delete a vault with all it holds."""
     with connect(common) as pool:
@@ -185,7 +184,7 @@ def delete(name: str, request_id: str, **common: Any) -> None:
 @vault_group.command("recover")
 @click.argument("name")
 @request_id_option
-@_as_administrator
+@as_administrator
 def recover(name: str, request_id: str, **common: Any) -> None:
     """Recover a soft-deleted vault."""
     with connect(common) as pool:
@@ -197,7 +196,7 @@ def recover(name: str, request_id: str, **common: Any) -> None:
 @click.argument("name")
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @request_id_option
-@_as_administrator
+@as_administrator
 def purge(name: str, yes: bool, request_id: str, **common: Any) -> None:
     """Destroy a soft-deleted vault and all it holds."""
     prompt = "type the vault's name to destroy it permanently"

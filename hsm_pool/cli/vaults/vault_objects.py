@@ -8,13 +8,12 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from hsm_pool.cli.common.attribute_options import tags_of
-from hsm_pool.cli.common.options import caller_options
+from hsm_pool.cli.common.options import as_application
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
 F = TypeVar("F", bound=Callable[..., Any])
-as_application = caller_options("application")
 tag_option = click.option("--tag", "tags", multiple=True, callback=tags_of, help="NAME=VALUE; repeatable.")
 version_option = click.option("--version", default="", help="The newest one by default.")
 

@@ -18,7 +18,7 @@ from typing import Any, Final
 import click
 
 from hsm_pool.cli.common.exit_codes import fail
-from hsm_pool.cli.common.options import caller_options, connect
+from hsm_pool.cli.common.options import as_administrator, connect
 from hsm_pool.client.azure_environment import VAULT_DOMAIN
 
 _HOSTS: Final = Path("/etc/hosts")
@@ -30,7 +30,7 @@ _PROBE_SECONDS: Final = 30.0
 @click.option(
     "--name", "names", multiple=True, help="Name of a vault that the program will create; repeatable."
 )
-@caller_options("administrator")
+@as_administrator
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 def run(names: tuple[str, ...], command: tuple[str, ...], **common: Any) -> None:
     """Run a program so that it can resolve vault host names: mhsm vault run -- terraform apply."""
