@@ -51,7 +51,6 @@ _SHUTDOWN_SECONDS = 3
 @click.option(
     "--secret-file",
     type=EXISTING_FILE,
-    default=None,
     help=f"File with a secret to sign in with, in place of the one-time link; or set {_SECRET_VARIABLE}.",
 )
 @click.option(
@@ -70,9 +69,7 @@ _SHUTDOWN_SECONDS = 3
     default="",
     help="Client whose certificate is used for every request; by default the same clients as other commands.",
 )
-@click.option(
-    "--token-file", type=EXISTING_FILE, default=None, help="Bearer token to use in place of a certificate."
-)
+@click.option("--token-file", type=EXISTING_FILE, help="Bearer token to use in place of a certificate.")
 @data_directory_option
 @json_option
 @click.pass_context

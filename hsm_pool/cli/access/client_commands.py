@@ -98,5 +98,4 @@ def renew(name: str | None, everyone: bool, data_dir: Path, as_json: bool) -> No
             f"{entry.expires:%Y-%m-%d}"
             for entry in renewals
         ],
-        next_steps="",
     )

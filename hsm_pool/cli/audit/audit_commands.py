@@ -107,7 +107,7 @@ def _follow(pool: Pool, index: int, next_steps: dict[int, int], *, as_json: bool
     "--caller", "identity", default="", help="A caller, such as client/application, or its full URI."
 )
 @click.option("--key", "key_name", default="", help="Name of a key.")
-@click.option("--result", "result_type", type=click.Choice(["Success", "Failed"]), default=None)
+@click.option("--result", "result_type", type=click.Choice(["Success", "Failed"]))
 @click.option("--limit", type=click.IntRange(1, 1_000_000), default=1000, show_default=True)
 @_partition
 @common_options

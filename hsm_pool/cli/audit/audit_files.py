@@ -56,7 +56,7 @@ def read_checkpoints(path: Path) -> list[str]:
     except CheckpointInvalid:
         texts = []
     if not texts:
-        fail(f"{path} holds no checkpoint of an audit log", "")
+        fail(f"{path} holds no checkpoint of an audit log")
     return texts
 
 

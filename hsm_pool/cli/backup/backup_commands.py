@@ -96,7 +96,7 @@ def restore(location: str, yes: bool, **common: Any) -> None:
         found = pool.call(backup_calls.check_restore(backups.manifest_of(source)))
         prompt = f"destroy the {found.keys_replaced} keys of this pool and restore {found.keys}?"
         if not yes and not confirmed(prompt, f"mhsm backup restore --from {location} --yes"):
-            fail("nothing was done", "")
+            fail("nothing was done")
         with interruptible(), progress_bars(common) as progress:
             try:
                 state = backups.restore(pool, source, progress)
@@ -143,7 +143,7 @@ def status(**common: Any) -> None:
     with connect(common) as pool:
         state = pool.call(backup_calls.get_restore())
     if state is None:
-        report({"restore": None}, as_json=common["as_json"], text="there was no restore", next_steps="")
+        report({"restore": None}, as_json=common["as_json"], text="there was no restore")
         return
     _report_restore(state, common, f"restore {state.restore_id}: {restore_progress.phase(state)}")
 

@@ -35,12 +35,9 @@ _FORMAT_OF_SUFFIX: Final = {".pfx": "pfx", ".p12": "pfx", ".der": "der", ".cer":
     "--format",
     "file_format",
     type=click.Choice(["pem", "pfx", "der"]),
-    default=None,
     help="By default from the extension of --output, otherwise pem.",
 )
-@click.option(
-    "--password-file", type=EXISTING_FILE, default=None, help="File with the PFX password; by default none."
-)
+@click.option("--password-file", type=EXISTING_FILE, help="File with the PFX password; by default none.")
 @version_option
 @in_vault
 def download(name: str, vault: str, output: Path, with_key: bool, **options: Any) -> None:
@@ -75,7 +72,6 @@ def download(name: str, vault: str, output: Path, with_key: bool, **options: Any
         {"output": str(output), "name": found.name, "with_key": bool(key)},
         as_json=options["as_json"],
         text=f"wrote {what} to {output}",
-        next_steps="",
     )
 
 
@@ -108,10 +104,7 @@ def _name_file_in_errors(file: Path, next_steps: str) -> Iterator[None]:
     help="A PFX or PEM file; repeat it if certificate, chain and key are separate files.",
 )
 @click.option(
-    "--password-file",
-    type=EXISTING_FILE,
-    default=None,
-    help="File with the password; by default you are prompted.",
+    "--password-file", type=EXISTING_FILE, help="File with the password; by default you are prompted."
 )
 @file_option
 @click.option("--disabled", is_flag=True)

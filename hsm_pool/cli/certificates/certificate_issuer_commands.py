@@ -61,7 +61,7 @@ def list_issuers(vault: str, **common: Any) -> None:
     with connect(common) as pool:
         found = pool.list_certificate_issuers(vault)
     if common["as_json"]:
-        report({"issuers": [document(entry) for entry in found]}, as_json=True, text="", next_steps="")
+        report({"issuers": [document(entry) for entry in found]}, as_json=True, text="")
         return
     print_table(("name", "provider"), [(plain_name(entry.name), entry.provider) for entry in found], "--json")
 
@@ -96,8 +96,8 @@ def contact_group() -> None:
 
 @contact_group.command("add")
 @click.argument("email")
-@click.option("--name", "person", default=None)
-@click.option("--phone", default=None)
+@click.option("--name", "person")
+@click.option("--phone")
 @request_id_option
 @in_vault
 def add_contact(

@@ -41,11 +41,7 @@ _POLICY_FIELDS: Final = {
 }
 
 file_option = click.option(
-    "--policy",
-    "policy_file",
-    type=EXISTING_FILE,
-    default=None,
-    help="JSON, as mhsm certificate policy or az writes it.",
+    "--policy", "policy_file", type=EXISTING_FILE, help="JSON, as mhsm certificate policy or az writes it."
 )
 
 
@@ -56,25 +52,20 @@ def policy_options(function: F) -> F:
         click.option(
             "--key-type",
             type=AnyCase(list(_KEY_TYPES)),
-            default=None,
             metavar="TYPE",
             help=f"One of {', '.join(_KEY_TYPES)}; by default RSA, of 2048 bits.",
         ),
         click.option(
-            "--issuer",
-            default=None,
-            help="Self, Unknown (an external CA), or a name from mhsm certificate issuer list.",
+            "--issuer", help="Self, Unknown (an external CA), or a name from mhsm certificate issuer list."
         ),
-        click.option("--valid-months", type=click.IntRange(1), default=None, help="By default 12."),
+        click.option("--valid-months", type=click.IntRange(1), help="By default 12."),
         click.option(
             "--dns-name",
             "dns_names",
             multiple=True,
             help="Host name or address of a server; repeat it or separate names with commas.",
         ),
-        click.option(
-            "--subject", default=None, help="Such as CN=www.example.com; by default the first --dns-name."
-        ),
+        click.option("--subject", help="Such as CN=www.example.com; by default the first --dns-name."),
     ):
         function = option(function)
     return function

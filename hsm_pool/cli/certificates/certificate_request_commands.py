@@ -25,7 +25,7 @@ _OUTCOMES = {
 
 @click.command("request")
 @click.argument("name")
-@click.option("--output", type=NEW_FILE, default=None, help="New file; else it is printed.")
+@click.option("--output", type=NEW_FILE, help="New file; else it is printed.")
 @in_vault
 def request(name: str, vault: str, output: Path | None, **common: Any) -> None:
     """Write the certificate signing request (PKCS #10) for a CA."""

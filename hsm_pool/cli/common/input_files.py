@@ -35,7 +35,7 @@ def read_bounded(path: Path, bytes_max: int) -> bytes:
     with path.open("rb") as stream:
         content = stream.read(bytes_max + 1)
     if len(content) > bytes_max:
-        fail(f"{path} has more than {bytes_max} bytes", "")
+        fail(f"{path} has more than {bytes_max} bytes")
     return content
 
 

@@ -53,13 +53,10 @@ def json_option(function: F) -> F:
 def common_options(function: F) -> F:
     """Add the options of a command that calls the pool, and map its errors to exit codes."""
     with_timeout = click.option(
-        "--timeout", type=click.FloatRange(0.1, 600), default=None, help="Seconds a call may take."
+        "--timeout", type=click.FloatRange(0.1, 600), help="Seconds a call may take."
     )(typed_errors(function))
     with_token = click.option(
-        "--token-file",
-        type=EXISTING_FILE,
-        default=None,
-        help="Bearer token to use in place of a client certificate.",
+        "--token-file", type=EXISTING_FILE, help="Bearer token to use in place of a client certificate."
     )(with_timeout)
     return json_option(data_directory_option(with_token))
 

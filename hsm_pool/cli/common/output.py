@@ -15,7 +15,7 @@ OUTPUT_IS_TAKEN = "hsm_pool.cli.output_is_taken"
 """Click context key that is true if a file is being written to standard output."""
 
 
-def report(value: dict[str, Any], *, as_json: bool, text: str | Sequence[str], next_steps: str) -> None:
+def report(value: dict[str, Any], *, as_json: bool, text: str | Sequence[str], next_steps: str = "") -> None:
     """Print a result: one JSON object, or text with the next command.
 
     Args:

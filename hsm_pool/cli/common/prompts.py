@@ -34,7 +34,7 @@ def confirmed(prompt: str, next_steps: str) -> bool:
 def confirm_by_name(prompt: str, name: str, next_steps: str) -> None:
     """Make the user type the object's name to confirm a permanent deletion. Exit on a mismatch."""
     if _prompt(lambda: str(click.prompt(escape(prompt), err=True)), next_steps) != name:
-        fail("the name does not match; nothing was done", "")
+        fail("the name does not match; nothing was done")
 
 
 def _prompt(ask: Callable[[], T], next_steps: str) -> T:

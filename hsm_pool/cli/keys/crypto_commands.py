@@ -166,7 +166,7 @@ def verify(name: str, algorithm: str, file: Path, signature: Path, der: bool, **
     key_name = resource(name, common["vault"])
     with connect(common) as pool:
         pool.verify(key_name, algorithm, _digest(pool, key_name, algorithm, file), data)
-    report({"valid": True}, as_json=common["as_json"], text="the signature verifies", next_steps="")
+    report({"valid": True}, as_json=common["as_json"], text="the signature verifies")
 
 
 @crypto.command()
@@ -258,7 +258,7 @@ def unwrap(name: str, algorithm: str, file: Path, output: Path, **common: Any) -
     data = read_bounded(file, PAYLOAD_BYTES_MAX)
     with connect(common) as pool:
         write_new(output, pool.unwrap_key(resource(name, common["vault"]), algorithm, data))
-    report({"output": str(output)}, as_json=common["as_json"], text=f"unwrapped: {output}", next_steps="")
+    report({"output": str(output)}, as_json=common["as_json"], text=f"unwrapped: {output}")
 
 
 @crypto.command()
@@ -270,6 +270,4 @@ def random(count: int, output: Path, **common: Any) -> None:
     refuse_existing(output)
     with connect(common) as pool:
         write_new(output, pool.random_bytes(count))
-    report(
-        {"output": str(output), "bytes": count}, as_json=common["as_json"], text=str(output), next_steps=""
-    )
+    report({"output": str(output), "bytes": count}, as_json=common["as_json"], text=str(output))

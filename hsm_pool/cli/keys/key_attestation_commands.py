@@ -53,9 +53,7 @@ def attestation(name: str, output: Path, **common: Any) -> None:
 
 @click.command("verify-attestation")
 @click.argument("file", type=EXISTING_FILE)
-@click.option(
-    "--public-key", type=EXISTING_FILE, default=None, help="PEM public key that must match the attested key."
-)
+@click.option("--public-key", type=EXISTING_FILE, help="PEM public key that must match the attested key.")
 @root_options
 @json_option
 @data_directory_option
@@ -86,7 +84,6 @@ def verify_attestation(
             f"{name} of pool {claims.pool_id}: both chains verify",
             *(f"  {claim}: {value}" for claim, value in named_claims.items()),
         ],
-        next_steps="",
     )
 
 

@@ -58,10 +58,8 @@ _CHANGES = (
 def _attribute_options(function: Any) -> Any:
     for option in (
         click.option("--tag", "tags", multiple=True, callback=tags_of, help="NAME=VALUE; repeatable."),
-        click.option(
-            "--not-before", type=TIME, metavar="TIME", default=None, help="UTC, e.g. 2030-01-31T00:00:00Z."
-        ),
-        click.option("--expires", type=TIME, metavar="TIME", default=None, help="UTC."),
+        click.option("--not-before", type=TIME, metavar="TIME", help="UTC, e.g. 2030-01-31T00:00:00Z."),
+        click.option("--expires", type=TIME, metavar="TIME", help="UTC."),
         click.option(
             "--operation",
             "operations",
@@ -126,22 +124,15 @@ def key() -> None:
     required=True,
     help="The -HSM suffix is optional: all keys are HSM-protected.",
 )
-@click.option(
-    "--curve",
-    type=AnyCase(list(CURVES)),
-    default=None,
-    help="Curve of an EC key; by default P-256.",
-)
+@click.option("--curve", type=AnyCase(list(CURVES)), help="Curve of an EC key; by default P-256.")
 @click.option(
     "--size",
     type=click.IntRange(1, 65_536),
-    default=None,
     help=f"Bits: RSA (default 2048), oct (256); PREVIEW, AKP: {_AKP_SIZES}.",
 )
 @click.option(
     "--public-exponent",
     type=click.Choice([str(exponent) for exponent in RSA_EXPONENTS]),
-    default=None,
     help=f"RSA public exponent; {RSA_EXPONENT} by default. Use no other for new applications.",
 )
 @click.option("--disabled", is_flag=True)
@@ -205,19 +196,16 @@ def _material(file: Path, encoding: str | None, options: dict[str, Any]) -> dict
     "--file",
     "file",
     type=EXISTING_FILE,
-    default=None,
     help="PEM, DER, OpenSSH or JWK for RSA and EC; 16, 24 or 32 bytes, raw, hex or base64, or JWK, for oct.",
 )
 @click.option(
     "--encoding",
     type=click.Choice(key_material.ENCODINGS),
-    default=None,
     help="Encoding of an oct key file, if it cannot be detected.",
 )
 @click.option(
     "--byok",
     type=EXISTING_FILE,
-    default=None,
     help="Key transfer blob, encrypted to a key of the pool whose only operation is import.",
 )
 @exportable_option
@@ -386,7 +374,7 @@ def public_key(name: str, output: Path, **common: Any) -> None:
     with connect(common) as pool:
         found = pool.get_key(resource(name, common["vault"]))
     if not found.public_key_der:
-        fail(f"{found.name} is a symmetric key and has no public key", "")
+        fail(f"{found.name} is a symmetric key and has no public key")
     from cryptography.hazmat.primitives import serialization
 
     pem = serialization.load_der_public_key(found.public_key_der).public_bytes(

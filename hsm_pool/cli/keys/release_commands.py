@@ -56,11 +56,7 @@ _claim_option = click.option(
 
 @click.command("new-release-policy")
 @_claim_option
-@click.option(
-    "--authority",
-    default=None,
-    help="Attestation authority (iss); by default the pool's development authority.",
-)
+@click.option("--authority", help="Attestation authority (iss); by default the pool's development authority.")
 @click.option("--output", type=NEW_FILE, required=True)
 @json_option
 @data_directory_option

@@ -31,12 +31,7 @@ def release_policy_options(function: F) -> F:
     """Add --release-policy and --immutable."""
     for option in (
         click.option("--immutable", is_flag=True, help="The release policy can never be replaced."),
-        click.option(
-            "--release-policy",
-            type=EXISTING_FILE,
-            default=None,
-            help="JSON file with the key's release policy.",
-        ),
+        click.option("--release-policy", type=EXISTING_FILE, help="JSON file with the key's release policy."),
     ):
         function = option(function)  # type: ignore[type-var]
     return function

@@ -112,7 +112,7 @@ def approve(
             )
         echo(*ceremony.statement.splitlines(), err=True)
         if not yes and not confirmed("Approve this?", "add --yes"):
-            fail("not approved; nothing was sent", "")
+            fail("not approved; nothing was sent")
         signature = approvals.sign(private_key(key_file), ceremony, component)
         ceremony = admin.approve(ceremony.ceremony_id, signature, component)
     _report(ceremony, common, "mhsm payment transcript --output transcript.json")

@@ -124,7 +124,7 @@ def apply(file: Path, check: bool, baseline: Baseline, data_dir: Path, as_json: 
     """
     loaded = _load(file)
     if check:
-        report({"valid": True}, as_json=as_json, text=f"{file} is valid", next_steps="")
+        report({"valid": True}, as_json=as_json, text=f"{file} is valid")
         return
     applied = _apply(data_dir, loaded, baseline, as_json=as_json)
     if baseline != "keep" and _is_clock_ahead(load_running(data_dir)):
@@ -144,5 +144,4 @@ def apply(file: Path, check: bool, baseline: Baseline, data_dir: Path, as_json: 
             *(align(rows) if rows else []),
             *(f"  principal {name} is {value}" for name, value in applied.principals.items()),
         ],
-        next_steps="",
     )

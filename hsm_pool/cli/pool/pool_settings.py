@@ -106,7 +106,7 @@ def _with_key_files(path: Path) -> dict[str, Any]:
         if isinstance(value, str) and value and "://" not in value:
             file = path.absolute().parent / value
             if not file.is_file():
-                fail(f"{path}: {name}: {file} is missing", "")
+                fail(f"{path}: {name}: {file} is missing")
             described[name] = str(file)
     return described
 
@@ -137,5 +137,5 @@ def _authorities(files: tuple[Path, ...]) -> tuple[AttestationAuthority, ...]:
     if len({entry.issuer for entry in authorities}) < len(authorities):
         fail("an attestation authority is named twice", "see mhsm up --help")
     if len(authorities) >= ATTESTATION_AUTHORITIES_MAX:
-        fail(f"at most {ATTESTATION_AUTHORITIES_MAX - 1} attestation authorities can be named", "")
+        fail(f"at most {ATTESTATION_AUTHORITIES_MAX - 1} attestation authorities can be named")
     return tuple(authorities)

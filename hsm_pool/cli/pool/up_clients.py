@@ -82,7 +82,7 @@ def store_credentials(directory: Path, chosen: dict[str, str]) -> None:
     """Store the result of :func:`chosen_credentials`, or exit if the pool cannot use it."""
     issuer = directory / "token-issuer"
     if chosen and not (issuer.is_dir() and (directory / "clients" / "administrator.crt").is_file()):
-        fail("client credentials need a pool that runs on one machine and has the development issuer", "")
+        fail("client credentials need a pool that runs on one machine and has the development issuer")
     for name, value in chosen.items():
         file = issuer / name
         if file.is_file() and file.read_text() == value:

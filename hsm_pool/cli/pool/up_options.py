@@ -59,13 +59,11 @@ _OPTIONS: Final[tuple[Callable[[Any], Any], ...]] = (
     click.option(
         "--etcd",
         "etcd_binary",
-        default=None,
         help="etcd binary to use from now on; by default, or if the stored one is missing, the one on PATH.",
     ),
     click.option(
         "--external-store",
         type=EXISTING_FILE,
-        default=None,
         help="JSON file with endpoints, ca_file, certificate_file and key_file of an etcd cluster. For an "
         "existing pool, it updates how its cluster is reached.",
     ),
@@ -96,7 +94,6 @@ _OPTIONS: Final[tuple[Callable[[Any], Any], ...]] = (
     click.option(
         "--firmware-repository",
         type=click.Path(exists=True, file_okay=False, path_type=Path),
-        default=None,
         help="The pool's firmware repository (mhsm firmware new-repository). Set it when the pool is "
         "created, and again if the repository moves.",
     ),
@@ -109,14 +106,12 @@ _OPTIONS: Final[tuple[Callable[[Any], Any], ...]] = (
     ),
     click.option(
         "--traces",
-        default=None,
         metavar="HOST:PORT",
         help="Where the pool sends traces: an OpenTelemetry collector on this machine (OTLP over gRPC), "
         "or none.",
     ),
     click.option(
         "--external-key-manager",
-        default=None,
         metavar="HOST:PORT",
         help="The only external key manager that the pool may be connected to (mhsm help clients), or none.",
     ),
@@ -125,7 +120,6 @@ _OPTIONS: Final[tuple[Callable[[Any], Any], ...]] = (
         "--rest-port",
         "rest_port",
         type=click.IntRange(1024, ports.PORT_MAX),
-        default=None,
         metavar="PORT",
         help="Port of the pool's REST URL, from now on. By default a new pool chooses a free port and "
         "keeps it.",
@@ -175,7 +169,6 @@ _OPTIONS: Final[tuple[Callable[[Any], Any], ...]] = (
     click.option(
         "--seed-file",
         type=EXISTING_FILE,
-        default=None,
         help="YAML or JSON file to apply once the pool is active (mhsm help seed).",
     ),
 )

@@ -48,10 +48,7 @@ attempt_option = click.option(
 
 partition_option = click.option("--partition", type=click.IntRange(0, 2), default=0, show_default=True)
 azure_output_option = click.option(
-    "--azure-output",
-    type=NEW_FILE,
-    default=None,
-    help="Also write the security domain to this file, in Azure's format.",
+    "--azure-output", type=NEW_FILE, help="Also write the security domain to this file, in Azure's format."
 )
 
 

@@ -31,16 +31,10 @@ _FILE_BYTES_MAX = 64 * 1024
 
 
 @click.command()
+@click.option("--partition", type=click.IntRange(0, PARTITIONS - 1), help="Attest only this partition.")
+@click.option("--output", type=NEW_FILE, help="Write the evidence to this new file.")
 @click.option(
-    "--partition", type=click.IntRange(0, PARTITIONS - 1), default=None, help="Attest only this partition."
-)
-@click.option("--output", type=NEW_FILE, default=None, help="Write the evidence to this new file.")
-@click.option(
-    "--verify",
-    "evidence_file",
-    type=EXISTING_FILE,
-    default=None,
-    help="Verify a file written by --output, offline.",
+    "--verify", "evidence_file", type=EXISTING_FILE, help="Verify a file written by --output, offline."
 )
 @click.option("--nonce", "nonce_text", default="", help="Nonce in hex, 16-64 bytes; by default a random one.")
 @anchor_options

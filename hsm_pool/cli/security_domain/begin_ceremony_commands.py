@@ -171,7 +171,6 @@ def download(
     "--security-domain",
     "domain_file",
     type=EXISTING_FILE,
-    default=None,
     help="For a new pool: the lost pool's security-domain file (native or Azure format). Omit it for a "
     "locked pool, or if you will upload a restore blob.",
 )
@@ -179,7 +178,6 @@ def download(
 @click.option(
     "--exchange-certificate-output",
     type=NEW_FILE,
-    default=None,
     help="Where to write the exchange certificate (PEM), for az keyvault security-domain restore-blob.",
 )
 @partition_option

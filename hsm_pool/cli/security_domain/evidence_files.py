@@ -36,9 +36,9 @@ _DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
 def anchor_options(function: F) -> F:
     """Add --platform-root, --owner-root, --policy and --firmware-repository."""
     text = "A copy of the publisher's firmware repository; the images in it are also trusted."
-    function = click.option("--firmware-repository", type=_DIRECTORY, default=None, help=text)(function)
+    function = click.option("--firmware-repository", type=_DIRECTORY, help=text)(function)
     text = "Admission policy (JSON); by default the data directory's, else only the installed code."
-    return root_options(click.option("--policy", type=EXISTING_FILE, default=None, help=text)(function))
+    return root_options(click.option("--policy", type=EXISTING_FILE, help=text)(function))
 
 
 def root_options(function: F) -> F:
@@ -47,7 +47,7 @@ def root_options(function: F) -> F:
         ("--owner-root", "The pool owner's root, PEM; by default the data directory's."),
         ("--platform-root", "The platform's root, PEM; by default the data directory's."),
     ):
-        function = click.option(option, type=EXISTING_FILE, default=None, help=text)(function)
+        function = click.option(option, type=EXISTING_FILE, help=text)(function)
     return function
 
 

@@ -59,7 +59,7 @@ def rotate_kek(partition: int, **common: Any) -> None:
 @security_domain_group.command("fetch-file")
 @click.option("--output", type=NEW_FILE, required=True)
 @azure_output_option
-@click.option("--attempt-output", type=NEW_FILE, default=None, help="The attempt file again, if it was lost.")
+@click.option("--attempt-output", type=NEW_FILE, help="The attempt file again, if it was lost.")
 @partition_option
 @common_options
 def fetch_file(
@@ -82,7 +82,7 @@ def fetch_file(
             "then fetch the file, and cancel the ceremony if you do not need it",
         )
     if azure_output and not ceremony.azure_security_domain_file:
-        fail("this pool has no file in Azure's format: its domain was recovered without one", "")
+        fail("this pool has no file in Azure's format: its domain was recovered without one")
     if not ceremony.security_domain_file:
         fail(
             "the file is encrypted inside Azure's document until a quorum has decrypted it",
@@ -153,13 +153,10 @@ def _fingerprint_inputs(ceremony: security_domain_pb2.Ceremony) -> dict[str, byt
 
 
 @security_domain_group.command("cancel")
-@click.option(
-    "--attempt", "attempt_file", type=EXISTING_FILE, default=None, help="Attempt file of the ceremony."
-)
+@click.option("--attempt", "attempt_file", type=EXISTING_FILE, help="Attempt file of the ceremony.")
 @click.option(
     "--partition",
     type=click.IntRange(0, 2),
-    default=None,
     help="Cancel this partition's ceremony, if the attempt file is lost.",
 )
 @common_options
@@ -178,7 +175,7 @@ def cancel(attempt_file: Path | None, partition: int | None, **common: Any) -> N
             if ceremony is None:
                 fail("no ceremony is in progress at this partition", "mhsm security-domain status")
             pool.cancel_ceremony(ceremony.partition_index, ceremony.attempt_id)
-    report({"cancelled": True}, as_json=common["as_json"], text="the ceremony is cancelled", next_steps="")
+    report({"cancelled": True}, as_json=common["as_json"], text="the ceremony is cancelled")
 
 
 for _command in (

@@ -54,25 +54,20 @@ _RIGHT_FILE = (
     "--security-domain",
     "domain_file",
     type=EXISTING_FILE,
-    default=None,
     help="The security-domain file, in the native or Azure format.",
 )
-@click.option("--officer-key", "key_file", type=EXISTING_FILE, default=None)
+@click.option("--officer-key", "key_file", type=EXISTING_FILE)
 @click.option(
     "--officer-certificate",
     "certificate_file",
     type=EXISTING_FILE,
-    default=None,
     help="Required with a file in Azure's format, which holds no certificates.",
 )
-@click.option(
-    "--output", type=NEW_FILE, default=None, help="Write the submission to this file; works offline."
-)
+@click.option("--output", type=NEW_FILE, help="Write the submission to this file; works offline.")
 @click.option(
     "--submission",
     "submission_file",
     type=EXISTING_FILE,
-    default=None,
     help="Submit a file that was written with --output.",
 )
 @click.option(

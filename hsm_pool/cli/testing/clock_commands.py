@@ -50,4 +50,4 @@ def _report(clock: testing_pb2.Clock, common: dict[str, Any]) -> None:
     now, offset = f"{clock.now.ToDatetime():%Y-%m-%dT%H:%M:%S}Z", clock.offset_seconds
     ahead = f"{durations.format_ms(1000 * offset)} ahead of real time" if offset else "real time"
     document = {"now": now, "offset_seconds": offset}
-    report(document, as_json=common["as_json"], text=f"{now} ({ahead})", next_steps="")
+    report(document, as_json=common["as_json"], text=f"{now} ({ahead})")

@@ -88,7 +88,7 @@ def clear(fault_id: int | None, **options: Any) -> None:
         removed = pool.clear_faults(fault_id, options["request_id"])
     text = f"removed {len(removed)} fault{'' if len(removed) == 1 else 's'}"
     document = {"faults": [_document(fault) for fault in removed]}
-    report(document, as_json=options["as_json"], text=text, next_steps="")
+    report(document, as_json=options["as_json"], text=text)
 
 
 def describe_effect(fault: testing_pb2.Fault) -> str:

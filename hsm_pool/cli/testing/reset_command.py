@@ -33,6 +33,4 @@ def reset(yes: bool, request_id: str, **common: Any) -> None:
         fail("nothing was done")
     with connect(common) as pool:
         pool.reset(request_id, on_progress)
-    report(
-        {"reset": True}, as_json=common["as_json"], text="reset the pool to its seeded state", next_steps=""
-    )
+    report({"reset": True}, as_json=common["as_json"], text="reset the pool to its seeded state")

@@ -75,19 +75,14 @@ def _names(given: tuple[str, ...]) -> tuple[str, ...]:
     metavar="SECONDS",
     help="Alternate the load with pauses of 1 to 3 times this length (at least 12), so the pool sleeps.",
 )
-@click.option("--seed", type=int, default=None, help="Random seed, to reproduce a run.")
+@click.option("--seed", type=int, help="Random seed, to reproduce a run.")
 @click.option(
-    "--data-dir",
-    type=click.Path(path_type=Path),
-    default=None,
-    help="A running pool to test; by default a temporary one.",
+    "--data-dir", type=click.Path(path_type=Path), help="A running pool to test; by default a temporary one."
 )
 @click.option("--hosts", is_flag=True, help="Run the new pool on three hosts with separate networks.")
-@click.option("--output", type=click.Path(path_type=Path), default=None, help="New directory for the report.")
+@click.option("--output", type=click.Path(path_type=Path), help="New directory for the report.")
 @click.option("--list", "listed", is_flag=True, help="List the workloads and faults.")
-@click.option(
-    "--judge", type=EXISTING_FILE, default=None, help="Only check the recorded history of an earlier run."
-)
+@click.option("--judge", type=EXISTING_FILE, help="Only check the recorded history of an earlier run.")
 @json_option
 @_exit_distinctly_on_crash
 @typed_errors

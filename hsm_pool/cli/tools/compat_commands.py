@@ -54,7 +54,7 @@ def clear(**options: Any) -> None:
         missing = pool.clear_compat_findings()
     if missing:
         fail(f"some findings may remain: {_no_response(missing)}", "mhsm status", UNREACHABLE)
-    report({"cleared": True}, as_json=options["as_json"], text="cleared the findings", next_steps="")
+    report({"cleared": True}, as_json=options["as_json"], text="cleared the findings")
 
 
 def _no_response(partitions: Sequence[int]) -> str:

@@ -14,10 +14,8 @@ from hsm_pool.limits import KEYS_MAX
 from hsm_pool.node.etcd import etcd_binary
 
 _json = click.option("--json", "as_json", is_flag=True, help="Print the last line only: one JSON object.")
-_seed = click.option("--seed", type=int, default=None, help="Random seed, to reproduce a run.")
-_keep = click.option(
-    "--keep", type=click.Path(path_type=Path), default=None, help="A new directory to keep everything in."
-)
+_seed = click.option("--seed", type=int, help="Random seed, to reproduce a run.")
+_keep = click.option("--keep", type=click.Path(path_type=Path), help="A new directory to keep everything in.")
 
 
 @click.command()

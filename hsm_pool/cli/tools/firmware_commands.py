@@ -91,7 +91,6 @@ def new_repository(output: Path, keys_output: Path, as_json: bool) -> None:
 @click.option(
     "--sources",
     type=_DIRECTORY,
-    default=None,
     help="A checkout, or a directory of the packages; the installed distribution by default.",
 )
 @click.option("--output", type=NEW_FILE, required=True, help="The image file to create.")
@@ -254,7 +253,7 @@ def list_images(repository: Path, as_json: bool) -> None:
     ends = _expiry_times(repo)
     lines = lines or ["no image yet"]
     lines += [f"{role}: until {end}" for role, end in ends.items()]
-    report({"images": rows, "ends": ends}, as_json=as_json, text=lines, next_steps="")
+    report({"images": rows, "ends": ends}, as_json=as_json, text=lines)
 
 
 def _measurement_lines(measurement: bytes) -> list[str]:

@@ -119,7 +119,7 @@ def pin(client: str, data_dir: Path, as_json: bool) -> None:
     connection = load_running(data_dir)
     home, client = Path(connection.data_directory), _client(connection, client)
     found = (pins.pin_of(home, client) or pins.create(home, client)).reveal().decode()
-    report({"client": client, "pin": found}, as_json=as_json, text=found, next_steps="")
+    report({"client": client, "pin": found}, as_json=as_json, text=found)
 
 
 @pkcs11_group.command("setup")

@@ -44,11 +44,9 @@ _CHANGES = ("content_type", "not_before", "expires", "tags")
 def _attribute_options(function: F) -> F:
     for option in (
         tag_option,
-        click.option(
-            "--not-before", type=TIME, metavar="TIME", default=None, help="UTC; informational only."
-        ),
-        click.option("--expires", type=TIME, metavar="TIME", default=None, help="UTC; informational only."),
-        click.option("--content-type", default=None, help="Type of the value, e.g. text/plain."),
+        click.option("--not-before", type=TIME, metavar="TIME", help="UTC; informational only."),
+        click.option("--expires", type=TIME, metavar="TIME", help="UTC; informational only."),
+        click.option("--content-type", help="Type of the value, e.g. text/plain."),
     ):
         function = option(function)
     return function
@@ -65,12 +63,11 @@ def secret_group() -> None:
 
 @secret_group.command("set")
 @click.argument("name")
-@click.option("--value", default=None, help="The value. It is visible in the process list: prefer --file.")
+@click.option("--value", help="The value. It is visible in the process list: prefer --file.")
 @click.option(
     "--file",
     "file",
     type=click.Path(exists=True, dir_okay=False, allow_dash=True, path_type=Path),
-    default=None,
     help="Text file, or - for standard input. The trailing newline of a single line is removed.",
 )
 @click.option("--disabled", is_flag=True)
@@ -99,7 +96,7 @@ def set_(name: str, vault: str, value: str | None, file: Path | None, **options:
 @secret_group.command("get")
 @click.argument("name")
 @version_option
-@click.option("--output", type=NEW_FILE, default=None, help="New file for the value.")
+@click.option("--output", type=NEW_FILE, help="New file for the value.")
 @in_vault
 def get(name: str, vault: str, version: str, output: Path | None, **common: Any) -> None:
     """Print the value of a secret.

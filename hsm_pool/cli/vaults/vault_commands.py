@@ -50,7 +50,6 @@ def vault_group() -> None:
 @click.option(
     "--sku",
     type=click.Choice(["standard", "premium"]),
-    default=None,
     help="Azure's pricing tier. HSM keys in a standard vault break a rule (mhsm help compatibility).",
 )
 @request_id_option
@@ -90,7 +89,7 @@ def list_(deleted: bool, **common: Any) -> None:
         found = list(pool.list_vaults(deleted))
     documents = [_document(entry, common) for entry in found]
     if common["as_json"]:
-        report({"vaults": documents}, as_json=True, text="", next_steps="")
+        report({"vaults": documents}, as_json=True, text="")
         return
     if not found:
         report({}, as_json=False, text="no vaults", next_steps="mhsm vault create NAME")

@@ -85,7 +85,7 @@ def _exit_code(command: Sequence[str]) -> int:
     try:
         code = subprocess.run(command, check=False).returncode
     except FileNotFoundError as missing:
-        fail(f"{missing.filename} is not installed", "")
+        fail(f"{missing.filename} is not installed")
     return code if code >= 0 else 128 - code
 
 
