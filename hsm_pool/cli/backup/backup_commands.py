@@ -110,13 +110,9 @@ def _fail_if_restoring(pool: Pool, location: str) -> None:
     """After an interruption, fail with instructions on how to continue if a restore is in progress."""
     state = restore_progress.active_restore(pool, range(PARTITIONS))
     if state is not None:
-        failure = Failure(
-            f"interrupted: {restore_progress.status_line(state)}",
-            restore_progress.next_steps(state, location),
-            INTERRUPTED,
-        )
-        failure.definite = False
-        raise failure from None
+        message = f"interrupted: {restore_progress.status_line(state)}"
+        next_steps = restore_progress.next_steps(state, location)
+        raise Failure(message, next_steps, INTERRUPTED, definite=False) from None
 
 
 @backup_group.command("restore-key")

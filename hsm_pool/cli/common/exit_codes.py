@@ -24,26 +24,35 @@ NO_VERDICT = 8
 
 
 class Failure(click.ClickException):
-    """A failed command: what happened and what to do next."""
+    """A failed command: what happened and what to do next.
 
-    reason = ""
-    """The pool's error reason, as gRPC clients get it; "" for an error detected locally."""
-    definite = True
-    """Whether it is certain that nothing was changed."""
+    Attributes:
+        reason: The pool's error reason, as gRPC clients get it; "" for an error detected locally.
+        definite: Whether it is certain that nothing was changed.
+    """
+
     retry_seconds: float | None = None
     """The retry delay that the pool requested, if any."""
 
-    def __init__(self, message: str, next_steps: str = "", exit_code: int = FAILED) -> None:
+    def __init__(
+        self,
+        message: str,
+        next_steps: str = "",
+        exit_code: int = FAILED,
+        *,
+        reason: str = "",
+        definite: bool = True,
+    ) -> None:
         super().__init__(message)
+        self.reason, self.definite = reason, definite
         self.next_steps = with_pool_options(next_steps)  # needs the command's click context
         # click reads it from the instance, although it declares it for the class
         self.exit_code = exit_code  # type: ignore[misc]
 
     def with_message(self, message: str) -> Failure:
         """Return the same failure with another message."""
-        failure = Failure(message, "", self.exit_code)
-        failure.next_steps, failure.reason = self.next_steps, self.reason
-        failure.definite, failure.retry_seconds = self.definite, self.retry_seconds
+        failure = Failure(message, "", self.exit_code, reason=self.reason, definite=self.definite)
+        failure.next_steps, failure.retry_seconds = self.next_steps, self.retry_seconds
         return failure
 
     def show(self, file: Any = None) -> None:  # noqa: ARG002
@@ -54,6 +63,4 @@ class Failure(click.ClickException):
 
 def fail(message: str, next_steps: str = "", exit_code: int = FAILED, *, reason: str = "") -> NoReturn:
     """Fail the command with a message. ``--json`` prints ``reason``, so that scripts can branch on it."""
-    failure = Failure(message, next_steps, exit_code)
-    failure.reason = reason
-    raise failure
+    raise Failure(message, next_steps, exit_code, reason=reason)

@@ -24,10 +24,10 @@ def errors_for_file(path: Path, next_steps: str = "") -> Iterator[None]:
     try:
         yield
     except (SecurityDomainError, InvalidField) as error:
-        refused = failure_of(error)
-        failure = Failure(f"{path}: {refused.message}", refused.next_steps or next_steps, refused.exit_code)
-        failure.reason = refused.reason
-        raise failure from None
+        cause = failure_of(error)
+        raise Failure(
+            f"{path}: {cause.message}", cause.next_steps or next_steps, cause.exit_code, reason=cause.reason
+        ) from None
 
 
 def read_bounded(path: Path, bytes_max: int) -> bytes:

@@ -33,14 +33,6 @@ def failure_of(error: Exception, request_id: str | None = None, key: str = "NAME
     return failures.failure_of(error, request_id, key)
 
 
-def _change_interrupted(request_id: str) -> Failure:
-    """Return the failure for an interrupted mutation, which is safe to retry only with ``request_id``."""
-    next_steps = f"retry with --request-id {request_id}"
-    failure = Failure("interrupted: the request may still have taken effect", next_steps, INTERRUPTED)
-    failure.definite = False
-    return failure
-
-
 def typed_errors(function: F) -> F:
     """Map the errors of a command to exit codes."""
 
@@ -55,7 +47,9 @@ def typed_errors(function: F) -> F:
         except KeyboardInterrupt:
             if not options.get("request_id"):
                 raise
-            raise _change_interrupted(options["request_id"]) from None
+            message = "interrupted: the request may still have taken effect"
+            retry = f"retry with --request-id {options['request_id']}"
+            raise Failure(message, retry, INTERRUPTED, definite=False) from None
 
     return guarded  # type: ignore[return-value]
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import click
 
-from hsm_pool.cli.common.exit_codes import Failure, fail
+from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.files import write_new
 from hsm_pool.cli.common.options import data_directory_option, json_option
 from hsm_pool.cli.common.output import report
@@ -95,9 +95,7 @@ def _require_vault(connection: Connection, vault: str) -> None:
         with Pool(connection, "administrator", timeout_seconds=_CHECK_SECONDS) as pool:
             found = pool.get_vault(vault)
     except VaultNotFound as error:
-        failure = Failure(error.message, f"mhsm vault list\nmhsm vault create {vault}\n{otherwise}")
-        failure.reason = error.reason
-        raise failure from None
+        fail(error.message, f"mhsm vault list\nmhsm vault create {vault}\n{otherwise}", reason=error.reason)
     except InvalidField:
         raise
     except (MHSMError, NoClient) as error:

@@ -10,22 +10,18 @@ from hsm_pool.tools.interruption import interruptible
 
 
 @contextmanager
-def report_interruption(partition: int, repeat: str = "") -> Iterator[None]:
+def report_interruption(partition: int, retry_hint: str = "") -> Iterator[None]:
     """On interruption, report that a ceremony may be in progress and how to cancel it.
 
     Args:
         partition: The partition that runs the ceremony.
-        repeat: A hint on how to get the missed response, if that is possible.
+        retry_hint: A hint on how to get the missed response, if that is possible.
     """
     with interruptible():
         try:
             yield
         except KeyboardInterrupt:
             cancel = f"mhsm security-domain cancel --partition {partition}"
-            failure = Failure(
-                f"interrupted: a ceremony may be in progress at partition {partition}",
-                "\n".join(filter(None, ("mhsm security-domain status", cancel, repeat))),
-                INTERRUPTED,
-            )
-            failure.definite = False
-            raise failure from None
+            message = f"interrupted: a ceremony may be in progress at partition {partition}"
+            next_steps = f"mhsm security-domain status\n{cancel}\n{retry_hint}"
+            raise Failure(message, next_steps, INTERRUPTED, definite=False) from None

@@ -123,8 +123,7 @@ def _write(
             except MHSMError as error:
                 failure = failure_of(error, request_id, entry.name)
             except KeyboardInterrupt:
-                failure = Failure("interrupted", "", INTERRUPTED)
-                failure.definite = False
+                failure = Failure("interrupted", "", INTERRUPTED, definite=False)
             else:
                 continue
             raise _with_progress(failure, source, entries, len(versions), request_id)
