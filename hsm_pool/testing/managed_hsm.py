@@ -25,10 +25,8 @@ if TYPE_CHECKING:
 
     from hsm_pool.tools.chaos.result import FaultRecord
 
-_PARTITIONS: Final = 3
 _COMMAND_SECONDS: Final = 300
 _HEALED_SECONDS: Final = 60.0
-_POLL_SECONDS: Final = 0.1
 
 
 class PoolNotStarted(Exception):

@@ -151,7 +151,7 @@ def test_a_hint_repeats_the_options_of_up(tmp_path: Path, monkeypatch: pytest.Mo
     assert not os.path.lexists(at)
 
 
-def test_status_watch_flushes_each_update_to_a_pipe(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_status_watch_flushes_each_update_to_a_pipe(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     pipe = io.BytesIO()
     looks: list[int] = []
 
@@ -166,7 +166,7 @@ def test_status_watch_flushes_each_update_to_a_pipe(monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(status_command.sys, "stdout", io.TextIOWrapper(pipe))
     nothing: Any = None
     with pytest.raises(KeyboardInterrupt):
-        status_command._watch(nothing, nothing)
+        status_command._watch(nothing, nothing, tmp_path)
     assert looks[0] > 0
     assert looks[1] == 2 * looks[0]
 

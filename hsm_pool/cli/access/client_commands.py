@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 
 import click
@@ -13,10 +12,9 @@ from hsm_pool.cli.common.options import data_directory_option, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.client.data_directory import pool_settings
+from hsm_pool.client.development_client import PRINCIPAL_NAME
 from hsm_pool.node.provisioning import client_renewal
 from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
-
-_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]{0,63}")
 
 
 @click.group("client")
@@ -31,8 +29,7 @@ def client_group() -> None:
 @typed_errors
 def create(name: str, data_dir: Path, as_json: bool) -> None:
     """Create a certificate for client/NAME, valid for 825 days. The client has no roles yet."""
-    if not _NAME.fullmatch(name):
-        fail("a client's name must have 1-64 characters of 0-9 a-z A-Z and hyphen")
+    _check_name(name)
     if not (data_dir / "pool.json").is_file():
         fail(f"{data_dir} is not a pool's data directory", "mhsm up")
     pool_id = pool_settings(data_dir)["pool_id"]
@@ -70,8 +67,8 @@ def renew(name: str | None, everyone: bool, data_dir: Path, as_json: bool) -> No
     """
     if everyone == (name is not None):
         raise click.UsageError("give either NAME or --all")
-    if name is not None and not _NAME.fullmatch(name):
-        fail("a client's name must have 1-64 characters of 0-9 a-z A-Z and hyphen")
+    if name is not None:
+        _check_name(name)
     if not (data_dir / "pool.json").is_file():
         fail(f"{data_dir} is not a pool's data directory", "use --data-dir to select the pool")
     try:
@@ -99,3 +96,8 @@ def renew(name: str | None, everyone: bool, data_dir: Path, as_json: bool) -> No
             for entry in renewals
         ],
     )
+
+
+def _check_name(name: str) -> None:
+    if not PRINCIPAL_NAME.fullmatch(name):
+        fail("a client's name must have 1-64 characters of 0-9 a-z A-Z and hyphen")

@@ -30,9 +30,7 @@ def token(name: str, groups: tuple[str, ...], output: Path, data_dir: Path, as_j
     except NoIssuer as error:
         fail(str(error), "mhsm status", UNREACHABLE)
     write_new(output, issued["access_token"].encode())
-    assignee = [issued["oid"], *issued["groups"]][
-        -1
-    ]  # if groups were named, suggest assigning the role to one
+    assignee = issued["groups"][-1] if issued["groups"] else issued["oid"]
     report(
         {
             "principal_id": issued["oid"],

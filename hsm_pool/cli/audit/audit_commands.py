@@ -144,9 +144,7 @@ def query(limit: int, partition: int | None, result_type: str | None, **options:
 def export(output: Path, **common: Any) -> None:
     """Export the logs and checkpoints of all partitions to a directory, for mhsm audit verify."""
     refuse_existing(output)
-    with connect(common, client="administrator") as pool, _progress("export", common) as shown:
-        pool_root = root_file(Path(pool.connection.data_directory))
-        partitions = audit_calls.export_pool(pool, output, pool_root, shown)
+    partitions = _export(output, "export", common)
     size_bytes = sum(path.stat().st_size for path in output.rglob("*") if path.is_file())
     report(
         {"output": str(output), "partitions": partitions, "bytes": size_bytes},
@@ -154,6 +152,11 @@ def export(output: Path, **common: Any) -> None:
         text=f"the logs of {len(partitions)} partitions are in {output} ({size_bytes:,} bytes)",
         next_steps=f"mhsm audit verify {output}",
     )
+
+
+def _export(output: Path, label: str, common: dict[str, Any]) -> list[int]:
+    with connect(common, client="administrator") as pool, _progress(label, common) as shown:
+        return audit_calls.export_pool(pool, output, root_file(Path(pool.connection.data_directory)), shown)
 
 
 @audit_group.command("verify")
@@ -194,9 +197,7 @@ def verify(
     else:
         with tempfile.TemporaryDirectory(prefix="mhsm-audit-") as scratch:
             output = Path(scratch) / "export"
-            with connect(common, client="administrator") as pool, _progress("read", common) as shown:
-                pool_root = root_file(Path(pool.connection.data_directory))
-                audit_calls.export_pool(pool, output, pool_root, shown)
+            _export(output, "read", common)
             result = _verify(output, checkpoints, owner_root, known_lost, common)
     newer = sorted(result.beyond & {path.name for path in anchors}) if directory else []
     _report(result, known_lost, common, newer)

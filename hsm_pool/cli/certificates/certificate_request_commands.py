@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import textwrap
 from pathlib import Path
 from typing import Any
 
@@ -46,8 +47,7 @@ def request(name: str, vault: str, output: Path | None, **common: Any) -> None:
 
 
 def _pem(request_der: bytes) -> str:
-    lines = base64.encodebytes(request_der).decode().replace("\n", "")
-    body = "\n".join(lines[at : at + 64] for at in range(0, len(lines), 64))
+    body = textwrap.fill(base64.b64encode(request_der).decode(), 64)
     return f"-----BEGIN CERTIFICATE REQUEST-----\n{body}\n-----END CERTIFICATE REQUEST-----\n"
 
 

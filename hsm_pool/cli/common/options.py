@@ -23,31 +23,20 @@ EXISTING_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 NEW_FILE = click.Path(path_type=Path)
 """An output file. The command checks that it does not exist, with ``files.refuse_existing``."""
 
-
-def request_id_option(function: F) -> F:
-    """Add --request-id. The default is generated here, so that a failure message can include it."""
-    return click.option(
-        "--request-id",
-        default=lambda: str(uuid.uuid4()),
-        help="Idempotency key, to retry a request whose outcome is unknown.",
-    )(function)
-
-
-def data_directory_option(function: F) -> F:
-    """Add --data-dir."""
-    return click.option(
-        "--data-dir",
-        type=click.Path(path_type=Path),
-        default=default_data_directory,
-        envvar="MHSM_DATA_DIR",
-        show_envvar=True,
-        help="Data directory of the pool.",
-    )(function)
-
-
-def json_option(function: F) -> F:
-    """Add --json."""
-    return click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")(function)
+request_id_option = click.option(
+    "--request-id",
+    default=lambda: str(uuid.uuid4()),  # generated here, so that a failure message can include it
+    help="Idempotency key, to retry a request whose outcome is unknown.",
+)
+data_directory_option = click.option(
+    "--data-dir",
+    type=click.Path(path_type=Path),
+    default=default_data_directory,
+    envvar="MHSM_DATA_DIR",
+    show_envvar=True,
+    help="Data directory of the pool.",
+)
+json_option = click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 
 
 def common_options(function: F) -> F:

@@ -121,7 +121,7 @@ def _adds_zeros(algorithm: str) -> bool:
 @crypto.command()
 @click.argument("name")
 @_algorithm_option(KeyOperation.SIGN)
-@click.option("--file", "file", type=EXISTING_FILE, required=True)
+@click.option("--file", type=EXISTING_FILE, required=True)
 @click.option("--output", type=NEW_FILE, required=True)
 @click.option("--der", is_flag=True, help="EC: write DER instead of r || s, as openssl needs it.")
 @using_keys
@@ -151,7 +151,7 @@ def sign(name: str, algorithm: str, file: Path, output: Path, der: bool, **commo
 @crypto.command()
 @click.argument("name")
 @_algorithm_option(KeyOperation.VERIFY)
-@click.option("--file", "file", type=EXISTING_FILE, required=True)
+@click.option("--file", type=EXISTING_FILE, required=True)
 @click.option("--signature", type=EXISTING_FILE, required=True)
 @click.option("--der", is_flag=True, help="EC: the signature is DER, not r || s.")
 @using_keys
@@ -172,7 +172,7 @@ def verify(name: str, algorithm: str, file: Path, signature: Path, der: bool, **
 @crypto.command()
 @click.argument("name")
 @_algorithm_option(KeyOperation.ENCRYPT)
-@click.option("--file", "file", type=EXISTING_FILE, required=True, help="At most 64 KiB.")
+@click.option("--file", type=EXISTING_FILE, required=True, help="At most 64 KiB.")
 @click.option("--output", type=NEW_FILE, required=True)
 @using_keys
 def encrypt(name: str, algorithm: str, file: Path, output: Path, **common: Any) -> None:
@@ -200,7 +200,7 @@ def encrypt(name: str, algorithm: str, file: Path, output: Path, **common: Any) 
 
 
 @crypto.command()
-@click.option("--file", "file", type=EXISTING_FILE, required=True, help="A file written by encrypt.")
+@click.option("--file", type=EXISTING_FILE, required=True, help="A file written by encrypt.")
 @click.option("--output", type=NEW_FILE, required=True)
 @as_application
 def decrypt(file: Path, output: Path, **common: Any) -> None:
@@ -227,7 +227,7 @@ def decrypt(file: Path, output: Path, **common: Any) -> None:
 @crypto.command()
 @click.argument("name")
 @_algorithm_option(KeyOperation.WRAP_KEY)
-@click.option("--file", "file", type=EXISTING_FILE, required=True, help="The raw key to wrap.")
+@click.option("--file", type=EXISTING_FILE, required=True, help="The raw key to wrap.")
 @click.option("--output", type=NEW_FILE, required=True)
 @using_keys
 def wrap(name: str, algorithm: str, file: Path, output: Path, **common: Any) -> None:
@@ -249,7 +249,7 @@ def wrap(name: str, algorithm: str, file: Path, output: Path, **common: Any) -> 
 @crypto.command()
 @click.argument("name")
 @_algorithm_option(KeyOperation.UNWRAP_KEY)
-@click.option("--file", "file", type=EXISTING_FILE, required=True)
+@click.option("--file", type=EXISTING_FILE, required=True)
 @click.option("--output", type=NEW_FILE, required=True)
 @using_keys
 def unwrap(name: str, algorithm: str, file: Path, output: Path, **common: Any) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from hsm_pool.cli.common.any_case import AnyCase
-from hsm_pool.cli.common.attribute_options import TIME, tags_of, utc
+from hsm_pool.cli.common.attribute_options import TIME, utc
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, read_bounded, read_utf8
@@ -34,7 +34,7 @@ from hsm_pool.cli.keys.release_policy_options import (
     release_policy_of,
     release_policy_options,
 )
-from hsm_pool.cli.vaults.vault_objects import using_keys
+from hsm_pool.cli.vaults.vault_objects import tag_option, using_keys
 from hsm_pool.client import key_material
 from hsm_pool.common.algorithms import AKP_SIZES_BITS, ALGORITHMS, RSA_EXPONENT, RSA_EXPONENTS
 from hsm_pool.common.key_kinds import Curve, KeyType
@@ -57,7 +57,7 @@ _CHANGES = (
 
 def _attribute_options(function: Any) -> Any:
     for option in (
-        click.option("--tag", "tags", multiple=True, callback=tags_of, help="NAME=VALUE; repeatable."),
+        tag_option,
         click.option("--not-before", type=TIME, metavar="TIME", help="UTC, e.g. 2030-01-31T00:00:00Z."),
         click.option("--expires", type=TIME, metavar="TIME", help="UTC."),
         click.option(
@@ -194,7 +194,6 @@ def _material(file: Path, encoding: str | None, options: dict[str, Any]) -> dict
 @click.argument("name")
 @click.option(
     "--file",
-    "file",
     type=EXISTING_FILE,
     help="PEM, DER, OpenSSH or JWK for RSA and EC; 16, 24 or 32 bytes, raw, hex or base64, or JWK, for oct.",
 )
@@ -304,7 +303,7 @@ def update(name: str, enabled: bool | None, **options: Any) -> None:
 @click.argument("name")
 @request_id_option
 @using_keys
-def delete(name: str, request_id: str | None, **common: Any) -> None:
+def delete(name: str, request_id: str, **common: Any) -> None:
     """Soft-delete a key with all its versions."""
     with connect(common) as pool:
         deleted = pool.delete_key(resource(name, common["vault"]), request_id)
@@ -340,7 +339,7 @@ def list_deleted(**common: Any) -> None:
 @click.argument("name")
 @request_id_option
 @using_keys
-def recover(name: str, request_id: str | None, **common: Any) -> None:
+def recover(name: str, request_id: str, **common: Any) -> None:
     """Recover a soft-deleted key."""
     with connect(common) as pool:
         recovered = pool.recover_deleted_key(resource(name, common["vault"]), request_id)
@@ -352,7 +351,7 @@ def recover(name: str, request_id: str | None, **common: Any) -> None:
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @request_id_option
 @using_keys
-def purge(name: str, yes: bool, request_id: str | None, **common: Any) -> None:
+def purge(name: str, yes: bool, request_id: str, **common: Any) -> None:
     """Permanently delete a soft-deleted key."""
     prompt = "type the key's name to destroy it permanently"
     if not yes:

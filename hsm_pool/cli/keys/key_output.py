@@ -57,18 +57,14 @@ def _state(attributes: keys_pb2.KeyAttributes) -> str:
     """Return a key version's state by the local clock: enabled, disabled, not valid yet or expired."""
     if not attributes.enabled:
         return "disabled"
-    if attributes.HasField("not_before") and _now() < attributes.not_before.ToDatetime(UTC):
+    if attributes.HasField("not_before") and datetime.now(UTC) < attributes.not_before.ToDatetime(UTC):
         return "not valid yet"
     return "expired" if has_expired(attributes) else "enabled"
 
 
 def has_expired(attributes: keys_pb2.KeyAttributes) -> bool:
     """Return whether a key version has expired, by this machine's clock."""
-    return attributes.HasField("expires") and attributes.expires.ToDatetime(UTC) <= _now()
-
-
-def _now() -> datetime:
-    return datetime.now(UTC)
+    return attributes.HasField("expires") and attributes.expires.ToDatetime(UTC) <= datetime.now(UTC)
 
 
 def show_key(found: keys_pb2.Key, options: dict[str, Any], text: str, next_steps: str) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -14,17 +15,13 @@ from hsm_pool.limits import RELEASE_POLICY_BYTES_MAX
 if TYPE_CHECKING:
     from mhsm.keys.v1 import keys_pb2
 
-F = TypeVar("F")
+F = TypeVar("F", bound=Callable[..., Any])
 
-
-def exportable_option(function: F) -> F:
-    """Add --exportable."""
-    option = click.option(
-        "--exportable",
-        is_flag=True,
-        help="Allow key release. Needs a release policy and cannot be changed later.",
-    )
-    return option(function)  # type: ignore[type-var]
+exportable_option = click.option(
+    "--exportable",
+    is_flag=True,
+    help="Allow key release. Needs a release policy and cannot be changed later.",
+)
 
 
 def release_policy_options(function: F) -> F:
@@ -33,7 +30,7 @@ def release_policy_options(function: F) -> F:
         click.option("--immutable", is_flag=True, help="The release policy can never be replaced."),
         click.option("--release-policy", type=EXISTING_FILE, help="JSON file with the key's release policy."),
     ):
-        function = option(function)  # type: ignore[type-var]
+        function = option(function)
     return function
 
 

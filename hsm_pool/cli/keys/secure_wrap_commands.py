@@ -47,7 +47,7 @@ def secure_wrap(name: str, algorithm: str, output: Path, **common: Any) -> None:
 @click.command("secure-unwrap")
 @click.argument("name")
 @_algorithm_option
-@click.option("--file", "file", type=EXISTING_FILE, required=True, help="A file written by secure-wrap.")
+@click.option("--file", type=EXISTING_FILE, required=True, help="A file written by secure-wrap.")
 @click.option(
     "--attestation-token", type=EXISTING_FILE, required=True, help="JWT of an attestation authority."
 )

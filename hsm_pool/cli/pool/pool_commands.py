@@ -9,7 +9,7 @@ from pathlib import Path
 
 import click
 
-from hsm_pool.cli.common.exit_codes import FAILED, UNREACHABLE, fail
+from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
 from hsm_pool.cli.common.options import data_directory_option, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.suggestions import given_data_directory
@@ -97,7 +97,7 @@ def kill(partition: int, what: str, signal_name: str, data_dir: Path, as_json: b
             f"partition {partition} runs on {entry.endpoint.rpartition(':')[0]}", "run the same command there"
         )
     if not sent:
-        fail(f"no process of partition {partition} is running", "mhsm status", FAILED)
+        fail(f"no process of partition {partition} is running", "mhsm status")
     report(
         {"partition": partition, "signal": signal_name, "process_ids": sent},
         as_json=as_json,

@@ -15,10 +15,9 @@ from hsm_pool.cli.pool import strict_options
 from hsm_pool.cli.pool.setup_command import find_or_fetch_etcd
 from hsm_pool.client.command_failures import ETCD_UNUSABLE
 from hsm_pool.common.settings import AttestationAuthority, TraceSettings, check_external_key_manager
-from hsm_pool.limits import (
-    ATTESTATION_AUTHORITIES_MAX,
-)
+from hsm_pool.limits import ATTESTATION_AUTHORITIES_MAX
 from hsm_pool.node.etcd import etcd_binary
+from hsm_pool.node.supervision.process_facts import supervisor_process_id
 
 if TYPE_CHECKING:
     from hsm_pool.node.provisioning import layout
@@ -33,7 +32,7 @@ def new_pool(options: dict[str, Any], explicit: set[str]) -> layout.NewPool:
 
     chosen = {name: value for name, value in options.items() if name in explicit}
     readers: dict[str, Callable[[Any], Any]] = {
-        "external_store": _external,
+        "external_store": _external_store,
         "tokens": _token_issuer,
         "administrators": lambda object_ids: tuple(map(str, object_ids)),
         "traces": _traces,
@@ -60,7 +59,16 @@ def usable_etcd(configured: str | None) -> str:
     return binary
 
 
-def _external(path: Path | None) -> layout.ExternalStore | None:
+def require_stopped(directory: Path, changed: str = "settings") -> None:
+    """Exit if the pool is running, because it would not notice the change."""
+    if supervisor_process_id(directory) is not None:
+        fail(
+            f"the pool is running: new {changed} apply from its next start",
+            "mhsm down\nthe same command again",
+        )
+
+
+def _external_store(path: Path | None) -> layout.ExternalStore | None:
     if path is None:
         return None
     from hsm_pool.node.provisioning import external_store

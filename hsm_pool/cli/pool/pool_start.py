@@ -203,7 +203,9 @@ class PoolStart:
     def _await_ports(self) -> None:
         endpoints = ports.endpoints_in(self._directory)
         if foreign := ports.first_foreign(endpoints):
-            raise NotStarted(*start_failures.explain_foreign_address(foreign))
+            raise NotStarted(
+                f"{foreign} is not an address of this machine", "each machine has a data directory of its own"
+            )
         rest_port = ports.rest_port(self._directory)
         if rest_port:
             endpoints.append(f"127.0.0.1:{rest_port}")

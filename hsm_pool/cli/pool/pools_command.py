@@ -19,7 +19,6 @@ from hsm_pool.node.supervision import partition_states
 from hsm_pool.node.supervision.process_facts import supervisor_process_id
 
 _SUPERVISOR = b"hsm_pool.node.supervisor"
-_UNKNOWN = "UNKNOWN"
 
 
 @click.command()
@@ -42,7 +41,7 @@ def pools(as_json: bool) -> None:
     rows = [
         (
             _printable(pool["data_directory"]),
-            " ".join(dict.fromkeys(pool["states"])).lower() or _UNKNOWN.lower(),
+            " ".join(dict.fromkeys(pool["states"])).lower() or "unknown",
             {True: "attended", False: "unattended", None: "-"}[pool["attended"]],
             pool["since"],
             pool["pool_id"] or "-",

@@ -23,7 +23,7 @@ _LOGS = 5
 _SERIOUS = frozenset({"error", "critical", "fatal", "panic"})
 _DETAILS = ("endpoint", "error", "reason", "kind")
 """Log fields that add detail to an error."""
-_PROCESSES = {
+PROCESSES = {
     "store_member": ("store member", "store"),
     "partition": ("process", "partition"),
     "node_agent": ("node agent", "node-agent-{index}"),
@@ -56,11 +56,6 @@ def explain_port_in_use(port: TakenPort, *, is_rest_port: bool = False) -> tuple
     )
 
 
-def explain_foreign_address(host: str) -> tuple[str, str]:
-    """Return the message and hint for a data directory that belongs to another machine."""
-    return f"{host} is not an address of this machine", "each machine has a data directory of its own"
-
-
 def explain_lost_pool(connection: Connection) -> str | None:
     """Return an error message if a majority of etcd members lost their data (unrecoverable), else None."""
     lost = [str(entry.index) for entry in connection.partitions if entry.store_disk_lost]
@@ -71,7 +66,7 @@ def explain_lost_pool(connection: Connection) -> str | None:
 
 def process_failure(connection: Connection) -> str | None:
     """Return why one of the pool's processes keeps exiting, or None if none does."""
-    for name, (what, log) in _PROCESSES.items():
+    for name, (what, log) in PROCESSES.items():
         for entry in connection.partitions:
             if entry.failures.get(name, 0) >= _FAILURES_MIN:
                 file = Path(entry.log_directory) / f"{log.format(index=entry.index)}.log"

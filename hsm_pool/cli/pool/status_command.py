@@ -57,12 +57,6 @@ The pool rejects a replacement that would leave fewer serving (guarantee G5, bli
 """
 _FAILURES_SHOWN = 2
 """Consecutive exits before a process is reported. A single one may be a deliberate kill."""
-_PROCESSES = {
-    "node_agent": ("its node agent", "node-agent-{index}"),
-    "partition": ("its process", "partition"),
-    "store_member": ("its store member", "store"),
-}
-"""Display name and log name of each process."""
 _RESPONSE_FIELDS = (
     "lease_remaining_ms",
     "applied_sequence",
@@ -161,17 +155,17 @@ def status(context: click.Context, watch: bool, data_dir: Path, as_json: bool) -
     context.exit(code)
 
 
-def _reload(connection: Connection, data_dir: Path | None) -> Connection:
+def _reload(connection: Connection, data_dir: Path) -> Connection:
     """Reload the connection file, because restarted processes have new ids.
 
     If the file is missing because the pool is stopped or starting, the old connection is returned.
     """
     with suppress(NoConnection):
-        return load_connection(data_dir) if data_dir else connection
+        return load_connection(data_dir)
     return connection
 
 
-def _watch(pool: Pool, connection: Connection, data_dir: Path | None = None) -> NoReturn:
+def _watch(pool: Pool, connection: Connection, data_dir: Path) -> NoReturn:
     """Show the status until interrupted, redrawing on a terminal and appending tables otherwise."""
     console = _console()
     if not sys.stdout.isatty():
@@ -380,14 +374,14 @@ def _lines(row: dict[str, Any]) -> Iterator[str]:
 
 def crash_loop_lines(row: dict[str, Any]) -> Iterator[str]:
     """Yield a message, with the log's path, for each process of a partition that keeps exiting."""
-    for name, (what, log) in _PROCESSES.items():
+    for name, (what, log) in reversed(start_failures.PROCESSES.items()):
         failures = row["failures"].get(name, 0)
         if failures >= _FAILURES_SHOWN:
             index = row["index"]
             logs = f"nodes/{index}/logs/{log.format(index=index)}.log and those before it"
             # The count goes back to zero when a process has run for a while.
             now = ", and runs at the moment" if row["process_ids"].get(name) else ""
-            yield f"{what} does not stay up: ended {failures} times in a row{now}; " + logs
+            yield f"its {what} does not stay up: ended {failures} times in a row{now}; {logs}"
 
 
 def repair_commands(rows: list[dict[str, Any]]) -> Iterator[str]:
@@ -418,23 +412,26 @@ def annotate_activation(
                     row["reason"] = f"the security domain is downloaded; waits for {shares}"
 
 
-def _hardening(rows: list[dict[str, Any]]) -> Iterator[tuple[str, str]]:
-    """Yield (process names, their active hardening measures) for the status output.
+def _hardening_lines(rows: list[dict[str, Any]]) -> Iterator[str]:
+    """Yield the active hardening measures of the nodes' processes.
 
-    Partitions with the same measures share one entry, and so do node agents. The short-lived processes that
+    Partitions with the same measures share one line, and so do node agents. The short-lived processes that
     combine officers' shares during a ceremony come last.
     """
     for who, field in (("partition", "hardening"), ("node agent", "node_agent_hardening")):
         alike: dict[str, list[str]] = {}
         for row in rows:
             if row[field] is not None:
-                alike.setdefault(", ".join(row[field]) or "nothing", []).append(str(row["index"]))
+                alike.setdefault(_hardened_with(row[field]), []).append(str(row["index"]))
         for measures, indexes in alike.items():
-            yield f"{who} {', '.join(indexes)}", measures.replace("_", " ")
+            yield f"{who} {', '.join(indexes)}: {measures}"
     for row in rows:
-        if row.get("ceremony_child_hardening"):
-            measures = ", ".join(row["ceremony_child_hardening"])
-            yield f"ceremony child of partition {row['index']}", measures.replace("_", " ")
+        if child := row.get("ceremony_child_hardening"):
+            yield f"ceremony child of partition {row['index']}: {_hardened_with(child)}"
+
+
+def _hardened_with(measures: list[str]) -> str:
+    return f"hardened with {', '.join(measures).replace('_', ' ') or 'nothing'}"
 
 
 def _controller_hardening(connection: Connection) -> list[str] | None:
@@ -450,11 +447,6 @@ def _controller_hardening(connection: Connection) -> list[str] | None:
     return None
 
 
-def _hardening_lines(rows: list[dict[str, Any]]) -> Iterator[str]:
-    for who, hardening in _hardening(rows):
-        yield f"{who}: hardened with {hardening}"
-
-
 def _fabric_controller(connection: Connection) -> dict[str, Any]:
     return {
         "process_id": connection.fabric_controller["process_id"],
@@ -467,8 +459,7 @@ def _fabric_controller(connection: Connection) -> dict[str, Any]:
 def _controller_lines(controller: dict[str, Any]) -> Iterator[str]:
     """Yield the status lines of the fabric controller."""
     if controller["hardening"] is not None:
-        measures = ", ".join(controller["hardening"]).replace("_", " ") or "nothing"
-        yield f"fabric controller: hardened with {measures}"
+        yield f"fabric controller: {_hardened_with(controller['hardening'])}"
     bubblewrap = controller["bubblewrap"]
     sandbox = "under bubblewrap" if bubblewrap else f"no bubblewrap: {controller['bubblewrap_reason']}"
     yield f"fabric controller: {sandbox}"

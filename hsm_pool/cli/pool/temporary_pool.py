@@ -25,9 +25,7 @@ _CLEANUP: Final = (
 
 
 @contextmanager
-def temporary_pool(
-    name: str | None, seed_file: Path | None = None, options: Sequence[str] = ()
-) -> Iterator[Path]:
+def temporary_pool(name: str | None, seed_file: Path | None, options: Sequence[str]) -> Iterator[Path]:
     """Start a pool in a temporary directory, yield its data directory, then stop and remove it."""
     directory = Path(tempfile.mkdtemp(prefix="mhsm-run-"))
     cleanup = subprocess.Popen(

@@ -18,10 +18,10 @@ from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.input_files import read_token
 from hsm_pool.cli.common.options import EXISTING_FILE
 from hsm_pool.cli.pool import up_variables
+from hsm_pool.cli.pool.pool_settings import require_stopped
 from hsm_pool.client import development_client
 from hsm_pool.client.connection import load_connection
 from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.node.supervision.process_facts import supervisor_process_id
 
 F = TypeVar("F", bound=Callable[..., Any])
 _SECRET_VARIABLE: Final = "MHSM_CLIENT_SECRET"  # noqa: S105 - a name
@@ -87,9 +87,7 @@ def store_credentials(directory: Path, chosen: dict[str, str]) -> None:
         file = issuer / name
         if file.is_file() and file.read_text() == value:
             continue
-        if supervisor_process_id(directory) is not None:
-            advice = "mhsm down\nthe same command again"
-            fail("the pool is running: new credentials apply from its next start", advice)
+        require_stopped(directory, "credentials")
         write_atomically(file, value.encode())
 
 

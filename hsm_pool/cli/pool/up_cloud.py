@@ -14,10 +14,10 @@ from hsm_pool import limits
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.pool import cloud_options, start_failures
+from hsm_pool.cli.pool.pool_settings import require_stopped
 from hsm_pool.cloud import routes
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.node.provisioning import ports
-from hsm_pool.node.supervision.process_facts import supervisor_process_id
 
 F = TypeVar("F", bound=Callable[..., Any])
 OPTIONS: Final[tuple[str, ...]] = ("name", "listen", "proxy_port", "allowed_hosts", "managed_hsms_max")
@@ -105,10 +105,7 @@ def store_choices(directory: Path, chosen: dict[str, Any]) -> None:
             f"the gateway cannot forward to other hosts while it listens on {wanted.listen}",
             "mhsm up --allow-host none\nmhsm up --listen 127.0.0.1\nmhsm run --allow-host PATTERN -- COMMAND",
         )
-    if supervisor_process_id(directory) is not None:
-        fail(
-            "the pool is running: new settings apply from its next start", "mhsm down\nthe same command again"
-        )
+    require_stopped(directory)
     if wanted.name and cloud_settings.hosted_directory(directory, wanted.name).exists():
         fail(f"--name: another Managed HSM is named {wanted.name}", "choose another name")
     if wanted.proxy_port != stored.proxy_port:

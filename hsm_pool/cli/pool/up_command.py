@@ -28,14 +28,13 @@ from hsm_pool.cli.pool import (
     up_options,
     up_variables,
 )
-from hsm_pool.cli.pool.pool_settings import new_pool, usable_etcd
+from hsm_pool.cli.pool.pool_settings import new_pool, require_stopped, usable_etcd
 from hsm_pool.client import data_directory
 from hsm_pool.client.connection import load_connection
 from hsm_pool.common import starting
 from hsm_pool.errors import InvalidField
 from hsm_pool.identity import issuer_key_cache
 from hsm_pool.node.provisioning import ports
-from hsm_pool.node.supervision.process_facts import supervisor_process_id
 from hsm_pool.tools.interruption import interruptible
 
 if TYPE_CHECKING:
@@ -175,11 +174,7 @@ def _store_options(directory: Path, options: dict[str, Any], explicit: set[str])
         fail(str(fixed), "omit the option, or choose another --data-dir")
     if not files and not rest_port:
         return
-    if supervisor_process_id(directory) is not None:
-        fail(
-            "the pool is running: new settings apply from its next start",
-            "mhsm down\nthe same command again",
-        )
+    require_stopped(directory)
     stored_options.store(files)
     if rest_port:
         ports.set_rest_port(directory, rest_port)

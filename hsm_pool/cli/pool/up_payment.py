@@ -7,10 +7,10 @@ from typing import Any
 
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.pool import start_failures
+from hsm_pool.cli.pool.pool_settings import require_stopped
 from hsm_pool.client import data_directory
 from hsm_pool.common.settings import PaymentSettings
 from hsm_pool.node.provisioning import payment_settings, ports
-from hsm_pool.node.supervision.process_facts import supervisor_process_id
 
 
 def store_choices(directory: Path, given: dict[str, Any]) -> None:
@@ -27,10 +27,7 @@ def store_choices(directory: Path, given: dict[str, Any]) -> None:
         fail("the --payment-... options need --payment", "mhsm help payment")
     if chosen == current:
         return
-    if supervisor_process_id(directory) is not None:
-        fail(
-            "the pool is running: new settings apply from its next start", "mhsm down\nthe same command again"
-        )
+    require_stopped(directory)
     if chosen[0]:
         _check_ports(directory, chosen[0], current[0])
     payment_settings.store(directory, chosen)

@@ -6,7 +6,7 @@ import base64
 import re
 import tempfile
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -30,6 +30,7 @@ from security_domain.fingerprints import words
 
 F = TypeVar("F", bound=Callable[..., Any])
 _ROOT_NAME = re.compile(r"CN=pool ([0-9a-f]{8}) ")
+_ROOTS_HINT = "--platform-root and --owner-root"
 _DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
 
 
@@ -62,7 +63,7 @@ class Anchors:
     """The roots' pool id; only a prefix if the roots were given as files, and "" if unknown."""
     swapped: Verifier
     """A verifier with the two roots exchanged, used only to diagnose swapped options."""
-    firmware_versions: dict[bytes, int] = field(default_factory=dict)
+    firmware_versions: dict[bytes, int]
     """The firmware version of each code measurement that is signed in the given repository."""
 
     def verify(self, source: Path, evidence: evidence_pb2.Evidence, expected: Expected) -> Claims:
@@ -122,13 +123,12 @@ def load_roots(data_dir: Path, platform_root: Path | None, owner_root: Path | No
     )
     for file in files:
         if not file.is_file():
-            fail(f"{file} is missing: evidence cannot be verified", "--platform-root and --owner-root")
-    return TrustAnchors(*(load_certificate(file, "--platform-root and --owner-root") for file in files))
+            fail(f"{file} is missing: evidence cannot be verified", _ROOTS_HINT)
+    return TrustAnchors(*map(_load_root, files))
 
 
-def load_certificate(path: Path, next_steps: str) -> x509.Certificate:
-    """Read a CA certificate, or exit."""
-    with errors_for_file(path, next_steps):
+def _load_root(path: Path) -> x509.Certificate:
+    with errors_for_file(path, _ROOTS_HINT):
         return certificates.root(read_bounded(path, certificates.FILE_BYTES_MAX))
 
 
@@ -235,5 +235,5 @@ def _directory(data_dir: Path) -> Path:
         try:
             return Path(load_connection(data_dir).data_directory)
         except NoConnection as error:
-            fail(str(error), "--platform-root and --owner-root")
+            fail(str(error), _ROOTS_HINT)
     return data_dir

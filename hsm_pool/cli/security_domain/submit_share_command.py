@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import click
-from cryptography.hazmat.primitives.asymmetric import rsa
 
 from hsm_pool.cli.common.exit_codes import QUORUM, fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
@@ -147,7 +146,7 @@ def _make_submission(
     if azure_document.is_document(file):
         if certificate_file is None:
             raise click.UsageError("a file in Azure's format also requires --officer-certificate")
-        return _make_azure_submission(attempt, (domain_file, file), key_file, certificate_file, yes=yes)
+        return _make_azure_submission(attempt, domain_file, file, key_file, certificate_file, yes=yes)
     with errors_for_file(domain_file, _DOMAIN_FILE_HINT):
         domain = container.parse(file)
     if (domain.pool_id, domain.generation) != (attempt.pool_id, attempt.generation):
@@ -183,15 +182,14 @@ def _make_submission(
 
 
 def _make_azure_submission(
-    attempt: Attempt, document: tuple[Path, bytes], key_file: Path, certificate_file: Path, *, yes: bool
+    attempt: Attempt, path: Path, file: bytes, key_file: Path, certificate_file: Path, *, yes: bool
 ) -> bytes:
-    path, file = document
     with errors_for_file(path):
         parsed = azure_document.parse(file)
     certificate = certificates((certificate_file,))[0]
     officer = require_share(path, parsed, certificate_file, certificate)
     _confirm_purpose(attempt, attempt.new_officers, attempt.new_required, yes=yes)
-    key: rsa.RSAPrivateKey = private_key(key_file)
+    key = private_key(key_file)
     if officer.public_key.public_numbers() != key.public_key().public_numbers():
         fail(
             f"{certificate_file} is not the certificate of {key_file}",

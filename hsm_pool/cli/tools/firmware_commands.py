@@ -209,13 +209,11 @@ def _report_renewed(repo: Repository, repository: Path, renewed: list[str], *, a
     for role in soon:
         echo(f"warning: the {role} expires on {ends[role]:%Y-%m-%d}: renew it with its keys", err=True)
     command = "renew-root" if "root" in soon else "renew"
+    times = _expiry_times(repo)
     report(
-        {"renewed": renewed, "ends": _expiry_times(repo)},
+        {"renewed": renewed, "ends": times},
         as_json=as_json,
-        text=[
-            f"{role}: until {end}{' (renewed)' * (role in renewed)}"
-            for role, end in _expiry_times(repo).items()
-        ],
+        text=[f"{role}: until {end}{' (renewed)' * (role in renewed)}" for role, end in times.items()],
         next_steps=f"mhsm firmware {command} --repository {repository} --keys DIRECTORY" if soon else "",
     )
 

@@ -66,7 +66,6 @@ def secret_group() -> None:
 @click.option("--value", help="The value. It is visible in the process list: prefer --file.")
 @click.option(
     "--file",
-    "file",
     type=click.Path(exists=True, dir_okay=False, allow_dash=True, path_type=Path),
     help="Text file, or - for standard input. The trailing newline of a single line is removed.",
 )

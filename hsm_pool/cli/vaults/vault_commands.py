@@ -12,6 +12,7 @@ from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.plain_table import print_table
 from hsm_pool.cli.common.prompts import confirm_by_name
 from hsm_pool.cli.vaults.vault_objects import document
+from hsm_pool.client.connection import load_connection
 from hsm_pool.limits import RECOVERABLE_DAYS_MAX, RECOVERABLE_DAYS_MIN
 
 if TYPE_CHECKING:
@@ -56,10 +57,12 @@ def vault_group() -> None:
 @as_administrator
 def create(name: str, administrators: tuple[str, ...], **options: Any) -> None:
     """Create a vault."""
+    from hsm_pool.seed import default_administrators
+
     with connect(options) as pool:
         created = pool.create_vault(
             name,
-            administrators=administrators or _own_clients(options),
+            administrators=administrators or default_administrators(pool.connection),
             recoverable_days=options["recoverable_days"],
             sku=options["sku"] or "",
             purge_protection=options["purge_protection"],
@@ -70,14 +73,6 @@ def create(name: str, administrators: tuple[str, ...], **options: Any) -> None:
         f'eval "$(mhsm env --vault {created.name})"\nmhsm secret set NAME --vault {created.name} --file FILE'
     )
     _report(created, options, f"created {created.name}", next_steps)
-
-
-def _own_clients(options: dict[str, Any]) -> list[str]:
-    """Return the principals of the pool's built-in clients."""
-    from hsm_pool.client.connection import load_connection
-    from hsm_pool.seed import default_administrators
-
-    return default_administrators(load_connection(options["data_dir"]))
 
 
 @vault_group.command("list")
@@ -207,7 +202,6 @@ def purge(name: str, yes: bool, request_id: str, **common: Any) -> None:
 
 
 def _document(found: vaults_pb2.Vault, common: dict[str, Any]) -> dict[str, Any]:
-    from hsm_pool.client.connection import load_connection
     from hsm_pool.cloud.vault_urls import url_for_programs
 
     return {

@@ -102,11 +102,6 @@ def reveal(visit: Visit) -> Response:
     return _show(SECRET, visit, value=shown, is_base64=binary)
 
 
-def has_policy(policy: keys_pb2.KeyRotationPolicy) -> bool:
-    """Return whether a key's rotation policy is set."""
-    return bool(policy.expiry_time or policy.lifetime_actions)
-
-
 def _key_facts(pool: Pool, key: keys_pb2.Key, name: str) -> dict[str, str]:
     facts = {
         "Operations": ", ".join(KeyOperation(operation).azure_name for operation in key.key_operations),

@@ -11,7 +11,7 @@ from hsm_pool.client import calls
 from hsm_pool.console.clients import APPLICATION, Operand
 from hsm_pool.console.forms import Action, Done, Field, Form, Values, choices, lines
 from hsm_pool.console.objects import CERTIFICATE, KEY, KINDS, SECRET, Kind
-from hsm_pool.console.pages.browse import enter, has_policy, vault_option
+from hsm_pool.console.pages.browse import enter, vault_option
 from hsm_pool.console.visit import Page, Visit, url, valid_name, valid_number
 from hsm_pool.errors import InvalidField
 
@@ -35,12 +35,10 @@ def _tags(values: Values) -> dict[str, str]:
 
 
 def _expires(values: Values) -> datetime | None:
+    if not values["expires"]:
+        return None
     try:
-        return (
-            datetime.strptime(values["expires"], "%Y-%m-%d").replace(tzinfo=UTC)
-            if values["expires"]
-            else None
-        )
+        return datetime.strptime(values["expires"], "%Y-%m-%d").replace(tzinfo=UTC)
     except ValueError:
         raise InvalidField("the expiry date must be YYYY-MM-DD", field="expires") from None
 
@@ -86,7 +84,8 @@ def _rotate_key(visit: Visit) -> Form:
         version = pool.rotate_key(resource).name.rpartition("/")[2]
         return Done(f"Rotated {name} to version {version}.")
 
-    if has_policy(pool.get_key_rotation_policy(resource)):
+    policy = pool.get_key_rotation_policy(resource)
+    if policy.expiry_time or policy.lifetime_actions:
         return Form(title, "Rotate", rotate, run, back, description)
     interval = Field(
         "interval",
