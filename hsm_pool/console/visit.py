@@ -24,6 +24,7 @@ from hsm_pool.console.sessions import Session
 from hsm_pool.errors import InvalidField
 
 _NAME = re.compile(r"[0-9A-Za-z-]{1,127}")
+_NUMBER = re.compile(r"[0-9]{1,19}")
 _FETCH_HEADER: Final = "x-console-fetch"
 """Marks the requests of console.js, which refresh a page or load a form."""
 
@@ -158,6 +159,6 @@ def valid_name(value: str, what: str) -> str:
 
 def valid_number(value: str, what: str, maximum: int, minimum: int = 0) -> int:
     """Parse a whole number from ``minimum`` to ``maximum``, or raise InvalidField."""
-    if not re.fullmatch(r"[0-9]{1,19}", value) or not minimum <= int(value) <= maximum:
+    if not _NUMBER.fullmatch(value) or not minimum <= int(value) <= maximum:
         raise InvalidField(f"{what} must be a whole number from {minimum} to {maximum}", field=what)
     return int(value)

@@ -31,6 +31,7 @@ _NODE_SIZE: Final = 64
 """What each node adds to that size, so that it also limits the number of nodes."""
 
 _JSON_TOKEN: Final = re.compile(r'"(?>(?:\\.|[^"\\])*)"|[\[{]|[^\s,:\]}]++')
+_INTEGER: Final = re.compile(r"[0-9]{1,10}")
 _MERGE_KEY: Final = "<<"
 
 
@@ -149,7 +150,7 @@ class Node:
     def number(self, minimum: int, maximum: int) -> int:
         """Return a decimal integer in a range."""
         text = self.text()
-        if not re.fullmatch(r"[0-9]{1,10}", text) or not minimum <= int(text) <= maximum:
+        if not _INTEGER.fullmatch(text) or not minimum <= int(text) <= maximum:
             raise self.error(f"must be an integer from {minimum} to {maximum}")
         return int(text)
 

@@ -135,6 +135,8 @@ _QUOTED: Final = re.compile(
     r"""[ \t]*+(?:'(?P<single>[^']*+)'|"(?P<double>(?>(?:\\.|[^"\\])*))")(?:[ \t]++(?:#[^\n]*+)?)?\n?""",
     re.DOTALL,
 )
+_COMMENT: Final = re.compile(r"[ \t]#")
+_BLANK_OR_BRACE: Final = re.compile(r"[ \t{]")
 _SHELL_ESCAPE: Final = re.compile(r"""\\(?:\n|([$`"\\]))""")
 _EXPANSION: Final = re.compile(r"`|\$[\w{(\[@*#?$!-]")
 _SHELL_SYNTAX: Final = re.compile(r"""[\\'";&|<>()]|(?:^|:)~|[ \t]\w++\+?=""")
@@ -184,9 +186,13 @@ def _shell_value(source: str) -> str | None:
         if _EXPANSION.search(_SHELL_ESCAPE.sub(lambda found: " " if found[1] else "", quoted["double"])):
             return None
         return _SHELL_ESCAPE.sub(lambda found: found[1] or "", quoted["double"])
-    value = re.split(r"[ \t]#", raw, maxsplit=1)[0].rstrip(" \t\n")
+    value = _COMMENT.split(raw, maxsplit=1)[0].rstrip(" \t\n")
     # After "export", a blank starts another argument, and bash expands braces.
-    if _EXPANSION.search(value) or _SHELL_SYNTAX.search(value) or (exported and re.search(r"[ \t{]", value)):
+    if (
+        _EXPANSION.search(value)
+        or _SHELL_SYNTAX.search(value)
+        or (exported and _BLANK_OR_BRACE.search(value))
+    ):
         return None
     return value.lstrip(" \t")
 

@@ -16,6 +16,7 @@ from hsm_pool.client.pool import Pool
 from hsm_pool.errors import AvailabilityError
 from mhsm.audit.v1 import audit_pb2
 
+_WORD: Final = re.compile("[A-Z][a-z]*|[a-z]+")
 _PAGE_RECORDS: Final = 1_000
 _RESTART_SECONDS: Final = 60.0
 _POLL_SECONDS: Final = 0.1
@@ -103,7 +104,7 @@ class Calls:
 
 def _words(operation: str) -> frozenset[str]:
     """Return the words that SecretGet, GetSecret and get_secret share, or KeySign and Sign."""
-    return frozenset(map(str.lower, re.findall("[A-Z][a-z]*|[a-z]+", operation))) - {"key"}
+    return frozenset(map(str.lower, _WORD.findall(operation))) - {"key"}
 
 
 def _audited_call(record: Mapping[str, Any]) -> AuditedCall | None:

@@ -46,7 +46,9 @@ _PAGE_RECORDS = 1000
 _PARTITIONS = range(PARTITIONS)
 _TOKEN_PREFIX = "token/"  # noqa: S105
 """Prefix of the identity of a caller that uses a bearer token. Such identities have no pool id."""
-_partition = click.option("--partition", type=click.IntRange(0, 2), help="Only the log of this partition.")
+_partition = click.option(
+    "--partition", type=click.IntRange(0, PARTITIONS - 1), help="Only the log of this partition."
+)
 
 
 @click.group("audit")

@@ -45,7 +45,9 @@ _GIVE_UP_SECONDS = 30.0
 
 @click.command("prove")
 @click.argument("record", metavar="[INDEX]", type=click.IntRange(min=0), required=False)
-@click.option("--partition", type=click.IntRange(0, 2), required=True, help="Partition whose log to use.")
+@click.option(
+    "--partition", type=click.IntRange(0, PARTITIONS - 1), required=True, help="Partition whose log to use."
+)
 @click.option(
     "--old-checkpoint",
     type=EXISTING_FILE,

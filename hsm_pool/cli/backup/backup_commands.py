@@ -41,7 +41,7 @@ def backup_group() -> None:
 
 @backup_group.command("create")
 @_to
-@click.option("--partition", type=click.IntRange(0, 2), default=0, show_default=True)
+@click.option("--partition", type=click.IntRange(0, PARTITIONS - 1), default=0, show_default=True)
 @as_administrator
 def create(output: str, partition: int, **common: Any) -> None:
     """Take a full backup. Run it again with the same --output to resume an interrupted one."""

@@ -17,6 +17,7 @@ from hsm_pool.partition.payment.approvals import LMK_ALGORITHM
 from hsm_pool.partition.payment.crypto import keys
 from hsm_pool.partition.payment.crypto.ciphers import CipherKey, to_hex
 
+_COMPONENT = re.compile(r"(?:[0-9A-Fa-f]{16}){2,4}")
 _FILE_CHARACTERS_MAX = 1_024
 algorithm_option = click.option(
     "--algorithm",
@@ -55,6 +56,6 @@ def create(output: Path, algorithm: str, as_json: bool) -> None:
 def read(path: Path) -> bytes:
     """Read a component file, in which white space is ignored. Exit without showing it if it is invalid."""
     digits = "".join(read_text(path, _FILE_CHARACTERS_MAX).split())
-    if not re.fullmatch(r"(?:[0-9A-Fa-f]{16}){2,4}", digits):
+    if not _COMPONENT.fullmatch(digits):
         fail(f"{path} must contain 32, 48 or 64 hexadecimal digits", "mhsm payment component create --help")
     return bytes.fromhex(digits)

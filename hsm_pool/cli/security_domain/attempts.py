@@ -46,7 +46,9 @@ attempt_option = click.option(
     help="Attempt file written by the command that started the ceremony.",
 )
 
-partition_option = click.option("--partition", type=click.IntRange(0, 2), default=0, show_default=True)
+partition_option = click.option(
+    "--partition", type=click.IntRange(0, PARTITIONS - 1), default=0, show_default=True
+)
 azure_output_option = click.option(
     "--azure-output", type=NEW_FILE, help="Also write the security domain to this file, in Azure's format."
 )

@@ -40,6 +40,7 @@ from hsm_pool.cli.security_domain.ceremony_progress import (
 from hsm_pool.cli.security_domain.interrupted_ceremony import report_interruption
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
+from hsm_pool.limits import PARTITIONS
 from mhsm.security_domain.v1 import security_domain_pb2
 from security_domain import container, officers
 from security_domain.azure import document as azure_document
@@ -132,7 +133,7 @@ def download(
     request_id = request_id or str(uuid.uuid4())
     echo(f"request id {request_id} (retry with it if the response is lost)", err=True)
     with connect(common, client="administrator") as pool:
-        require_no_ceremony(pool, {0, 1, 2} - {partition})
+        require_no_ceremony(pool, set(range(PARTITIONS)) - {partition})
         with report_interruption(partition, f"or retry the download with --request-id {request_id}"):
             ceremony = pool.download_security_domain(found, required, request_id, partition)
             write_new(output, ceremony.security_domain_file)
@@ -267,7 +268,7 @@ def _begin(
 ) -> security_domain_pb2.Ceremony:
     refuse_existing(output)
     with connect(common, client="administrator") as pool:
-        require_no_ceremony(pool, range(3))
+        require_no_ceremony(pool, range(PARTITIONS))
         with report_interruption(partition):
             ceremony = begin(pool)
             write_attempt(output, ceremony, common["data_dir"])

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from hsm_pool.cli.common.exit_codes import LOCKED, fail
 from hsm_pool.errors import MHSMError
+from hsm_pool.limits import PARTITIONS
 from mhsm.enclave.v1 import enclave_pb2
 from mhsm.security_domain.v1 import security_domain_pb2
 
@@ -47,7 +48,7 @@ def stage(ceremony: security_domain_pb2.Ceremony) -> str:
 
 
 def active_ceremonies(
-    pool: Pool, partitions: Iterable[int] = range(3)
+    pool: Pool, partitions: Iterable[int] = range(PARTITIONS)
 ) -> dict[int, security_domain_pb2.Ceremony | str]:
     """Return the ceremonies in progress by partition index, or the error message if a query failed."""
     found: dict[int, security_domain_pb2.Ceremony | str] = {}
@@ -139,10 +140,11 @@ def await_unlocked(pool: Pool, ceremony: security_domain_pb2.Ceremony) -> None:
         if status.fresh:
             return
         if status.state == enclave_pb2.PARTITION_STATE_QUARANTINED:
+            following = (index + 1) % PARTITIONS
             fail(
                 f"the quorum is complete, but partition {index} may not serve: {status.state_reason}",
                 "unlock the pool at another partition\n"
-                f"mhsm security-domain init-recovery --partition {(index + 1) % 3} --output attempt.json",
+                f"mhsm security-domain init-recovery --partition {following} --output attempt.json",
                 LOCKED,
             )
         drained = status.state == enclave_pb2.PARTITION_STATE_DRAINED

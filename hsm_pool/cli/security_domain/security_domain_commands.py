@@ -24,6 +24,7 @@ from hsm_pool.cli.security_domain.attempts import (
 )
 from hsm_pool.cli.security_domain.ceremony_progress import stage
 from hsm_pool.cli.security_domain.submit_share_command import submit_share
+from hsm_pool.limits import PARTITIONS
 from mhsm.security_domain.v1 import security_domain_pb2
 from security_domain.fingerprints import words
 
@@ -46,7 +47,7 @@ def rotate_kek(partition: int, **common: Any) -> None:
     Not allowed during a ceremony: the ceremony would then fail when its last share is submitted.
     """
     with connect(common, client="administrator") as pool:
-        begin_ceremony_commands.require_no_ceremony(pool, range(3))
+        begin_ceremony_commands.require_no_ceremony(pool, range(PARTITIONS))
         epoch = pool.rotate_key_encryption_key(partition)
     report(
         {"epoch": epoch},
@@ -156,7 +157,7 @@ def _fingerprint_inputs(ceremony: security_domain_pb2.Ceremony) -> dict[str, byt
 @click.option("--attempt", "attempt_file", type=EXISTING_FILE, help="Attempt file of the ceremony.")
 @click.option(
     "--partition",
-    type=click.IntRange(0, 2),
+    type=click.IntRange(0, PARTITIONS - 1),
     help="Cancel this partition's ceremony, if the attempt file is lost.",
 )
 @common_options

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from hsm_pool.cli.common.exit_codes import FAILED, INTERRUPTED, NO_VERDICT, UNKNOWN, Failure, fail
+from hsm_pool.cli.common.exit_codes import FAILED, INTERRUPTED, NO_VERDICT, UNKNOWN, USAGE, Failure, fail
 from hsm_pool.cli.common.options import EXISTING_FILE, json_option
 from hsm_pool.cli.common.runner import failure_of, typed_errors
 from hsm_pool.cli.common.terminal import echo
@@ -128,7 +128,7 @@ def chaos(
             _become_root()
         result = _run(plan, data_dir, output, as_json=as_json)
     except PlanRefused as error:
-        fail(str(error), "mhsm chaos --list", 2)
+        fail(str(error), "mhsm chaos --list", USAGE)
     except NoHosts as missing:
         fail(str(missing))
     document = result.as_document()
@@ -179,7 +179,7 @@ def _new_directory(given: Path | None, seed: int) -> Path:
         try:
             given.mkdir(parents=True)
         except FileExistsError:
-            fail(f"{given} already exists", "name a new directory with --output", 2)
+            fail(f"{given} already exists", "name a new directory with --output", USAGE)
         return given
     number = 1
     while True:
@@ -231,7 +231,7 @@ def _judge(file: Path, *, as_json: bool) -> None:
     try:
         recorded = history.load(file)
     except history.InvalidHistory as error:
-        fail(str(error), "", 2)
+        fail(str(error), "", USAGE)
     judged = check(recorded.operations, SPECIFICATIONS[recorded.model].model, 120.0)
     found = {
         "verdict": judged.verdict.value,

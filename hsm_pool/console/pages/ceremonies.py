@@ -27,7 +27,8 @@ from security_domain.fingerprints import words
 _PATH: Final = "/ceremonies"
 _COMMAND: Final = ("mhsm", "security-domain")
 _POLL_SECONDS: Final = 3.0
-_OFFICERS_MAX: Final = 10
+_FILE_STEM = re.compile(r"\w[\w.-]*")
+_ATTEMPT_ID = re.compile(r"[0-9a-f]{32}")
 _PEM = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
 
 
@@ -68,7 +69,7 @@ def _progress(ceremony: security_domain_pb2.Ceremony, clients: Clients) -> _Prog
     file = ceremony.security_domain_file
     for entry in container.parse(file).officers if file else ():
         name = _common_name(entry.certificate_der) or f"Officer {entry.index}"
-        key = f"{name}.key" if re.fullmatch(r"\w[\w.-]*", name) else ceremony_progress.OFFICER_KEY
+        key = f"{name}.key" if _FILE_STEM.fullmatch(name) else ceremony_progress.OFFICER_KEY
         files = ("--attempt", attempt, "--security-domain", domain, "--officer-key", key)
         submitted = entry.thumbprint in ceremony.accepted_officers
         found.append(
@@ -130,7 +131,7 @@ def _activate(visit: Visit) -> Form:
         certificates = [
             officers.certificate_der(pem.encode()) for pem in _PEM.findall(values["certificates"])
         ]
-        required = valid_number(values["required"], "quorum", _OFFICERS_MAX)
+        required = valid_number(values["required"], "quorum", officers.OFFICERS_MAX)
         officers.check_officers(certificates, required)
         _idle_pool(visit).download_security_domain(certificates, required, partition=partition)
         return Done("Began the activation. Every officer must now submit a share.")
@@ -183,7 +184,7 @@ def _verify(visit: Visit) -> Form:
 def _cancel(visit: Visit) -> Form:
     visit.section = "ceremonies"
     partition, attempt = visit.number("partition", PARTITIONS - 1), visit.parameter("attempt")
-    if not re.fullmatch(r"[0-9a-f]{32}", attempt):
+    if not _ATTEMPT_ID.fullmatch(attempt):
         raise InvalidField("attempt must be 32 hexadecimal digits", field="attempt")
 
     def run(_: Values) -> Done:
