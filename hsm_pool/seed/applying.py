@@ -95,7 +95,7 @@ def apply(target: Target, seed: Seed, baseline: Baseline, progress: Callable[[in
 
 @contextmanager
 def _located(where: str) -> Iterator[None]:
-    """Add an entry's place in the seed to an error from the pool."""
+    """Add an entry's location in the seed to an error from the pool."""
     try:
         yield
     except MHSMError as error:

@@ -48,7 +48,7 @@ class _Value:
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A value at one place in a document. Its methods check the value's type, and raise InvalidSeed."""
+    """A value at one position in a document. Its methods check the value's type, and raise InvalidSeed."""
 
     _value: _Value
     _source: str
@@ -59,7 +59,7 @@ class Node:
     @property
     def where(self) -> str:
         """The file, the line and the path, such as ``seed.yaml: line 4 (vaults.kv1)``."""
-        return self._place(self._parent_path if self.is_null else self._path)
+        return self._location(self._parent_path if self.is_null else self._path)
 
     @property
     def is_null(self) -> bool:
@@ -82,7 +82,7 @@ class Node:
 
     def name_error(self, problem: str, remedy: str = "") -> InvalidSeed:
         """Return the error for a problem with this value's key, which it does not show."""
-        return InvalidSeed(f"{self._place(self._parent_path)}: {problem}", remedy)
+        return InvalidSeed(f"{self._location(self._parent_path)}: {problem}", remedy)
 
     @contextmanager
     def checking(self) -> Iterator[None]:
@@ -166,7 +166,7 @@ class Node:
     def _path(self) -> str:
         return self._parent_path + self._step
 
-    def _place(self, path: str) -> str:
+    def _location(self, path: str) -> str:
         if not self.line:
             return f"{self._source}: {path}" if path else self._source
         return f"{self._source}: line {self.line}" + (f" ({path})" if path else "")

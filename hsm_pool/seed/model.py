@@ -1,6 +1,6 @@
 """A validated seed, and the result of applying one.
 
-``where`` is an entry's place in the seed, such as ``seed.yaml: line 4 (vaults.kv1)``, for error messages.
+``where`` is an entry's location in the seed, such as ``seed.yaml: line 4 (vaults.kv1)``, for error messages.
 """
 
 from __future__ import annotations

@@ -116,6 +116,6 @@ def _audited_call(record: Mapping[str, Any]) -> AuditedCall | None:
         caller = identity.split("/", 3)[-1]  # spiffe://POOL/client/NAME
         if not caller.startswith("client/") or caller == "client/administrator":
             return None
-    *place, name = record["properties"].get("keyName", "").split("/")
-    vault = place[0] if place else record["properties"].get("vault", "")
+    *parents, name = record["properties"].get("keyName", "").split("/")
+    vault = parents[0] if parents else record["properties"].get("vault", "")
     return AuditedCall(record["operationName"], vault, name, record["httpStatusCode"], caller, record)

@@ -71,26 +71,26 @@ audit_group.add_command(verify_proof)
 def tail(lines: int, follow: bool, partition: int | None, **common: Any) -> None:
     """Show the newest audit records of all partitions; with --json, one JSON object per line."""
     with connect(common, client="administrator") as pool:
-        next_steps: dict[int, int] = {}
+        next_indexes: dict[int, int] = {}
         found: list[tuple[int, dict[str, Any]]] = []
         for index in _partitions(pool, partition):
             size = pool.call(audit_calls.get_checkpoint(), index).size
             request = audit_pb2.QueryRecordsRequest(start_index=max(0, size - lines))
-            records, next_steps[index] = _read_all(pool, index, request)
+            records, next_indexes[index] = _read_all(pool, index, request)
             found.extend((index, record) for record in records)
         found.sort(key=lambda entry: entry[1]["time"])
         for index, record in found[len(found) - min(lines, len(found)) :]:
             _show(index, record, as_json=common["as_json"])
         while follow:
             time.sleep(_POLL_SECONDS)
-            for index in next_steps:
-                _follow(pool, index, next_steps, as_json=common["as_json"])
+            for index in next_indexes:
+                _follow(pool, index, next_indexes, as_json=common["as_json"])
 
 
-def _follow(pool: Pool, index: int, next_steps: dict[int, int], *, as_json: bool) -> None:
+def _follow(pool: Pool, index: int, next_indexes: dict[int, int], *, as_json: bool) -> None:
     try:
-        request = audit_pb2.QueryRecordsRequest(start_index=next_steps[index])
-        records, next_steps[index] = _read_all(pool, index, request)
+        request = audit_pb2.QueryRecordsRequest(start_index=next_indexes[index])
+        records, next_indexes[index] = _read_all(pool, index, request)
     except MHSMError as error:
         # The partition is restarting; its log will continue at the same index.
         echo(f"partition {index}: {error.message}", err=True)
@@ -212,8 +212,8 @@ def _verify(
     known_lost: tuple[str, ...],
     common: dict[str, Any],
 ) -> Report:
-    pool_id, directories, pool_root, noted = _layout(directory)
-    checkpoints = [*anchors, *((text, "the pool's chain") for text in noted)]
+    pool_id, directories, pool_root, recorded = _layout(directory)
+    checkpoints = [*anchors, *((text, "the pool's chain") for text in recorded)]
     root = load_root(owner_root or pool_root)
     for text, source in anchors:
         anchored = Note.parse(text).checkpoint.pool_id

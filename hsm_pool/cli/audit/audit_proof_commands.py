@@ -182,10 +182,8 @@ def _await_cosigned(pool: Pool, partition: int, size: int) -> tuple[Note, tuple[
         if found and (len(found[1]) == PARTITIONS or waited > _WAIT_SECONDS):
             return found
         if waited > _GIVE_UP_SECONDS:
-            fail(
-                f"no cosigned checkpoint of partition {partition} covers that {response.failure}",
-                "mhsm status",
-            )
+            problem = f"no cosigned checkpoint of partition {partition} covers the first {size} records"
+            fail(f"{problem}: {response.failure}" if response.failure else problem, "mhsm status")
         time.sleep(_POLL_SECONDS)
 
 

@@ -23,13 +23,13 @@ from hsm_pool.limits import PARTITIONS
 from hsm_pool.tools.interruption import interruptible
 from mhsm.backup.v1 import backup_pb2
 
-_to = click.option(
+_output_option = click.option(
     "--output",
     callback=reject_stdout,
     required=True,
     help="Directory, or URL of an object store (s3://...).",
 )
-_from = click.option(
+_from_option = click.option(
     "--from", "location", required=True, help="Directory or URL of a backup, or its manifest.json."
 )
 
@@ -40,7 +40,7 @@ def backup_group() -> None:
 
 
 @backup_group.command("create")
-@_to
+@_output_option
 @click.option("--partition", type=click.IntRange(0, PARTITIONS - 1), default=0, show_default=True)
 @as_administrator
 def create(output: str, partition: int, **common: Any) -> None:
@@ -68,7 +68,7 @@ def create(output: str, partition: int, **common: Any) -> None:
 
 
 @backup_group.command("check")
-@_from
+@_from_option
 @as_administrator
 def check(location: str, **common: Any) -> None:
     """Check whether a backup can be restored in this pool, without changing anything."""
@@ -86,7 +86,7 @@ def check(location: str, **common: Any) -> None:
 
 
 @backup_group.command("restore")
-@_from
+@_from_option
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @as_administrator
 def restore(location: str, yes: bool, **common: Any) -> None:
@@ -117,7 +117,7 @@ def _fail_if_restoring(pool: Pool, location: str) -> None:
 
 @backup_group.command("restore-key")
 @click.argument("name")
-@_from
+@_from_option
 @request_id_option
 @as_administrator
 def restore_key(name: str, location: str, request_id: str, **common: Any) -> None:

@@ -10,7 +10,7 @@ from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
 from mhsm.backup.v1 import backup_pb2
 
-_OVER = {backup_pb2.RESTORE_PHASE_DONE, backup_pb2.RESTORE_PHASE_CANCELLED}
+_FINISHED = {backup_pb2.RESTORE_PHASE_DONE, backup_pb2.RESTORE_PHASE_CANCELLED}
 
 
 def active_restore(pool: Pool, serving: Sequence[int]) -> backup_pb2.Restore | None:
@@ -24,7 +24,7 @@ def active_restore(pool: Pool, serving: Sequence[int]) -> backup_pb2.Restore | N
         state = pool.call(backup_calls.get_restore(), serving[0]) if serving else None
     except MHSMError:
         return None
-    return None if state is None or state.phase in _OVER else state
+    return None if state is None or state.phase in _FINISHED else state
 
 
 def phase(state: backup_pb2.Restore) -> str:
@@ -45,13 +45,13 @@ def to_document(state: backup_pb2.Restore) -> dict[str, Any]:
 
 def status_line(state: backup_pb2.Restore) -> str:
     """Return the line that ``mhsm status`` prints while a restore is in progress."""
-    how_far = f"{len(state.staged_parts)} of {state.parts} parts staged"
+    progress = f"{len(state.staged_parts)} of {state.parts} parts staged"
     if state.phase != backup_pb2.RESTORE_PHASE_STAGING:
-        how_far = f"{phase(state)}, {state.records_left} records left"
-    return f"a restore is in progress ({how_far}): no key is served until it is over"
+        progress = f"{phase(state)}, {state.records_left} records left"
+    return f"a restore is in progress ({progress}): no key is served until it is over"
 
 
-def next_steps(state: backup_pb2.Restore, location: str = "PLACE") -> str:
+def next_steps(state: backup_pb2.Restore, location: str = "BACKUP") -> str:
     """Return the commands that finish or cancel a restore. A committed one finishes automatically."""
     if state.phase == backup_pb2.RESTORE_PHASE_STAGING:
         return f"mhsm backup restore --from {location}\nmhsm backup cancel"

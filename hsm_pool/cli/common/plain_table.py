@@ -9,13 +9,13 @@ from collections.abc import Sequence
 from hsm_pool.cli.common.terminal import echo, escape
 
 
-def print_table(titles: Sequence[str], rows: Sequence[Sequence[str]], whole: str) -> None:
+def print_table(titles: Sequence[str], rows: Sequence[Sequence[str]], full_view: str) -> None:
     """Print a table to standard output, and to standard error how many columns do not fit.
 
     Args:
         titles: The column titles. Columns are dropped from the right; the first is always shown.
         rows: The rows, each with one cell per title.
-        whole: The command or option that shows all columns.
+        full_view: The command or option that shows all columns.
     """
     lines = [titles, *rows]
     widths = _widths(lines)
@@ -26,7 +26,7 @@ def print_table(titles: Sequence[str], rows: Sequence[Sequence[str]], whole: str
             count -= 1
     echo(*align([line[:count] for line in lines]))
     if count < len(titles):
-        echo(f"hint: no room for {', '.join(titles[count:])}: {whole}", err=True)
+        echo(f"hint: no room for {', '.join(titles[count:])}: {full_view}", err=True)
 
 
 def align(rows: Sequence[Sequence[str]]) -> list[str]:

@@ -50,7 +50,7 @@ def print_next_steps(next_steps: str) -> None:
 def with_pool_options(next_steps: str) -> str:
     """Add this command's --data-dir, --as and --vault to each suggested command that accepts them."""
     lines = hint_lines(_escape_newlines_of_arguments(next_steps))
-    return "\n".join(_with_pool_options(line).replace("\n", escape("\n")) for line in lines)
+    return "\n".join(_add_pool_options(line).replace("\n", escape("\n")) for line in lines)
 
 
 def given_data_directory() -> str:
@@ -96,18 +96,18 @@ def command_line_with(changed: str) -> str:
     return " ".join((*words, changed))
 
 
-def _with_pool_options(next_steps: str) -> str:
+def _add_pool_options(line: str) -> str:
     context = click.get_current_context(silent=True)
-    if not context or not COMMAND.match(next_steps) or next_steps.endswith("--help"):
-        return next_steps
-    named = "".join(
+    if not context or not COMMAND.match(line) or line.endswith("--help"):
+        return line
+    options = "".join(
         f" {option} {shlex.quote(str(context.params[name]))}"
         for name, option in (("vault", "--vault"), ("data_dir", "--data-dir"), ("client", "--as"))
-        if option not in next_steps.split()
+        if option not in line.split()
         and (context.get_parameter_source(name) is ParameterSource.COMMANDLINE or _is_vault(context, name))
-        and _accepts_option(context, next_steps.split(), name)
+        and _accepts_option(context, line.split(), name)
     )
-    return next_steps + named
+    return line + options
 
 
 def _is_vault(context: click.Context, name: str) -> bool:
@@ -154,7 +154,7 @@ def hints_for_error(error: MHSMError, named: str) -> str:
     kind = " ".join(context.command_path.split()[1:-1])
     if kind.partition(" ")[0] in {"key", "crypto"}:
         return _key_and_role_hints(error, named)
-    return _in_vault(error, kind, named)
+    return _vault_object_hints(error, kind, named)
 
 
 def _key_and_role_hints(error: MHSMError, named: str) -> str:
@@ -191,7 +191,7 @@ def _key_and_role_hints(error: MHSMError, named: str) -> str:
             return ""
 
 
-def _in_vault(error: MHSMError, kind: str, named: str) -> str:
+def _vault_object_hints(error: MHSMError, kind: str, named: str) -> str:
     """Return the next steps after an error about a vault's secret or certificate.
 
     Args:

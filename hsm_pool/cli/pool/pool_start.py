@@ -50,14 +50,14 @@ class NotStarted(Exception):
     Args:
         text: The cause.
         next_steps: Suggested commands and hints, one per line.
-        hopeless: Whether waiting cannot help, so the started processes should be stopped.
+        permanent: Whether waiting cannot help, so the started processes should be stopped.
         reason: The reason in the command's JSON error.
     """
 
-    def __init__(self, text: str, next_steps: str, *, hopeless: bool = True, reason: str = "") -> None:
+    def __init__(self, text: str, next_steps: str, *, permanent: bool = True, reason: str = "") -> None:
         super().__init__(text)
         self.next_steps = next_steps
-        self.hopeless = hopeless
+        self.permanent = permanent
         self.reason = reason
 
 
@@ -98,7 +98,7 @@ class PoolStart:
         if self.joined:
             self._check_not_attached()
             return
-        check_room(self._directory, _STORED_POOL_BYTES)
+        check_disk_space(self._directory, _STORED_POOL_BYTES)
         self._await_ports()
         with defer_signals():  # otherwise an interruption could leave an untracked process
             self.joined = self._is_supervised()
@@ -180,7 +180,7 @@ class PoolStart:
         raise NotStarted(
             f"the pool is not ready after {_UP_SECONDS:.0f} s ({waits_for}), and is still starting",
             f"mhsm status\nmhsm down\nlogs: {self._directory}/nodes/*/logs",
-            hopeless=False,
+            permanent=False,
             reason=STILL_STARTING,
         )
 
@@ -253,18 +253,20 @@ class PoolStart:
             return
         lost = start_failures.explain_lost_pool(connection)
         if lost:
-            raise NotStarted(lost, f"{start_failures.RECOVER}\nmhsm down", hopeless=False)
+            raise NotStarted(lost, f"{start_failures.RECOVER}\nmhsm down", permanent=False)
         why = start_failures.process_failure(connection)
         if why is None:
             return
         ready = readiness.count_ready(connection)
-        check_room(self._directory, _MEBIBYTE)  # a full disk would be the real cause of any logged error
+        check_disk_space(
+            self._directory, _MEBIBYTE
+        )  # a full disk would be the real cause of any logged error
         # Keep one machine of three running, so that its partition can be replaced from the first one.
         useful = ready >= _SERVING_MIN or not all(entry.is_here for entry in connection.partitions)
-        raise NotStarted(why, "mhsm status" if useful else "", hopeless=not useful)
+        raise NotStarted(why, "mhsm status" if useful else "", permanent=not useful)
 
 
-def check_room(directory: Path, needed_bytes: int) -> None:
+def check_disk_space(directory: Path, needed_bytes: int) -> None:
     """Check free disk space for a directory, or for its nearest existing parent.
 
     Raises:

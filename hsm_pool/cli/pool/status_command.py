@@ -45,7 +45,7 @@ from mhsm.security_domain.v1 import security_domain_pb2
 _REFRESH_SECONDS = 0.5
 _WATCH_SECONDS = 1.0
 """Interval between updates when they are appended instead of redrawn."""
-_WIDTH_OF_NO_TERMINAL = 200
+_PIPE_WIDTH = 200
 _WIDTH_MAX = 1000
 """A console width that is large enough for any line."""
 _STATUS_BYTES_MAX = 1024 * 1024
@@ -126,10 +126,10 @@ def status(context: click.Context, watch: bool, data_dir: Path, as_json: bool) -
             _watch(pool, connection, data_dir)
         while True:
             rows = rows_of(pool, connection)
-            answering = [row["index"] for row in rows if row["state"] != "UNREACHABLE"]
+            responding = [row["index"] for row in rows if row["state"] != "UNREACHABLE"]
             # One machine of three may only query the partitions' status.
             found = ceremony_progress.active_ceremonies(
-                pool, [] if connection.is_machine_directory else answering
+                pool, [] if connection.is_machine_directory else responding
             )
             annotate_activation(rows, found.values())
             ceremonies = {
@@ -150,7 +150,7 @@ def status(context: click.Context, watch: bool, data_dir: Path, as_json: bool) -
     code = _exit_code(rows)
     if not as_json:
         _show(connection, rows, ceremonies)
-        _show_pool_activity(connection, restore, answering)
+        _show_pool_activity(connection, restore, responding)
         _print_next_steps(rows, ceremonies, code)
     context.exit(code)
 
@@ -180,7 +180,7 @@ def _watch(pool: Pool, connection: Connection, data_dir: Path) -> NoReturn:
 
 
 def _console() -> Console:
-    return Console(width=None if sys.stdout.isatty() else _WIDTH_OF_NO_TERMINAL)
+    return Console(width=None if sys.stdout.isatty() else _PIPE_WIDTH)
 
 
 def _document(
@@ -227,8 +227,8 @@ def _show(
         echo(line)
     if keys := issuer_key_cache.status(Path(connection.data_directory)):
         echo(issuer_key_cache.describe(keys))
-    if ending := expiry_warning(Path(connection.client_ca_file)):
-        echo(ending)
+    if warning := expiry_warning(Path(connection.client_ca_file)):
+        echo(warning)
         print_next_steps(f"mhsm backup create --output DIRECTORY\n{start_failures.RECOVER}")
     if lost := start_failures.explain_lost_pool(connection):
         echo(lost)
@@ -288,13 +288,13 @@ def _init_recovery(rows: list[dict[str, Any]]) -> str:
 
 
 def _show_pool_activity(
-    connection: Connection, restore: backup_pb2.Restore | None, answering: list[int]
+    connection: Connection, restore: backup_pb2.Restore | None, responding: list[int]
 ) -> None:
     """Report a restore or startup that keeps the whole pool from serving, and the next step."""
     if restore:
         echo(restore_progress.status_line(restore))
         print_next_steps(with_pool_options(restore_progress.next_steps(restore)))
-    if not answering and (line := process_facts.startup_message(connection)):
+    if not responding and (line := process_facts.startup_message(connection)):
         echo(line)
 
 
@@ -491,7 +491,7 @@ def store_lines(rows: list[dict[str, Any]]) -> Iterator[str]:
         yield f"store: etcd {version}" + (f" ({warning})" if warning else "")
 
 
-def expiry_warning(authority: Path) -> str:
+def expiry_warning(ca_file: Path) -> str:
     """Return a warning if the pool's certificates expire soon, otherwise "".
 
     They cannot be renewed, because most CA keys were deleted after the pool was created. In pools created by
@@ -500,7 +500,7 @@ def expiry_warning(authority: Path) -> str:
     from cryptography import x509
 
     try:
-        ends = x509.load_pem_x509_certificate(authority.read_bytes()).not_valid_after_utc
+        ends = x509.load_pem_x509_certificate(ca_file.read_bytes()).not_valid_after_utc
     except (OSError, ValueError):
         return ""
     if ends - datetime.now(UTC) > _EXPIRY_WARNING:

@@ -123,7 +123,7 @@ def _create_pool(directory: Path, options: dict[str, Any]) -> bool:
     if new.rest_port and new.tokens is None:
         fail(_NO_REST_PORT, "mhsm up --help")
     try:
-        pool_start.check_room(directory, pool_start.NEW_POOL_BYTES)
+        pool_start.check_disk_space(directory, pool_start.NEW_POOL_BYTES)
         pool_id = layout.provision(directory, new)
     except pool_start.NotStarted as full:
         fail(str(full), "choose another --data-dir")
@@ -251,7 +251,7 @@ def _starting(start: pool_start.PoolStart, *, as_json: bool) -> Iterator[None]:
                 fail("interrupted: the pool is still starting", "mhsm status\nmhsm down", INTERRUPTED)
             raise
         except pool_start.NotStarted as failed:
-            stopped = "\nthe pool is stopped; then: mhsm up" if failed.hopeless and start.end() else ""
+            stopped = "\nthe pool is stopped; then: mhsm up" if failed.permanent and start.end() else ""
             fail(str(failed), failed.next_steps + stopped, UNREACHABLE, reason=failed.reason)
 
 

@@ -282,7 +282,7 @@ def _begin(
         {"attempt": str(output), **to_document(ceremony)},
         as_json=common["as_json"],
         text=[
-            f"partition {partition} waits for {_wait_text(ceremony)} until {ceremony.expires.ToJsonString()}",
+            f"partition {partition} waits for {_awaited(ceremony)} until {ceremony.expires.ToJsonString()}",
             *(f"{name}: {words(key)}" for name, key in keys.items() if key),
         ],
         next_steps=next_steps or submit_share(output, domain_file or DOMAIN_FILE),
@@ -290,7 +290,7 @@ def _begin(
     return ceremony
 
 
-def _wait_text(ceremony: security_domain_pb2.Ceremony) -> str:
+def _awaited(ceremony: security_domain_pb2.Ceremony) -> str:
     return f"{ceremony.required} shares" if ceremony.required else "a restore blob"
 
 

@@ -143,8 +143,8 @@ def _become_root() -> None:
     """Re-execute this command as root of a user namespace, unless it already runs as root."""
     from hsm_pool.tools.chaos.hosts import as_root
 
-    if before := as_root():
-        os.execvp(before[0], [*before, sys.executable, *sys.orig_argv[1:]])  # noqa: S606
+    if prefix := as_root():
+        os.execvp(prefix[0], [*prefix, sys.executable, *sys.orig_argv[1:]])  # noqa: S606
 
 
 def _run(plan: Plan, data_dir: Path | None, output: Path | None, *, as_json: bool) -> Result:
@@ -154,14 +154,14 @@ def _run(plan: Plan, data_dir: Path | None, output: Path | None, *, as_json: boo
     directory = _new_directory(output, plan.seed)
     began = time.monotonic()
 
-    def say(text: str) -> None:
+    def log(text: str) -> None:
         if not as_json:
             echo(f"[{time.monotonic() - began:6.1f} s] {text}")
 
-    say(f"seed {plan.seed}; the report will be in {directory}")
+    log(f"seed {plan.seed}; the report will be in {directory}")
     try:
         with interruptible():
-            result = run(plan, data_dir, directory, say, began)
+            result = run(plan, data_dir, directory, log, began)
     except KeyboardInterrupt:
         raise Failure("interrupted; the pool was healed or removed", plan.command(), INTERRUPTED) from None
     except RuntimeError as error:

@@ -25,7 +25,7 @@ from mhsm.keys.v1 import keys_pb2
 
 
 def enter(visit: Visit, kind: Kind) -> str:
-    """Place the visit in the Managed HSM or its vault, and return the vault's name or ""."""
+    """Set the navigation for the Managed HSM or a vault, and return the vault's name or ""."""
     vault = visit.vault = visit.name("vault", required=kind is not KEY)
     visit.section = "vaults" if vault else "keys"
     visit.trail = [("Vaults", "/vaults")] if vault else []

@@ -88,10 +88,10 @@ def _show(visit: Visit) -> Response:
             vault = pool.get_vault(grant.vault)
             if vault.uses_access_policies:  # it ignores role assignments
                 held = [
-                    p
-                    for e in vault.access_policies
-                    if e.principal_id == grant.principal
-                    for p in e.permissions
+                    permission
+                    for entry in vault.access_policies
+                    if entry.principal_id == grant.principal
+                    for permission in entry.permissions
                 ]
                 missing = permission_for(grant.action, listing="List" in visit.title)
                 policy = ["mhsm", "vault", "set-policy", vault.name, "--assignee", grant.principal]

@@ -21,7 +21,7 @@ _ASSIGNMENTS_SHOWN: Final = 200
 
 
 def _enter(visit: Visit) -> str:
-    """Place the visit in the Managed HSM or its vault, and return the URL of the roles there."""
+    """Set the navigation for the Managed HSM or a vault, and return the URL of the roles there."""
     vault = visit.vault = visit.name("vault", required=False)
     visit.section = "vaults" if vault else "roles"
     visit.trail = [("Vaults", "/vaults")] if vault else []

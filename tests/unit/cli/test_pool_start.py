@@ -155,17 +155,17 @@ def test_down_does_not_wait_for_the_supervisor_that_comes_next(tmp_path: Path) -
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as first:
         assert first.stdout
         assert [first.stdout.readline() for _ in range(2)] == ["waits\n", "holds\n"]
-        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as next_steps:
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as second:
             try:
-                assert next_steps.stdout
-                assert next_steps.stdout.readline() == "waits\n"
+                assert second.stdout
+                assert second.stdout.readline() == "waits\n"
                 down = [sys.executable, "-m", "hsm_pool.cli", "down", "--data-dir", str(tmp_path)]
                 done = subprocess.run(down, capture_output=True, text=True, timeout=100, check=False)
                 assert done.returncode == 0, done.stderr
-                assert next_steps.poll() is None
+                assert second.poll() is None
             finally:
                 first.kill()
-                next_steps.kill()
+                second.kill()
 
 
 @pytest.mark.parametrize("delayed", [True, False])

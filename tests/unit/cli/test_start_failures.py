@@ -111,6 +111,6 @@ def test_a_crash_looping_process_is_named_with_its_reason(tmp_path: Path) -> Non
 
 
 def test_a_full_disk_is_named_before_anything_is_started(tmp_path: Path) -> None:
-    pool_start.check_room(tmp_path / "not" / "there", 1)
+    pool_start.check_disk_space(tmp_path / "not" / "there", 1)
     with pytest.raises(NotStarted, match=r"the disk of .* is full: \d+ MiB are left"):
-        pool_start.check_room(tmp_path / "not" / "there", 2**62)
+        pool_start.check_disk_space(tmp_path / "not" / "there", 2**62)
