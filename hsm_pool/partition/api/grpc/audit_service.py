@@ -17,10 +17,8 @@ class AuditService:
     def __init__(self, records: AuditRecords) -> None:
         self._records = records
 
-    def QueryRecords(  # noqa: N802, D102
-        self,
-        request: audit_pb2.QueryRecordsRequest,
-        call: Call,  # noqa: ARG002
+    def QueryRecords(
+        self, request: audit_pb2.QueryRecordsRequest, call: Call
     ) -> audit_pb2.QueryRecordsResponse:
         record_filter = Filter(
             request.from_time,
@@ -40,10 +38,8 @@ class AuditService:
             next_index=found.next_index,
         )
 
-    def GetCheckpoint(  # noqa: N802, D102
-        self,
-        request: audit_pb2.GetCheckpointRequest,  # noqa: ARG002
-        call: Call,  # noqa: ARG002
+    def GetCheckpoint(
+        self, request: audit_pb2.GetCheckpointRequest, call: Call
     ) -> audit_pb2.GetCheckpointResponse:
         newest = self._records.checkpoint()
         return audit_pb2.GetCheckpointResponse(
@@ -56,28 +52,22 @@ class AuditService:
             signers=[signer.message() for signer in newest.signers],
         )
 
-    def GetInclusionProof(  # noqa: N802, D102
-        self,
-        request: audit_pb2.GetInclusionProofRequest,
-        call: Call,  # noqa: ARG002
+    def GetInclusionProof(
+        self, request: audit_pb2.GetInclusionProofRequest, call: Call
     ) -> audit_pb2.GetInclusionProofResponse:
         found = self._records.inclusion_proof(request.index, request.size)
         return audit_pb2.GetInclusionProofResponse(
             leaf_hash=found.leaf_hash, size=found.size, root=found.root, proof=found.proof
         )
 
-    def GetConsistencyProof(  # noqa: N802, D102
-        self,
-        request: audit_pb2.GetConsistencyProofRequest,
-        call: Call,  # noqa: ARG002
+    def GetConsistencyProof(
+        self, request: audit_pb2.GetConsistencyProofRequest, call: Call
     ) -> audit_pb2.GetConsistencyProofResponse:
         found = self._records.consistency_proof(request.old_size, request.size)
         return audit_pb2.GetConsistencyProofResponse(size=found.size, root=found.root, proof=found.proof)
 
-    def ExportRecords(  # noqa: N802, D102
-        self,
-        request: audit_pb2.ExportRecordsRequest,
-        call: Call,  # noqa: ARG002
+    def ExportRecords(
+        self, request: audit_pb2.ExportRecordsRequest, call: Call
     ) -> audit_pb2.ExportRecordsResponse:
         match request.content:
             case audit_pb2.EXPORT_CONTENT_PEERS:

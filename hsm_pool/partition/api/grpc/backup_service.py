@@ -19,7 +19,7 @@ class BackupService:
         self._partition_index = partition_index
         self._backups = backups
 
-    def StartBackup(  # noqa: N802, D102
+    def StartBackup(
         self, request: backup_pb2.StartBackupRequest, call: Call
     ) -> backup_pb2.StartBackupResponse:
         started = self._backups.start(call, request.backup_id)
@@ -30,60 +30,52 @@ class BackupService:
             partition_index=self._partition_index,
         )
 
-    def ReadBackupPart(  # noqa: N802, D102
-        self,
-        request: backup_pb2.ReadBackupPartRequest,
-        call: Call,  # noqa: ARG002
+    def ReadBackupPart(
+        self, request: backup_pb2.ReadBackupPartRequest, call: Call
     ) -> backup_pb2.ReadBackupPartResponse:
         content = self._backups.read_part(request.backup_id, request.index)
         return backup_pb2.ReadBackupPartResponse(content=content)
 
-    def FinishBackup(  # noqa: N802, D102
-        self,
-        request: backup_pb2.FinishBackupRequest,
-        call: Call,  # noqa: ARG002
+    def FinishBackup(
+        self, request: backup_pb2.FinishBackupRequest, call: Call
     ) -> backup_pb2.FinishBackupResponse:
         return backup_pb2.FinishBackupResponse(manifest=self._backups.finish(request.backup_id))
 
-    def CheckRestore(  # noqa: N802, D102
+    def CheckRestore(
         self, request: backup_pb2.CheckRestoreRequest, call: Call
     ) -> backup_pb2.CheckRestoreResponse:
         keys, replaced = self._backups.check(call, request.manifest)
         return backup_pb2.CheckRestoreResponse(keys=keys, keys_replaced=replaced)
 
-    def StartRestore(  # noqa: N802, D102
+    def StartRestore(
         self, request: backup_pb2.StartRestoreRequest, call: Call
     ) -> backup_pb2.StartRestoreResponse:
         status = self._backups.start_restore(call, request.manifest, convert.request_key(call, request))
         return backup_pb2.StartRestoreResponse(restore=_message(status))
 
-    def StageRestorePart(  # noqa: N802, D102
+    def StageRestorePart(
         self, request: backup_pb2.StageRestorePartRequest, call: Call
     ) -> backup_pb2.StageRestorePartResponse:
         status = self._backups.stage(call, request.restore_id, request.index, request.content)
         return backup_pb2.StageRestorePartResponse(restore=_message(status))
 
-    def CommitRestore(  # noqa: N802, D102
+    def CommitRestore(
         self, request: backup_pb2.CommitRestoreRequest, call: Call
     ) -> backup_pb2.CommitRestoreResponse:
         status = self._backups.commit(call, request.restore_id)
         return backup_pb2.CommitRestoreResponse(restore=_message(status))
 
-    def CancelRestore(  # noqa: N802, D102
+    def CancelRestore(
         self, request: backup_pb2.CancelRestoreRequest, call: Call
     ) -> backup_pb2.CancelRestoreResponse:
         status = self._backups.cancel(call, request.restore_id)
         return backup_pb2.CancelRestoreResponse(restore=_message(status))
 
-    def GetRestore(  # noqa: N802, D102
-        self,
-        request: backup_pb2.GetRestoreRequest,  # noqa: ARG002
-        call: Call,
-    ) -> backup_pb2.GetRestoreResponse:
+    def GetRestore(self, request: backup_pb2.GetRestoreRequest, call: Call) -> backup_pb2.GetRestoreResponse:
         status = self._backups.status(call)
         return backup_pb2.GetRestoreResponse(restore=_message(status) if status else None)
 
-    def RestoreKeyFromPart(  # noqa: N802, D102
+    def RestoreKeyFromPart(
         self, request: backup_pb2.RestoreKeyFromPartRequest, call: Call
     ) -> backup_pb2.RestoreKeyFromPartResponse:
         key = convert.key(call, request.name, version_allowed=False)

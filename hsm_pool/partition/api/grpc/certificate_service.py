@@ -66,7 +66,7 @@ class CertificateService:
 
     # -- creating ------------------------------------------------------------------------
 
-    def CreateCertificate(  # noqa: N802, D102
+    def CreateCertificate(
         self, request: pb.CreateCertificateRequest, call: Call
     ) -> pb.CreateCertificateResponse:
         def render(reply: Reply) -> pb.CreateCertificateResponse:
@@ -77,7 +77,7 @@ class CertificateService:
         mutation = convert.mutation(call, request, pb.CreateCertificateResponse, render)
         return self._certificates.create(call, _unversioned(call, request.name), wanted, mutation)
 
-    def ImportCertificate(  # noqa: N802, D102
+    def ImportCertificate(
         self, request: pb.ImportCertificateRequest, call: Call
     ) -> pb.ImportCertificateResponse:
         data = values.bounded_bytes(request.value, limits.CERTIFICATE_BYTES_MAX, "certificate", "value")
@@ -90,7 +90,7 @@ class CertificateService:
             self._mutation(call, request, pb.ImportCertificateResponse),
         )
 
-    def MergeCertificate(  # noqa: N802, D102
+    def MergeCertificate(
         self, request: pb.MergeCertificateRequest, call: Call
     ) -> pb.MergeCertificateResponse:
         if not request.certificates:
@@ -105,13 +105,13 @@ class CertificateService:
             self._mutation(call, request, pb.MergeCertificateResponse),
         )
 
-    def GetCertificateOperation(  # noqa: N802, D102
+    def GetCertificateOperation(
         self, request: pb.GetCertificateOperationRequest, call: Call
     ) -> pb.GetCertificateOperationResponse:
         found = self._certificates.operation(call, _unversioned(call, request.name))
         return pb.GetCertificateOperationResponse(operation=_operation(found))
 
-    def UpdateCertificateOperation(  # noqa: N802, D102
+    def UpdateCertificateOperation(
         self, request: pb.UpdateCertificateOperationRequest, call: Call
     ) -> pb.UpdateCertificateOperationResponse:
         def render(reply: Reply) -> pb.UpdateCertificateOperationResponse:
@@ -127,7 +127,7 @@ class CertificateService:
         mutation = convert.mutation(call, request, pb.UpdateCertificateOperationResponse, render)
         return self._certificates.change_operation(call, _unversioned(call, request.name), mutation)
 
-    def DeleteCertificateOperation(  # noqa: N802, D102
+    def DeleteCertificateOperation(
         self, request: pb.DeleteCertificateOperationRequest, call: Call
     ) -> pb.DeleteCertificateOperationResponse:
         mutation = _empty_mutation(call, request, pb.DeleteCertificateOperationResponse)
@@ -137,13 +137,11 @@ class CertificateService:
 
     # -- reading -------------------------------------------------------------------------
 
-    def GetCertificate(  # noqa: N802, D102
-        self, request: pb.GetCertificateRequest, call: Call
-    ) -> pb.GetCertificateResponse:
+    def GetCertificate(self, request: pb.GetCertificateRequest, call: Call) -> pb.GetCertificateResponse:
         found = self._certificates.get(call, convert.in_vault(call, request.name, _KIND))
         return pb.GetCertificateResponse(certificate=_message(found))
 
-    def ListCertificates(  # noqa: N802, D102
+    def ListCertificates(
         self, request: pb.ListCertificatesRequest, call: Call
     ) -> pb.ListCertificatesResponse:
         call.vault = convert.vault_field(request.vault)
@@ -154,7 +152,7 @@ class CertificateService:
             next_page_token=convert.page_token(page.last),
         )
 
-    def ListCertificateVersions(  # noqa: N802, D102
+    def ListCertificateVersions(
         self, request: pb.ListCertificateVersionsRequest, call: Call
     ) -> pb.ListCertificateVersionsResponse:
         certificate, after = _unversioned(call, request.name), convert.page_position(request.page_token)
@@ -169,7 +167,7 @@ class CertificateService:
         found = map(self._certificates.listed, replies)
         return [_item(item) for item in found if item.chain or include_pending]
 
-    def GetCertificatePolicy(  # noqa: N802, D102
+    def GetCertificatePolicy(
         self, request: pb.GetCertificatePolicyRequest, call: Call
     ) -> pb.GetCertificatePolicyResponse:
         found = self._certificates.get(call, _unversioned(call, request.name))
@@ -177,7 +175,7 @@ class CertificateService:
 
     # -- updating ------------------------------------------------------------------------
 
-    def UpdateCertificate(  # noqa: N802, D102
+    def UpdateCertificate(
         self, request: pb.UpdateCertificateRequest, call: Call
     ) -> pb.UpdateCertificateResponse:
         change = CertificateUpdate(
@@ -189,7 +187,7 @@ class CertificateService:
         mutation = self._mutation(call, request, pb.UpdateCertificateResponse)
         return self._certificates.update(call, convert.in_vault(call, request.name, _KIND), change, mutation)
 
-    def UpdateCertificatePolicy(  # noqa: N802, D102
+    def UpdateCertificatePolicy(
         self, request: pb.UpdateCertificatePolicyRequest, call: Call
     ) -> pb.UpdateCertificatePolicyResponse:
         def render(reply: Reply) -> pb.UpdateCertificatePolicyResponse:
@@ -200,19 +198,19 @@ class CertificateService:
         given = _policy(request.policy_json) or {}
         return self._certificates.update_policy(call, _unversioned(call, request.name), given, mutation)
 
-    def DeleteCertificate(  # noqa: N802, D102
+    def DeleteCertificate(
         self, request: pb.DeleteCertificateRequest, call: Call
     ) -> pb.DeleteCertificateResponse:
         mutation = self._mutation(call, request, pb.DeleteCertificateResponse)
         return self._keys.delete(call, _unversioned(call, request.name), mutation)
 
-    def GetDeletedCertificate(  # noqa: N802, D102
+    def GetDeletedCertificate(
         self, request: pb.GetDeletedCertificateRequest, call: Call
     ) -> pb.GetDeletedCertificateResponse:
         found = self._keys.get_deleted(call, _unversioned(call, request.name))
         return pb.GetDeletedCertificateResponse(deleted_certificate=self._deleted(found, _message))
 
-    def ListDeletedCertificates(  # noqa: N802, D102
+    def ListDeletedCertificates(
         self, request: pb.ListDeletedCertificatesRequest, call: Call
     ) -> pb.ListDeletedCertificatesResponse:
         call.vault = convert.vault_field(request.vault)
@@ -223,25 +221,25 @@ class CertificateService:
             next_page_token=convert.page_token(page.last),
         )
 
-    def RecoverDeletedCertificate(  # noqa: N802, D102
+    def RecoverDeletedCertificate(
         self, request: pb.RecoverDeletedCertificateRequest, call: Call
     ) -> pb.RecoverDeletedCertificateResponse:
         mutation = self._mutation(call, request, pb.RecoverDeletedCertificateResponse)
         return self._keys.recover(call, _unversioned(call, request.name), mutation)
 
-    def PurgeDeletedCertificate(  # noqa: N802, D102
+    def PurgeDeletedCertificate(
         self, request: pb.PurgeDeletedCertificateRequest, call: Call
     ) -> pb.PurgeDeletedCertificateResponse:
         mutation = _empty_mutation(call, request, pb.PurgeDeletedCertificateResponse)
         return self._keys.purge(call, _unversioned(call, request.name), mutation)
 
-    def BackupCertificate(  # noqa: N802, D102
+    def BackupCertificate(
         self, request: pb.BackupCertificateRequest, call: Call
     ) -> pb.BackupCertificateResponse:
         backup = self._backups.backup_key(call, _unversioned(call, request.name))
         return pb.BackupCertificateResponse(backup=backup)
 
-    def RestoreCertificate(  # noqa: N802, D102
+    def RestoreCertificate(
         self, request: pb.RestoreCertificateRequest, call: Call
     ) -> pb.RestoreCertificateResponse:
         call.vault = convert.vault_field(request.vault)
@@ -250,12 +248,12 @@ class CertificateService:
 
     # -- contacts and issuers ------------------------------------------------------------
 
-    def GetContacts(self, request: pb.GetContactsRequest, call: Call) -> pb.GetContactsResponse:  # noqa: N802, D102
+    def GetContacts(self, request: pb.GetContactsRequest, call: Call) -> pb.GetContactsResponse:
         call.vault = convert.vault_field(request.vault)
         found = json.loads(self._certificates.vault(call).contacts or "[]")
         return pb.GetContactsResponse(contacts=[pb.Contact(**item) for item in found])
 
-    def SetContacts(self, request: pb.SetContactsRequest, call: Call) -> pb.SetContactsResponse:  # noqa: N802, D102
+    def SetContacts(self, request: pb.SetContactsRequest, call: Call) -> pb.SetContactsResponse:
         call.vault = convert.vault_field(request.vault)
         given = [{"email": item.email, "name": item.name, "phone": item.phone} for item in request.contacts]
         change = UpdateVault(
@@ -266,30 +264,30 @@ class CertificateService:
         )
         return self._certificates.change_vault(call, change, mutation)
 
-    def DeleteContacts(self, request: pb.DeleteContactsRequest, call: Call) -> pb.DeleteContactsResponse:  # noqa: N802, D102
+    def DeleteContacts(self, request: pb.DeleteContactsRequest, call: Call) -> pb.DeleteContactsResponse:
         call.vault = convert.vault_field(request.vault)
         change = UpdateVault(call.vault, contacts="")
         mutation = _empty_mutation(call, request, pb.DeleteContactsResponse)
         return self._certificates.change_vault(call, change, mutation)
 
-    def ListIssuers(self, request: pb.ListIssuersRequest, call: Call) -> pb.ListIssuersResponse:  # noqa: N802, D102
+    def ListIssuers(self, request: pb.ListIssuersRequest, call: Call) -> pb.ListIssuersResponse:
         call.vault = convert.vault_field(request.vault)
         issuers = self._certificates.vault(call).issuers
         return pb.ListIssuersResponse(
             issuers=[_issuer(call.vault, issuers[name]) for name in sorted(issuers)]
         )
 
-    def GetIssuer(self, request: pb.GetIssuerRequest, call: Call) -> pb.GetIssuerResponse:  # noqa: N802, D102
+    def GetIssuer(self, request: pb.GetIssuerRequest, call: Call) -> pb.GetIssuerResponse:
         name = _issuer_name(call, request.name)
         found = self._certificates.vault(call).issuers.get(name.lower())
         if found is None:
             raise CertificateNotFound(f"issuer {name} was not found", what="CertificateIssuer")
         return pb.GetIssuerResponse(issuer=_issuer(call.vault, found))
 
-    def SetIssuer(self, request: pb.SetIssuerRequest, call: Call) -> pb.SetIssuerResponse:  # noqa: N802, D102
+    def SetIssuer(self, request: pb.SetIssuerRequest, call: Call) -> pb.SetIssuerResponse:
         return self._set_issuer(request, call, pb.SetIssuerResponse)
 
-    def UpdateIssuer(self, request: pb.UpdateIssuerRequest, call: Call) -> pb.UpdateIssuerResponse:  # noqa: N802, D102
+    def UpdateIssuer(self, request: pb.UpdateIssuerRequest, call: Call) -> pb.UpdateIssuerResponse:
         return self._set_issuer(request, call, pb.UpdateIssuerResponse)
 
     def _set_issuer(
@@ -318,7 +316,7 @@ class CertificateService:
             call, change, convert.mutation(call, request, response, render)
         )
 
-    def DeleteIssuer(self, request: pb.DeleteIssuerRequest, call: Call) -> pb.DeleteIssuerResponse:  # noqa: N802, D102
+    def DeleteIssuer(self, request: pb.DeleteIssuerRequest, call: Call) -> pb.DeleteIssuerResponse:
         name = _issuer_name(call, request.name)
         change = UpdateVault(call.vault, issuers={name.lower(): ""})
         return self._certificates.change_vault(

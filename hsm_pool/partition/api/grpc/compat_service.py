@@ -18,7 +18,7 @@ class CompatService:
     def __init__(self, compatibility: Compatibility) -> None:
         self._compatibility = compatibility
 
-    def ListFindings(  # noqa: N802, D102
+    def ListFindings(
         self, request: compat_pb2.ListFindingsRequest, call: Call
     ) -> compat_pb2.ListFindingsResponse:
         since_ms = request.since.seconds * 1000 + request.since.nanos // 1_000_000
@@ -30,10 +30,8 @@ class CompatService:
             discarded=report.discarded,
         )
 
-    def ClearFindings(  # noqa: N802, D102
-        self,
-        request: compat_pb2.ClearFindingsRequest,  # noqa: ARG002
-        call: Call,
+    def ClearFindings(
+        self, request: compat_pb2.ClearFindingsRequest, call: Call
     ) -> compat_pb2.ClearFindingsResponse:
         return compat_pb2.ClearFindingsResponse(missing_partitions=self._compatibility.clear_findings(call))
 

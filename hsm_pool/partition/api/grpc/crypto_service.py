@@ -48,21 +48,21 @@ class CryptoService:
         self._secure_wraps = secure_wraps
         self._translate = translate
 
-    def Sign(self, request: crypto_pb2.SignRequest, call: Call) -> crypto_pb2.SignResponse:  # noqa: N802, D102
+    def Sign(self, request: crypto_pb2.SignRequest, call: Call) -> crypto_pb2.SignResponse:
         outcome = self._crypto.sign(call, _use(call, request), request.digests)
         return crypto_pb2.SignResponse(name=convert.version_path(outcome.version), signatures=outcome.results)
 
-    def Verify(self, request: crypto_pb2.VerifyRequest, call: Call) -> crypto_pb2.VerifyResponse:  # noqa: N802, D102
+    def Verify(self, request: crypto_pb2.VerifyRequest, call: Call) -> crypto_pb2.VerifyResponse:
         items = _Converted(request.items, lambda item: (item.digest, item.signature))
         outcome = self._crypto.verify(call, _use(call, request), items)
         return crypto_pb2.VerifyResponse(name=convert.version_path(outcome.version), valid=outcome.results)
 
-    def Encrypt(self, request: crypto_pb2.EncryptRequest, call: Call) -> crypto_pb2.EncryptResponse:  # noqa: N802, D102
+    def Encrypt(self, request: crypto_pb2.EncryptRequest, call: Call) -> crypto_pb2.EncryptResponse:
         outcome = self._crypto.encrypt(call, _use(call, request), _Converted(request.items, _plaintext))
         items = _encrypted(request.items, outcome.results)
         return crypto_pb2.EncryptResponse(name=convert.version_path(outcome.version), items=items)
 
-    def EncryptWithIv(  # noqa: N802, D102
+    def EncryptWithIv(
         self, request: crypto_pb2.EncryptWithIvRequest, call: Call
     ) -> crypto_pb2.EncryptWithIvResponse:
         outcome = self._crypto.encrypt_with_iv(
@@ -71,14 +71,14 @@ class CryptoService:
         items = _encrypted(request.items, outcome.results)
         return crypto_pb2.EncryptWithIvResponse(name=convert.version_path(outcome.version), items=items)
 
-    def Decrypt(self, request: crypto_pb2.DecryptRequest, call: Call) -> crypto_pb2.DecryptResponse:  # noqa: N802, D102
+    def Decrypt(self, request: crypto_pb2.DecryptRequest, call: Call) -> crypto_pb2.DecryptResponse:
         items = _Converted(request.items, _ciphertext)
         outcome = self._crypto.decrypt(call, _use(call, request), items)
         return crypto_pb2.DecryptResponse(
             name=convert.version_path(outcome.version), plaintexts=outcome.results
         )
 
-    def DecryptWithIv(  # noqa: N802, D102
+    def DecryptWithIv(
         self, request: crypto_pb2.DecryptWithIvRequest, call: Call
     ) -> crypto_pb2.DecryptWithIvResponse:
         outcome = self._crypto.decrypt_with_iv(
@@ -88,23 +88,23 @@ class CryptoService:
             name=convert.version_path(outcome.version), plaintexts=outcome.results
         )
 
-    def WrapKey(self, request: crypto_pb2.WrapKeyRequest, call: Call) -> crypto_pb2.WrapKeyResponse:  # noqa: N802, D102
+    def WrapKey(self, request: crypto_pb2.WrapKeyRequest, call: Call) -> crypto_pb2.WrapKeyResponse:
         outcome = self._crypto.wrap_key(call, _use(call, request), request.keys)
         return crypto_pb2.WrapKeyResponse(
             name=convert.version_path(outcome.version), wrapped_keys=outcome.results
         )
 
-    def UnwrapKey(self, request: crypto_pb2.UnwrapKeyRequest, call: Call) -> crypto_pb2.UnwrapKeyResponse:  # noqa: N802, D102
+    def UnwrapKey(self, request: crypto_pb2.UnwrapKeyRequest, call: Call) -> crypto_pb2.UnwrapKeyResponse:
         outcome = self._crypto.unwrap_key(call, _use(call, request), request.wrapped_keys)
         return crypto_pb2.UnwrapKeyResponse(name=convert.version_path(outcome.version), keys=outcome.results)
 
-    def SecureWrapKey(  # noqa: N802, D102
+    def SecureWrapKey(
         self, request: crypto_pb2.SecureWrapKeyRequest, call: Call
     ) -> crypto_pb2.SecureWrapKeyResponse:
         version, wrapped = self._secure_wraps.wrap(call, _use(call, request))
         return crypto_pb2.SecureWrapKeyResponse(name=convert.version_path(version), wrapped_key=wrapped)
 
-    def SecureUnwrapKey(  # noqa: N802, D102
+    def SecureUnwrapKey(
         self, request: crypto_pb2.SecureUnwrapKeyRequest, call: Call
     ) -> crypto_pb2.SecureUnwrapKeyResponse:
         version, value = self._secure_wraps.unwrap(
@@ -116,12 +116,12 @@ class CryptoService:
         )
         return crypto_pb2.SecureUnwrapKeyResponse(name=convert.version_path(version), value=value)
 
-    def GetRandomBytes(  # noqa: N802, D102
+    def GetRandomBytes(
         self, request: crypto_pb2.GetRandomBytesRequest, call: Call
     ) -> crypto_pb2.GetRandomBytesResponse:
         return crypto_pb2.GetRandomBytesResponse(random_bytes=self._crypto.random_bytes(call, request.count))
 
-    def StreamOperations(  # noqa: N802, D102
+    def StreamOperations(
         self, requests: Iterator[crypto_pb2.StreamOperationsRequest], call: Call
     ) -> Iterator[crypto_pb2.StreamOperationsResponse]:
         for request in requests:

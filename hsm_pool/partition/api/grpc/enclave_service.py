@@ -26,11 +26,7 @@ class EnclaveService:
         self._commands = commands
         self._is_healthy = is_healthy
 
-    def GetStatus(  # noqa: N802, D102
-        self,
-        request: enclave_pb2.GetStatusRequest,  # noqa: ARG002
-        call: Call,  # noqa: ARG002
-    ) -> enclave_pb2.GetStatusResponse:
+    def GetStatus(self, request: enclave_pb2.GetStatusRequest, call: Call) -> enclave_pb2.GetStatusResponse:
         view = self._commands.view()
         return enclave_pb2.GetStatusResponse(
             state=_state(view.state),
@@ -44,35 +40,35 @@ class EnclaveService:
             healthy=self._is_healthy(),
         )
 
-    def Drain(self, request: enclave_pb2.DrainRequest, call: Call) -> enclave_pb2.DrainResponse:  # noqa: N802, D102
+    def Drain(self, request: enclave_pb2.DrainRequest, call: Call) -> enclave_pb2.DrainResponse:
         self._commands.drain(call, _stamp(request))
         return enclave_pb2.DrainResponse(state=self._state())
 
-    def Resume(self, request: enclave_pb2.ResumeRequest, call: Call) -> enclave_pb2.ResumeResponse:  # noqa: N802, D102
+    def Resume(self, request: enclave_pb2.ResumeRequest, call: Call) -> enclave_pb2.ResumeResponse:
         self._commands.resume(call, _stamp(request))
         return enclave_pb2.ResumeResponse(state=self._state())
 
-    def Relinquish(  # noqa: N802, D102
+    def Relinquish(
         self, request: enclave_pb2.RelinquishRequest, call: Call
     ) -> enclave_pb2.RelinquishResponse:
         self._commands.relinquish(call, _stamp(request))
         return enclave_pb2.RelinquishResponse(state=self._state())
 
-    def Restart(self, request: enclave_pb2.RestartRequest, call: Call) -> enclave_pb2.RestartResponse:  # noqa: N802, D102
+    def Restart(self, request: enclave_pb2.RestartRequest, call: Call) -> enclave_pb2.RestartResponse:
         state = self._commands.restart(call, _stamp(request))
         return enclave_pb2.RestartResponse(state=_state(state))
 
-    def Heal(self, request: enclave_pb2.HealRequest, call: Call) -> enclave_pb2.HealResponse:  # noqa: N802, D102
+    def Heal(self, request: enclave_pb2.HealRequest, call: Call) -> enclave_pb2.HealResponse:
         self._commands.heal(call, _stamp(request), request.index)
         return enclave_pb2.HealResponse(state=self._state())
 
-    def StageFirmware(  # noqa: N802, D102
+    def StageFirmware(
         self, request: enclave_pb2.StageFirmwareRequest, call: Call
     ) -> enclave_pb2.StageFirmwareResponse:
         self._commands.stage_firmware(call, _stamp(request), request.version)
         return enclave_pb2.StageFirmwareResponse(state=self._state())
 
-    def ActivateFirmware(  # noqa: N802, D102
+    def ActivateFirmware(
         self, request: enclave_pb2.ActivateFirmwareRequest, call: Call
     ) -> enclave_pb2.ActivateFirmwareResponse:
         self._commands.activate_firmware(call, _stamp(request), request.version)

@@ -38,13 +38,13 @@ class KeyService:
         self._releases = releases
         self._backups = backups
 
-    def CreateKey(self, request: keys_pb2.CreateKeyRequest, call: Call) -> keys_pb2.CreateKeyResponse:  # noqa: N802, D102
+    def CreateKey(self, request: keys_pb2.CreateKeyRequest, call: Call) -> keys_pb2.CreateKeyResponse:
         new = _new_version(call, request)
         key_type, curve = convert.key_type(request.key_type), convert.curve(request.curve)
         kind = KeyKind(key_type, curve, request.size_bits, request.public_exponent)
         return self._creation.create(call, new, kind, _mutation(call, request, keys_pb2.CreateKeyResponse))
 
-    def ImportKey(self, request: keys_pb2.ImportKeyRequest, call: Call) -> keys_pb2.ImportKeyResponse:  # noqa: N802, D102
+    def ImportKey(self, request: keys_pb2.ImportKeyRequest, call: Call) -> keys_pb2.ImportKeyResponse:
         new = _new_version(call, request)
         form = request.material.WhichOneof("form")
         if form is None:
@@ -53,18 +53,18 @@ class KeyService:
         mutation = _mutation(call, request, keys_pb2.ImportKeyResponse)
         return self._creation.import_key(call, new, _FORMS[form], data, mutation)
 
-    def GetKey(self, request: keys_pb2.GetKeyRequest, call: Call) -> keys_pb2.GetKeyResponse:  # noqa: N802, D102
+    def GetKey(self, request: keys_pb2.GetKeyRequest, call: Call) -> keys_pb2.GetKeyResponse:
         found = self._keys.get(call, convert.key(call, request.name))
         return keys_pb2.GetKeyResponse(key=convert.key_message(found))
 
-    def ListKeys(self, request: keys_pb2.ListKeysRequest, call: Call) -> keys_pb2.ListKeysResponse:  # noqa: N802, D102
+    def ListKeys(self, request: keys_pb2.ListKeysRequest, call: Call) -> keys_pb2.ListKeysResponse:
         convert.enter_vault(call, request.vault)
         page = self._keys.list_keys(call, request.page_size, convert.page_position(request.page_token))
         return keys_pb2.ListKeysResponse(
             keys=map(convert.key_message, page.items), next_page_token=convert.page_token(page.last)
         )
 
-    def ListDeletedKeys(  # noqa: N802, D102
+    def ListDeletedKeys(
         self, request: keys_pb2.ListDeletedKeysRequest, call: Call
     ) -> keys_pb2.ListDeletedKeysResponse:
         convert.enter_vault(call, request.vault)
@@ -74,7 +74,7 @@ class KeyService:
             next_page_token=convert.page_token(page.last),
         )
 
-    def ListKeyVersions(  # noqa: N802, D102
+    def ListKeyVersions(
         self, request: keys_pb2.ListKeyVersionsRequest, call: Call
     ) -> keys_pb2.ListKeyVersionsResponse:
         key = convert.key(call, request.name, version_allowed=False)
@@ -84,7 +84,7 @@ class KeyService:
             keys=map(convert.key_message, page.items), next_page_token=convert.page_token(page.last)
         )
 
-    def UpdateKey(self, request: keys_pb2.UpdateKeyRequest, call: Call) -> keys_pb2.UpdateKeyResponse:  # noqa: N802, D102
+    def UpdateKey(self, request: keys_pb2.UpdateKeyRequest, call: Call) -> keys_pb2.UpdateKeyResponse:
         key = convert.key(call, request.name)
         attributes = request.attributes
         change = KeyChange(
@@ -98,46 +98,46 @@ class KeyService:
         mutation = _mutation(call, request, keys_pb2.UpdateKeyResponse)
         return self._keys.update(call, key, change, mutation, exportable=attributes.exportable)
 
-    def DeleteKey(self, request: keys_pb2.DeleteKeyRequest, call: Call) -> keys_pb2.DeleteKeyResponse:  # noqa: N802, D102
+    def DeleteKey(self, request: keys_pb2.DeleteKeyRequest, call: Call) -> keys_pb2.DeleteKeyResponse:
         key = convert.key(call, request.name, version_allowed=False)
         return self._keys.delete(call, key, _mutation(call, request, keys_pb2.DeleteKeyResponse))
 
-    def GetDeletedKey(  # noqa: N802, D102
+    def GetDeletedKey(
         self, request: keys_pb2.GetDeletedKeyRequest, call: Call
     ) -> keys_pb2.GetDeletedKeyResponse:
         found = self._keys.get_deleted(call, convert.key(call, request.name, version_allowed=False))
         return keys_pb2.GetDeletedKeyResponse(deleted_key=convert.deleted_key_message(found))
 
-    def RecoverDeletedKey(  # noqa: N802, D102
+    def RecoverDeletedKey(
         self, request: keys_pb2.RecoverDeletedKeyRequest, call: Call
     ) -> keys_pb2.RecoverDeletedKeyResponse:
         key = convert.key(call, request.name, version_allowed=False)
         return self._keys.recover(call, key, _mutation(call, request, keys_pb2.RecoverDeletedKeyResponse))
 
-    def PurgeDeletedKey(  # noqa: N802, D102
+    def PurgeDeletedKey(
         self, request: keys_pb2.PurgeDeletedKeyRequest, call: Call
     ) -> keys_pb2.PurgeDeletedKeyResponse:
         key = convert.key(call, request.name, version_allowed=False)
         return self._keys.purge(call, key, _mutation(call, request, keys_pb2.PurgeDeletedKeyResponse))
 
-    def RotateKey(self, request: keys_pb2.RotateKeyRequest, call: Call) -> keys_pb2.RotateKeyResponse:  # noqa: N802, D102
+    def RotateKey(self, request: keys_pb2.RotateKeyRequest, call: Call) -> keys_pb2.RotateKeyResponse:
         key = convert.key(call, request.name, version_allowed=False)
         return self._creation.rotate(call, key, _mutation(call, request, keys_pb2.RotateKeyResponse))
 
-    def GetKeyRotationPolicy(  # noqa: N802, D102
+    def GetKeyRotationPolicy(
         self, request: keys_pb2.GetKeyRotationPolicyRequest, call: Call
     ) -> keys_pb2.GetKeyRotationPolicyResponse:
         policy = self._keys.rotation_policy(call, convert.key(call, request.name, version_allowed=False))
         return keys_pb2.GetKeyRotationPolicyResponse(policy=convert.rotation_policy_message(policy))
 
-    def UpdateKeyRotationPolicy(  # noqa: N802, D102
+    def UpdateKeyRotationPolicy(
         self, request: keys_pb2.UpdateKeyRotationPolicyRequest, call: Call
     ) -> keys_pb2.UpdateKeyRotationPolicyResponse:
         key = convert.key(call, request.name, version_allowed=False)
         mutation = _mutation(call, request, keys_pb2.UpdateKeyRotationPolicyResponse)
         return self._keys.update_rotation_policy(call, key, convert.rotation_policy(request.policy), mutation)
 
-    def ReleaseKey(self, request: keys_pb2.ReleaseKeyRequest, call: Call) -> keys_pb2.ReleaseKeyResponse:  # noqa: N802, D102
+    def ReleaseKey(self, request: keys_pb2.ReleaseKeyRequest, call: Call) -> keys_pb2.ReleaseKeyResponse:
         value = self._releases.release(
             call,
             convert.key(call, request.name),
@@ -148,7 +148,7 @@ class KeyService:
         )
         return keys_pb2.ReleaseKeyResponse(value=value)
 
-    def GetKeyAttestation(  # noqa: N802, D102
+    def GetKeyAttestation(
         self, request: keys_pb2.GetKeyAttestationRequest, call: Call
     ) -> keys_pb2.GetKeyAttestationResponse:
         found, attestation = self._keys.attestation(call, convert.key(call, request.name))
@@ -162,11 +162,11 @@ class KeyService:
             ),
         )
 
-    def BackupKey(self, request: keys_pb2.BackupKeyRequest, call: Call) -> keys_pb2.BackupKeyResponse:  # noqa: N802, D102
+    def BackupKey(self, request: keys_pb2.BackupKeyRequest, call: Call) -> keys_pb2.BackupKeyResponse:
         key = convert.key(call, request.name, version_allowed=False)
         return keys_pb2.BackupKeyResponse(backup=self._backups.backup_key(call, key))
 
-    def RestoreKey(self, request: keys_pb2.RestoreKeyRequest, call: Call) -> keys_pb2.RestoreKeyResponse:  # noqa: N802, D102
+    def RestoreKey(self, request: keys_pb2.RestoreKeyRequest, call: Call) -> keys_pb2.RestoreKeyResponse:
         convert.enter_vault(call, request.vault)
         mutation = _mutation(call, request, keys_pb2.RestoreKeyResponse)
         return self._keys.restore(call, request.backup, mutation)

@@ -38,10 +38,8 @@ class PoolService:
         self._settings = settings
         self._status = status
 
-    def GetPartitionStatus(  # noqa: N802, D102
-        self,
-        request: pool_pb2.GetPartitionStatusRequest,  # noqa: ARG002
-        call: GrpcCall,  # noqa: ARG002
+    def GetPartitionStatus(
+        self, request: pool_pb2.GetPartitionStatusRequest, call: GrpcCall
     ) -> pool_pb2.GetPartitionStatusResponse:
         found = self._status.status()
         response = pool_pb2.GetPartitionStatusResponse(
@@ -83,10 +81,8 @@ class PoolService:
             response.active_faults = serving.active_faults
         return response
 
-    def GetEvidence(  # noqa: N802, D102
-        self,
-        request: pool_pb2.GetEvidenceRequest,
-        call: GrpcCall,  # noqa: ARG002
+    def GetEvidence(
+        self, request: pool_pb2.GetEvidenceRequest, call: GrpcCall
     ) -> pool_pb2.GetEvidenceResponse:
         return pool_pb2.GetEvidenceResponse(evidence=self._status.evidence(request.nonce))
 
@@ -98,11 +94,7 @@ class PeerService:
         self._compatibility = compatibility
         self._partition = partition
 
-    def BeginHeal(  # noqa: N802, D102
-        self,
-        request: peer_pb2.BeginHealRequest,  # noqa: ARG002
-        call: GrpcCall,  # noqa: ARG002
-    ) -> peer_pb2.BeginHealResponse:
+    def BeginHeal(self, request: peer_pb2.BeginHealRequest, call: GrpcCall) -> peer_pb2.BeginHealResponse:
         self._require_fresh_runtime()
         # The caller may run firmware that was published after this partition's last refresh.
         self._partition.firmware.refresh()
@@ -110,9 +102,7 @@ class PeerService:
             nonce=self._partition.heal_giver.begin(), firmware_version=running().version
         )
 
-    def Heal(  # noqa: N802, D102
-        self, request: peer_pb2.HealRequest, call: GrpcCall
-    ) -> peer_pb2.HealResponse:
+    def Heal(self, request: peer_pb2.HealRequest, call: GrpcCall) -> peer_pb2.HealResponse:
         index = call.caller.index
         if index is None or index == self._partition.settings.index:
             raise PermissionDenied("a partition cannot request the pool's keys from itself")
@@ -128,35 +118,25 @@ class PeerService:
         self._require_fresh_runtime()  # check again before the keys are sent
         return response
 
-    def Cosign(  # noqa: N802, D102
-        self,
-        request: peer_pb2.CosignRequest,
-        call: GrpcCall,
-    ) -> peer_pb2.CosignResponse:
+    def Cosign(self, request: peer_pb2.CosignRequest, call: GrpcCall) -> peer_pb2.CosignResponse:
         index = call.caller.index
         if index is None or index == self._partition.settings.index:
             raise PermissionDenied("a partition cannot cosign its own audit log")
         return self._partition.audit.witness.cosign(request, index, self._partition.noted_checkpoint(index))
 
-    def GetFindings(  # noqa: N802, D102
-        self,
-        request: peer_pb2.GetFindingsRequest,
-        call: GrpcCall,  # noqa: ARG002
+    def GetFindings(
+        self, request: peer_pb2.GetFindingsRequest, call: GrpcCall
     ) -> peer_pb2.GetFindingsResponse:
         return self._compatibility.own_findings(request)
 
-    def ForgetFindings(  # noqa: N802, D102
-        self,
-        request: peer_pb2.ForgetFindingsRequest,
-        call: GrpcCall,  # noqa: ARG002
+    def ForgetFindings(
+        self, request: peer_pb2.ForgetFindingsRequest, call: GrpcCall
     ) -> peer_pb2.ForgetFindingsResponse:
         self._compatibility.forget_own(request)
         return peer_pb2.ForgetFindingsResponse()
 
-    def SetTransition(  # noqa: N802, D102
-        self,
-        request: peer_pb2.SetTransitionRequest,
-        call: GrpcCall,  # noqa: ARG002
+    def SetTransition(
+        self, request: peer_pb2.SetTransitionRequest, call: GrpcCall
     ) -> peer_pb2.SetTransitionResponse:
         self._compatibility.set_own_transition(request)
         return peer_pb2.SetTransitionResponse()
@@ -185,21 +165,15 @@ class NodeService:
         """Respond to the calls that wait for an admission."""
         self._waits.close()
 
-    def NotifyExit(  # noqa: N802, D102
-        self,
-        request: node_pb2.NotifyExitRequest,
-        call: GrpcCall,
-    ) -> node_pb2.NotifyExitResponse:
+    def NotifyExit(self, request: node_pb2.NotifyExitRequest, call: GrpcCall) -> node_pb2.NotifyExitResponse:
         index = call.caller.index
         serving = self._partition.holding_keys()
         if index is not None and serving:
             serving.replica.peer_exited(index, request.incarnation)
         return node_pb2.NotifyExitResponse()
 
-    def GetAdmission(  # noqa: N802, D102
-        self,
-        request: node_pb2.GetAdmissionRequest,
-        call: GrpcCall,
+    def GetAdmission(
+        self, request: node_pb2.GetAdmissionRequest, call: GrpcCall
     ) -> node_pb2.GetAdmissionResponse:
         index = call.caller.index
         if index is None:
@@ -235,23 +209,15 @@ class HealthService:
         self._status = status
         self._watchers = watchers
 
-    def Check(  # noqa: N802, D102
-        self,
-        request: health_pb2.HealthCheckRequest,  # noqa: ARG002
-        call: GrpcCall,  # noqa: ARG002
-    ) -> health_pb2.HealthCheckResponse:
+    def Check(self, request: health_pb2.HealthCheckRequest, call: GrpcCall) -> health_pb2.HealthCheckResponse:
         return _health(self._status.is_healthy())
 
-    def List(  # noqa: N802, D102
-        self,
-        request: health_pb2.HealthListRequest,  # noqa: ARG002
-        call: GrpcCall,  # noqa: ARG002
-    ) -> health_pb2.HealthListResponse:
+    def List(self, request: health_pb2.HealthListRequest, call: GrpcCall) -> health_pb2.HealthListResponse:
         return health_pb2.HealthListResponse(statuses={"": _health(self._status.is_healthy())})
 
-    def Watch(  # noqa: N802, D102
+    def Watch(
         self,
-        request: health_pb2.HealthCheckRequest,  # noqa: ARG002
+        request: health_pb2.HealthCheckRequest,
         call: GrpcCall,
         send: Callable[[health_pb2.HealthCheckResponse | None], None],
     ) -> None:

@@ -27,7 +27,7 @@ class RoleService:
     def __init__(self, roles: Roles) -> None:
         self._roles = roles
 
-    def CreateRoleDefinition(  # noqa: N802, D102
+    def CreateRoleDefinition(
         self, request: roles_pb2.CreateRoleDefinitionRequest, call: Call
     ) -> roles_pb2.CreateRoleDefinitionResponse:
         new = NewDefinition(
@@ -39,13 +39,13 @@ class RoleService:
         )
         return self._roles.define(call, new, _mutation(call, request, roles_pb2.CreateRoleDefinitionResponse))
 
-    def GetRoleDefinition(  # noqa: N802, D102
+    def GetRoleDefinition(
         self, request: roles_pb2.GetRoleDefinitionRequest, call: Call
     ) -> roles_pb2.GetRoleDefinitionResponse:
         found = self._roles.definition(call, request.role_definition_id)
         return roles_pb2.GetRoleDefinitionResponse(role_definition=_definition_message(found))
 
-    def ListRoleDefinitions(  # noqa: N802, D102
+    def ListRoleDefinitions(
         self, request: roles_pb2.ListRoleDefinitionsRequest, call: Call
     ) -> roles_pb2.ListRoleDefinitionsResponse:
         page = self._roles.definitions(call, request.page_size, convert.page_position(request.page_token))
@@ -54,13 +54,13 @@ class RoleService:
             next_page_token=convert.page_token(page.last),
         )
 
-    def DeleteRoleDefinition(  # noqa: N802, D102
+    def DeleteRoleDefinition(
         self, request: roles_pb2.DeleteRoleDefinitionRequest, call: Call
     ) -> roles_pb2.DeleteRoleDefinitionResponse:
         mutation = _mutation(call, request, roles_pb2.DeleteRoleDefinitionResponse)
         return self._roles.delete_definition(call, request.role_definition_id, mutation)
 
-    def CreateRoleAssignment(  # noqa: N802, D102
+    def CreateRoleAssignment(
         self, request: roles_pb2.CreateRoleAssignmentRequest, call: Call
     ) -> roles_pb2.CreateRoleAssignmentResponse:
         role, condition = request.role_definition_id, None
@@ -74,13 +74,13 @@ class RoleService:
         new = NewAssignment(request.name, request.scope, request.principal_id, role, condition=condition)
         return self._roles.assign(call, new, _mutation(call, request, roles_pb2.CreateRoleAssignmentResponse))
 
-    def GetRoleAssignment(  # noqa: N802, D102
+    def GetRoleAssignment(
         self, request: roles_pb2.GetRoleAssignmentRequest, call: Call
     ) -> roles_pb2.GetRoleAssignmentResponse:
         found = self._roles.assignment(call, request.scope, request.name)
         return roles_pb2.GetRoleAssignmentResponse(role_assignment=_assignment_message(found))
 
-    def ListRoleAssignments(  # noqa: N802, D102
+    def ListRoleAssignments(
         self, request: roles_pb2.ListRoleAssignmentsRequest, call: Call
     ) -> roles_pb2.ListRoleAssignmentsResponse:
         after = convert.page_position(request.page_token)
@@ -90,7 +90,7 @@ class RoleService:
             next_page_token=convert.page_token(page.last),
         )
 
-    def DeleteRoleAssignment(  # noqa: N802, D102
+    def DeleteRoleAssignment(
         self, request: roles_pb2.DeleteRoleAssignmentRequest, call: Call
     ) -> roles_pb2.DeleteRoleAssignmentResponse:
         mutation = _mutation(call, request, roles_pb2.DeleteRoleAssignmentResponse)

@@ -31,7 +31,7 @@ class SecretService:
         self._keys = keys
         self._backups = backups
 
-    def SetSecret(self, request: secrets_pb2.SetSecretRequest, call: Call) -> secrets_pb2.SetSecretResponse:  # noqa: N802, D102
+    def SetSecret(self, request: secrets_pb2.SetSecretRequest, call: Call) -> secrets_pb2.SetSecretResponse:
         attributes = request.attributes
         new = NewVersion(
             _secret(call, request.name, version_allowed=False),
@@ -44,11 +44,11 @@ class SecretService:
         mutation = _mutation(call, request, secrets_pb2.SetSecretResponse)
         return self._secrets.set(call, new, request.value, mutation)
 
-    def GetSecret(self, request: secrets_pb2.GetSecretRequest, call: Call) -> secrets_pb2.GetSecretResponse:  # noqa: N802, D102
+    def GetSecret(self, request: secrets_pb2.GetSecretRequest, call: Call) -> secrets_pb2.GetSecretResponse:
         found, value = self._secrets.get(call, _secret(call, request.name))
         return secrets_pb2.GetSecretResponse(secret=_message(found), value=value.reveal())
 
-    def ListSecrets(  # noqa: N802, D102
+    def ListSecrets(
         self, request: secrets_pb2.ListSecretsRequest, call: Call
     ) -> secrets_pb2.ListSecretsResponse:
         call.vault = convert.vault_field(request.vault)
@@ -58,7 +58,7 @@ class SecretService:
             secrets=map(_message, page.items), next_page_token=convert.page_token(page.last)
         )
 
-    def ListSecretVersions(  # noqa: N802, D102
+    def ListSecretVersions(
         self, request: secrets_pb2.ListSecretVersionsRequest, call: Call
     ) -> secrets_pb2.ListSecretVersionsResponse:
         secret = _secret(call, request.name, version_allowed=False)
@@ -68,7 +68,7 @@ class SecretService:
             secrets=map(_message, page.items), next_page_token=convert.page_token(page.last)
         )
 
-    def UpdateSecret(  # noqa: N802, D102
+    def UpdateSecret(
         self, request: secrets_pb2.UpdateSecretRequest, call: Call
     ) -> secrets_pb2.UpdateSecretResponse:
         attributes = request.attributes
@@ -85,19 +85,19 @@ class SecretService:
         mutation = _mutation(call, request, secrets_pb2.UpdateSecretResponse)
         return self._keys.update(call, _secret(call, request.name), change, mutation)
 
-    def DeleteSecret(  # noqa: N802, D102
+    def DeleteSecret(
         self, request: secrets_pb2.DeleteSecretRequest, call: Call
     ) -> secrets_pb2.DeleteSecretResponse:
         secret = _secret(call, request.name, version_allowed=False)
         return self._keys.delete(call, secret, _mutation(call, request, secrets_pb2.DeleteSecretResponse))
 
-    def GetDeletedSecret(  # noqa: N802, D102
+    def GetDeletedSecret(
         self, request: secrets_pb2.GetDeletedSecretRequest, call: Call
     ) -> secrets_pb2.GetDeletedSecretResponse:
         found = self._keys.get_deleted(call, _secret(call, request.name, version_allowed=False))
         return secrets_pb2.GetDeletedSecretResponse(deleted_secret=_deleted(found))
 
-    def ListDeletedSecrets(  # noqa: N802, D102
+    def ListDeletedSecrets(
         self, request: secrets_pb2.ListDeletedSecretsRequest, call: Call
     ) -> secrets_pb2.ListDeletedSecretsResponse:
         call.vault = convert.vault_field(request.vault)
@@ -107,27 +107,27 @@ class SecretService:
             deleted_secrets=map(_deleted, page.items), next_page_token=convert.page_token(page.last)
         )
 
-    def RecoverDeletedSecret(  # noqa: N802, D102
+    def RecoverDeletedSecret(
         self, request: secrets_pb2.RecoverDeletedSecretRequest, call: Call
     ) -> secrets_pb2.RecoverDeletedSecretResponse:
         secret = _secret(call, request.name, version_allowed=False)
         mutation = _mutation(call, request, secrets_pb2.RecoverDeletedSecretResponse)
         return self._keys.recover(call, secret, mutation)
 
-    def PurgeDeletedSecret(  # noqa: N802, D102
+    def PurgeDeletedSecret(
         self, request: secrets_pb2.PurgeDeletedSecretRequest, call: Call
     ) -> secrets_pb2.PurgeDeletedSecretResponse:
         secret = _secret(call, request.name, version_allowed=False)
         mutation = _mutation(call, request, secrets_pb2.PurgeDeletedSecretResponse)
         return self._keys.purge(call, secret, mutation)
 
-    def BackupSecret(  # noqa: N802, D102
+    def BackupSecret(
         self, request: secrets_pb2.BackupSecretRequest, call: Call
     ) -> secrets_pb2.BackupSecretResponse:
         secret = _secret(call, request.name, version_allowed=False)
         return secrets_pb2.BackupSecretResponse(backup=self._backups.backup_key(call, secret))
 
-    def RestoreSecret(  # noqa: N802, D102
+    def RestoreSecret(
         self, request: secrets_pb2.RestoreSecretRequest, call: Call
     ) -> secrets_pb2.RestoreSecretResponse:
         call.vault = convert.vault_field(request.vault)

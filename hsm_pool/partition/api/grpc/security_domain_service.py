@@ -18,84 +18,64 @@ class SecurityDomainService:
         self._partition_index = partition_index
         self._domain = domain
 
-    def DownloadSecurityDomain(  # noqa: N802, D102
-        self,
-        request: security_domain_pb2.DownloadSecurityDomainRequest,
-        call: Call,  # noqa: ARG002
+    def DownloadSecurityDomain(
+        self, request: security_domain_pb2.DownloadSecurityDomainRequest, call: Call
     ) -> security_domain_pb2.DownloadSecurityDomainResponse:
         ceremony = self._domain.download(
             request.officer_certificates_der, request.required, request.request_id
         )
         return security_domain_pb2.DownloadSecurityDomainResponse(ceremony=self._message(ceremony))
 
-    def InitRecovery(  # noqa: N802, D102
-        self,
-        request: security_domain_pb2.InitRecoveryRequest,
-        call: Call,  # noqa: ARG002
+    def InitRecovery(
+        self, request: security_domain_pb2.InitRecoveryRequest, call: Call
     ) -> security_domain_pb2.InitRecoveryResponse:
         ceremony = self._domain.init_recovery(request.security_domain_file)
         return security_domain_pb2.InitRecoveryResponse(ceremony=self._message(ceremony))
 
-    def VerifySecurityDomain(  # noqa: N802, D102
-        self,
-        request: security_domain_pb2.VerifySecurityDomainRequest,  # noqa: ARG002
-        call: Call,  # noqa: ARG002
+    def VerifySecurityDomain(
+        self, request: security_domain_pb2.VerifySecurityDomainRequest, call: Call
     ) -> security_domain_pb2.VerifySecurityDomainResponse:
         ceremony = self._domain.verify()
         return security_domain_pb2.VerifySecurityDomainResponse(ceremony=self._message(ceremony))
 
-    def RotateShares(  # noqa: N802, D102
-        self,
-        request: security_domain_pb2.RotateSharesRequest,
-        call: Call,  # noqa: ARG002
+    def RotateShares(
+        self, request: security_domain_pb2.RotateSharesRequest, call: Call
     ) -> security_domain_pb2.RotateSharesResponse:
         ceremony = self._domain.rotate_shares(request.officer_certificates_der, request.required)
         return security_domain_pb2.RotateSharesResponse(ceremony=self._message(ceremony))
 
-    def NewGeneration(  # noqa: N802, D102
-        self,
-        request: security_domain_pb2.NewGenerationRequest,
-        call: Call,  # noqa: ARG002
+    def NewGeneration(
+        self, request: security_domain_pb2.NewGenerationRequest, call: Call
     ) -> security_domain_pb2.NewGenerationResponse:
         ceremony = self._domain.new_generation(request.officer_certificates_der, request.required)
         return security_domain_pb2.NewGenerationResponse(ceremony=self._message(ceremony))
 
-    def SubmitShare(  # noqa: N802, D102
-        self,
-        request: security_domain_pb2.SubmitShareRequest,
-        call: Call,
+    def SubmitShare(
+        self, request: security_domain_pb2.SubmitShareRequest, call: Call
     ) -> security_domain_pb2.SubmitShareResponse:
         ceremony = self._domain.submit_share(call, request.attempt_id, request.submission)
         return security_domain_pb2.SubmitShareResponse(ceremony=self._message(ceremony))
 
-    def UploadRestoreBlob(  # noqa: N802, D102
-        self,
-        request: security_domain_pb2.UploadRestoreBlobRequest,
-        call: Call,
+    def UploadRestoreBlob(
+        self, request: security_domain_pb2.UploadRestoreBlobRequest, call: Call
     ) -> security_domain_pb2.UploadRestoreBlobResponse:
         ceremony = self._domain.upload_restore_blob(call, request.attempt_id, request.restore_blob)
         return security_domain_pb2.UploadRestoreBlobResponse(ceremony=self._message(ceremony))
 
-    def RotateKeyEncryptionKey(  # noqa: N802, D102
-        self,
-        request: security_domain_pb2.RotateKeyEncryptionKeyRequest,  # noqa: ARG002
-        call: Call,
+    def RotateKeyEncryptionKey(
+        self, request: security_domain_pb2.RotateKeyEncryptionKeyRequest, call: Call
     ) -> security_domain_pb2.RotateKeyEncryptionKeyResponse:
         epoch = self._domain.rotate_key_encryption_key(call)
         return security_domain_pb2.RotateKeyEncryptionKeyResponse(epoch=epoch)
 
-    def GetCeremony(  # noqa: N802, D102
-        self,
-        request: security_domain_pb2.GetCeremonyRequest,  # noqa: ARG002
-        call: Call,  # noqa: ARG002
+    def GetCeremony(
+        self, request: security_domain_pb2.GetCeremonyRequest, call: Call
     ) -> security_domain_pb2.GetCeremonyResponse:
         ceremony = self._domain.current()
         return security_domain_pb2.GetCeremonyResponse(ceremony=self._message(ceremony) if ceremony else None)
 
-    def CancelCeremony(  # noqa: N802, D102
-        self,
-        request: security_domain_pb2.CancelCeremonyRequest,
-        call: Call,  # noqa: ARG002
+    def CancelCeremony(
+        self, request: security_domain_pb2.CancelCeremonyRequest, call: Call
     ) -> security_domain_pb2.CancelCeremonyResponse:
         self._domain.cancel(request.attempt_id)
         return security_domain_pb2.CancelCeremonyResponse()

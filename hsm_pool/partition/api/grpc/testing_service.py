@@ -21,10 +21,10 @@ class TestingService:
     def __init__(self, services: Services) -> None:
         self._services = services
 
-    def GetClock(self, request: testing_pb2.GetClockRequest, call: Call) -> testing_pb2.GetClockResponse:  # noqa: N802, D102, ARG002
+    def GetClock(self, request: testing_pb2.GetClockRequest, call: Call) -> testing_pb2.GetClockResponse:
         return testing_pb2.GetClockResponse(clock=_clock(self._services.clock.read(call)))
 
-    def AdvanceClock(  # noqa: N802, D102
+    def AdvanceClock(
         self, request: testing_pb2.AdvanceClockRequest, call: Call
     ) -> testing_pb2.AdvanceClockResponse:
         response = testing_pb2.AdvanceClockResponse
@@ -32,7 +32,7 @@ class TestingService:
         reading = self._services.clock.advance(call, request.seconds, mutation)
         return response(clock=_clock(reading), pending_actions=reading.pending_actions)
 
-    def AddFault(self, request: testing_pb2.AddFaultRequest, call: Call) -> testing_pb2.AddFaultResponse:  # noqa: N802, D102
+    def AddFault(self, request: testing_pb2.AddFaultRequest, call: Call) -> testing_pb2.AddFaultResponse:
         try:
             fault = decode_fault(request.fault)
         except ValueError:
@@ -41,21 +41,19 @@ class TestingService:
         mutation = convert.mutation(call, request, response, lambda reply: response(fault=_faults(reply)[0]))
         return self._services.faults.add(call, fault, mutation)
 
-    def ListFaults(  # noqa: N802, D102
-        self,
-        request: testing_pb2.ListFaultsRequest,  # noqa: ARG002
-        call: Call,
+    def ListFaults(
+        self, request: testing_pb2.ListFaultsRequest, call: Call
     ) -> testing_pb2.ListFaultsResponse:
         return testing_pb2.ListFaultsResponse(faults=map(encode_fault, self._services.faults.all(call)))
 
-    def ClearFaults(  # noqa: N802, D102
+    def ClearFaults(
         self, request: testing_pb2.ClearFaultsRequest, call: Call
     ) -> testing_pb2.ClearFaultsResponse:
         response = testing_pb2.ClearFaultsResponse
         mutation = convert.mutation(call, request, response, lambda reply: response(faults=_faults(reply)))
         return self._services.faults.clear(call, request.id if request.HasField("id") else None, mutation)
 
-    def SetBaseline(  # noqa: N802, D102
+    def SetBaseline(
         self, request: testing_pb2.SetBaselineRequest, call: Call
     ) -> testing_pb2.SetBaselineResponse:
         response = testing_pb2.SetBaselineResponse
@@ -68,7 +66,7 @@ class TestingService:
         )
         return response()
 
-    def Reset(self, request: testing_pb2.ResetRequest, call: Call) -> testing_pb2.ResetResponse:  # noqa: N802, D102
+    def Reset(self, request: testing_pb2.ResetRequest, call: Call) -> testing_pb2.ResetResponse:
         response = testing_pb2.ResetResponse
         mutation = convert.mutation(call, request, response, lambda _: response())
         return response(remaining_objects=self._services.resets.reset(call, mutation))

@@ -33,7 +33,7 @@ class VaultService:
     def __init__(self, vaults: Vaults) -> None:
         self._vaults = vaults
 
-    def CreateVault(  # noqa: N802, D102
+    def CreateVault(
         self, request: vaults_pb2.CreateVaultRequest, call: Call
     ) -> vaults_pb2.CreateVaultResponse:
         new = NewVault(
@@ -46,17 +46,17 @@ class VaultService:
         )
         return self._vaults.create(call, new, _mutation(call, request, vaults_pb2.CreateVaultResponse))
 
-    def GetVault(self, request: vaults_pb2.GetVaultRequest, call: Call) -> vaults_pb2.GetVaultResponse:  # noqa: N802, D102
+    def GetVault(self, request: vaults_pb2.GetVaultRequest, call: Call) -> vaults_pb2.GetVaultResponse:
         return vaults_pb2.GetVaultResponse(vault=_message(self._vaults.get(call, request.name)))
 
-    def ListVaults(self, request: vaults_pb2.ListVaultsRequest, call: Call) -> vaults_pb2.ListVaultsResponse:  # noqa: N802, D102
+    def ListVaults(self, request: vaults_pb2.ListVaultsRequest, call: Call) -> vaults_pb2.ListVaultsResponse:
         after = convert.page_position(request.page_token)
         page = self._vaults.list_vaults(call, request.page_size, after, deleted=request.deleted)
         return vaults_pb2.ListVaultsResponse(
             vaults=map(_message, page.items), next_page_token=convert.page_token(page.last)
         )
 
-    def UpdateVault(  # noqa: N802, D102
+    def UpdateVault(
         self, request: vaults_pb2.UpdateVaultRequest, call: Call
     ) -> vaults_pb2.UpdateVaultResponse:
         policies = [
@@ -72,20 +72,20 @@ class VaultService:
         mutation = _mutation(call, request, vaults_pb2.UpdateVaultResponse)
         return self._vaults.update(call, request.name, change, mutation)
 
-    def DeleteVault(  # noqa: N802, D102
+    def DeleteVault(
         self, request: vaults_pb2.DeleteVaultRequest, call: Call
     ) -> vaults_pb2.DeleteVaultResponse:
         return self._vaults.delete(
             call, request.name, _mutation(call, request, vaults_pb2.DeleteVaultResponse)
         )
 
-    def RecoverDeletedVault(  # noqa: N802, D102
+    def RecoverDeletedVault(
         self, request: vaults_pb2.RecoverDeletedVaultRequest, call: Call
     ) -> vaults_pb2.RecoverDeletedVaultResponse:
         mutation = _mutation(call, request, vaults_pb2.RecoverDeletedVaultResponse)
         return self._vaults.recover(call, request.name, mutation)
 
-    def PurgeDeletedVault(  # noqa: N802, D102
+    def PurgeDeletedVault(
         self, request: vaults_pb2.PurgeDeletedVaultRequest, call: Call
     ) -> vaults_pb2.PurgeDeletedVaultResponse:
         mutation = _mutation(call, request, vaults_pb2.PurgeDeletedVaultResponse)

@@ -13,18 +13,18 @@ class PaymentService:
     def __init__(self, administration: PaymentAdministration) -> None:
         self._administration = administration
 
-    def GetPaymentStatus(  # noqa: N802, D102
+    def GetPaymentStatus(
         self, _request: payment_pb2.GetPaymentStatusRequest, call: Call
     ) -> payment_pb2.GetPaymentStatusResponse:
         return self._administration.status(call)
 
-    def BeginPaymentCeremony(  # noqa: N802, D102
+    def BeginPaymentCeremony(
         self, request: payment_pb2.BeginPaymentCeremonyRequest, call: Call
     ) -> payment_pb2.BeginPaymentCeremonyResponse:
         ceremony = self._administration.begin(call, request.request_id, request.proposal)
         return payment_pb2.BeginPaymentCeremonyResponse(ceremony=ceremony)
 
-    def ApprovePaymentCeremony(  # noqa: N802, D102
+    def ApprovePaymentCeremony(
         self, request: payment_pb2.ApprovePaymentCeremonyRequest, call: Call
     ) -> payment_pb2.ApprovePaymentCeremonyResponse:
         ceremony = self._administration.approve(
@@ -32,7 +32,7 @@ class PaymentService:
         )
         return payment_pb2.ApprovePaymentCeremonyResponse(ceremony=ceremony)
 
-    def CancelPaymentCeremony(  # noqa: N802, D102
+    def CancelPaymentCeremony(
         self, request: payment_pb2.CancelPaymentCeremonyRequest, call: Call
     ) -> payment_pb2.CancelPaymentCeremonyResponse:
         ceremony = self._administration.cancel(call, request.ceremony_id)
