@@ -16,6 +16,7 @@ from hsm_pool.partition.core.model import ObjectVersion
 from hsm_pool.partition.services.keys.crypto import Ciphertext, EncryptedData, Plaintext, Use
 from hsm_pool.partition.services.keys.release_payload import Dialect
 from hsm_pool.partition.services.registry import Services
+from security_domain.encoding import encode
 
 _SERVICE: Final = "/mhsm.crypto.v1.CryptoService/"
 _KEYS: Final = ("/keys/<name>", "/keys/<name>/<version>")
@@ -70,15 +71,13 @@ class CryptoRoutes:
         use = _use(request, body)
         outcome = self._crypto.encrypt(request.call, use, [item])
         (encrypted,) = outcome.results
-        document = _document(request, use, outcome.version, documents.encode_bytes(encrypted.ciphertext))
+        document = _document(request, use, outcome.version, encode(encrypted.ciphertext))
         more = {
             "iv": encrypted.initialization_vector,
             "tag": encrypted.authentication_tag,
             "aad": item.additional_data,
         }
-        return Response(
-            document | {name: documents.encode_bytes(data) for name, data in more.items() if data}
-        )
+        return Response(document | {name: encode(data) for name, data in more.items() if data})
 
     def _decrypt(self, request: RestCall) -> Response:
         body = request.fields(restrictions.ENCRYPTION)
@@ -119,7 +118,7 @@ class CryptoRoutes:
 
     def _random_bytes(self, request: RestCall) -> Response:
         data = self._crypto.random_bytes(request.call, request.fields().number("count"))
-        return Response({"value": documents.encode_bytes(data)})
+        return Response({"value": encode(data)})
 
 
 def _additional_data(body: JsonFields) -> bytes:
@@ -149,7 +148,7 @@ def _use(request: RestCall, body: JsonFields) -> Use:
 
 
 def _result_response(request: RestCall, use: Use, version: ObjectVersion, value: bytes) -> Response:
-    return Response(_document(request, use, version, documents.encode_bytes(value)))
+    return Response(_document(request, use, version, encode(value)))
 
 
 def _document(request: RestCall, use: Use, version: ObjectVersion, value: str) -> dict[str, str]:

@@ -5,7 +5,6 @@ Source: Azure Key Vault REST API, Keys: KeyCreateParameters, KeyBundle, DeletedK
 
 from __future__ import annotations
 
-import binascii
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Final, TypeVar
@@ -31,7 +30,6 @@ from hsm_pool.partition.services.pipeline.call import KeyReference
 K = TypeVar("K")
 
 _HSM: Final = "-HSM"
-_TO_URL_SAFE: Final = bytes.maketrans(b"+/", b"-_")
 _KEY_TYPES: Final = {key_type.azure_name.upper(): key_type for key_type in KeyType}
 _CURVES: Final = {curve.azure_name: curve for curve in Curve if curve is not Curve.NONE}
 _OPERATIONS: Final = {operation.azure_name: operation for operation in KeyOperation}
@@ -240,11 +238,6 @@ def rotation_policy_document(
         ],
         "attributes": attributes,
     }
-
-
-def encode_bytes(value: bytes) -> str:
-    """Encode bytes as base64url for a JSON body."""
-    return binascii.b2a_base64(value).translate(_TO_URL_SAFE, b"=\n").decode()
 
 
 def _attributes(found: VersionReply | DeletedKeyReply) -> dict[str, Any]:

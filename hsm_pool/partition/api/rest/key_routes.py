@@ -21,6 +21,7 @@ from hsm_pool.partition.services.keys.keys import KeyChange
 from hsm_pool.partition.services.keys.release_payload import Dialect
 from hsm_pool.partition.services.pipeline import values
 from hsm_pool.partition.services.registry import Services
+from security_domain.encoding import encode
 
 _KEY: Final = "/keys/<name>"
 _VERSION: Final = f"{_KEY}/<version>"
@@ -83,9 +84,9 @@ class KeyRoutes(ObjectRoutes):
         found, attestation = self._keys.attestation(request.call, request.key())
         document = documents.bundle(request, found)
         document["attributes"]["attestation"] = {
-            "certificatePemFile": documents.encode_bytes(attestation.certificates_pem),
-            "privateKeyAttestation": documents.encode_bytes(attestation.private_key),
-            "publicKeyAttestation": documents.encode_bytes(attestation.public_key),
+            "certificatePemFile": encode(attestation.certificates_pem),
+            "privateKeyAttestation": encode(attestation.private_key),
+            "publicKeyAttestation": encode(attestation.public_key),
             "version": attestation.version,
         }
         return Response(document)
