@@ -189,6 +189,18 @@ CALL_STREAMS_MAX: Final = 32
 principal may use three quarters of them.
 """
 
+STREAMED_METHODS: Final = {
+    "Sign": "digests",
+    "Verify": "items",
+    "Encrypt": "items",
+    "EncryptWithIv": "items",
+    "Decrypt": "items",
+    "DecryptWithIv": "items",
+    "WrapKey": "keys",
+    "UnwrapKey": "wrapped_keys",
+}
+"""The methods that a StreamCalls stream can carry, each with the batch field of its request."""
+
 STREAMED_CALLS_MAX: Final = 32
 """Maximum number of calls in one StreamCalls message."""
 

@@ -30,17 +30,9 @@ REOPEN_SECONDS: Final = 10.0
 """The pause before the next attempt if a partition did not accept a stream."""
 _WAITING_MAX: Final = 8 * limits.STREAMED_CALLS_MAX
 
-_METHODS: Final[dict[str, tuple[str, Callable[[bytes], Any]]]] = {
-    "Sign": ("digests", crypto_pb2.SignResponse.FromString),
-    "Verify": ("items", crypto_pb2.VerifyResponse.FromString),
-    "Encrypt": ("items", crypto_pb2.EncryptResponse.FromString),
-    "EncryptWithIv": ("items", crypto_pb2.EncryptWithIvResponse.FromString),
-    "Decrypt": ("items", crypto_pb2.DecryptResponse.FromString),
-    "DecryptWithIv": ("items", crypto_pb2.DecryptWithIvResponse.FromString),
-    "WrapKey": ("keys", crypto_pb2.WrapKeyResponse.FromString),
-    "UnwrapKey": ("wrapped_keys", crypto_pb2.UnwrapKeyResponse.FromString),
+_PARSERS: Final = {
+    method: getattr(crypto_pb2, f"{method}Response").FromString for method in limits.STREAMED_METHODS
 }
-"""The request's batch field and the response parser of each method that a stream can carry."""
 _PRIVATE: Final = frozenset({"Sign", "Decrypt", "UnwrapKey"})
 _SLOW: Final = ("RS", "PS", "ML-")
 """Prefixes of the algorithms whose private-key operations are too slow for a stream. A partition always
@@ -55,10 +47,10 @@ def is_traced() -> bool:
 
 def is_streamable(call: Call[Any]) -> bool:
     """Return whether a call is a single cryptographic operation that is small and fast."""
-    method, request = _METHODS.get(call.method), call.request
+    batch_field, request = limits.STREAMED_METHODS.get(call.method), call.request
     return (
-        method is not None
-        and len(getattr(request, method[0])) == 1
+        batch_field is not None
+        and len(getattr(request, batch_field)) == 1
         and not (call.method in _PRIVATE and request.algorithm.startswith(_SLOW))
         and request.ByteSize() <= limits.STREAMED_CALL_BYTES_MAX
     )
@@ -89,7 +81,7 @@ class PendingCall:
             return None
         if outcome.HasField("error"):
             raise from_status(outcome.error)
-        return _METHODS[self.call.method][1](outcome.response)
+        return _PARSERS[self.call.method](outcome.response)
 
 
 def timed_out() -> CallIndefinite:

@@ -36,16 +36,6 @@ from mhsm.crypto.v1 import crypto_pb2
 
 _SERVICE: Final = "/mhsm.crypto.v1.CryptoService/"
 STREAM_CALLS: Final = f"{_SERVICE}StreamCalls"
-_CARRIED: Final = (
-    "Sign",
-    "Verify",
-    "Encrypt",
-    "EncryptWithIv",
-    "Decrypt",
-    "DecryptWithIv",
-    "WrapKey",
-    "UnwrapKey",
-)
 _MESSAGE_BYTES_MAX: Final = limits.STREAMED_CALLS_MAX * (limits.STREAMED_CALL_BYTES_MAX + 64)
 """The extra bytes are for a call's method, timeout and field headers."""
 
@@ -71,7 +61,7 @@ class CallStreams:
             name: _Method(
                 _SERVICE + name, getattr(crypto_pb2, f"{name}Request").FromString, getattr(crypto, name)
             )
-            for name in _CARRIED
+            for name in limits.STREAMED_METHODS
         }
         self._quotas = Quotas(limits.CALL_STREAMS_MAX, limits.CALL_STREAMS_MAX * 3 // 4)
         self._lock = threading.Lock()
@@ -207,7 +197,7 @@ class CallStreams:
                 for call in calls
             ]
         except KeyError:
-            raise InvalidField(f"method must be one of {', '.join(_CARRIED)}", field="method") from None
+            raise InvalidField(f"method must be one of {', '.join(self._methods)}", field="method") from None
 
     def _run_call(self, method: _Method, data: bytes, call: Call) -> Any:
         if len(data) > limits.STREAMED_CALL_BYTES_MAX or not call.deadline.remaining():
