@@ -33,7 +33,7 @@ API_VERSION_OPTIONAL: Final = frozenset(
     {"/securitydomain/download/pending", "/securitydomain/upload/pending"}
 )
 """Routes that older generated clients, such as that of Terraform's azurerm provider, call without one."""
-_OWN_ROUTES: Final = "/_mhsm/"
+OWN_ROUTES: Final = "/_mhsm/"
 """Prefix of the simulator's own routes, which need no api-version."""
 _DEFAULT_API_VERSION: Final = "7.4"
 _BYTE_ORDER_MARK: Final = b"\xef\xbb\xbf"
@@ -78,7 +78,7 @@ class RestCall:
         self._route_path = route_path
         self.call = call
         self.names = names
-        optional = route_path in API_VERSION_OPTIONAL or route_path.startswith(_OWN_ROUTES)
+        optional = route_path in API_VERSION_OPTIONAL or route_path.startswith(OWN_ROUTES)
         default = _DEFAULT_API_VERSION if optional else ""
         self.api_version = request.query.get("api-version", default)
         if not _is_version(self.api_version):

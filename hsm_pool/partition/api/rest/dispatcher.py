@@ -19,7 +19,7 @@ from hsm_pool.common.router import NoSuchMethod, NoSuchPath, Router
 from hsm_pool.errors import AuditUnavailable, MHSMError, Overloaded, Unauthenticated
 from hsm_pool.partition.api.http.messages import HttpRequest, HttpResponse, error_body
 from hsm_pool.partition.api.rest import errors, vault_errors
-from hsm_pool.partition.api.rest.call import RestCall, Route
+from hsm_pool.partition.api.rest.call import OWN_ROUTES, RestCall, Route
 from hsm_pool.partition.api.rest.compat.violations import strict_response
 from hsm_pool.partition.api.rest.injected_faults import fault_response, resource_of
 from hsm_pool.partition.api.rest.vault_hosts import vault_of
@@ -103,7 +103,7 @@ class RestDispatcher:
             try:
                 route, names = self._find(request, in_vault=bool(vault))
             except NoSuchPath:
-                return _plain_error(404, "NotFound", "no route matches the request path")
+                return _no_route(request, vault)
             except NoSuchMethod as error:
                 allow = ", ".join(error.allowed)
                 return _plain_error(
@@ -187,6 +187,13 @@ def _router(routes: Sequence[Route]) -> Router[Route]:
     """Return a router that also serves HEAD for each safe GET; the connection omits the body."""
     safe = [route for route in routes if route.method == "GET" and not route.get_changes_state]
     return Router([*routes, *(replace(route, method="HEAD") for route in safe)])
+
+
+def _no_route(request: HttpRequest, vault: str) -> HttpResponse:
+    message = "no route matches the request path"
+    if vault and request.target.startswith(OWN_ROUTES):
+        message += f": the routes under {OWN_ROUTES} are on the Managed HSM's URL, not on a vault's"
+    return _plain_error(404, "NotFound", message)
 
 
 def _plain_error(status: int, code: str, message: str, **headers: str) -> HttpResponse:

@@ -218,6 +218,22 @@ def test_request_without_a_token_is_challenged_before_routing(client: Client, tm
 
 
 @pytest.mark.parametrize(
+    ("host", "path", "has_hint"),
+    [
+        ("kv1.vault.localhost", "/_mhsm/clock", True),
+        ("kv1.vault.localhost", "/nothing", False),
+        ("localhost", "/_mhsm/nothing", False),
+    ],
+)
+def test_test_control_on_a_vault_host_says_where_it_is(
+    client: Client, host: str, path: str, has_hint: bool
+) -> None:
+    response = client.call("GET", path, host=host)
+    assert response.status == 404
+    assert ("are on the Managed HSM's URL" in response.json["error"]["message"]) == has_hint
+
+
+@pytest.mark.parametrize(
     ("make", "why"),
     [
         (expired, "expired"),
