@@ -130,7 +130,7 @@ class CertificateService:
     def DeleteCertificateOperation(
         self, request: pb.DeleteCertificateOperationRequest, call: Call
     ) -> pb.DeleteCertificateOperationResponse:
-        mutation = _empty_mutation(call, request, pb.DeleteCertificateOperationResponse)
+        mutation = convert.empty_mutation(call, request, pb.DeleteCertificateOperationResponse)
         return self._certificates.change_operation(
             call, _unversioned(call, request.name), mutation, forget=True
         )
@@ -230,7 +230,7 @@ class CertificateService:
     def PurgeDeletedCertificate(
         self, request: pb.PurgeDeletedCertificateRequest, call: Call
     ) -> pb.PurgeDeletedCertificateResponse:
-        mutation = _empty_mutation(call, request, pb.PurgeDeletedCertificateResponse)
+        mutation = convert.empty_mutation(call, request, pb.PurgeDeletedCertificateResponse)
         return self._keys.purge(call, _unversioned(call, request.name), mutation)
 
     def BackupCertificate(
@@ -267,7 +267,7 @@ class CertificateService:
     def DeleteContacts(self, request: pb.DeleteContactsRequest, call: Call) -> pb.DeleteContactsResponse:
         call.vault = convert.vault_field(request.vault)
         change = UpdateVault(call.vault, contacts="")
-        mutation = _empty_mutation(call, request, pb.DeleteContactsResponse)
+        mutation = convert.empty_mutation(call, request, pb.DeleteContactsResponse)
         return self._certificates.change_vault(call, change, mutation)
 
     def ListIssuers(self, request: pb.ListIssuersRequest, call: Call) -> pb.ListIssuersResponse:
@@ -320,7 +320,7 @@ class CertificateService:
         name = _issuer_name(call, request.name)
         change = UpdateVault(call.vault, issuers={name.lower(): ""})
         return self._certificates.change_vault(
-            call, change, _empty_mutation(call, request, pb.DeleteIssuerResponse)
+            call, change, convert.empty_mutation(call, request, pb.DeleteIssuerResponse)
         )
 
     # -- shared --------------------------------------------------------------------------
@@ -357,11 +357,6 @@ def _issuer_name(call: Call, name: str) -> str:
         raise InvalidField("name must have the form vaults/{vault}/issuers/{issuer}", field="name")
     call.vault = checked_name(parts[1])
     return values.key_id(parts[3], "name")
-
-
-def _empty_mutation(call: Call, request: Message, response: type[R]) -> Request[R]:
-    """Build an idempotent write request whose response message is empty."""
-    return convert.mutation(call, request, response, lambda _: response())
 
 
 def _policy(policy_json: str) -> Mapping[str, Any] | None:

@@ -122,6 +122,11 @@ def mutation(call: Call, request: Message, response: type[R], render: Callable[[
     )
 
 
+def empty_mutation(call: Call, request: Message, response: type[R]) -> Request[R]:
+    """Build an idempotent mutation request whose stored response is an empty message."""
+    return mutation(call, request, response, lambda _: response())
+
+
 def _audit_response(response: Message, record: Operation) -> None:
     """Add the key version, role or assignment in the response's first field to the audit record."""
     created = next((value for _, value in response.ListFields()), None)

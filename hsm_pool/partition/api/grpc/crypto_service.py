@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Generic, TypeVar
 
-from google.rpc import status_pb2
-
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.grpc import convert
 from hsm_pool.partition.api.grpc.contract_errors import contract_errors
@@ -131,8 +129,7 @@ class CryptoService:
             except Exception as error:  # noqa: BLE001 - returned as this batch's error
                 failure = self._translate(error, "StreamOperations", call.record)
                 call.record.refused(failure.code, failure.reason)
-                status: status_pb2.Status = error_status(failure)
-                response.error.CopyFrom(status)
+                response.error.CopyFrom(error_status(failure))
             yield response
 
     def _dispatch(

@@ -28,7 +28,7 @@ class TestingService:
         self, request: testing_pb2.AdvanceClockRequest, call: Call
     ) -> testing_pb2.AdvanceClockResponse:
         response = testing_pb2.AdvanceClockResponse
-        mutation = convert.mutation(call, request, response, lambda _: response())
+        mutation = convert.empty_mutation(call, request, response)
         reading = self._services.clock.advance(call, request.seconds, mutation)
         return response(clock=_clock(reading), pending_actions=reading.pending_actions)
 
@@ -61,14 +61,12 @@ class TestingService:
             (item.principal_id, item.role_definition_id, item.scope) for item in request.role_assignments
         ]
         names = SeededNames(request.vaults, request.objects, grants, request.replace)
-        self._services.resets.set_baseline(
-            call, names, convert.mutation(call, request, response, lambda _: response())
-        )
+        self._services.resets.set_baseline(call, names, convert.empty_mutation(call, request, response))
         return response()
 
     def Reset(self, request: testing_pb2.ResetRequest, call: Call) -> testing_pb2.ResetResponse:
         response = testing_pb2.ResetResponse
-        mutation = convert.mutation(call, request, response, lambda _: response())
+        mutation = convert.empty_mutation(call, request, response)
         return response(remaining_objects=self._services.resets.reset(call, mutation))
 
 

@@ -204,11 +204,6 @@ class RestCall:
         body = self.body()
         return JsonFields(spelling.normalize(request_schema.checked(body, schema) if schema else body))
 
-    @property
-    def has_body(self) -> bool:
-        """Whether the request has a body."""
-        return bool(self.http.body)
-
     def body(self) -> dict[str, Any]:
         """Return the JSON object of the request as it was sent. Routes use :meth:`fields`.
 

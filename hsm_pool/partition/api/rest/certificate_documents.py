@@ -141,14 +141,6 @@ def operation(request: RestCall, found: FoundCertificate) -> dict[str, Any]:
     return document
 
 
-def accepted_operation(request: RestCall, found: FoundCertificate) -> dict[str, Any]:
-    """Build the response to a create request. It says inProgress even if the certificate is issued.
-
-    Azure's clients read the certificate only after they have polled once.
-    """
-    return as_in_progress(operation(request, found))
-
-
 def as_in_progress(document: Mapping[str, Any]) -> dict[str, Any]:
     """Return a CertificateOperation as it would be before the operation completed."""
     fields = {name: value for name, value in document.items() if name != "target"}

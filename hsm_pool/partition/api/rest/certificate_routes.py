@@ -89,7 +89,8 @@ class CertificateRoutes(ObjectRoutes):
 
     def _create(self, request: RestCall) -> Response:
         def render(reply: Reply) -> Document:
-            return documents.accepted_operation(request, self._certificates.opened(reply))
+            # Say inProgress even if it is issued: Azure's clients read the certificate only after a poll.
+            return documents.as_in_progress(documents.operation(request, self._certificates.opened(reply)))
 
         wanted = documents.parse_request(request.fields(schemas.CERTIFICATE))
         operation = self._certificates.create(

@@ -22,6 +22,9 @@ from hsm_pool.partition.services.vaults.vaults import checked_networks
 TYPE: Final = "Microsoft.KeyVault/vaults"
 LOCATION: Final = "local"
 AUTHORIZATION: Final = "/providers/Microsoft.Authorization"
+SUBSCRIPTION: Final = "/subscriptions/<subscription>"
+GROUP: Final = f"{SUBSCRIPTION}/resourceGroups/<group>"
+VAULT: Final = f"{GROUP}/providers/{TYPE}/<name>"
 _ROLES_BY_DEFAULT_SINCE: Final = "2026-02-01"
 _KINDS: Final = ("keys", "secrets", "certificates", "storage")
 _LOCAL_DOMAIN: Final = "localhost"

@@ -17,7 +17,7 @@ from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.rest import resource_documents as documents
 from hsm_pool.partition.api.rest import restrictions
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
-from hsm_pool.partition.api.rest.resource_documents import AUTHORIZATION
+from hsm_pool.partition.api.rest.resource_documents import AUTHORIZATION, GROUP, SUBSCRIPTION, VAULT
 from hsm_pool.partition.api.rest.role_routes import (
     assignment_name,
     condition_fields,
@@ -33,10 +33,7 @@ from hsm_pool.partition.services.pipeline import values
 from hsm_pool.partition.services.pipeline.mutations import Request
 
 _SERVICE: Final = "/mhsm.roles.v1.RoleService/"
-_SUBSCRIPTION: Final = "/subscriptions/<subscription>"
-_GROUP: Final = f"{_SUBSCRIPTION}/resourceGroups/<group>"
-_VAULT: Final = f"{_GROUP}/providers/{documents.TYPE}/<name>"
-_ASSIGNABLE: Final = (_VAULT, f"{_VAULT}/<kind>/<object>")
+_ASSIGNABLE: Final = (VAULT, f"{VAULT}/<kind>/<object>")
 _PRINCIPAL_FILTER: Final = re.compile(r"(?:principalId\s+eq\s+|assignedTo\()'?([^'\s)]*)", re.IGNORECASE)
 _PRINCIPAL_TYPES: Final = {
     name: name for name in ("User", "Group", "ServicePrincipal", "ForeignGroup", "Device")
@@ -52,7 +49,7 @@ class ResourceRoleRoutes:
     def routes(self) -> Sequence[Route]:
         """Return all routes."""
         table: list[tuple[str, str, str, Callable[[RestCall], Response]]] = []
-        for scope in (_SUBSCRIPTION, _GROUP, *_ASSIGNABLE):
+        for scope in (SUBSCRIPTION, GROUP, *_ASSIGNABLE):
             definitions = f"{scope}{AUTHORIZATION}/roleDefinitions"
             assignments = f"{scope}{AUTHORIZATION}/roleAssignments"
             table += [
@@ -86,7 +83,7 @@ class ResourceRoleRoutes:
             if vault is None:
                 return ""
             if vault.name == request.names.get("name", "").lower():  # a vault is found in any group
-                prefix = "/".join(listed.split("/")[: _VAULT.count("/") + 1])
+                prefix = "/".join(listed.split("/")[: VAULT.count("/") + 1])
             else:
                 prefix = documents.vault_id(vault, subscription)
             return prefix + assignment.scope.removeprefix(roles.vault_scope(vault.name))

@@ -10,28 +10,26 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
+from hsm_pool import limits
 from hsm_pool.common import azure_subscription
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.errors import InvalidField, VaultNotFound
 from hsm_pool.partition.api.rest import resource_documents as documents
 from hsm_pool.partition.api.rest import restrictions, vault_restrictions
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
+from hsm_pool.partition.api.rest.resource_documents import GROUP, SUBSCRIPTION, VAULT
 from hsm_pool.partition.api.rest.resource_roles import ResourceRoleRoutes
 from hsm_pool.partition.core.commands import Networks, Reply, VaultReply
 from hsm_pool.partition.core.model import VaultRecord
+from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.services.registry import Services
 from hsm_pool.partition.services.vaults.vaults import NewVault, Recovery, VaultChange
 
 _VAULTS: Final = "/mhsm.vaults.v1.VaultService/"
 _TENANT: Final = "/mhsm.resources.v1.ResourceManager/ListSubscriptions"
-_SUBSCRIPTION: Final = "/subscriptions/<subscription>"
-_PROVIDER: Final = f"{_SUBSCRIPTION}/providers/Microsoft.KeyVault"
-_GROUP: Final = f"{_SUBSCRIPTION}/resourceGroups/<group>"
-_IN_GROUP: Final = f"{_GROUP}/providers/Microsoft.KeyVault/vaults"
-_VAULT: Final = f"{_IN_GROUP}/<name>"
+_PROVIDER: Final = f"{SUBSCRIPTION}/providers/Microsoft.KeyVault"
 _DELETED: Final = f"{_PROVIDER}/locations/<location>/deletedVaults/<name>"
 _NAMED: Final = re.compile(r"\bname eq '([^']*)'", re.IGNORECASE)
-_PAGE_SIZE: Final = 25
 
 
 class ResourceRoutes:
@@ -45,22 +43,22 @@ class ResourceRoutes:
         """Return all routes."""
         table: list[tuple[str, str, str, Callable[[RestCall], Response]]] = [
             ("GET", "/subscriptions", _TENANT, self._subscriptions),
-            ("GET", _SUBSCRIPTION, _TENANT, self._subscription),
+            ("GET", SUBSCRIPTION, _TENANT, self._subscription),
             ("GET", "/tenants", _TENANT, self._tenants),
-            ("GET", _GROUP, _VAULTS + "ListVaults", self._group),
-            ("PUT", _GROUP, _VAULTS + "ListVaults", self._group),
-            ("GET", f"{_SUBSCRIPTION}/resources", _VAULTS + "ListVaults", self._resources),
+            ("GET", GROUP, _VAULTS + "ListVaults", self._group),
+            ("PUT", GROUP, _VAULTS + "ListVaults", self._group),
+            ("GET", f"{SUBSCRIPTION}/resources", _VAULTS + "ListVaults", self._resources),
             ("GET", f"{_PROVIDER}/managedHSMs", _VAULTS + "ListVaults", self._none),
             ("GET", f"{_PROVIDER}/deletedManagedHSMs", _VAULTS + "ListVaults", self._none),
             ("GET", f"{_PROVIDER}/vaults", _VAULTS + "ListVaults", self._list),
-            ("GET", _IN_GROUP, _VAULTS + "ListVaults", self._list),
+            ("GET", f"{GROUP}/providers/{documents.TYPE}", _VAULTS + "ListVaults", self._list),
             ("POST", f"{_PROVIDER}/checkNameAvailability", _VAULTS + "ListVaults", self._check_name),
             ("GET", f"{_PROVIDER}/deletedVaults", _VAULTS + "ListVaults", self._list_deleted),
-            ("GET", _VAULT, _VAULTS + "GetVault", self._get),
-            ("PUT", _VAULT, _VAULTS + "CreateVault", self._put),
-            ("PATCH", _VAULT, _VAULTS + "UpdateVault", self._patch),
-            ("DELETE", _VAULT, _VAULTS + "DeleteVault", self._delete),
-            ("PUT", f"{_VAULT}/accessPolicies/<operation>", _VAULTS + "UpdateVault", self._set_policies),
+            ("GET", VAULT, _VAULTS + "GetVault", self._get),
+            ("PUT", VAULT, _VAULTS + "CreateVault", self._put),
+            ("PATCH", VAULT, _VAULTS + "UpdateVault", self._patch),
+            ("DELETE", VAULT, _VAULTS + "DeleteVault", self._delete),
+            ("PUT", f"{VAULT}/accessPolicies/<operation>", _VAULTS + "UpdateVault", self._set_policies),
             ("GET", _DELETED, _VAULTS + "GetVault", self._get_deleted),
             ("POST", f"{_DELETED}/purge", _VAULTS + "PurgeDeletedVault", self._purge),
         ]
@@ -103,7 +101,7 @@ class ResourceRoutes:
         found: list[VaultRecord] = []
         after = ""
         while True:
-            page = self._vaults.list_vaults(request.call, _PAGE_SIZE, after, deleted=deleted)
+            page = self._vaults.list_vaults(request.call, limits.PAGE_SIZE_MAX, after, deleted=deleted)
             found += [entry.vault for entry in page.items]
             if not (after := page.last):
                 return found
@@ -224,7 +222,7 @@ class ResourceRoutes:
     def _document(self, request: RestCall, vault: VaultRecord) -> dict[str, Any]:
         return documents.document(request, vault, self._vaults.tenant_id)
 
-    def _mutation(self, request: RestCall) -> Any:
+    def _mutation(self, request: RestCall) -> Request[Mapping[str, Any]]:
         def render(reply: Reply) -> Mapping[str, Any]:
             assert isinstance(reply, VaultReply)
             return self._document(request, reply.vault) if reply.vault else {}

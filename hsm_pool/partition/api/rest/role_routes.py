@@ -25,9 +25,8 @@ from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.services.registry import Services
 
 _SERVICE: Final = "/mhsm.roles.v1.RoleService/"
-_PROVIDER: Final = "/providers/Microsoft.Authorization"
-_DEFINITIONS: Final = f"{_PROVIDER}/roleDefinitions"
-_ASSIGNMENTS: Final = f"{_PROVIDER}/roleAssignments"
+_DEFINITIONS: Final = f"{resource_documents.AUTHORIZATION}/roleDefinitions"
+_ASSIGNMENTS: Final = f"{resource_documents.AUTHORIZATION}/roleAssignments"
 _SCOPES: Final = ("", "/keys", "/keys/<name>")
 _DEFINITION_ID: Final = f"Microsoft.KeyVault{_DEFINITIONS}/"
 _PRINCIPAL_FILTER: Final = re.compile(r"\s*principalId\s+eq\s+'?([^'\s]+)'?\s*", re.IGNORECASE)
@@ -202,7 +201,7 @@ def condition_fields(assignment: RoleAssignment) -> Document:
 
 def _scope(request: RestCall) -> str:
     """Return the RBAC scope at the start of the URL path, in the format that role assignments store."""
-    return request.path.partition(_PROVIDER)[0] or core_roles.WHOLE_POOL
+    return request.path.partition(resource_documents.AUTHORIZATION)[0] or core_roles.WHOLE_POOL
 
 
 def _path(request: RestCall, path: str) -> str:

@@ -7,7 +7,6 @@ Source: Azure Key Vault REST API, security domain (7.2 and later). The pollers i
 from __future__ import annotations
 
 import base64
-import binascii
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -145,13 +144,11 @@ def _certificate(entry: Any) -> bytes:
     """
     chain = entry.get("x5c") if isinstance(entry, dict) else None
     text = chain[0] if isinstance(chain, list) and chain else None
-    if not isinstance(text, str) or len(text) > 2 * CERTIFICATE_BYTES_MAX:
-        raise InvalidField(
-            "each JWK in certificates must have a base64-encoded DER certificate in x5c", field="certificates"
-        )
     try:
+        if not isinstance(text, str) or len(text) > 2 * CERTIFICATE_BYTES_MAX:
+            raise ValueError
         der = base64.b64decode(text, validate=True)
-    except (binascii.Error, ValueError):
+    except ValueError:
         raise InvalidField(
             "each JWK in certificates must have a base64-encoded DER certificate in x5c", field="certificates"
         ) from None

@@ -68,7 +68,7 @@ class TestingRoutes:
         return Response({})
 
     def _reset(self, request: RestCall) -> Response:
-        if request.has_body and request.body():
+        if request.http.body and request.body():
             raise InvalidField("the request body must be empty", field="")
         remaining = self._services.resets.reset(request.call, request.mutation(lambda _: {}))
         return Response({"remaining_objects": remaining}, 202 if remaining else 200)

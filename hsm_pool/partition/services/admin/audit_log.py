@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from hsm_pool import limits
 from hsm_pool.errors import AuditRecordNotFound, InvalidField
@@ -77,9 +77,7 @@ class AuditRecords:
                 raise InvalidField(f"{field} must be at most 200 printable ASCII characters", field=field)
         size = min(size, limits.AUDIT_PAGE_RECORDS_MAX)
         from_time, until_time = (_instant(wanted, field) for field in _TIMES)
-        found = Filter(
-            from_time, until_time, wanted.operation_name, wanted.identity, wanted.result_type, wanted.key_name
-        )
+        found = replace(wanted, from_time=from_time, until_time=until_time)
         log = self._trail.log
         return query.page(log.directory, start, log.size, size or _PAGE_RECORDS, found)
 

@@ -48,7 +48,7 @@ class BackupJobs:
         self._identity = settings.client_plane
 
     def begin(self, kind: Kind, token: str, storage: Storage, folder: str = "", key: str = "") -> BackupJob:
-        """Submit a job to the backup courier, the service that copies backups to and from Blob Storage.
+        """Submit a job to the backup courier.
 
         Args:
             kind: The type of job.
@@ -66,7 +66,7 @@ class BackupJobs:
         return self._request(self._url, json.dumps(request).encode())
 
     def get(self, job_id: str) -> BackupJob:
-        """Fetch a job's status from the backup courier, the service that runs Blob Storage transfers.
+        """Fetch a job's status from the backup courier.
 
         Raises:
             BackupJobNotFound: The job id is unknown.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import Path
 
@@ -66,7 +66,7 @@ class PartitionStatus:
     ceremony_child_hardening: Sequence[int]
     testing: bool = False
     """Whether the pool offers the test controls; without the pool's keys, what the settings say."""
-    serving: ServingStatus | None = field(default=None)
+    serving: ServingStatus | None = None
 
 
 @lru_cache(maxsize=1)
@@ -96,9 +96,8 @@ class PoolStatus:
 
     def is_ready(self) -> bool:
         """Return whether this partition serves keys, and ``mhsm up`` has finished starting the pool."""
-        pool_directory = Path(
-            self._partition.settings.data_directory
-        ).parent.parent.parent  # of nodes/N/partition
+        own_directory = Path(self._partition.settings.data_directory)  # POOL/nodes/N/partition
+        pool_directory = own_directory.parent.parent.parent
         serving = self._partition.status.state is PartitionState.SERVING
         return serving and self.answers_for_pool() and not starting.is_marked(pool_directory)
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.core.access import roles
-from hsm_pool.partition.core.commands import Reply, UpdateSettings
+from hsm_pool.partition.core.commands import UpdateSettings
 from hsm_pool.partition.core.state import View, pool_record
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.services.pipeline import mutations
@@ -57,11 +57,7 @@ class PoolSettings:
             InvalidField: The setting name is unknown.
         """
         _check(name)
-
-        def ignore_reply(reply: Reply) -> None:
-            del reply
-
-        request = mutations.Request(lambda: None, b"", ignore_reply, lambda _: b"", lambda _: None)
+        request = mutations.without_response()
         mutations.commit(self._partition.serving(), call, call.access(), UpdateSettings(value), request)
         return Setting(THROUGH_ARM, value)
 

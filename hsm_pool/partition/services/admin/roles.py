@@ -200,8 +200,7 @@ class Roles:
                 if _listed_at(state, assignment.scope, scope)
                 and principal_id in {"", assignment.principal_id}
             ]
-            positions = [f"{assignment.scope} {assignment.name}" for assignment in found]
-            return _page(found, positions, size, after)
+            return _page(found, [_position(assignment) for assignment in found], size, after)
 
         access = call.access(scope or roles.WHOLE_POOL)
         replica = self._partition.serving().replica
@@ -219,20 +218,17 @@ class Roles:
             after: Where the page begins. It stays valid if assignments are deleted between pages.
         """
 
-        def position(assignment: RoleAssignment) -> str:
-            return f"{assignment.scope} {assignment.name}"
-
         def decide(state: State) -> Page[VaultAssignment]:
             by_name = {vault.name: vault for vault in vaults.all_vaults(state)}
             found: list[VaultAssignment] = []
             for assignment in role_management.assignments(state):
-                if assignment.role_definition_id not in VAULT_ROLES or position(assignment) <= after:
+                if assignment.role_definition_id not in VAULT_ROLES or _position(assignment) <= after:
                     continue
                 vault = by_name.get(roles.vault_of_scope(assignment.scope))
                 exists = not vault.deleted if vault else assignment.scope == roles.WHOLE_POOL
                 if exists and wanted((assignment, vault)):
                     if len(found) == limits.PAGE_SIZE_MAX:
-                        return Page(found, position(found[-1][0]))
+                        return Page(found, _position(found[-1][0]))
                     found.append((assignment, vault))
             return Page(found, "")
 
@@ -249,6 +245,10 @@ class Roles:
         command = DeleteRoleAssignment(scope, values.guid(name, "name"))
         call.record.role = RoleChange(assignment=command.name, scope=scope)
         return mutations.commit(self._partition.serving(), call, call.access(scope), command, request)
+
+
+def _position(assignment: RoleAssignment) -> str:
+    return f"{assignment.scope} {assignment.name}"
 
 
 def _listed_at(state: State, assigned: str, listed: str) -> bool:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
 
 from hsm_pool.common.guids import GUID
 from hsm_pool.common.secret import SecretBytes
@@ -21,11 +20,6 @@ from hsm_pool.partition.services.pipeline.call import Call
 from hsm_pool.partition.store import lmk_record, record_levels
 from mhsm.payment.v1.payment_pb2 import Ceremony, GetPaymentStatusResponse, Proposal
 from security_domain import container
-
-_NO_STORED_RESPONSE: Final = mutations.Request(
-    lambda: None, b"", lambda _: None, lambda _: b"", lambda _: None
-)
-"""A retry needs no stored response, because the ceremony itself records each step."""
 
 
 class PaymentAdministration:
@@ -105,7 +99,9 @@ class PaymentAdministration:
             parts = (SecretBytes(part.SerializeToString()) for part in (state.lmks, state.activity))
             return SetPaymentRecord(lmk_record.seal(serving.keyring(), *parts))
 
-        mutations.transact(serving, call, call.access(), stored.record_in, prepare, _NO_STORED_RESPONSE)
+        # A retry needs no stored response, because the ceremony itself records each step.
+        request = mutations.without_response()
+        mutations.transact(serving, call, call.access(), stored.record_in, prepare, request)
         return result
 
 

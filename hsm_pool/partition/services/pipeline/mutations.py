@@ -60,6 +60,11 @@ class Request(Generic[A]):
         return response
 
 
+def without_response(on_reply: Callable[[Reply], None] = lambda _: None) -> Request[None]:
+    """Return a request that has no request id and stores no response. ``on_reply`` gets its result."""
+    return Request(lambda: None, b"", on_reply, lambda _: b"", lambda _: None)
+
+
 def stored_response(serving: Serving, call: Call, access: Access, request: Request[A]) -> A | None:
     """Return the stored response if this request is a retry, so that expensive work can be skipped."""
     if request.key() is None:

@@ -9,6 +9,7 @@ connection created after that key is rotated has a new CA.
 from __future__ import annotations
 
 import ctypes
+import hashlib
 import os
 import ssl
 from datetime import UTC, datetime, timedelta
@@ -23,6 +24,7 @@ from hsm_pool.partition.crypto.derived_keys import p256_key
 from hsm_pool.partition.store.sealing import PoolKeys
 
 _KEY: Final = b"mhsm/external-key-manager-authority/v1/"
+_DER: Final = serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
 _MFD_CLOEXEC: Final = 1
 _SERIAL_BITS: Final = 159
 _BEGINNING: Final = datetime(2020, 1, 1, tzinfo=UTC)
@@ -41,9 +43,8 @@ def authority(keys: PoolKeys, epoch: int) -> x509.Certificate:
     """Return the CA certificate. It is deterministic, so every partition produces the same bytes."""
     key = _authority_key(keys, epoch)
     name = _name(f"pool {keys.pool_id[:8]} external keys {epoch}")
-    digest = hashes.Hash(hashes.SHA256())
-    digest.update(key.public_key().public_bytes(*_DER))
-    serial = int.from_bytes(digest.finalize(), "big") >> (256 - _SERIAL_BITS) | 1
+    digest = hashlib.sha256(key.public_key().public_bytes(*_DER)).digest()
+    serial = int.from_bytes(digest, "big") >> (256 - _SERIAL_BITS) | 1
     return (
         _builder(name, name, key.public_key(), serial, _BEGINNING, _NO_END)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
@@ -95,9 +96,6 @@ def _memory_file(name: bytes) -> int:
         code = ctypes.get_errno()
         raise OSError(code, os.strerror(code))
     return descriptor
-
-
-_DER: Final = serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
 
 
 def _authority_key(keys: PoolKeys, epoch: int) -> ec.EllipticCurvePrivateKey:

@@ -145,7 +145,8 @@ class ExternalKeys:
             return ChangeExternalKeyManager(self._record(merge(stored)), must_exist=True)
 
         serving, replies = self._partition.serving(), list[Reply]()
-        mutations.transact(serving, call, call.access(), external_keys.connection, prepare, _collect(replies))
+        request = mutations.without_response(replies.append)
+        mutations.transact(serving, call, call.access(), external_keys.connection, prepare, request)
         assert isinstance(replies[-1], ExternalKeyManagerReply)
         return replies[-1].connection
 
@@ -349,13 +350,9 @@ class ExternalKeys:
 def committed(partition: Partition, call: Call, command: Command) -> Reply:
     """Commit a write and return its result. It is not deduplicated: Azure's clients send no request id."""
     replies: list[Reply] = []
-    mutations.commit(partition.serving(), call, call.access(), command, _collect(replies))
+    request = mutations.without_response(replies.append)
+    mutations.commit(partition.serving(), call, call.access(), command, request)
     return replies[-1]
-
-
-def _collect(replies: list[Reply]) -> Request[None]:
-    """Return a write request that has no idempotency key and appends its result to ``replies``."""
-    return Request(lambda: None, b"", replies.append, lambda _: b"", lambda _: None)
 
 
 def check_reachable(settings: PartitionSettings, host: str, field: str) -> None:
