@@ -61,7 +61,7 @@ class PartitionServer:
                     settings.tokens,
                 )
                 if shared_listener:
-                    self._rest.share(shared_listener, self.services.pool_status.answers_for_pool)
+                    self._rest.share(shared_listener, self.services.pool_status.accepts_pool_requests)
 
     def start(self) -> None:
         """Accept requests and start looking for the pool's keys.

@@ -24,7 +24,7 @@ from hsm_pool.partition.services.keys.key_creation import KeyCreation, KeyKind, 
 from hsm_pool.partition.services.pipeline.authorization import authorize
 from hsm_pool.partition.services.pipeline.call import Call, KeyReference
 from hsm_pool.partition.services.pipeline.mutations import Request
-from hsm_pool.partition.services.vaults.certificates import Certificates, FoundCertificate, Wanted
+from hsm_pool.partition.services.vaults.certificates import CertificateOptions, Certificates, FoundCertificate
 from hsm_pool.partition.services.vaults.secrets import Secrets
 from hsm_pool.partition.services.vaults.vaults import NewVault, Vaults
 from hsm_pool.tools.chaos.checkers.certificate_parts import fingerprint, mismatches
@@ -179,15 +179,17 @@ class VaultServices:
     def _certificate(self, operation: tuple[Any, ...]) -> list[str]:
         service, call = self._certificates, self._call(operation[0])
         reference: KeyReference = call.key("certificate", kind=ObjectKind.CERTIFICATE)
-        request = self._request(operation, lambda reply: self._summary(service.opened(reply)))
+        request = self._request(operation, lambda reply: self._summary(service.open_reply(reply)))
         match operation:
             case ("create", external, subject, months):
                 policy = new_policy(external=external, subject=subject, months=months)
-                found = self._acknowledge(service.create(call, reference, Wanted(policy), request))
+                found = self._acknowledge(
+                    service.create(call, reference, CertificateOptions(policy), request)
+                )
                 return [found["pending"] or found["issued"]]
             case ("merge", key):
                 chain = [base64.b64encode(self._ledger.ca.issue(self._ledger.requests[key])).decode()]
-                self._acknowledge(service.merge(call, reference, chain, Wanted(), request))
+                self._acknowledge(service.merge(call, reference, chain, CertificateOptions(), request))
                 return []
             case ("cancel",):
                 service.change_operation(call, reference, request)

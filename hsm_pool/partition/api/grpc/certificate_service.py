@@ -32,11 +32,11 @@ from hsm_pool.partition.services.pipeline import values
 from hsm_pool.partition.services.pipeline.call import Call, KeyReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.services.vaults.certificates import (
+    CertificateOptions,
     Certificates,
     CertificateUpdate,
     CertificateVersion,
     FoundCertificate,
-    Wanted,
 )
 from hsm_pool.partition.services.vaults.vaults import checked_name
 from mhsm.certificates.v1 import certificates_pb2 as pb
@@ -70,12 +70,12 @@ class CertificateService:
         self, request: pb.CreateCertificateRequest, call: Call
     ) -> pb.CreateCertificateResponse:
         def render(reply: Reply) -> pb.CreateCertificateResponse:
-            found = self._certificates.opened(reply)
+            found = self._certificates.open_reply(reply)
             return pb.CreateCertificateResponse(certificate=_message(found), operation=_operation(found))
 
-        wanted = _wanted(request, keep_order=request.keep_order, policy_json=request.policy_json)
+        options = _options(request, keep_order=request.keep_order, policy_json=request.policy_json)
         mutation = convert.mutation(call, request, pb.CreateCertificateResponse, render)
-        return self._certificates.create(call, _unversioned(call, request.name), wanted, mutation)
+        return self._certificates.create(call, _unversioned(call, request.name), options, mutation)
 
     def ImportCertificate(
         self, request: pb.ImportCertificateRequest, call: Call
@@ -86,7 +86,7 @@ class CertificateService:
             _unversioned(call, request.name),
             base64.b64encode(data).decode(),
             request.password,
-            _wanted(request, keep_order=request.keep_order, policy_json=request.policy_json),
+            _options(request, keep_order=request.keep_order, policy_json=request.policy_json),
             self._mutation(call, request, pb.ImportCertificateResponse),
         )
 
@@ -101,7 +101,7 @@ class CertificateService:
             call,
             _unversioned(call, request.name),
             [base64.b64encode(item).decode() for item in request.certificates],
-            _wanted(request),
+            _options(request),
             self._mutation(call, request, pb.MergeCertificateResponse),
         )
 
@@ -116,7 +116,7 @@ class CertificateService:
     ) -> pb.UpdateCertificateOperationResponse:
         def render(reply: Reply) -> pb.UpdateCertificateOperationResponse:
             return pb.UpdateCertificateOperationResponse(
-                operation=_operation(self._certificates.opened(reply))
+                operation=_operation(self._certificates.open_reply(reply))
             )
 
         if not request.cancellation_requested:
@@ -164,7 +164,7 @@ class CertificateService:
     def _listed(
         self, replies: Iterable[VersionReply], *, include_pending: bool = False
     ) -> list[pb.Certificate]:
-        found = map(self._certificates.listed, replies)
+        found = map(self._certificates.open_version, replies)
         return [_item(item) for item in found if item.chain or include_pending]
 
     def GetCertificatePolicy(
@@ -191,7 +191,7 @@ class CertificateService:
         self, request: pb.UpdateCertificatePolicyRequest, call: Call
     ) -> pb.UpdateCertificatePolicyResponse:
         def render(reply: Reply) -> pb.UpdateCertificatePolicyResponse:
-            policy_json = self._certificates.opened(reply).shared.policy
+            policy_json = self._certificates.open_reply(reply).shared.policy
             return pb.UpdateCertificatePolicyResponse(policy_json=policy_json)
 
         mutation = convert.mutation(call, request, pb.UpdateCertificatePolicyResponse, render)
@@ -331,7 +331,7 @@ class CertificateService:
         def render(reply: Reply) -> R:
             if isinstance(reply, DeletedKeyReply):
                 return response(deleted_certificate=self._deleted(reply, _message))
-            return response(certificate=_message(self._certificates.opened(reply)))
+            return response(certificate=_message(self._certificates.open_reply(reply)))
 
         return convert.mutation(call, request, response, render)
 
@@ -339,7 +339,7 @@ class CertificateService:
         self, reply: DeletedKeyReply, render: Callable[[FoundCertificate], pb.Certificate]
     ) -> pb.DeletedCertificate:
         return pb.DeletedCertificate(
-            certificate=render(self._certificates.opened(reply)),
+            certificate=render(self._certificates.open_reply(reply)),
             deleted_time=convert.timestamp(reply.key.deleted_time_ms),
             scheduled_purge_time=convert.timestamp(reply.key.scheduled_purge_time_ms),
         )
@@ -375,13 +375,13 @@ def _policy(policy_json: str) -> Mapping[str, Any] | None:
     return found
 
 
-def _wanted(
+def _options(
     request: pb.CreateCertificateRequest | pb.ImportCertificateRequest | pb.MergeCertificateRequest,
     *,
     policy_json: str = "",
     keep_order: bool = False,
-) -> Wanted:
-    return Wanted(
+) -> CertificateOptions:
+    return CertificateOptions(
         policy=_policy(policy_json),
         enabled=request.enabled if request.HasField("enabled") else None,
         tags=values.tags(request.tags, ObjectKind.CERTIFICATE),

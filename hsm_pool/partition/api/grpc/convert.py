@@ -26,7 +26,7 @@ from hsm_pool.partition.core.model import (
 )
 from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.services.keys.azure_fields import RELEASE_POLICY_CONTENT_TYPE
-from hsm_pool.partition.services.keys.release_payload import Dialect
+from hsm_pool.partition.services.keys.release_payload import ReleaseFormat
 from hsm_pool.partition.services.pipeline import values
 from hsm_pool.partition.services.pipeline.call import Call, KeyReference
 from hsm_pool.partition.services.pipeline.mutations import Request
@@ -89,7 +89,7 @@ def version_path(version: ObjectVersion) -> str:
     return f"vaults/{vault}/{key}" if vault else key
 
 
-DIALECT = Dialect("mhsm.keys.v1", version_path)
+RELEASE_FORMAT = ReleaseFormat("mhsm.keys.v1", version_path)
 
 
 def request_key(call: Call, request: Message) -> bytes:

@@ -110,7 +110,7 @@ class CryptoService:
             _use(call, request),
             request.wrapped_key,
             request.target_attestation_token,
-            convert.DIALECT,
+            convert.RELEASE_FORMAT,
         )
         return crypto_pb2.SecureUnwrapKeyResponse(name=convert.version_path(version), value=value)
 

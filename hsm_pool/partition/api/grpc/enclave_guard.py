@@ -3,10 +3,10 @@
 Only what the controller's API (the enclave contract) declares may pass, so that the controller learns nothing
 about keys or clients (guarantee G5, blind controller).
 
-The pipeline interceptor consults :class:`CallFrequency` first, so rate-limited calls are cheap to reject, and
-it reduces every error to a status code. The guard runs after it, and rejects undeclared metadata, oversized
-messages, unknown fields, undefined enum values and out-of-range integers. It validates responses in the same
-way, so a bug in a service cannot leak more bits to the controller than the bounds allow.
+The pipeline interceptor consults :class:`CallRateLimiter` first, so rate-limited calls are cheap to reject,
+and it reduces every error to a status code. The guard runs after it, and rejects undeclared metadata,
+oversized messages, unknown fields, undefined enum values and out-of-range integers. It validates responses in
+the same way, so a bug in a service cannot leak more bits to the controller than the bounds allow.
 """
 
 from __future__ import annotations
@@ -112,7 +112,7 @@ class TokenBuckets:
             raise Overloaded("the caller has exceeded its limit of calls per second")
 
 
-class CallFrequency:
+class CallRateLimiter:
     """Rate-limits calls before their requests are read or audited. Thread-safe.
 
     Rejections are summarized in at most one audit record per second. With one record each, a flood of

@@ -142,7 +142,7 @@ class KeyService:
             call,
             convert.key(call, request.name),
             request.target_attestation_token,
-            convert.DIALECT,
+            convert.RELEASE_FORMAT,
             encryption_algorithm=request.encryption_algorithm,
             nonce=request.nonce,
         )

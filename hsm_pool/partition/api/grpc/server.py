@@ -26,7 +26,7 @@ from hsm_pool.partition.api.grpc.call_streams import CallStreams
 from hsm_pool.partition.api.grpc.certificate_service import CertificateService
 from hsm_pool.partition.api.grpc.compat_service import CompatService
 from hsm_pool.partition.api.grpc.crypto_service import CryptoService
-from hsm_pool.partition.api.grpc.enclave_guard import CallFrequency, EnclaveGuard
+from hsm_pool.partition.api.grpc.enclave_guard import CallRateLimiter, EnclaveGuard
 from hsm_pool.partition.api.grpc.enclave_service import EnclaveService
 from hsm_pool.partition.api.grpc.health_watchers import HealthWatchers
 from hsm_pool.partition.api.grpc.identities import CertificateIdentities, TokenIdentities
@@ -112,10 +112,10 @@ _FABRIC_OPTIONS = (
 _STOP_SECONDS = 1.0
 _CLIENT_READS = (limits.REQUESTS_READ_MAX, limits.REQUESTS_READ_MAX * 3 // 4)
 _CLIENT_THREADS = THREADS + limits.CALL_STREAMS_MAX
-_INNER_THREADS = 8
-_INNER_READS = (6, 2)
+_INTERNAL_THREADS = 8
+_INTERNAL_READS = (6, 2)
 """Limits on concurrent request reads: (total, per principal). Two threads stay free for other work."""
-_SOLE_CALLER_READS = (6, 6)
+_FABRIC_READS = (6, 6)
 """The same limits for the fabric controller's listener, where it and operator commands share one identity."""
 
 
@@ -136,7 +136,7 @@ class PlaneServers:
         self._metrics_endpoint, self._registry = settings.metrics_endpoint, metrics.registry
         self._metrics_listener: MetricsListener | None = None
         self.observer = observer = CallObserver(metrics.calls, self._tracing)
-        self._frequency = CallFrequency(settings.index, log)
+        self._rate_limiter = CallRateLimiter(settings.index, log)
         self._watches: list[RequestReader | UnreadResponses] = []
         self.health_watchers = HealthWatchers(services.pool_status.is_healthy)
         self._node_service = NodeService(partition)
@@ -146,7 +146,7 @@ class PlaneServers:
 
         def interceptor(
             identify: Callable[[grpc.ServicerContext], Caller],
-            reads: tuple[int, int] = _INNER_READS,
+            reads: tuple[int, int] = _INTERNAL_READS,
             pipeline: RequestPipeline = services.internal_pipeline,
             **options: Any,
         ) -> PipelineInterceptor:
@@ -227,8 +227,8 @@ class PlaneServers:
                 settings.fabric_plane,
                 interceptor(
                     certificates,
-                    _SOLE_CALLER_READS,
-                    rate_limit=self._frequency.take,
+                    _FABRIC_READS,
+                    rate_limit=self._rate_limiter.take,
                     bare_errors=True,
                 ),
                 fabric_plane,
@@ -270,7 +270,7 @@ class PlaneServers:
             event.wait(2 * _STOP_SECONDS)
         for watch in self._watches:
             watch.close()
-        self._frequency.close()
+        self._rate_limiter.close()
         if self._metrics_listener:
             self._metrics_listener.close()
         if self._tracing:
@@ -312,7 +312,7 @@ def _server(
         require_client_auth=client_certificates,
     )
     server = grpc.server(
-        backlog or ThreadPoolExecutor(_INNER_THREADS, thread_name_prefix="call"),
+        backlog or ThreadPoolExecutor(_INTERNAL_THREADS, thread_name_prefix="call"),
         interceptors=[*([backlog] if backlog else []), *filters, interceptor, *guards],
         options=options,
         maximum_concurrent_rpcs=None if backlog else limits.CALLS_IN_FLIGHT_MAX,

@@ -11,7 +11,7 @@ from typing import Final
 
 from hsm_pool import limits
 
-_ACCEPTED_AT_ONCE: Final = 16
+_ACCEPT_BATCH_MAX: Final = 16
 
 
 class SharedListener:
@@ -67,7 +67,7 @@ class SharedListener:
                 self._listener.shutdown(socket.SHUT_RDWR)
 
     def _accept(self) -> None:
-        for _ in range(_ACCEPTED_AT_ONCE):
+        for _ in range(_ACCEPT_BATCH_MAX):
             try:
                 accepted, _address = self._listener.accept()
             except BlockingIOError:

@@ -43,5 +43,5 @@ class PaymentHsm:
         services, settings = self._services, self._settings
         dispatcher = HostDispatcher(services.pipeline, observer, self._commands, settings.header_bytes)
         return HostListener(
-            self._partition.settings, settings, dispatcher, services.pool_status.answers_for_pool
+            self._partition.settings, settings, dispatcher, services.pool_status.accepts_pool_requests
         )

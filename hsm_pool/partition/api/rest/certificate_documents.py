@@ -19,10 +19,10 @@ from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.services.keys import azure_fields
 from hsm_pool.partition.services.pipeline import values
 from hsm_pool.partition.services.vaults.certificates import (
+    CertificateOptions,
     CertificateUpdate,
     CertificateVersion,
     FoundCertificate,
-    Wanted,
 )
 
 POLL: Final = {"Retry-After": "10"}
@@ -34,11 +34,11 @@ _PENDING_DETAILS: Final = (
 _PENDING_MERGE_DETAILS: Final = "Pending certificate created. Please Perform Merge to complete the request."
 
 
-def parse_request(body: JsonFields) -> Wanted:
+def parse_request(body: JsonFields) -> CertificateOptions:
     """Parse the policy, attributes and tags of a create, import or merge request."""
     attributes = body.nested("attributes")
     policy = body.nested("policy").value
-    return Wanted(
+    return CertificateOptions(
         policy=policy or None,
         enabled=attributes.flag("enabled"),
         tags=values.tags(body.string_map("tags") or {}, ObjectKind.CERTIFICATE),

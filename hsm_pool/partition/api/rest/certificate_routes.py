@@ -66,12 +66,12 @@ class CertificateRoutes(ObjectRoutes):
         return [*super().routes(), *(self._route(*row) for row in table)]
 
     def _bundle(self, request: RestCall, reply: Reply) -> Document:
-        return documents.bundle(request, self._certificates.opened(reply))
+        return documents.bundle(request, self._certificates.open_reply(reply))
 
     def _item(
         self, request: RestCall, found: VersionReply | DeletedKeyReply, *, with_version: bool
     ) -> Document | None:
-        certificate = self._certificates.listed(found)
+        certificate = self._certificates.open_version(found)
         pending = not with_version and request.parameter("includePending").lower() == "true"
         if not (certificate.chain or pending):
             return None
@@ -90,11 +90,12 @@ class CertificateRoutes(ObjectRoutes):
     def _create(self, request: RestCall) -> Response:
         def render(reply: Reply) -> Document:
             # Say inProgress even if it is issued: Azure's clients read the certificate only after a poll.
-            return documents.as_in_progress(documents.operation(request, self._certificates.opened(reply)))
+            found = self._certificates.open_reply(reply)
+            return documents.as_in_progress(documents.operation(request, found))
 
-        wanted = documents.parse_request(request.fields(schemas.CERTIFICATE))
+        options = documents.parse_request(request.fields(schemas.CERTIFICATE))
         operation = self._certificates.create(
-            request.call, self._named(request), wanted, request.mutation(render)
+            request.call, self._named(request), options, request.mutation(render)
         )
         location = request.url(
             f"/certificates/{request.names['name']}/pending", request_id=operation["request_id"]
@@ -107,9 +108,9 @@ class CertificateRoutes(ObjectRoutes):
         if not value:
             raise InvalidField("value is missing", field="value")
         mutation = self._mutation(request)
-        wanted = documents.parse_request(body)
+        options = documents.parse_request(body)
         found = self._certificates.import_certificate(
-            request.call, self._named(request), value, password, wanted, mutation
+            request.call, self._named(request), value, password, options, mutation
         )
         return Response(found)
 
@@ -150,7 +151,7 @@ class CertificateRoutes(ObjectRoutes):
 
     def _update_policy(self, request: RestCall) -> Response:
         def render(reply: Reply) -> Document:
-            return documents.policy(request, self._certificates.opened(reply))
+            return documents.policy(request, self._certificates.open_reply(reply))
 
         return Response(
             self._certificates.update_policy(
@@ -222,7 +223,7 @@ class CertificateRoutes(ObjectRoutes):
         )
 
     def _operation_renderer(self, request: RestCall) -> Callable[[Reply], Document]:
-        return lambda reply: documents.operation(request, self._certificates.opened(reply))
+        return lambda reply: documents.operation(request, self._certificates.open_reply(reply))
 
 
 def _contacts_document(request: RestCall, vault: VaultRecord) -> Document:

@@ -14,7 +14,6 @@ from hsm_pool.partition.api.rest import restrictions
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
 from hsm_pool.partition.core.model import ObjectVersion
 from hsm_pool.partition.services.keys.crypto import Ciphertext, EncryptedData, Plaintext, Use
-from hsm_pool.partition.services.keys.release_payload import Dialect
 from hsm_pool.partition.services.registry import Services
 from security_domain.encoding import encode
 
@@ -109,10 +108,13 @@ class CryptoRoutes:
 
     def _secure_unwrap_key(self, request: RestCall) -> Response:
         body = request.fields()
-        dialect = Dialect(request.api_version, lambda version: documents.key_url(request, version))
         use = _use(request, body)
         version, signed = self._secure_wraps.unwrap(
-            request.call, use, body.base64url("value"), body.string("target"), dialect
+            request.call,
+            use,
+            body.base64url("value"),
+            body.string("target"),
+            documents.release_format(request),
         )
         return Response(_document(request, use, version, signed))
 

@@ -34,7 +34,7 @@ from hsm_pool.partition.tokens.audiences import service_for
 
 _NO_DEADLINE: Final = Deadline(math.inf)
 _INLINE: Final = Deadline(math.inf, inline=True)
-_ALONE: Final = Deadline(math.inf, inline=True, alone=True)
+_INLINE_ALONE: Final = Deadline(math.inf, inline=True, alone=True)
 _CACHED_TARGET_LENGTH: Final = 256
 _CACHED_TARGETS_MAX: Final = 1_024
 
@@ -94,7 +94,7 @@ class RestDispatcher:
             )
         deadline = _NO_DEADLINE
         if inline:
-            deadline = _ALONE if alone else _INLINE
+            deadline = _INLINE_ALONE if alone else _INLINE
         observed = None
         try:
             caller = self._authenticator.identify(

@@ -24,6 +24,7 @@ from hsm_pool.partition.core.model import (
 from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.services.keys import azure_fields
 from hsm_pool.partition.services.keys.key_creation import NewVersion
+from hsm_pool.partition.services.keys.release_payload import ReleaseFormat
 from hsm_pool.partition.services.pipeline import values
 from hsm_pool.partition.services.pipeline.call import KeyReference
 
@@ -144,6 +145,11 @@ def release_policy(body: JsonFields) -> KeyReleasePolicy | None:
 def key_url(request: RestCall, version: ObjectVersion) -> str:
     """Return the URL of a key version, which Azure calls its key identifier (``kid``)."""
     return request.resource(f"/keys/{version.object_id.name}/{version.version_id}")
+
+
+def release_format(request: RestCall) -> ReleaseFormat:
+    """Return the API version and key identifiers to use in a signed key release."""
+    return ReleaseFormat(request.api_version, lambda version: key_url(request, version))
 
 
 def bundle(request: RestCall, found: VersionReply | DeletedKeyReply) -> dict[str, Any]:

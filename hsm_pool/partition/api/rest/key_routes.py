@@ -18,7 +18,6 @@ from hsm_pool.partition.core.commands import DeletedKeyReply, Reply, RotationPol
 from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.services.keys import key_creation
 from hsm_pool.partition.services.keys.keys import KeyChange
-from hsm_pool.partition.services.keys.release_payload import Dialect
 from hsm_pool.partition.services.pipeline import values
 from hsm_pool.partition.services.registry import Services
 from security_domain.encoding import encode
@@ -157,12 +156,11 @@ class KeyRoutes(ObjectRoutes):
 
     def _release(self, request: RestCall) -> Response:
         body = request.fields(restrictions.RELEASE_KEY)
-        dialect = Dialect(request.api_version, lambda version: documents.key_url(request, version))
         signed = self._releases.release(
             request.call,
             request.key(),
             body.string("target"),
-            dialect,
+            documents.release_format(request),
             encryption_algorithm=body.string("enc"),
             nonce=body.string("nonce"),
         )

@@ -73,7 +73,7 @@ class SecurityDomainRoutes:
                 field="required",
             )
         request.url(_DOWNLOAD)  # reject an invalid Host header before the domain is created
-        download = self._domain.download_at_once(request.call, certificates, required)
+        download = self._domain.download_in_one_step(request.call, certificates, required)
         pending = self._status_url(request, f"{_DOWNLOAD}/pending", generation=download.generation)
         return Response(
             {"value": download.azure_file.decode()},

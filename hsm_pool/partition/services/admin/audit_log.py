@@ -61,11 +61,11 @@ class AuditRecords:
         self._partition = partition
         self._trail = partition.audit
 
-    def query(self, wanted: Filter, start: int, size: int) -> Page:
+    def query(self, record_filter: Filter, start: int, size: int) -> Page:
         """Return a page of records.
 
         Args:
-            wanted: The filter, with times as ISO 8601 strings.
+            record_filter: The filter, with times as ISO 8601 strings.
             start: The index of the first record to examine.
             size: The page size; 0 for the default. Larger values are capped at the maximum.
 
@@ -73,11 +73,11 @@ class AuditRecords:
             InvalidField: A filter value is too long or malformed.
         """
         for field in ("operation_name", "identity", "result_type", "key_name"):
-            if not _TEXT.fullmatch(getattr(wanted, field)):
+            if not _TEXT.fullmatch(getattr(record_filter, field)):
                 raise InvalidField(f"{field} must be at most 200 printable ASCII characters", field=field)
         size = min(size, limits.AUDIT_PAGE_RECORDS_MAX)
-        from_time, until_time = (_instant(wanted, field) for field in _TIMES)
-        found = replace(wanted, from_time=from_time, until_time=until_time)
+        from_time, until_time = (_parse_time(record_filter, field) for field in _TIMES)
+        found = replace(record_filter, from_time=from_time, until_time=until_time)
         log = self._trail.log
         return query.page(log.directory, start, log.size, size or _PAGE_RECORDS, found)
 
@@ -156,8 +156,8 @@ class AuditRecords:
         return size or (newest.checkpoint.size if newest else 0)
 
 
-def _instant(wanted: Filter, field: str) -> str:
-    text: str = getattr(wanted, field)
+def _parse_time(record_filter: Filter, field: str) -> str:
+    text: str = getattr(record_filter, field)
     try:
         return query.normalize_time(text) if text else ""
     except ValueError:

@@ -93,7 +93,7 @@ class Backups:
         self._backup: _Backup | None = None
         self._lock = threading.Lock()
 
-    # -- taking --------------------------------------------------------------------------
+    # -- backing up ----------------------------------------------------------------------
 
     def start(self, call: Call, backup_id: str) -> StartedBackup:
         """Take a snapshot of all keys and roles. A retry with the same id returns the same snapshot.
@@ -107,7 +107,7 @@ class Backups:
         with self._lock:
             if self._backup and self._backup.sealer.backup_id == backup_id:
                 return self._backup.started
-            if self._live():
+            if self._unfinished():
                 raise RestoreState(
                     "another backup is being taken from this partition; finish it, or use another partition"
                 )
@@ -140,7 +140,7 @@ class Backups:
         """
         serving = self._partition.serving()
         with self._lock:
-            backup = self._named(backup_id)
+            backup = self._find(backup_id)
             if index >= len(backup.parts):
                 raise InvalidField(
                     f"index must be less than the backup's {len(backup.parts)} parts, got {index}",
@@ -162,7 +162,7 @@ class Backups:
         """
         self._partition.serving()
         with self._lock:
-            backup = self._named(backup_id)
+            backup = self._find(backup_id)
             missing = len(backup.parts) - len(backup.digests)
             if missing:
                 raise RestoreState(f"{missing} of {len(backup.parts)} parts were not read yet")
@@ -170,13 +170,13 @@ class Backups:
             digests = [backup.digests[index] for index in range(len(backup.parts))]
             return canonical(backup.sealer.manifest(backup.snapshot, digests))
 
-    def _live(self) -> _Backup | None:
+    def _unfinished(self) -> _Backup | None:
         backup = self._backup
         if backup is None or backup.finished or backup.used_at + _SNAPSHOT_SECONDS < boot_time():
             return None
         return backup
 
-    def _named(self, backup_id: str) -> _Backup:
+    def _find(self, backup_id: str) -> _Backup:
         backup_id = values.backup_id(backup_id, "backup_id")
         if self._backup is None or self._backup.sealer.backup_id != backup_id:
             raise RestoreState("no backup with this id is in progress on this partition; start a new backup")

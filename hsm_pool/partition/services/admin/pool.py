@@ -82,7 +82,7 @@ class PoolStatus:
         self._partition = partition
         self._ceremonies = ceremonies
 
-    def answers_for_pool(self) -> bool:
+    def accepts_pool_requests(self) -> bool:
         """Return whether this partition should accept requests addressed to the pool as a whole.
 
         Every serving partition accepts them. While no partition can serve, only partition 0 accepts them, so
@@ -99,7 +99,7 @@ class PoolStatus:
         own_directory = Path(self._partition.settings.data_directory)  # POOL/nodes/N/partition
         pool_directory = own_directory.parent.parent.parent
         serving = self._partition.status.state is PartitionState.SERVING
-        return serving and self.answers_for_pool() and not starting.is_marked(pool_directory)
+        return serving and self.accepts_pool_requests() and not starting.is_marked(pool_directory)
 
     def status(self) -> PartitionStatus:
         """Return the partition's current status. This wakes a sleeping pool, to show a real lease."""

@@ -33,7 +33,7 @@ class SecurityDomain:
     def __init__(self, partition: Partition, ceremonies: Ceremonies) -> None:
         self._partition = partition
         self._ceremonies = ceremonies
-        self._at_once = UnverifiedDownload(partition, ceremonies)
+        self._one_step = UnverifiedDownload(partition, ceremonies)
         self.current = ceremonies.current
         self.init_recovery = ceremonies.init_recovery
         self.verify = ceremonies.verify
@@ -84,18 +84,18 @@ class SecurityDomain:
 
     # -- Azure-compatible download and upload --------------------------------------------
 
-    def download_at_once(self, call: Call, certificates: Iterable[bytes], required: int) -> Downloaded:
+    def download_in_one_step(self, call: Call, certificates: Iterable[bytes], required: int) -> Downloaded:
         """Create the security domain in one step, as Azure's clients expect; see :class:`UnverifiedDownload`.
 
         The officers do not have to prove that they can decrypt their shares.
         """
         officers = officer_certificates(certificates)
-        header = self._at_once.download(officers, required, call.requester(), call.deadline)
+        header = self._one_step.download(officers, required, call.requester(), call.deadline)
         return Downloaded(header.azure_security_domain_file, header.generation)
 
     def confirm_download(self, call: Call, generation: int | None) -> bool:
         """Activate the pool when its download status is polled. Return whether it was already active."""
-        return self._at_once.confirm(generation, call.requester(), call.deadline)
+        return self._one_step.confirm(generation, call.requester(), call.deadline)
 
     def uploadable(self) -> Ceremony | None:
         """Return this partition's recovery ceremony if it accepts a security domain upload, else None."""

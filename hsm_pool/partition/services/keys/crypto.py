@@ -58,7 +58,7 @@ class Use:
 
 
 @dataclass(slots=True)
-class Done(Generic[O]):
+class BatchResult(Generic[O]):
     """The results of a batch, in the order of its items."""
 
     version: ObjectVersion
@@ -100,11 +100,11 @@ class Crypto:
         self._partition = partition
         self._external_keys = external_keys or ExternalKeys(partition)
 
-    def sign(self, call: Call, use: Use, digests: Batch[bytes]) -> Done[bytes]:
+    def sign(self, call: Call, use: Use, digests: Batch[bytes]) -> BatchResult[bytes]:
         """Sign digests."""
         return self._run(call, use, KeyOperation.SIGN, digests, operations.sign)
 
-    def verify(self, call: Call, use: Use, items: Batch[tuple[bytes, bytes]]) -> Done[bool]:
+    def verify(self, call: Call, use: Use, items: Batch[tuple[bytes, bytes]]) -> BatchResult[bool]:
         """Verify (digest, signature) pairs. An invalid signature gives False instead of an error."""
 
         def verify(key: LoadedKey, algorithm: Algorithm, item: tuple[bytes, bytes]) -> bool:
@@ -116,7 +116,7 @@ class Crypto:
 
         return self._run(call, use, KeyOperation.VERIFY, items, verify)
 
-    def encrypt(self, call: Call, use: Use, items: Batch[Plaintext]) -> Done[EncryptedData]:
+    def encrypt(self, call: Call, use: Use, items: Batch[Plaintext]) -> BatchResult[EncryptedData]:
         """Encrypt each plaintext in a batch."""
 
         def encrypt(key: LoadedKey, algorithm: Algorithm, item: Plaintext) -> EncryptedData:
@@ -126,7 +126,7 @@ class Crypto:
 
         return self._run(call, use, KeyOperation.ENCRYPT, items, encrypt)
 
-    def encrypt_with_iv(self, call: Call, use: Use, items: Batch[Plaintext]) -> Done[EncryptedData]:
+    def encrypt_with_iv(self, call: Call, use: Use, items: Batch[Plaintext]) -> BatchResult[EncryptedData]:
         """Encrypt with AES-GCM and the caller's IVs, as PKCS #11 requires."""
 
         def encrypt(key: LoadedKey, algorithm: Algorithm, item: Plaintext) -> EncryptedData:
@@ -136,7 +136,7 @@ class Crypto:
 
         return self._run(call, use, KeyOperation.ENCRYPT, items, encrypt)
 
-    def decrypt(self, call: Call, use: Use, items: Batch[Ciphertext]) -> Done[bytes]:
+    def decrypt(self, call: Call, use: Use, items: Batch[Ciphertext]) -> BatchResult[bytes]:
         """Decrypt each ciphertext in a batch."""
 
         def decrypt(key: LoadedKey, algorithm: Algorithm, item: Ciphertext) -> bytes:
@@ -144,7 +144,7 @@ class Crypto:
 
         return self._run(call, use, KeyOperation.DECRYPT, items, decrypt)
 
-    def decrypt_with_iv(self, call: Call, use: Use, items: Batch[Ciphertext]) -> Done[bytes]:
+    def decrypt_with_iv(self, call: Call, use: Use, items: Batch[Ciphertext]) -> BatchResult[bytes]:
         """Decrypt with AES-GCM and IVs of any length that :meth:`encrypt_with_iv` takes."""
 
         def decrypt(key: LoadedKey, algorithm: Algorithm, item: Ciphertext) -> bytes:
@@ -152,11 +152,11 @@ class Crypto:
 
         return self._run(call, use, KeyOperation.DECRYPT, items, decrypt)
 
-    def wrap_key(self, call: Call, use: Use, keys: Batch[bytes]) -> Done[bytes]:
+    def wrap_key(self, call: Call, use: Use, keys: Batch[bytes]) -> BatchResult[bytes]:
         """Wrap (encrypt) each of ``keys`` with the key that ``use`` names."""
         return self._run(call, use, KeyOperation.WRAP_KEY, keys, operations.wrap_key)
 
-    def unwrap_key(self, call: Call, use: Use, wrapped_keys: Batch[bytes]) -> Done[bytes]:
+    def unwrap_key(self, call: Call, use: Use, wrapped_keys: Batch[bytes]) -> BatchResult[bytes]:
         """Unwrap (decrypt) each of ``wrapped_keys`` with the key that ``use`` names."""
         return self._run(call, use, KeyOperation.UNWRAP_KEY, wrapped_keys, operations.unwrap_key)
 
@@ -185,7 +185,7 @@ class Crypto:
         operation: KeyOperation,
         items: Batch[I],
         operate: Callable[[LoadedKey, Algorithm, I], O],
-    ) -> Done[O]:
+    ) -> BatchResult[O]:
         """Authorize and run a batch. Return results only if the key and caller's roles are unchanged."""
         serving = self._partition.serving()
         replica = serving.replica
@@ -198,12 +198,13 @@ class Crypto:
             roles.check(view, call.access_to_key(use.key, operation))
             return _Usable(named_keys.active_version(call, view, use.key))
 
-        def compute(usable: _Usable) -> Done[O]:
+        def compute(usable: _Usable) -> BatchResult[O]:
             record, version, payload = call.record, usable.version, usable.version.key
             record.object_id = version.object_id
             if payload.external_key_id:
                 key_use.check_use(version, operation, replica.object_time_ms())
-                return Done(version, self._external_keys.use(call, version, use.algorithm, operation, items))
+                forwarded = self._external_keys.use(call, version, use.algorithm, operation, items)
+                return BatchResult(version, forwarded)
             algorithm = usable.algorithms.get(use.algorithm)
             if algorithm is None or version.not_before_ms or version.expires_ms:
                 key_use.check_use(version, operation, replica.object_time_ms())
@@ -226,7 +227,7 @@ class Crypto:
                         "the call's deadline or this partition's read lease expired during the batch"
                     )
                 results.append(operate(key, algorithm, item))
-            return Done(version, results)
+            return BatchResult(version, results)
 
         conflict_message = "the key or the caller's roles kept changing while it was used"
         return replica.respond(decide, compute, call.deadline, conflict_message, cache_key)

@@ -110,13 +110,13 @@ class Form(Enum):
     KEY_TRANSFER_BLOB = auto()
 
 
-def material_of_jwk(members: Mapping[str, Any]) -> tuple[Form, bytes]:
+def material_of_jwk(fields: Mapping[str, Any]) -> tuple[Form, bytes]:
     """Return the format and key material of a private or symmetric JSON Web Key.
 
     Raises:
         InvalidField: The JWK is not a valid private or symmetric key.
     """
-    found = jwk.material(members)
+    found = jwk.material(fields)
     if "octets" in found:
         return Form.KEY_BYTES, found["octets"]
     return Form.PKCS8_DER, found["pkcs8_der"]

@@ -14,7 +14,7 @@ from hsm_pool.partition.core.model import KeyReleasePolicy, ObjectVersion, Reten
 from hsm_pool.partition.core.state import View, pool_record
 from hsm_pool.partition.crypto import key_transport
 from hsm_pool.partition.runtime.partition import Partition
-from hsm_pool.partition.services.keys.release_payload import Dialect, encrypted_key, released_key
+from hsm_pool.partition.services.keys.release_payload import ReleaseFormat, encrypted_key, released_key
 from hsm_pool.partition.services.pipeline import named_keys
 from hsm_pool.partition.services.pipeline.call import Call, KeyReference
 from hsm_pool.partition.tokens.attestation import AttestationVerifier
@@ -33,7 +33,7 @@ class KeyReleases:
         call: Call,
         key: KeyReference,
         target_attestation_token: str,
-        dialect: Dialect,
+        release_format: ReleaseFormat,
         *,
         encryption_algorithm: str = "",
         nonce: str = "",
@@ -69,8 +69,8 @@ class KeyReleases:
                 policy, target.authority, target.claims, self._verifier.resolve_authority
             )
             encrypted = encrypted_key(algorithm, target, serving.open_material(version))
-            name = dialect.key_name(version)
-            request = {"api-version": dialect.api_version, "enc": algorithm, "kid": name}
+            name = release_format.key_name(version)
+            request = {"api-version": release_format.api_version, "enc": algorithm, "kid": name}
             if nonce:
                 request["nonce"] = nonce
             response = {"key": released_key(version, policy, retention, name, encrypted)}

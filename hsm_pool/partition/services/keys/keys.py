@@ -43,7 +43,7 @@ from hsm_pool.partition.services.pipeline.pages import Page
 
 A = TypeVar("A")
 
-_READ_AT_ONCE = 100
+_IDS_PER_READ = 100
 
 
 @dataclass(frozen=True, slots=True)
@@ -287,7 +287,7 @@ class Keys:
             page: list[DeletedKeyReply] = []
             retention = vaults.retention_of(state, call.vault)
             position = after
-            while ids := state.object_ids_in(call.vault, kind, position, _READ_AT_ONCE):
+            while ids := state.object_ids_in(call.vault, kind, position, _IDS_PER_READ):
                 position = ids[-1].name
                 for object_id in ids:
                     key = state.get(object_name(object_id))

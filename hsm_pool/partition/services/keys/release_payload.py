@@ -17,7 +17,7 @@ _SCHEMA_VERSION: Final = "1.0"
 
 
 @dataclass(frozen=True, slots=True)
-class Dialect:
+class ReleaseFormat:
     """The API-specific values in a signed release: the API version and the format of key ids."""
 
     api_version: str

@@ -22,7 +22,7 @@ from hsm_pool.partition.crypto import operations
 from hsm_pool.partition.crypto.loaded_keys import LoadedKey
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.services.keys.crypto import Use
-from hsm_pool.partition.services.keys.release_payload import Dialect, encrypted_key
+from hsm_pool.partition.services.keys.release_payload import ReleaseFormat, encrypted_key
 from hsm_pool.partition.services.pipeline import named_keys
 from hsm_pool.partition.services.pipeline.call import Call
 from hsm_pool.partition.tokens.attestation import AttestationVerifier
@@ -60,7 +60,12 @@ class SecureWraps:
         return self._run(call, use, KeyOperation.SECURE_WRAP_KEY, wrapped)
 
     def unwrap(
-        self, call: Call, use: Use, wrapped_key: bytes, target_attestation_token: str, dialect: Dialect
+        self,
+        call: Call,
+        use: Use,
+        wrapped_key: bytes,
+        target_attestation_token: str,
+        release_format: ReleaseFormat,
     ) -> tuple[ObjectVersion, str]:
         """Unwrap a key and return it as a JWS, encrypted to the attested environment.
 
@@ -89,8 +94,8 @@ class SecureWraps:
             payload = {
                 "request": {
                     "alg": algorithm.name,
-                    "api-version": dialect.api_version,
-                    "kid": dialect.key_name(version),
+                    "api-version": release_format.api_version,
+                    "kid": release_format.key_name(version),
                     "value": encode(wrapped_key),
                 },
                 "response": {"key_hsm": encrypted_key(ENCRYPTION_ALGORITHM, target, material)},

@@ -11,12 +11,12 @@ from hsm_pool.partition.services.pipeline.call import Call, KeyReference
 
 def active_key(call: Call, view: View, key: KeyReference) -> ObjectRecord:
     """Return a key that is not deleted. Raises the errors of ``lifecycle.active_key``."""
-    return _noted(call, lifecycle.active_key(view, key.object_id))
+    return _add_to_audit(call, lifecycle.active_key(view, key.object_id))
 
 
 def deleted_key(call: Call, view: View, key: KeyReference) -> ObjectRecord:
     """Return a soft-deleted key. Raises the errors of ``lifecycle.deleted_key``."""
-    return _noted(call, lifecycle.deleted_key(view, key.object_id))
+    return _add_to_audit(call, lifecycle.deleted_key(view, key.object_id))
 
 
 def active_version(call: Call, view: View, key: KeyReference) -> ObjectVersion:
@@ -32,6 +32,6 @@ def version_reply(view: View, version: ObjectVersion) -> VersionReply:
     )
 
 
-def _noted(call: Call, found: ObjectRecord) -> ObjectRecord:
+def _add_to_audit(call: Call, found: ObjectRecord) -> ObjectRecord:
     call.record.object_id = found.object_id
     return found

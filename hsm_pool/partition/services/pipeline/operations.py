@@ -99,7 +99,7 @@ def _test_control(method: str, *, changes: bool, seconds_max: float = limits.MUT
     )
 
 
-def _free(method: str, *callers: Kind, polled: bool = False) -> Rule:
+def _no_role(method: str, *callers: Kind, polled: bool = False) -> Rule:
     """Return the operations table entry for a method that requires no RBAC role."""
     return Rule(method, method, Load.CONTROL, callers=frozenset(callers or {Kind.CLIENT}), polled=polled)
 
@@ -328,47 +328,47 @@ _ROWS: tuple[Rule, ...] = (
     *_of(
         # Azure's clients call this at login, whatever state the pool is in.
         "mhsm.resources.v1.ResourceManager",
-        _free("ListSubscriptions", polled=True),
+        _no_role("ListSubscriptions", polled=True),
     ),
     *_of(
         "mhsm.pool.v1.PoolService",
-        _free("GetPartitionStatus", polled=True),
-        _free("GetEvidence"),
+        _no_role("GetPartitionStatus", polled=True),
+        _no_role("GetEvidence"),
     ),
     *_of(
         "grpc.health.v1.Health",
-        _free("Check", Kind.CLIENT, Kind.FABRIC, polled=True),
-        _free("List", polled=True),
-        _free("Watch", polled=True),
+        _no_role("Check", Kind.CLIENT, Kind.FABRIC, polled=True),
+        _no_role("List", polled=True),
+        _no_role("Watch", polled=True),
     ),
     # Describes the client plane; the descriptors are public.
-    *_of("grpc.reflection.v1.ServerReflection", _free("ServerReflectionInfo")),
-    *_of("grpc.reflection.v1alpha.ServerReflection", _free("ServerReflectionInfo")),
+    *_of("grpc.reflection.v1.ServerReflection", _no_role("ServerReflectionInfo")),
+    *_of("grpc.reflection.v1alpha.ServerReflection", _no_role("ServerReflectionInfo")),
     # Internal planes. Cosign is not audited, or two partitions' logs would make each other grow forever.
     *_of(
         "mhsm.peer.v1.PeerService",
-        _free("BeginHeal", Kind.PARTITION, polled=True),
-        _free("Heal", Kind.PARTITION),
-        _free("Cosign", Kind.PARTITION, polled=True),
-        _free("GetFindings", Kind.PARTITION, polled=True),
-        _free("ForgetFindings", Kind.PARTITION, polled=True),
-        _free("SetTransition", Kind.PARTITION, polled=True),
+        _no_role("BeginHeal", Kind.PARTITION, polled=True),
+        _no_role("Heal", Kind.PARTITION),
+        _no_role("Cosign", Kind.PARTITION, polled=True),
+        _no_role("GetFindings", Kind.PARTITION, polled=True),
+        _no_role("ForgetFindings", Kind.PARTITION, polled=True),
+        _no_role("SetTransition", Kind.PARTITION, polled=True),
     ),
     *_of(
         "mhsm.enclave.v1.EnclaveService",
-        _free("GetStatus", Kind.FABRIC, polled=True),
-        _free("Drain", Kind.FABRIC),
-        _free("Resume", Kind.FABRIC),
-        _free("Relinquish", Kind.FABRIC),
-        _free("Restart", Kind.FABRIC),
-        _free("Heal", Kind.FABRIC),
-        _free("StageFirmware", Kind.FABRIC),
-        _free("ActivateFirmware", Kind.FABRIC),
+        _no_role("GetStatus", Kind.FABRIC, polled=True),
+        _no_role("Drain", Kind.FABRIC),
+        _no_role("Resume", Kind.FABRIC),
+        _no_role("Relinquish", Kind.FABRIC),
+        _no_role("Restart", Kind.FABRIC),
+        _no_role("Heal", Kind.FABRIC),
+        _no_role("StageFirmware", Kind.FABRIC),
+        _no_role("ActivateFirmware", Kind.FABRIC),
     ),
     *_of(
         "mhsm.node.v1.NodeService",
-        _free("NotifyExit", Kind.NODE_AGENT),
-        _free("GetAdmission", Kind.NODE_AGENT, polled=True),
+        _no_role("NotifyExit", Kind.NODE_AGENT),
+        _no_role("GetAdmission", Kind.NODE_AGENT, polled=True),
     ),
 )
 

@@ -96,7 +96,7 @@ class FoundCertificate(CertificateVersion):
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class CertificateOptions:
     """The caller's options for a certificate to create, import or merge."""
 
     policy: Mapping[str, Any] | None = None
@@ -141,16 +141,16 @@ class Certificates:
 
         serving = self._partition.serving()
         decision = roles.permitted(call.access_to_key(certificate), decide)
-        return self.opened(serving.replica.read(decision, call.deadline).value)
+        return self.open_reply(serving.replica.read(decision, call.deadline).value)
 
-    def opened(self, reply: Reply) -> FoundCertificate:
+    def open_reply(self, reply: Reply) -> FoundCertificate:
         """Decrypt the certificate chain of a reply, and return it with the certificate's record."""
         assert isinstance(reply, CertificateReply | DeletedKeyReply)
-        found = self.listed(reply)
+        found = self.open_version(reply)
         return FoundCertificate(found.version, found.retention, found.chain, found.request, reply.key)
 
-    def listed(self, reply: VersionReply | CertificateReply | DeletedKeyReply) -> CertificateVersion:
-        """Build a certificate list item from ``reply`` alone, since the stored state may have changed."""
+    def open_version(self, reply: VersionReply | CertificateReply | DeletedKeyReply) -> CertificateVersion:
+        """Decrypt the version in ``reply``. It does not read the stored state, which may have changed."""
         content = certificate_creation.content_of(self._partition.serving().keyring(), reply.version)
         return CertificateVersion(reply.version, reply.retention, tuple(content.chain), content.request)
 
@@ -169,11 +169,13 @@ class Certificates:
 
         serving = self._partition.serving()
         decision = roles.permitted(call.access_to_key(certificate), decide)
-        return self.opened(serving.replica.read(decision, call.deadline).value)
+        return self.open_reply(serving.replica.read(decision, call.deadline).value)
 
     # -- creating ------------------------------------------------------------------------
 
-    def create(self, call: Call, certificate: KeyReference, wanted: Wanted, request: Request[A]) -> A:
+    def create(
+        self, call: Call, certificate: KeyReference, options: CertificateOptions, request: Request[A]
+    ) -> A:
         """Create a certificate or a new version. With an external CA, it stays pending until merged.
 
         Raises:
@@ -199,15 +201,15 @@ class Certificates:
 
         def prepare(found: _Predecessor) -> StoreCertificate:
             (vault, key, linked), keys = found, serving.keyring()
-            policy = _policy(wanted, _stored_policy(key))
+            policy = _policy(options, _stored_policy(key))
             certificate_issuers.check_issuer(vault, policy.issuer.name)
             material = certificate_creation.reusable_material(keys, policy, linked) or generate(policy)
             csr = x509.signing_request(policy, certificate_creation.private_key(material.material))
             chain = certificate_creation.issued(keys, vault, policy, material, serving.now_ms())
-            new = _new(certificate, wanted, policy, material, chain, csr)
+            new = _new(certificate, options, policy, material, chain, csr)
             status = certificates.COMPLETED if chain else certificates.IN_PROGRESS
             operation = PendingCertificate(uuid.uuid4().hex, new.version_id, status)
-            return _store_command(serving, call, key, wanted, new, operation)
+            return _store_command(serving, call, key, options, new, operation)
 
         return mutations.transact(serving, call, call.access_to_key(certificate), read, prepare, request)
 
@@ -217,7 +219,7 @@ class Certificates:
         certificate: KeyReference,
         value: str,
         password: str,
-        wanted: Wanted,
+        options: CertificateOptions,
         request: Request[A],
     ) -> A:
         """Import a certificate with its private key.
@@ -231,7 +233,7 @@ class Certificates:
         if previous is not None:
             return previous
         found = certificate_files.parse_import(
-            value, password, keep_order=wanted.keep_order, now_ms=serving.now_ms()
+            value, password, keep_order=options.keep_order, now_ms=serving.now_ms()
         )
         derived = certificate_files.derived_policy(found)
 
@@ -239,14 +241,19 @@ class Certificates:
             return key_names.find(view, certificate.object_id)
 
         def prepare(key: ObjectRecord | None) -> StoreCertificate:
-            policy = certificate_requests.imported_policy(derived, wanted.policy or {}, _stored_policy(key))
-            new = _new(certificate, wanted, policy, found.key, found.chain)
-            return _store_command(serving, call, key, wanted, new, None)
+            policy = certificate_requests.imported_policy(derived, options.policy or {}, _stored_policy(key))
+            new = _new(certificate, options, policy, found.key, found.chain)
+            return _store_command(serving, call, key, options, new, None)
 
         return mutations.transact(serving, call, call.access_to_key(certificate), read, prepare, request)
 
     def merge(
-        self, call: Call, certificate: KeyReference, x5c: Sequence[str], wanted: Wanted, request: Request[A]
+        self,
+        call: Call,
+        certificate: KeyReference,
+        x5c: Sequence[str],
+        options: CertificateOptions,
+        request: Request[A],
     ) -> A:
         """Merge a certificate signed by an external CA with the key of the pending operation.
 
@@ -273,13 +280,13 @@ class Certificates:
                 ),
                 content.request,
                 pending.version_id,
-                enabled=not content.disabled if wanted.enabled is None else wanted.enabled,
-                tags=wanted.tags or version.tags,
-                empty_tags=wanted.empty_tags or version.empty_tags,
+                enabled=not content.disabled if options.enabled is None else options.enabled,
+                tags=options.tags or version.tags,
+                empty_tags=options.empty_tags or version.empty_tags,
                 keep_order=version.certificate.keep_order,
             )
             completed = replace(pending, status=certificates.COMPLETED)
-            return _store_command(serving, call, key, wanted, new, completed)
+            return _store_command(serving, call, key, options, new, completed)
 
         read = partial(_read_operation, certificate)
         return mutations.transact(serving, call, call.access_to_key(certificate), read, prepare, request)
@@ -404,9 +411,9 @@ def _stored_policy(key: ObjectRecord | None) -> CertificatePolicy | None:
     return certificate_policy.of_json(key.certificate.policy) if key and key.certificate else None
 
 
-def _policy(wanted: Wanted, stored: CertificatePolicy | None) -> CertificatePolicy:
-    if wanted.policy is not None:
-        return certificate_requests.new_policy(wanted.policy, stored)
+def _policy(options: CertificateOptions, stored: CertificatePolicy | None) -> CertificatePolicy:
+    if options.policy is not None:
+        return certificate_requests.new_policy(options.policy, stored)
     if stored is None:
         raise InvalidField("a new certificate needs a policy", field="policy")
     return stored
@@ -423,7 +430,7 @@ def _store_command(
     serving: Serving,
     call: Call,
     key: ObjectRecord | None,
-    wanted: Wanted,
+    options: CertificateOptions,
     new: NewCertificate,
     operation: PendingCertificate | None,
 ) -> StoreCertificate:
@@ -436,8 +443,8 @@ def _store_command(
         serving.keyring(), replace(new, object_id=key.object_id) if key else new, now_ms
     )
     for limit in (
-        wanted.validity,
-        ValidityLimit.parse(certificate_requests.policy_attributes(wanted.policy)),
+        options.validity,
+        ValidityLimit.parse(certificate_requests.policy_attributes(options.policy)),
     ):
         if limit:
             limit.check(now_ms, versions[0].not_before_ms, versions[0].expires_ms)
@@ -451,21 +458,21 @@ def _store_command(
 
 def _new(
     certificate: KeyReference,
-    wanted: Wanted,
+    options: CertificateOptions,
     policy: CertificatePolicy,
     material: KeyMaterial,
     chain: tuple[bytes, ...],
     request: bytes = b"",
 ) -> NewCertificate:
-    policy_enabled = certificate_requests.policy_attributes(wanted.policy).flag("enabled")
+    policy_enabled = certificate_requests.policy_attributes(options.policy).flag("enabled")
     return NewCertificate(
         certificate.object_id,
         policy,
         material,
         chain,
         request,
-        enabled=False not in {wanted.enabled, policy_enabled},
-        tags=wanted.tags,
-        empty_tags=wanted.empty_tags,
-        keep_order=wanted.keep_order,
+        enabled=False not in {options.enabled, policy_enabled},
+        tags=options.tags,
+        empty_tags=options.empty_tags,
+        keep_order=options.keep_order,
     )

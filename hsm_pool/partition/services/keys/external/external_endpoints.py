@@ -10,7 +10,7 @@ from hsm_pool.partition.core.commands import ChangeExternalEndpoint, ExternalEnd
 from hsm_pool.partition.core.keys import external_endpoints
 from hsm_pool.partition.core.model import ExternalEndpoint, ExternalEndpointChange, ExternalEndpointsRecord
 from hsm_pool.partition.runtime.partition import Partition
-from hsm_pool.partition.services.keys.external.external_keys import check_reachable, committed
+from hsm_pool.partition.services.keys.external.external_keys import check_reachable, commit_change
 from hsm_pool.partition.services.pipeline.call import Call
 
 
@@ -67,7 +67,7 @@ class ExternalEndpoints:
     def _change(self, call: Call, endpoint: ExternalEndpoint, *, deletes: bool) -> ExternalEndpointChange:
         now_ms = self._partition.serving().real_time_ms()
         change = ExternalEndpointChange(uuid.uuid4().hex, endpoint, deletes, now_ms)
-        reply = committed(self._partition, call, ChangeExternalEndpoint(change))
+        reply = commit_change(self._partition, call, ChangeExternalEndpoint(change))
         assert isinstance(reply, ExternalEndpointReply)
         return reply.change
 

@@ -27,8 +27,8 @@ _KEY: Final = b"mhsm/external-key-manager-authority/v1/"
 _DER: Final = serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
 _MFD_CLOEXEC: Final = 1
 _SERIAL_BITS: Final = 159
-_BEGINNING: Final = datetime(2020, 1, 1, tzinfo=UTC)
-_NO_END: Final = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
+_NOT_BEFORE: Final = datetime(2020, 1, 1, tzinfo=UTC)
+_NO_EXPIRY: Final = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
 """The notAfter value that means no expiry (RFC 5280, 4.1.2.5)."""
 _VALIDITY: Final = timedelta(days=825)
 _BACKDATED: Final = timedelta(minutes=5)
@@ -46,7 +46,7 @@ def authority(keys: PoolKeys, epoch: int) -> x509.Certificate:
     digest = hashlib.sha256(key.public_key().public_bytes(*_DER)).digest()
     serial = int.from_bytes(digest, "big") >> (256 - _SERIAL_BITS) | 1
     return (
-        _builder(name, name, key.public_key(), serial, _BEGINNING, _NO_END)
+        _builder(name, name, key.public_key(), serial, _NOT_BEFORE, _NO_EXPIRY)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(_usage(signs_certificates=True), critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
@@ -54,7 +54,7 @@ def authority(keys: PoolKeys, epoch: int) -> x509.Certificate:
     )
 
 
-def present(context: ssl.SSLContext, keys: PoolKeys, epoch: int) -> None:
+def load_client_certificate(context: ssl.SSLContext, keys: PoolKeys, epoch: int) -> None:
     """Issue a client certificate and load it into a TLS context. Its key stays in memory."""
     issuer, key = _authority_key(keys, epoch), ec.generate_private_key(ec.SECP256R1())
     now, subject = datetime.now(UTC), authority(keys, epoch).subject
@@ -111,11 +111,11 @@ def _builder(
     issuer: x509.Name,
     key: ec.EllipticCurvePublicKey,
     serial: int,
-    begins: datetime,
-    ends: datetime,
+    not_before: datetime,
+    not_after: datetime,
 ) -> x509.CertificateBuilder:
     builder = x509.CertificateBuilder().subject_name(subject).issuer_name(issuer).public_key(key)
-    return builder.serial_number(serial).not_valid_before(begins).not_valid_after(ends)
+    return builder.serial_number(serial).not_valid_before(not_before).not_valid_after(not_after)
 
 
 def _usage(*, signs_certificates: bool) -> x509.KeyUsage:

@@ -56,7 +56,7 @@ class Proxy:
     server_common_name: str = ""
     """The common name that the server's certificate must have, in addition to the host name; "" for any."""
 
-    def ask(self, path: str, payload: Mapping[str, Any]) -> Mapping[str, Any]:
+    def post(self, path: str, payload: Mapping[str, Any]) -> Mapping[str, Any]:
         """POST a JSON request and return the JSON object in the response.
 
         Args:

@@ -106,7 +106,7 @@ class ExternalKeys:
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
         self._calls = threading.BoundedSemaphore(limits.EXTERNAL_KEY_CALLS_MAX)
-        self._reached: tuple[ExternalKeyManagerRecord, Proxy] | None = None
+        self._cached_proxy: tuple[ExternalKeyManagerRecord, Proxy] | None = None
         """The cached client, and the connection record that it was built from."""
 
     # -- the connection ------------------------------------------------------------------
@@ -199,15 +199,15 @@ class ExternalKeys:
             ExternalKeyManagerRefused: The external key manager rejected the request.
             ExternalKeyManagerUnavailable: It is unreachable or its response is invalid.
         """
-        with self._reach(call) as proxy:
-            response = proxy.ask("/info", {"request_context": self._context(call)})
+        with self._client(call) as proxy:
+            response = proxy.post("/info", {"request_context": self._context(call)})
         found = {name: response.get(name) for name in _INFORMATION}
         if not all(isinstance(text, str) and len(text) <= _INFORMATION_LENGTH_MAX for text in found.values()):
             raise _invalid_response()
         return {name: str(text) for name, text in found.items()}
 
     def _change(self, call: Call, command: ChangeExternalKeyManager) -> ExternalKeyManagerRecord:
-        reply = committed(self._partition, call, command)
+        reply = commit_change(self._partition, call, command)
         assert isinstance(reply, ExternalKeyManagerReply)
         return reply.connection
 
@@ -235,9 +235,9 @@ class ExternalKeys:
             )
 
         def fetch_metadata() -> key_creation.Content:
-            with self._reach(call) as proxy:
+            with self._client(call) as proxy:
                 path = f"/{new.external_key_id}/metadata"
-                response = proxy.ask(path, {"request_context": self._context(call)})
+                response = proxy.post(path, {"request_context": self._context(call)})
             material = _public_part(response)
             return new.key_payload(material, external_keys.OPERATIONS, KeyOrigin.UNKNOWN), material.material
 
@@ -269,7 +269,7 @@ class ExternalKeys:
         record = call.record
         record.key_version, record.algorithm, record.items = version.version_id, algorithm, len(items)
         results = []
-        with self._reach(call) as proxy:
+        with self._client(call) as proxy:
             for item in items:
                 if not call.deadline.remaining():
                     raise NotFresh("the call's deadline expired before all items of the batch were processed")
@@ -292,7 +292,7 @@ class ExternalKeys:
             )
         payload = {"request_context": self._context(call), "alg": algorithm, "value": encode(item)}
         try:
-            response = proxy.ask(f"/{version.key.external_key_id}/{_PATHS[operation]}", payload)
+            response = proxy.post(f"/{version.key.external_key_id}/{_PATHS[operation]}", payload)
         except ExternalKeyManagerRefused as refused:
             # As with the pool's own keys, do not reveal why an unwrap failed.
             if operation is KeyOperation.UNWRAP_KEY and refused.metadata["status"] == "400":
@@ -306,7 +306,7 @@ class ExternalKeys:
     # -- sending requests ----------------------------------------------------------------
 
     @contextmanager
-    def _reach(self, call: Call) -> Iterator[Proxy]:
+    def _client(self, call: Call) -> Iterator[Proxy]:
         """Yield a client for the external key manager. Fail if the connection settings change during use.
 
         Meanwhile the call gives up its concurrency slot, so that other calls can run while it waits.
@@ -332,14 +332,14 @@ class ExternalKeys:
             raise NotFresh("the connection to the external key manager changed while it was used")
 
     def _proxy(self, serving: Serving, record: ExternalKeyManagerRecord, host: str) -> Proxy:
-        reached, endpoint = self._reached, host_names.endpoint(host)
-        if reached is None or reached[0] is not record or reached[1].endpoint != endpoint:
+        cached, endpoint = self._cached_proxy, host_names.endpoint(host)
+        if cached is None or cached[0] is not record or cached[1].endpoint != endpoint:
             context = client_context(record.server_ca_certificates)
-            external_key_identity.present(context, serving.keyring(), record.authority_epoch)
+            external_key_identity.load_client_certificate(context, serving.keyring(), record.authority_epoch)
             name = record.server_subject_common_name
-            reached = record, Proxy(endpoint, record.path_prefix, context, name)
-            self._reached = reached
-        return reached[1]
+            cached = record, Proxy(endpoint, record.path_prefix, context, name)
+            self._cached_proxy = cached
+        return cached[1]
 
     def _context(self, call: Call) -> dict[str, str]:
         """Return the ids that correlate the external key manager's log with the audit log."""
@@ -347,7 +347,7 @@ class ExternalKeys:
         return {"correlation_id": call.record.correlation_id, "pool_name": settings.pool_id}
 
 
-def committed(partition: Partition, call: Call, command: Command) -> Reply:
+def commit_change(partition: Partition, call: Call, command: Command) -> Reply:
     """Commit a write and return its result. It is not deduplicated: Azure's clients send no request id."""
     replies: list[Reply] = []
     request = mutations.without_response(replies.append)

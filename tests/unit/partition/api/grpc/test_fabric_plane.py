@@ -15,7 +15,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from prometheus_client import CollectorRegistry
 
 from hsm_pool import errors, limits
-from hsm_pool.partition.api.grpc.enclave_guard import CallFrequency, EnclaveGuard
+from hsm_pool.partition.api.grpc.enclave_guard import CallRateLimiter, EnclaveGuard
 from hsm_pool.partition.api.grpc.interceptor import PipelineInterceptor
 from hsm_pool.partition.api.grpc.requests import RequestReader
 from hsm_pool.partition.api.grpc.responses import UnreadResponses
@@ -53,7 +53,7 @@ class Plane:
         self.log = AuditLog(directory, "spiffe://pool/partition/0", 0)
         self._directory = directory
         self.reader, self.answers = RequestReader(1, 1), UnreadResponses()
-        self.frequency = CallFrequency(0, self.log, lambda: self.now)
+        self.frequency = CallRateLimiter(0, self.log, lambda: self.now)
         interceptor = PipelineInterceptor(
             pipeline_without_roles(self.log),
             lambda _: CONTROLLER,

@@ -55,7 +55,7 @@ def test_certificate_can_be_updated_before_its_creation_is_applied(served: Serve
     publish(served.replica, state=State())
     reply = dispatch.apply(UpdateKeyVersion(NOW_MS, KEY_ID, tags={"a": "b"}), decided_before).reply
     partition: Any = SimpleNamespace(serving=lambda: served.serving)
-    found = Certificates(partition).opened(reply)
+    found = Certificates(partition).open_reply(reply)
     assert (found.version.tags, bool(found.shared.policy)) == ({"a": "b"}, True)
 
 

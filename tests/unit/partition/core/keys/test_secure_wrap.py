@@ -13,7 +13,7 @@ import pytest
 from hsm_pool import errors
 from hsm_pool.common import algorithms
 from hsm_pool.common.settings import AttestationAuthority
-from hsm_pool.partition.api.grpc.convert import DIALECT
+from hsm_pool.partition.api.grpc.convert import RELEASE_FORMAT
 from hsm_pool.partition.core.commands import RotateKey, UpdateKeyVersion, UpdateRotationPolicy
 from hsm_pool.partition.core.keys import key_release, key_use, secure_wrap
 from hsm_pool.partition.core.model import (
@@ -177,7 +177,7 @@ def test_secure_unwrap_returns_only_32_byte_keys(size: int, tmp_path: Path) -> N
     use = Use(KeyReference(oid("a")), "A256KW")
     wrapped = operations.wrap_key(key, algorithms.named("A256KW"), os.urandom(size))
     if size == secure_wrap.WRAPPED_KEY_BYTES:
-        assert wraps.unwrap(call, use, wrapped, token(), DIALECT)[1]
+        assert wraps.unwrap(call, use, wrapped, token(), RELEASE_FORMAT)[1]
     else:
         with pytest.raises(errors.DecryptionFailed):
-            wraps.unwrap(call, use, wrapped, token(), DIALECT)
+            wraps.unwrap(call, use, wrapped, token(), RELEASE_FORMAT)
