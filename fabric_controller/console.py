@@ -29,7 +29,7 @@ HUNG: Final = (
     "a hung controller restarts automatically when killed: kill -9 the fabric_controller.process_id of "
     "mhsm status --json"
 )
-"""Hint for a controller that has stopped updating its status while the pool is running."""
+"""The hint to show when the pool is running but the controller has stopped updating its status file."""
 
 _POOL_OPTION_KEY: Final = "fabric_controller.place"
 """Click context key for the --settings or --data-dir option that the user passed."""
@@ -44,7 +44,10 @@ def escape(text: str) -> str:
 
 
 def echo(*lines: str, err: bool = False) -> None:
-    """Print each argument, escaped, as exactly one line. All human-readable output goes through here."""
+    """Print each argument as one line, with non-printable characters escaped.
+
+    All human-readable output goes through this function.
+    """
     click.echo("\n".join(map(escape, lines)), err=err)
 
 
@@ -93,7 +96,10 @@ def show_error(
     reason: str = "",
     definite: bool = True,
 ) -> None:
-    """Print an error. --json is read from ``sys.argv`` so that it also applies to parsing errors."""
+    """Print an error to standard error, as JSON if the command line contains --json.
+
+    The flag is looked up in ``sys.argv``, so that it also applies when the command line cannot be parsed.
+    """
     if "--json" not in sys.argv[1:]:
         echo(f"mhsm-fabric: {message}", err=True)
         return suggest(suggestion)

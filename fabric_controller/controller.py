@@ -43,7 +43,10 @@ REWRITE_SECONDS: Final = 5.0
 """Age at which an unchanged status file is rewritten, to show that the controller is alive."""
 
 SILENCE_SECONDS: Final = 20.0
-"""Age of the status file after which the controller is considered dead. One round can take 13 s."""
+"""Age of the status file after which the controller is considered dead.
+
+It must exceed the longest polling round, which takes 13 s.
+"""
 
 STATUS_BYTES_MAX: Final = 64 * 1024
 """Maximum bytes read from the status file. A typical file is about 3 KiB."""
@@ -122,7 +125,7 @@ def running_controller(data_directory: Path) -> dict[str, Any] | None:
 
 
 def is_alive(data_directory: Path) -> bool:
-    """Return whether the controller updated its status file recently, so is neither stopped nor hung."""
+    """Return whether the controller updated its status file recently. If not, it is stopped or hung."""
     try:
         written_at = (data_directory / STATUS_FILE).stat().st_mtime
     except OSError:

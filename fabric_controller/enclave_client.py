@@ -27,7 +27,7 @@ CALL_SECONDS: Final = 2.0
 """Deadline for a status request."""
 
 COMMAND_SECONDS: Final = 10.0
-"""Deadline of a command."""
+"""Deadline for a maintenance command, such as a drain or restart."""
 
 MESSAGE_BYTES_MAX: Final = 256
 """Maximum message size. The largest valid response is about 30 bytes."""
@@ -74,7 +74,7 @@ class EnclaveClient:
     """Holds one mutual TLS channel per partition. Close it, or use it as a context manager."""
 
     def __init__(self, settings: FabricSettings) -> None:
-        """Open the channels; connecting happens with the first call.
+        """Create a channel to each partition. A channel connects when it is first used.
 
         Raises:
             OSError: A file of the identity cannot be read.

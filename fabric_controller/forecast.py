@@ -1,4 +1,7 @@
-"""Dry runs: execute the planner against a model of the pool in which every command succeeds. No I/O."""
+"""Predicts the commands of a dry run, by running the planner on a model in which every command succeeds.
+
+This module does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from fabric_controller.planner import INCARNATIONS_PER_ADMISSION, Act, Decision,
 from fabric_controller.work import OK, Attempt, Goal, RollOut, Verb, Work
 
 STEPS_MAX: Final = 100
-"""Upper bound on simulated steps. A goal needs at most five commands per partition."""
+"""Upper bound on simulated commands. A restart, patch or replacement needs at most five per partition."""
 
 
 def forecast(snapshot: PoolSnapshot, goal: Goal, drained: frozenset[int]) -> tuple[tuple[Act, ...], Decision]:

@@ -175,7 +175,10 @@ def _ask_before_replacing(settings: FabricSettings, view: PartitionView, *, dry_
 
 
 def _last_incarnation(settings: FabricSettings, view: PartitionView) -> int:
-    """Return a partition's incarnation (start count). If it is unreachable, use the last one seen, or 0."""
+    """Return a partition's incarnation (start count).
+
+    If the partition is unreachable, return the last value that the controller saw, or 0 if there is none.
+    """
     from fabric_controller.controller import read_status_file
 
     if view.status is not None:

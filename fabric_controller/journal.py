@@ -28,13 +28,13 @@ JOURNAL_FILE: Final = "journal"
 OLD_JOURNAL_FILE: Final = "journal.1"
 
 JOURNAL_BYTES_MAX: Final = 1024 * 1024
-"""Size at which the journal is rotated, provided that no goal is open."""
+"""Size at which the journal is rotated, provided that no restart, patch or replacement is unfinished."""
 
 _READ_BYTES_MAX: Final = 64 * JOURNAL_BYTES_MAX
 
 
 LOCK_SECONDS: Final = 15.0
-"""How long a command waits for the journal lock. The holder needs at most 10 s to send its command."""
+"""How long a command waits for the journal lock. Another command holds the lock for at most 10 s."""
 
 _LOCK_POLL_SECONDS = 0.05
 

@@ -23,7 +23,10 @@ class State(StrEnum):
     DRAINED = "DRAINED"
     QUARANTINED = "QUARANTINED"
     REPLACED = "REPLACED"
-    """Permanently drained. A replacement was admitted, and only the replacement can be resumed."""
+    """The partition is permanently drained, because the pool has admitted a replacement for it.
+
+    Only the replacement can be resumed.
+    """
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,7 +23,7 @@ SERVING_MIN: Final = 2
 """Minimum number of partitions that must keep serving while one is drained."""
 
 ATTEMPTS_MAX: Final = 4
-"""Maximum attempts per command, partition and goal."""
+"""How often one command is sent to one partition during a restart, patch or replacement before it halts."""
 
 BACKOFF_MS: Final = {
     Verb.DRAIN: 1_000,
@@ -40,7 +40,11 @@ STALL_TIMEOUT_MS: Final = 90_000
 """How long the work may make no progress before it halts."""
 
 INCARNATIONS_PER_ADMISSION: Final = 2**20
-"""A replacement's incarnation numbers start at a multiple of this, above the old partition's."""
+"""The size of the range of incarnation numbers (start counts) that each admitted partition gets.
+
+A replacement's numbers start at a multiple of this value, above all numbers of the partition that it
+replaces.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +61,7 @@ class Act:
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """No action is possible yet. ``reason`` is shown to the operator."""
+    """The planner's decision to wait, because no action is possible yet. ``reason`` is shown to operators."""
 
     reason: str
 
@@ -220,7 +224,10 @@ def is_updated(view: PartitionView, goal: RollOut) -> bool:
 
 
 def is_finished(view: PartitionView, goal: Goal, work: Work) -> bool:
-    """Return whether a partition has met the goal and is either serving or drained by an operator."""
+    """Return whether the restart, patch or replacement is complete for this partition.
+
+    The partition must also be serving again, unless an operator has drained it.
+    """
     there = is_admitted(view, goal) if isinstance(goal, Replacement) else is_updated(view, goal)
     stays_out = view.state_name == State.DRAINED and view.index in work.drained
     return there and (view.serving or stays_out)
@@ -277,7 +284,7 @@ def capacity_blocker(snapshot: PoolSnapshot, index: int) -> str:
 
 
 def _wait_for_obstacle(snapshot: PoolSnapshot, target: PartitionView, work: Work, now_ms: int) -> Decision:
-    """Wait for the condition that blocks this partition to clear, and halt on timeout."""
+    """Return Wait with the reason why work on ``target`` cannot proceed, or Halt if it has taken too long."""
     if target.serving or target.state_name == State.DRAINED:
         reason = (
             f"partition {target.index} cannot be drained while {capacity_blocker(snapshot, target.index)}"

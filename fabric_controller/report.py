@@ -22,7 +22,7 @@ from fabric_controller.work import Goal, Replacement, RollOut, Work
 
 
 def partitions_of(goal: Goal | None) -> tuple[int, ...]:
-    """Return the partitions that a goal affects, in processing order."""
+    """Return the partitions that a restart, patch or replacement affects, in processing order."""
     match goal:
         case RollOut():
             return goal.partitions
@@ -42,7 +42,7 @@ def goal_name(goal: Goal | None) -> str | None:
 
 
 def format_goal(goal: Goal) -> str:
-    """Format a goal for display."""
+    """Describe a restart, patch or replacement in a few words, such as "patch to version 3"."""
     if isinstance(goal, Replacement):
         return f"replacement of partition {goal.partition}"
     if goal.version:
@@ -138,7 +138,7 @@ def mixed_firmware(snapshot: PoolSnapshot) -> str:
 
 
 def drain_blocker(snapshot: PoolSnapshot, index: int) -> str:
-    """Return why a partition cannot be drained, "" when it can."""
+    """Return the reason why a partition cannot be drained, or "" if it can."""
     view = snapshot.view(index)
     if view.state_name == State.DRAINED:
         return ""
@@ -149,7 +149,7 @@ def drain_blocker(snapshot: PoolSnapshot, index: int) -> str:
 
 
 def resume_blocker(view: PartitionView, work: Work) -> str:
-    """Return why a partition cannot be resumed, "" when it can."""
+    """Return the reason why a partition cannot be resumed, or "" if it can."""
     if half_replaced(view, work):
         return f"partition {view.index} cannot be resumed: its replacement is incomplete"
     if view.state_name not in {State.DRAINED, State.SERVING}:

@@ -8,7 +8,10 @@ from __future__ import annotations
 from typing import Any, Final
 
 KNOWN: Final = 1
-"""Format version of the settings and journal. It is implicit: only later formats will store a version."""
+"""The format version of the settings file and the journal.
+
+Files in this format do not store a version number. Only later formats will.
+"""
 
 
 def newer_format_error(content: Any) -> str | None:

@@ -50,7 +50,7 @@ class Verb(StrEnum):
     RELINQUISH = "RELINQUISH"
     RESTART = "RESTART"
     HEAL = "HEAL"
-    """Sent to a healthy partition to replace a dead one."""
+    """Asks a healthy partition to admit a replacement for a dead one."""
     STAGE = "STAGE"
     ACTIVATE = "ACTIVATE"
 
@@ -100,7 +100,11 @@ class Attempt:
 
 @dataclass(frozen=True, slots=True)
 class Work:
-    """The state rebuilt from the journal. ``progress_ms`` is the time of the goal's latest entry."""
+    """The controller's maintenance state, rebuilt from its journal.
+
+    ``goal`` is the current restart, patch or replacement. ``progress_ms`` is the time of its latest journal
+    entry.
+    """
 
     counter: int = 0
     drained: frozenset[int] = frozenset()
@@ -110,13 +114,13 @@ class Work:
     attempts: tuple[Attempt, ...] = ()
     progress_ms: int = 0
     operator_drain: Attempt | None = None
-    """An operator's drain whose result is not known yet."""
+    """The drain command that an operator sent, for as long as its result is unknown."""
     begun: tuple[Replacement, ...] = ()
     """Replacements that were requested but not seen to complete, including abandoned ones."""
 
     @property
     def running(self) -> bool:
-        """Whether a goal is set and not halted."""
+        """Whether a restart, patch or replacement is in progress and has not halted."""
         return self.goal is not None and self.halted is None
 
 
@@ -280,7 +284,10 @@ def _result(work: Work, entry: Entry) -> Work:
 
 
 def checkpoint_entry(work: Work) -> dict[str, Any]:
-    """Return one entry that can replace all entries of a journal in which no maintenance is unfinished."""
+    """Return a checkpoint entry that summarizes the whole journal, for the start of a rotated journal.
+
+    No restart, patch or replacement may be unfinished, because the entry does not record it.
+    """
     begun = [{"partition": each.partition, "incarnation": each.incarnation} for each in work.begun]
     return {
         "kind": "checkpoint",

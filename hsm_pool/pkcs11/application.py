@@ -24,9 +24,9 @@ SESSIONS_MAX: Final = 10_000
 SESSION_OBJECTS_MAX: Final = 10_000
 """Maximum number of session objects per application."""
 SESSION_OBJECT_BYTES_MAX: Final = 2 * 1024 * 1024
-"""Maximum size of a session object, which is held in memory; some programs store 1 MiB in one."""
+"""Maximum size of a session object. These are held in memory, and some programs store 1 MiB in one."""
 OBJECTS_MAX: Final = 200_000
-"""Maximum number of object handles per application; a full vault needs 75,000."""
+"""Maximum number of object handles per application. Listing a full vault takes 75,000 handles."""
 
 
 @dataclass(slots=True, eq=False)
@@ -53,7 +53,7 @@ class Application:
         self.tokens = tokens
         self.initialized = False
         self.client_version = 0
-        """The highest protocol version that its p11-kit announced, which determines the encoding."""
+        """The highest protocol version that the application's p11-kit announced. It selects the encoding."""
         self.sessions: dict[int, Session] = {}
         self._users: dict[int, User] = {}
         self._objects: dict[int, tuple[int, TokenObject]] = {}
@@ -123,7 +123,10 @@ class Application:
         self._remove_login(token.slot)
 
     def _remove_login(self, slot: int) -> None:
-        """Remove a slot's login and invalidate its private object handles; the next user may differ."""
+        """Log out of a slot, and invalidate its private objects' handles.
+
+        The next user of the slot may be a different one, who must not be able to use them.
+        """
         self._users.pop(slot, None)
         objects = list(self._objects.items())
         self.forget(
@@ -182,7 +185,10 @@ class Application:
         return key
 
     def register(self, session: Session, created: TokenObject) -> int:
-        """Return a handle for a newly created object, and tie a session object to its session."""
+        """Return a handle for a newly created object.
+
+        If it is a session object, it is destroyed when ``session`` closes.
+        """
         handle = self.handle(session, created)
         if created.is_session_object:
             session.handles.add(handle)

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Final
 
 ERROR: Final = 0
-"""The call number of an error response, which contains only a return value."""
+"""The call number that marks a response as an error. Such a response contains only a return value."""
 
 _WORD_BOUNDARY: Final = re.compile(r"(?<=[a-z])(?=[A-Z])")
 _CODE: Final = re.compile(r"[af].\*?|.")

@@ -211,7 +211,7 @@ SESSION_READ_WRITE: Final = 0x2
 SESSION_SERIAL: Final = 0x4
 """CKF_SERIAL_SESSION: every session must have it."""
 FIND_OBJECTS: Final = 0x40
-"""CKF_FIND_OBJECTS for C_SessionCancel, whose other flags are the mechanism flags."""
+"""CKF_FIND_OBJECTS, the C_SessionCancel flag that cancels a search. Its other flags are in MechanismFlag."""
 USER: Final = 1
 """CKU_USER."""
 X_509: Final = 0

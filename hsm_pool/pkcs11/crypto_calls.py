@@ -49,7 +49,11 @@ def _begin_with_key(
 def _run_step(
     session: Session, name: str, do: Callable[[Active], bytes | Space], *, ends: bool
 ) -> tuple[bytes | Space]:
-    """Run one step of an operation. A final result or an error ends it; a buffer size reply does not."""
+    """Run one step of the session's active operation of this name.
+
+    An error ends the operation. If ``ends`` is true, so does a result, unless it only reports the required
+    buffer size.
+    """
     active = session.operations.get(name)
     if active is None:
         raise Refused(ReturnValue.OPERATION_NOT_INITIALIZED)

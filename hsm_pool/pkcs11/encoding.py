@@ -32,7 +32,10 @@ _NUMBER: Final = struct.Struct(">Q")
 _LENGTH: Final = struct.Struct(">I")
 _NULL: Final = 0xFFFFFFFF
 EMPTY: Final = _NULL
-"""The ``fy`` size of a zero-length buffer (p11-kit 0.25 and later); size 0 queries the required length."""
+"""The size that p11-kit 0.25 and later send for an output buffer of zero length.
+
+A size of 0 means something else: the caller passed no buffer and asks for the required length.
+"""
 _BOOLEANS: Final = frozenset(
     (
         0x1,
@@ -74,13 +77,19 @@ TEMPLATES: Final = frozenset((Attribute.WRAP_TEMPLATE, Attribute.UNWRAP_TEMPLATE
 """Attributes whose value is a template."""
 _VENDOR_BOOLEANS: Final = frozenset((*range(0x80010001, 0x80010005), 0x80010008, 0x8001000C, 0x8001000D))
 _VENDOR_NUMBERS: Final = {0x80010005: 1, 0x8001000A: 1, 0x800D0001: 1, 0x800D0009: 2, 0x800D0101: 2}
-"""IBM attributes that p11-kit encodes by type; each number with the first client version that does."""
+"""IBM vendor attributes that p11-kit encodes as integers, each mapped to the first version that does so."""
 MARKED_SINCE: Final = 2
-"""First client version that writes a flag before mechanism parameters, and nothing if there are none."""
+"""The first client protocol version that marks with a flag whether a mechanism has parameters.
+
+From this version on, nothing is sent for a mechanism that takes no parameters.
+"""
 _DEPTH_MAX: Final = 2
 """Maximum nesting depth of templates."""
 ITEMS_MAX: Final = 1024
-"""Maximum total list items in a call, nested ones included. About 150 attributes and 450 mechanisms exist."""
+"""Maximum total number of list items in one call, including those of nested lists.
+
+For comparison, PKCS #11 defines about 150 attributes and 450 mechanisms.
+"""
 _PADDED_SIGNATURES: Final = frozenset(
     [
         Mechanism.RSA_PKCS_PSS,
@@ -104,7 +113,7 @@ class Malformed(Exception):
 
 @dataclass(frozen=True, slots=True)
 class AskedMechanism:
-    """A mechanism with its parameters."""
+    """The mechanism that a caller requested (CK_MECHANISM), with its integer and byte string parameters."""
 
     number: int
     numbers: tuple[int, ...] = ()
@@ -215,7 +224,11 @@ class Reader:
         raise error
 
     def _buffers(self, nests: Callable[[int], bool], depth: int) -> list[tuple[int, int]]:
-        """Read a list of buffers. Nested lists are skipped, because no object has a template attribute."""
+        """Read a list of (attribute type, buffer size) pairs.
+
+        Nested lists are read but discarded, because no object of this token has an attribute whose value is a
+        template.
+        """
         _check_depth(depth)
         wanted = []
         for _ in range(self._count(8)):

@@ -21,7 +21,9 @@ _SUBJECT_TAGS: Final = ("subject", "subject-2", "subject-3")
 
 @dataclass(frozen=True, slots=True)
 class HalfTags:
-    """Maps attributes to tags for one kind of object: either private and secret keys, or public keys.
+    """Converts between PKCS #11 attributes and the tags of the pool key that stores them.
+
+    One instance serves private and secret keys, and another serves public keys.
 
     Args:
         prefix: The prefix of the tag names.
@@ -53,7 +55,10 @@ class HalfTags:
         return {name: value for name, value in {**tags, **changed}.items() if value or name not in changed}
 
     def attributes(self, tags: Mapping[str, str]) -> Template:
-        """Return the attributes stored in ``tags``. Tolerates invalid values, which other APIs can write."""
+        """Return the attributes stored in ``tags``.
+
+        Invalid values do not raise an error, because users can edit tags through the other APIs.
+        """
         words = self._get(tags, "flags").split()
         found: Template = {kind: value for word, (kind, value) in self.flags.items() if word in words}
         if mechanisms := self._get(tags, "mechanisms").split():

@@ -34,9 +34,15 @@ SESSION_TAG: Final = "pkcs11-session"
 FIXED_TAG: Final = "pkcs11-fixed"
 """The tag that marks a key as not modifiable, so that its label and ID cannot change."""
 PUBLIC_TAG: Final = "pkcs11-public"
-"""The tag with the state of a key pair's public key. If absent, it outlives the private key."""
+"""The tag that records the state of a key pair's public key object: implicit or destroyed.
+
+If the tag is absent, the public key object remains on the token when the private key is destroyed.
+"""
 PUBLIC_IMPLICIT: Final = "implicit"
-"""Tag value: the public key was not requested as a token object, so it is destroyed with the private key."""
+"""The value of PUBLIC_TAG for a public key that was not requested as a token object.
+
+Such a public key is destroyed together with the private key.
+"""
 PUBLIC_DESTROYED: Final = "destroyed"
 
 CURVES: Final[dict[bytes, Curve]] = {
@@ -145,12 +151,12 @@ class TokenObject:
 
     @property
     def is_destroyable(self) -> bool:
-        """Whether C_DestroyObject may destroy it."""
+        """Whether C_DestroyObject may destroy this object (CKA_DESTROYABLE)."""
         return self.attributes.get(Attribute.DESTROYABLE) is not False
 
     @property
     def size_bits(self) -> int:
-        """Size of an RSA or EC key."""
+        """The size of an RSA or EC key in bits."""
         if self.attributes.get(Attribute.KEY_TYPE) == KeyType.RSA:
             return int.from_bytes(self.get_bytes(Attribute.MODULUS)).bit_length()
         curve = CURVES.get(self.get_bytes(Attribute.EC_PARAMS))
@@ -168,7 +174,10 @@ def with_defaults(attributes: Template) -> Template:
 
 
 def objects_of(key: keys_pb2.Key) -> list[TokenObject]:
-    """Return a pool key's objects: a private and a public key, a secret key, or none if unsupported."""
+    """Return the PKCS #11 objects that represent a pool key.
+
+    These are a private and a public key for RSA and EC, a secret key for AES, and none for other key types.
+    """
     kind = _KINDS.get(key.key_type)
     if kind is None:
         return []

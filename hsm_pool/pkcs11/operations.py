@@ -42,7 +42,10 @@ class Operation(Protocol):
     """A streaming cryptographic operation."""
 
     def size(self, added: int, *, last: bool) -> int:
-        """Return the maximum output size for ``added`` more input bytes; ``last`` includes finishing."""
+        """Return the maximum output size for ``added`` more input bytes.
+
+        If ``last`` is true, include the output of :meth:`finish`.
+        """
 
     def update(self, part: bytes) -> bytes:
         """Process a part of the input and return any output that is ready."""
@@ -54,8 +57,8 @@ class Operation(Protocol):
 class Active:
     """An active operation, which holds its output until the caller supplies a large enough buffer.
 
-    ``space`` is the size of the caller's buffer. 0 queries the required size without processing any input.
-    None is for functions that have no output, such as C_SignUpdate.
+    In each method, ``space`` is the size of the caller's output buffer. A size of 0 asks for the required
+    size without processing any input. None is passed by functions that have no output, such as C_SignUpdate.
     """
 
     def __init__(self, operation: Operation) -> None:

@@ -19,7 +19,11 @@ class Replacements:
         self._names = {name for item in stored for name in _names(item)}
 
     def hides(self, derived: TokenObject) -> bool:
-        """Return whether a stored public key has the key material of ``derived``, and its label or CKA_ID."""
+        """Return whether a stored public key hides ``derived``, the public key object of a pool key.
+
+        It does if it has the same identity, or the same key material and either the same label or the same
+        CKA_ID.
+        """
         return not self._names.isdisjoint(_names(derived))
 
 

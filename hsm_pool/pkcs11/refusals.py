@@ -32,7 +32,7 @@ _VALUES: Final[tuple[tuple[type[errors.MHSMError], ReturnValue], ...]] = (
     (errors.LimitExceeded, ReturnValue.DEVICE_MEMORY),
     (errors.StoreFull, ReturnValue.DEVICE_MEMORY),
 )
-"""Any other error means that the pool is unavailable or faulty, and maps to DEVICE_ERROR."""
+"""Maps pool errors to return values. Any other error is a fault of the pool, and maps to DEVICE_ERROR."""
 
 
 def return_value(error: errors.MHSMError) -> ReturnValue:

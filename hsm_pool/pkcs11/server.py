@@ -39,11 +39,17 @@ VERSION: Final = b"\0"
 CALL_BYTES_MAX: Final = 64 * 1024 * 1024
 """Maximum size of one request; larger data must use multi-part operations."""
 SILENCE_SECONDS: Final = 60.0
-"""Read timeout within a request and for the first byte of a connection. Idle time is not limited."""
+"""How long to wait for a new connection's first byte, or for the rest of a request that has begun.
+
+The time between requests is not limited.
+"""
 THREADS_MAX: Final = 16
 """Maximum number of worker threads per application."""
 APPLICATIONS_MAX: Final = 500
-"""Maximum connected applications. Each uses a file descriptor, and the usual limit is 1,024."""
+"""Maximum number of connected applications.
+
+Each uses a file descriptor, so this stays well below the usual limit of 1,024 descriptors.
+"""
 _READ_BYTES: Final = 1024 * 1024
 _PAUSE_SECONDS: Final = 0.1
 _FRAME: Final = struct.Struct(">III")

@@ -22,7 +22,10 @@ class _Request:
         self.signature = b""
         self.error: Exception | None = None
         self.batch: list[_Request] = []
-        """The batch that this request's thread must send, itself first; empty if another thread sends it."""
+        """The batch that this request's thread must send, beginning with this request.
+
+        It is empty if another thread sends the request.
+        """
         self.turn = threading.Event()
 
 

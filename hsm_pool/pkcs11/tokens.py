@@ -26,9 +26,12 @@ from hsm_pool.pkcs11.user import User
 LABEL: Final = "managed-hsm"
 """The label of the Managed HSM's token."""
 CALL_SECONDS: Final = 30.0
-"""How long calls to the pool are retried. Programs treat a failed call as a broken device and exit."""
+"""How long calls to the pool are retried.
+
+This is long because programs treat a failed call as a broken device and exit.
+"""
 LIST_TIMEOUT_SECONDS: Final = 3.0
-"""Timeout for listing tokens; short, so that a program that only probes does not wait long."""
+"""Timeout for listing tokens. It is short, so that a program that only probes for tokens is not delayed."""
 _CACHE_SECONDS: Final = 1.0
 """How long the token list is cached; programs repeat the same query several times in a row."""
 _SLOT_BYTES: Final = 4
@@ -91,7 +94,10 @@ class Tokens:
         return self._listed
 
     def at(self, slot: int, *, refresh: bool = True) -> Token:
-        """Return a slot's token, even while the pool is unreachable, so that calls to it can be retried."""
+        """Return a slot's token.
+
+        A known token is returned even while the pool is unreachable, so that calls to it can be retried.
+        """
         if slot:  # the Managed HSM is always there
             self.all(refresh=refresh)
         token = self._known.get(slot)

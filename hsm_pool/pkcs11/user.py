@@ -278,7 +278,10 @@ class User:
         return False
 
     def change(self, found: TokenObject, template: Template) -> TokenObject:
-        """Change the label, ID or subject, or make a session key a token object; return the new object."""
+        """Apply a template to an object and return the updated object.
+
+        The template can change the label, ID or subject, or turn a session key into a token object.
+        """
         if not found.key_name:
             if not found.identity.startswith("kept "):
                 raise Refused(ReturnValue.ATTRIBUTE_READ_ONLY)
@@ -323,9 +326,9 @@ class User:
         self.pool.update_key(key.name, tags={**key.tags, PUBLIC_TAG: PUBLIC_DESTROYED})
 
     def _hide_replaced_by(self, stored: TokenObject) -> None:
-        """Hide the public key derived from a pool key if the application's copy ``stored`` replaced it.
+        """Before a stored public key is deleted, mark the pool key's public object that it hid as destroyed.
 
-        Otherwise the derived object would reappear in searches when ``stored`` is deleted.
+        Otherwise that object would reappear in searches once ``stored`` is gone.
         """
         material, replacements = stored.get_bytes(Attribute.PUBLIC_KEY_INFO), Replacements([stored])
         with contextlib.suppress(PermissionDenied, ManagedByCertificate):
@@ -342,7 +345,7 @@ class User:
             self.pool.purge_deleted_key(_without_version(key.key_name))
 
     def delete_orphaned_keys(self, tag: str) -> None:
-        """Delete and purge all session keys that have this tag value."""
+        """Delete and purge the session keys of an exited server, which ``tag`` identifies."""
         with contextlib.suppress(PermissionDenied, PurgeProtected, VaultNotFound):
             for key in list(self.pool.list_keys(**self._vault_argument)):
                 if key.tags.get(SESSION_TAG) == tag:

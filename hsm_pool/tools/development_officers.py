@@ -95,7 +95,7 @@ def unlock(data_directory: Path) -> None:
 
 
 def verify(data_directory: Path, partition: int) -> None:
-    """Verify at one partition that a quorum of the development officers can decrypt the security domain.
+    """Run a ceremony on one partition to verify that the development officers can decrypt the domain.
 
     Raises:
         MHSMError: The pool rejected the verification, or the partition did not respond.
@@ -144,7 +144,11 @@ def _submit(
     count: int,
     new_keys: Mapping[int, RSAPrivateKey] | None = None,
 ) -> None:
-    """Submit the first ``count`` shares. Keys not in ``new_keys`` are loaded and validated, which is slow."""
+    """Submit the shares of the first ``count`` officers to a ceremony.
+
+    ``new_keys`` holds officer keys that are already in memory. The others are loaded from their files, which
+    is slow because they are validated.
+    """
     name = security_domain_pb2.CeremonyPurpose.Name(started.purpose)
     for number in range(count):
         key = new_keys.get(number) if new_keys else None
@@ -159,7 +163,10 @@ def _submit(
 
 
 def _await_serving(pool: Pool) -> None:
-    """Wait until all partitions serve. A timeout is not an error: clients use those that are serving."""
+    """Wait until all partitions serve.
+
+    Return without an error on timeout, because clients can use the partitions that are already serving.
+    """
     until = time.monotonic() + _SERVING_SECONDS
     for index in range(3):
         while time.monotonic() < until and not _serves(pool, index):

@@ -20,7 +20,9 @@ _POLL_SECONDS: Final = 0.05
 
 
 def prepare(data_directory: Path) -> None:
-    """Give a pool without LMKs the test LMKs 00 (key block) and 01 (variant), and let the hosts use them.
+    """Create test local master keys (LMKs) if the pool has none, and let the development hosts use them.
+
+    The test LMKs are 00 (key block) and 01 (variant).
 
     A pool with live LMKs is left unchanged, so the development host never gets access to them.
 
@@ -43,7 +45,10 @@ def prepare(data_directory: Path) -> None:
 
 
 def _await_listener(data_directory: Path) -> None:
-    """Wait for the shared port, on which a partition listens shortly after it starts serving."""
+    """Wait until the Payment HSM responds to a host command.
+
+    A partition starts listening on the payment port shortly after it starts serving.
+    """
     until = time.monotonic() + _READY_SECONDS
     while time.monotonic() < until:
         with suppress(OSError), PaymentHost.connect(data_directory) as host:

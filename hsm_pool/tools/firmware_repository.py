@@ -33,7 +33,7 @@ THRESHOLD = 2
 OFFLINE_VALIDITY = timedelta(days=365)
 ONLINE_VALIDITY = timedelta(days=7)
 RENEWED_BEFORE = timedelta(days=60)
-"""Time before expiry at which snapshot and targets are renewed, and the root's expiry is reported."""
+"""How long before expiry the snapshot and targets metadata are renewed and the root's expiry is reported."""
 _OFFLINE_ROLES = ("root", "targets")
 _ONLINE_ROLES = ("snapshot", "timestamp")
 KEY_BYTES_MAX = 4096
@@ -152,7 +152,9 @@ class Repository:
         self._publish(targets, signers, {"snapshot": load_key(snapshot), "timestamp": load_key(timestamp)})
 
     def renew(self, timestamp: Path, snapshot: Path | None, offline: Sequence[Path]) -> list[str]:
-        """Re-sign the timestamp so that the repository does not look frozen, and any role expiring soon.
+        """Re-sign the timestamp metadata, and the snapshot and targets metadata if they expire soon.
+
+        Partitions treat an expired timestamp as a freeze attack and reject the repository.
 
         Args:
             timestamp: The timestamp key.

@@ -14,7 +14,7 @@ _SIGNALS = (signal.SIGINT, signal.SIGTERM, *([signal.SIGHUP] if hasattr(signal, 
 
 
 class _Interrupted(KeyboardInterrupt):
-    """A subclass, so that the command keeps its exit code.
+    """Raised instead of KeyboardInterrupt, so that an interrupted command can choose its exit code.
 
     If KeyboardInterrupt itself passes through ``exec``, as when an import defines a dataclass, CPython
     treats it as unhandled and ends the process with SIGINT.

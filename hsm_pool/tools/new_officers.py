@@ -12,10 +12,10 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 COUNT: Final = 3
 _RSA_BITS: Final = 3072
-"""The size that ``mhsm officers create`` uses."""
+"""The size of an officer's RSA key, which is the same as for ``mhsm officers create``."""
 
 NewOfficers = list[Future[rsa.RSAPrivateKey]]
-"""Each officer's key."""
+"""One future for each officer, which yields that officer's private key."""
 
 
 def generate() -> NewOfficers:

@@ -37,7 +37,7 @@ def mhsm(*arguments: str) -> dict[str, Any]:
 
 
 def _run(arguments: tuple[str, ...]) -> tuple[int, str, str]:
-    """Run a command; return its exit code and what it printed."""
+    """Run an mhsm command with --json, and return its exit code, standard output and standard error."""
     # Use a separate process group, so that Ctrl-C reaches only the calling program.
     with subprocess.Popen(
         [sys.executable, "-m", "hsm_pool.cli", *arguments, "--json"],
@@ -71,7 +71,10 @@ def down(data: Path) -> None:
 def download_security_domain(
     data: Path, officers: Sequence[Mapping[str, str]], domain_file: Path, attempt_file: Path
 ) -> None:
-    """Begin a pool's activation with a quorum of two. ``officers`` is the output of ``officers create``."""
+    """Start a pool's activation by downloading its security domain, with a quorum of two officers.
+
+    ``officers`` is the list of certificate and key files that ``mhsm officers create`` prints.
+    """
     certificates = [part for officer in officers for part in ("--officer", officer["certificate_file"])]
     files = ("--output", str(domain_file), "--attempt-output", str(attempt_file))
     mhsm("security-domain", "download", "--required", "2", *files, *certificates, "--data-dir", str(data))

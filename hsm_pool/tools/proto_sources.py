@@ -28,7 +28,10 @@ def proto_sources() -> dict[str, bytes]:
 
 
 def _source(file: FileDescriptor) -> bytes:
-    """Return the file that is installed beside the generated module, else one built from the descriptor.
+    """Return the source of a .proto file.
+
+    It is read from beside its generated module or from the checkout. Otherwise it is rebuilt from its
+    descriptor.
 
     The protobuf runtime and grpcio-health-checking ship descriptors but no sources.
     """

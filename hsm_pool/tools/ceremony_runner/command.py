@@ -22,9 +22,9 @@ from hsm_pool.node.supervision import pidfd
 OUTPUT_TEXT_BYTES_MAX: Final = 64 * 1024
 """Maximum bytes of standard output recorded as text. The digest covers the whole output."""
 COMMAND_SECONDS_MAX: Final = 3600.0
-"""How long a command may take; officers may have to fetch a key from a safe."""
+"""How long a step's command may run. The limit allows officers time to fetch a key from a safe."""
 END_SECONDS: Final = 5.0
-"""How long an interrupted command may take to end by itself, and again after SIGTERM."""
+"""How long to wait for an interrupted command to exit before each signal: SIGTERM, then SIGKILL."""
 
 
 class CommandTimeout(Exception):

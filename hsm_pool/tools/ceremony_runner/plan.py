@@ -1,6 +1,8 @@
-"""Ceremony plans: YAML that people read aloud, parsed strictly and bounded.
+"""Parses ceremony plans, which are YAML files that the participants read aloud.
 
-The schema, all texts in one language of the reader's choice::
+Parsing is strict, and a plan's size is limited.
+
+A plan has this schema. Its texts may be written in any language::
 
     title: What is done
     purpose: Why, and who must be in the room
@@ -44,7 +46,7 @@ FILLED_LENGTH_MAX: Final = 1024 * 1024
 INTEGER_MAX: Final = 1_000_000
 
 DATA_DIRECTORY: Final = "data_directory"
-"""The parameter that every plan has: the data directory of the pool."""
+"""The name of the built-in parameter that holds the pool's data directory. Every plan has it."""
 
 KINDS: Final = ("path", "integer", "text")
 COMMAND: Final = "mhsm"
@@ -157,7 +159,7 @@ class Plan:
 
 
 def check_value(parameter: Parameter, value: str) -> str:
-    """Return the value of a parameter as it is used and recorded.
+    """Validate a parameter's value, and return it in the normalized form that is used and recorded.
 
     Args:
         parameter: The parameter's definition.

@@ -34,7 +34,7 @@ from hsm_pool.tools.ceremony_runner.transcript import (
 )
 
 OUTPUT_TEXT_TOTAL_BYTES_MAX: Final = 1024 * 1024
-"""Bytes of output that are recorded as text over all steps, so that a transcript stays bounded."""
+"""Maximum total bytes of command output that a transcript records as text, across all steps."""
 
 INTERRUPTED = "interrupted"
 

@@ -29,7 +29,11 @@ from security_domain.errors import UnreadableFile
 
 FORMAT: Final = "mhsm-ceremony-transcript/1"
 TRANSCRIPT_BYTES_MAX: Final = 48 * 1024 * 1024
-"""Maximum transcript size: the plan, plus steps, retries and output (1 Mi characters each, escaped)."""
+"""Maximum size of a transcript.
+
+It allows for the plan, plus 1 Mi characters each of steps, retried steps and command output, after JSON
+escaping.
+"""
 REPEATS_MAX: Final = 20
 """Maximum number of retries of failed steps in one ceremony."""
 EVIDENCE_BYTES_MAX: Final = 16 * 1024 * 1024
@@ -54,7 +58,7 @@ class Identity:
 
     @property
     def certificate_pem(self) -> str:
-        """The certificate, PEM."""
+        """The certificate in PEM format."""
         return self.certificate.public_bytes(serialization.Encoding.PEM).decode()
 
 
@@ -219,7 +223,7 @@ def administrator_uri(pool_id: str) -> str:
 
 
 def uri_of(certificate: x509.Certificate) -> str:
-    """Return a certificate's only URI name; "" if there is not exactly one.
+    """Return the URI in a certificate's subject alternative names, or "" unless there is exactly one.
 
     Raises:
         x509.ExtensionNotFound: It has no alternative names.

@@ -96,7 +96,7 @@ class Verified:
     certificate_checked: bool
 
     def evidence(self) -> list[tuple[str, dict[str, str]]]:
-        """Return a label and the {path, sha256, words} record of each file that the transcript lists.
+        """List the files whose digests the transcript records, as pairs of a label and {path, sha256, words}.
 
         A label is "plan" or, for example, "step 2, input". The plan's path is "".
         """
@@ -152,7 +152,7 @@ def read_journal(data: bytes) -> Unfinished:
 
 
 def verify(data: bytes, ca_pem: bytes | None = None) -> Verified:
-    """Check a transcript: encoding, signature, chain, and that it follows its own plan.
+    """Verify a transcript's encoding, signature and hash chain, and that its steps match the embedded plan.
 
     Args:
         data: The contents of the transcript file.
@@ -342,7 +342,10 @@ def _is_evidence(item: Mapping[str, Any]) -> bool:
 
 
 def _fields(value: object, fields: Mapping[str, type], where: str) -> dict[str, Any]:
-    """Check an object's fields and types. Unlike in security domain files, non-ASCII text is allowed."""
+    """Check that a JSON object has exactly these fields, with these types.
+
+    Unlike the parser of security domain files, this allows non-ASCII text.
+    """
     if not isinstance(value, dict) or set(value) != set(fields):
         raise TranscriptRefused(f"{where}: fields are missing or unknown")
     for name, kind in fields.items():

@@ -8,7 +8,10 @@ from contextlib import contextmanager
 
 
 class Gate:
-    """Admits threads while it is open, which it is at first. Thread-safe."""
+    """Lets a chaos run pause its worker threads between steps. Thread-safe.
+
+    Each step runs inside :meth:`admit`, which blocks while the gate is closed. A new gate is open.
+    """
 
     def __init__(self) -> None:
         self._changed = threading.Condition()
@@ -17,7 +20,10 @@ class Gate:
 
     @contextmanager
     def admit(self) -> Iterator[None]:
-        """Wait until the gate is open, then run the block. A caller that closes the gate must reopen it."""
+        """Wait until the gate is open, then run the ``with`` block.
+
+        The wait has no timeout, so the thread that closes the gate must reopen it.
+        """
         with self._changed:
             self._changed.wait_for(lambda: self._is_open)
             self._admitted += 1
@@ -30,12 +36,15 @@ class Gate:
                     self._changed.notify_all()
 
     def close(self) -> None:
-        """Admit no more threads. Those that were admitted continue."""
+        """Make further calls of :meth:`admit` block. Threads that were already admitted continue."""
         with self._changed:
             self._is_open = False
 
     def wait_until_empty(self, seconds: float) -> bool:
-        """Wait until all admitted threads have left the closed gate, and return whether they did in time."""
+        """Wait until all admitted threads have finished their steps. Return False on timeout.
+
+        Call this only after :meth:`close`.
+        """
         with self._changed:
             return self._changed.wait_for(lambda: not self._admitted, seconds)
 

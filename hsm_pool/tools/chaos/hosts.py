@@ -38,17 +38,25 @@ _HOSTS: Final = 3
 _PROGRAMS: Final = {"ip": "iproute2", "unshare": "util-linux", "nsenter": "util-linux"}
 """Required programs and the Debian packages that provide them."""
 _NETWORK: Final = "10.77.0"
-"""Seen within the namespaces only."""
+"""The IPv4 prefix of the simulated hosts. It is visible only inside their network namespaces."""
 _NOWHERE: Final = "02:00:00:00:00:ff"
 """An unused MAC address. Frames sent to it are dropped."""
 _FIRST_RELAY: Final = 2**16
-"""Where the numbers of relays begin, beyond those of hosts."""
+"""The first number from which a relay's MAC address is derived. Hosts use lower numbers."""
 _NAMESPACES: Final = ("--net", "--pid", "--fork", "--kill-child", "--mount", "--mount-proc")
 """The unshare options that create a host's namespaces."""
 _AS_ROOT: Final = ("unshare", "--user", "--map-root-user", "--net", "--")
-"""Also unshares the network, since a thread could not return from the bridge to the machine's network."""
+"""Command prefix that makes an unprivileged user root in a new user namespace.
+
+It also creates a network namespace, because a thread that has entered the bridge's network would lack the
+privilege to return to the machine's own.
+"""
 _KEEPER: Final = "trap '' CHLD; echo; exec cat"
-"""PID 1 of a host. It prints a line when ready and exits at EOF. The kernel reaps its orphans."""
+"""The shell script that runs as PID 1 of a simulated host and keeps its namespaces alive.
+
+It prints a line when it is ready and exits when its input closes. It ignores SIGCHLD, so the kernel reaps
+orphaned processes.
+"""
 _SECONDS: Final = 20.0
 
 
@@ -152,7 +160,7 @@ class Hosts:
         self._end_relays()
 
     def power_off(self, host: int) -> None:
-        """End every process of a host at once; its files stay."""
+        """Kill every process of a simulated host at once. The host's files are kept."""
         _end(self._namespaces.pop(host).keeper)
 
     def power_on(self, host: int) -> None:

@@ -1,4 +1,7 @@
-"""Idle periods: the load pauses until the pool sleeps, and a fault begins before, during or at the end."""
+"""Idle periods of a chaos run, in which the load pauses until the pool goes to sleep.
+
+Each period has one fault, which begins just before the pause, during it, or at its end.
+"""
 
 from __future__ import annotations
 
@@ -18,14 +21,21 @@ from hsm_pool.tools.chaos.result import IdleRecord, Timing
 _TIMINGS: Final[tuple[Timing, ...]] = ("end", "during", "before")
 _POLL_SECONDS: Final = 0.5
 _LENGTH_FACTORS: Final = (1.0, 3.0)
-"""Pauses vary in length, because a pool wakes once for its audit checkpoints after the last request."""
+"""Range of the random factor by which the plan's idle time is multiplied for each pause.
+
+A sleeping pool wakes once, some time after the last request, for its audit checkpoints. Varying the length
+covers the times before and after that.
+"""
 _EXTENSION_SECONDS: Final = 45.0
 _DRAIN_SECONDS: Final = 330.0
-"""How long steps in progress may take. One run of a user's program may take five minutes."""
+"""How long to wait for workers to finish their steps. One run of a user's program may take five minutes."""
 _AFTER_FAULT_SECONDS: Final = (0.0, 5.0)
-"""How long the pause continues after a fault during it has ended. The pool may still be recovering."""
+"""Range of the delay between the end of a fault in mid-pause and the first request.
+
+The pool may still be recovering when that request arrives.
+"""
 _BEFORE_LOAD_SECONDS: Final = (0.0, 1.0)
-"""How long before the first request a fault at the end of a pause begins."""
+"""Range of the delay between the start of a fault at the end of a pause and the first request."""
 
 
 class LoadNotPaused(Exception):
@@ -33,7 +43,9 @@ class LoadNotPaused(Exception):
 
 
 class IdlePeriods:
-    """Runs idle periods, one at a time. The timing of the fault rotates.
+    """Pauses the load of a chaos run so that the pool goes to sleep, then wakes the pool with requests.
+
+    Successive periods inject their fault at the end of the pause, during it, and just before it, in turn.
 
     Args:
         plan: Provides the minimum length of a pause and the random seed.
@@ -113,7 +125,10 @@ class IdlePeriods:
         self._observations.pause()
 
     def _wait_for_sleep(self, record: IdleRecord) -> None:
-        """Wait for a random time, and longer if the pool has not slept yet."""
+        """Wait for the workers to pause, and then for a random time.
+
+        If the pool has not slept by then, extend the wait until it does, for a limited time.
+        """
         if not self._gate.wait_until_empty(_DRAIN_SECONDS):
             raise LoadNotPaused(f"the load did not pause within {_DRAIN_SECONDS:.0f} s")
         planned_end = self._observations.now() + self._seconds * self._rng.uniform(*_LENGTH_FACTORS)

@@ -71,7 +71,10 @@ class FaultInjector:
 
     @contextmanager
     def active(self) -> Iterator[FaultRecord]:
-        """Inject the next fault and run the block. Then revert the fault, after its random duration."""
+        """Inject the next fault and run the ``with`` block while it is active.
+
+        If the fault must be reverted, wait for a random time after the block and then revert it.
+        """
         fault = self._next()
         began = self._now()
         active = fault.inject(self._pool, self._rng)

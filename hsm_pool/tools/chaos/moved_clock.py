@@ -24,7 +24,10 @@ _PARTITION = re.compile(r"/nodes/(\d+)/partition\.json")
 
 
 class MovedClock:
-    """Controls the clock offsets, in milliseconds. They start at 0 and are reread on every clock call."""
+    """Controls how far the wall clocks of a pool's processes are shifted, in milliseconds.
+
+    The offsets start at 0. They are stored in files, which the processes reread whenever they read the time.
+    """
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -60,7 +63,7 @@ def moved_clock(directory: Path) -> Iterator[MovedClock]:
 
 
 def install() -> None:
-    """Move the clock of this process."""
+    """Replace ``time.time_ns`` in this process with a version that adds the configured offsets."""
     real = time.time_ns
     found = _PARTITION.search(" ".join(sys.orig_argv))
     files = [_OWN / "all", *([_OWN / f"partition-{found[1]}"] if found else [])]

@@ -23,7 +23,7 @@ FindingKind = Literal[
     "broken invariant",
     "failed program",
 ]
-"""What a checker may find."""
+"""The kinds of violation that a checker can report."""
 
 _TEXTS_MAX: Final = 20
 """Maximum number of messages retained per kind of finding. All findings are counted."""
@@ -80,7 +80,7 @@ class Observations:
         return time.monotonic() - self.began
 
     def pause(self) -> None:
-        """Record that the load pauses. The time until :meth:`resume` is neither a gap nor unavailable."""
+        """Record that the load is paused on purpose, so the time until :meth:`resume` is not an outage."""
         with self._lock:
             self._paused_at = self.now()
 
@@ -153,7 +153,7 @@ class Observations:
         return {second: second in good for second in loaded if second not in self._paused_seconds}
 
     def latencies_ms(self, kind: Kind) -> list[float]:
-        """Return how long all operations of a kind took, sorted."""
+        """Return the latencies of all successful operations of a kind, in ascending order."""
         with self._lock:
             return sorted(ms for second in self.seconds[kind].values() for ms in second.milliseconds)
 

@@ -70,7 +70,7 @@ class PoolOnHosts(PoolUnderTest):
         return process_id if process_id and self._signal(index, process_id, number) else None
 
     def signal_process(self, process_id: int, number: signal.Signals) -> bool:
-        """Signal a process that the pool has only once, such as the fabric controller, on the first host."""
+        """Signal a pool-wide process, such as the fabric controller. These all run on the first host."""
         return self._signal(0, process_id, number)
 
     def _signal(self, index: int, process_id: int, number: signal.Signals) -> bool:
@@ -91,7 +91,11 @@ class PoolOnHosts(PoolUnderTest):
         return all(entry.process_ids.get("partition") for entry in self.connection.partitions)
 
     def is_asleep(self) -> None:
-        """Return None (unknown), because each partition serves its metrics only on its host's loopback."""
+        """Return None, which means that it is unknown whether the partitions sleep.
+
+        Each partition serves its metrics only on its own host's loopback address, which this process cannot
+        reach.
+        """
 
     def processes(self) -> list[int]:
         """Return an empty list, because the PIDs are valid only on their hosts."""

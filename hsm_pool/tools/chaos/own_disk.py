@@ -18,7 +18,7 @@ SIZE_BYTES: Final = 16 * 1024**3
 _SHUTDOWN: Final = 0x8004587D
 """EXT4_IOC_SHUTDOWN (linux: fs/ext4/ext4.h)."""
 _WITHOUT_FLUSH: Final = 2
-"""EXT4_GOING_FLAGS_NOLOGFLUSH: not even the journal reaches the disk any more."""
+"""EXT4_GOING_FLAGS_NOLOGFLUSH, which shuts the file system down without flushing even its journal."""
 _BUSY_SECONDS: Final = 30.0
 _IMAGE: Final = "image"
 _MOUNTED_AT: Final = "mounted"

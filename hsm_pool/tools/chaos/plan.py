@@ -14,7 +14,7 @@ from hsm_pool.tools.chaos.workloads import WORKLOADS
 SECONDS_MAX: Final = 7 * 24 * 3600.0
 RATE_MAX: Final = 10_000.0
 IDLE_SECONDS_MIN: Final = 12.0
-"""A pool sleeps 10 s after the last request."""
+"""Minimum length of an idle period. It must exceed the 10 s after which an idle pool goes to sleep."""
 IDLE_SECONDS_MAX: Final = 3600.0
 
 DEFAULT_WORKLOADS: Final = ("keys", "writes", "changes", "cryptography")

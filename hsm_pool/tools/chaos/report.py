@@ -121,7 +121,7 @@ def _card(title: str, content: str, note: str = "") -> str:
 
 
 def _figures(document: dict[str, Any]) -> str:
-    """Show the counts that must be zero, and the results of the user's program."""
+    """Return HTML cards with the violation counts and, if a user's program ran, its success count."""
     figures = [
         (name.replace("_", " ").capitalize(), f"{document[name]:,}", document[name])
         for name in ("acknowledged_writes_lost", "stale_operations", "wrong_answers")

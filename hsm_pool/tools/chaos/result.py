@@ -32,7 +32,7 @@ class IdleRecord:
 
     began: float
     ended: float = 0.0
-    """When the workers continued."""
+    """The time at which the workers resumed sending requests."""
     asleep: bool | None = None
     """Whether all partitions were seen asleep at the same time; None if their metrics cannot be read."""
     timing: Timing | None = None
@@ -40,7 +40,7 @@ class IdleRecord:
 
     @property
     def summary(self) -> str:
-        """The length of the period, whether the pool slept, and the fault."""
+        """A one-line description that gives the period's length, whether the pool slept, and its fault."""
         sleep = {True: "the pool slept", False: "the pool did not sleep", None: "sleep is not observable"}
         text = f"idle for {self.ended - self.began:.1f} s, {sleep[self.asleep]}"
         if not self.fault:
@@ -80,7 +80,10 @@ class Result:
     """Requested faults that cannot be injected here, with the reason for each."""
     files: list[str] = field(default_factory=list)
     start_seconds: float = 0.0
-    """When the observations began, on the clock of the progress messages. Creating a pool comes first."""
+    """Seconds from the start of the command to the start of the run, such as the time to create a pool.
+
+    The report adds this offset, so that its times match those of the progress messages.
+    """
     idle_periods: list[IdleRecord] = field(default_factory=list)
 
     @property

@@ -43,7 +43,7 @@ _LOAD_MIN: Final = 30
 """Successful operations required between faults, so that every fault hits a pool under load."""
 _LOAD_SECONDS: Final = 60.0
 _BEHIND_SECONDS: Final = 1.0
-"""Maximum backlog that a delayed worker tries to catch up on."""
+"""How far behind its schedule a delayed worker may be and still try to catch up, in seconds."""
 _LOAD_MAX: Final = 10
 """Load average per CPU above which a recovery timeout is inconclusive rather than a failure."""
 _JOIN_SECONDS: Final = 300.0
@@ -114,7 +114,7 @@ def _temporary_pool(plan: Plan, say: Say) -> Iterator[PoolUnderTest]:
 
 
 class _Run:
-    """The threads of one run, and what they found."""
+    """Runs one plan: starts the workers, injects the faults, and collects the findings."""
 
     def __init__(self, plan: Plan, pool: PoolUnderTest, say: Say) -> None:
         self._plan, self._pool, self._say = plan, pool, say

@@ -13,7 +13,7 @@ from hsm_pool.tools.chaos.result import Result
 _WIDTH, _LEFT, _RIGHT = 1000, 120, 30
 _LABEL_ROWS: Final = 3
 _CHARACTER_WIDTH: Final = 7
-"""An upper estimate for a character of a label."""
+"""An upper estimate of the width of one character in a label, in SVG units."""
 _ROW: Final = 14
 _LATENCY_LANE, _SERVING_LANE = 150, 60
 _COLUMNS_MAX: Final = 900
@@ -63,7 +63,10 @@ def _idle_periods(result: Result, x: Scale, bottom: int) -> list[str]:
 
 
 def _faults(result: Result, x: Scale, seconds: float, bottom: int) -> list[str]:
-    """Draw a band for each fault, labeled with its number in the table and, if there is room, its name."""
+    """Draw a shaded band for each fault.
+
+    Its label is the fault's number in the report's table, followed by its name if there is room.
+    """
     drawn, free = [], [0.0] * _LABEL_ROWS
     for number, fault in enumerate(result.faults, start=1):
         left = x(fault.began)
@@ -122,7 +125,7 @@ def _latency_lane(result: Result, x: Scale, top: int) -> list[str]:
 
 
 def _availability_lane(result: Result, x: Scale, top: int) -> list[str]:
-    """Draw the seconds in which no operation of a kind succeeded, each kind in a row of its own."""
+    """Draw one row for each kind of operation, marking the seconds in which none succeeded."""
     drawn = []
     for number, kind in enumerate(kind for kind in result.observations.seconds if kind != "program"):
         y = top + _ROW * number

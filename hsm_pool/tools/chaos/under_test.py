@@ -31,7 +31,7 @@ from mhsm.pool.v1 import pool_pb2
 T = TypeVar("T")
 PARTITIONS: Final = range(3)
 PARTS: Final = ("partition", "store_member", "node_agent")
-"""Processes of a node, as the connection file names them."""
+"""The names of a node's processes in connection.json."""
 
 _STATUS_SECONDS: Final = 1.0
 _FABRIC_SECONDS: Final = 180.0
@@ -55,7 +55,7 @@ class PoolUnderTest:
         self.replacement_limit_resets: dict[int, float] = {}
         """When each partition's replacement rate limit will have fully reset (time.monotonic)."""
         self.power_cuts: list[float] = []
-        """When the pool's disk lost what was not synced (time.monotonic)."""
+        """The monotonic times of simulated power cuts, at which the pool's disk lost unsynced writes."""
 
     @property
     def connection(self) -> Connection:

@@ -168,7 +168,10 @@ class Demo:
             )
 
     def _lose_all(self, officers: list[dict[str, str]], domain_file: Path) -> int:
-        """Kill all partitions, see that the pool is locked, and unlock it with two officers."""
+        """Kill all partitions, check that the pool is locked, and unlock it with two officers.
+
+        Return how long unlocking took, in milliseconds.
+        """
         for index in range(3):
             self._kill(index, "partition")
         self._await(lambda: self._all_in(_LOCKED), "a locked pool")

@@ -70,7 +70,7 @@ def encrypt_file(source: Path, target: Path, data_key: bytes) -> None:
 
 
 def decrypt_file(source: Path, data_key: bytes) -> bytes:
-    """Return what :func:`encrypt_file` encrypted."""
+    """Decrypt a file that :func:`encrypt_file` wrote, and return the plaintext."""
     content = source.read_bytes()
     return AESGCM(data_key).decrypt(content[:12], content[12:], None)
 

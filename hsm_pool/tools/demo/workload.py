@@ -111,7 +111,7 @@ class Tally:
 
 
 class Workload:
-    """Threads that use a pool until :meth:`stop`. Owns and joins its threads."""
+    """Background threads that sign, and create and delete keys, from :meth:`start` until :meth:`stop`."""
 
     def __init__(self, data_directory: Path, signing_key: str, seed: int) -> None:
         self.crypto = Tally()
@@ -146,7 +146,10 @@ class Workload:
         return self._in_flight
 
     def _attempt(self, tally: Tally, operation: Callable[[], object]) -> bool | None:
-        """Run an operation. Return True if acknowledged, False if rejected, or None if unknown."""
+        """Run an operation and count its outcome.
+
+        Return True if it was acknowledged, False if it definitely failed, or None if its outcome is unknown.
+        """
         try:
             operation()
         except MHSMError as error:

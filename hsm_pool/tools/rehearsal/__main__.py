@@ -49,7 +49,7 @@ class Rehearsal:
 
     @contextmanager
     def step(self, name: str, what: str) -> Iterator[None]:
-        """Time a step."""
+        """Time the ``with`` block. Store the duration under ``name``, and print it after ``what``."""
         began = time.monotonic()
         yield
         self.seconds[name] = round(time.monotonic() - began, 3)
@@ -130,7 +130,7 @@ class Rehearsal:
         return officers, domain_file
 
     def _lock_and_unlock(self, data: Path, officers: list[dict[str, str]], domain_file: Path) -> None:
-        """Kill all partitions, then unlock the pool with officers' shares. The keys need no restore."""
+        """Kill all partitions, then unlock the pool with officers' shares. No backup is needed for this."""
         at, attempt = ("--data-dir", str(data)), self._directory / "unlock.json"
         # Kill all at once, since a survivor would restore the others.
         for entry in load_connection(data).partitions:

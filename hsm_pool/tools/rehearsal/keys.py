@@ -79,7 +79,11 @@ def create(pool: Pool, count: int, seed: int, progress: Callable[[int], None]) -
 
 
 def record(pool: Pool, progress: Callable[[int], None], *, use: bool) -> list[Recorded]:
-    """Record everything that a client can see. If ``use`` is set, also sign or encrypt with each key."""
+    """Return a snapshot of every key's versions and attributes, including deleted keys.
+
+    If ``use`` is true, also record a signature or ciphertext from each enabled key, to check after the
+    restore.
+    """
     active = [key.name.split("/versions/")[0] for key in pool.list_keys()]
 
     def process(name: str) -> Recorded:

@@ -23,7 +23,7 @@ class Expected:
     public_key_der: bytes
     enabled: bool
     mark: str
-    """The value of the tag that identifies the key's latest change."""
+    """The value of the key's ``mark`` tag. Each create or update sets a new value, which identifies it."""
     deleted: bool = False
 
 

@@ -6,7 +6,10 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import Final, NamedTuple
 
 UNSYNCED_SECONDS: Final = 1.0
-"""Window in which a power failure may lose audit records of non-mutating calls. A busy disk syncs late."""
+"""How long before a power failure the audit records of non-mutating calls may be lost.
+
+Those records are synced in the background, which a busy disk can delay.
+"""
 
 
 class Refused(NamedTuple):

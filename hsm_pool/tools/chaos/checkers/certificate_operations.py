@@ -36,17 +36,21 @@ READS: Final = frozenset({"get", "get-operation", "get-issuer"})
 _NOT_FOUND: Final = ("error", "CERTIFICATE_NOT_FOUND")
 _INVALID: Final = ("error", "INVALID_FIELD")
 _RESULT_LENGTHS: Final = {"create": 2, "merge": 1, "cancel": 1, "get": 4}
-"""The length of a successful result, if it is not 3."""
+"""The length of a successful result's tuple, by operation. For all other operations it is 3."""
 
 
 class CertificateState(NamedTuple):
-    """The state of a certificate or an issuer. A key is None if no response has revealed it yet."""
+    """The state of a certificate or an issuer in the reference model.
+
+    The key fields hold public key fingerprints. One is None if the key exists but no response has shown it
+    yet.
+    """
 
     status: Literal["", "pending", "completed", "cancelled"] = ""
     pending_key: str | None = ""
     issued_key: str | None = ""
     fields: tuple[str, ...] = ()
-    """``a`` and ``b``; empty if the object does not exist."""
+    """The two tracked fields of the policy or issuer. The tuple is empty if the object does not exist."""
 
 
 Outcome = tuple[tuple[str | None, ...], CertificateState]

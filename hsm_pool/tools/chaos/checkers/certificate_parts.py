@@ -15,7 +15,7 @@ def fingerprint(key: PublicKeyTypes) -> str:
 
 
 def mismatches(certificate_der: bytes, public_key_der: bytes, secret_pem: bytes) -> list[str]:
-    """Describe how the three objects of one certificate version disagree.
+    """Return a message for each mismatch between a certificate version and its backing key and secret.
 
     Args:
         certificate_der: The certificate.

@@ -12,7 +12,7 @@ from typing import Final
 from mhsm.pool.v1 import pool_pb2
 
 _SEQUENCES_MAX: Final = 100_000
-"""Number of recent sequence numbers whose digests are retained."""
+"""The number of recent transactions whose digests are retained for comparison between partitions."""
 
 
 class ChainWatch:

@@ -19,7 +19,10 @@ from dataclasses import dataclass
 from typing import Final
 
 _CHANGES_MAX: Final = 64
-"""Number of recent changes retained. No use spans more, because the writer waits for responses."""
+"""The number of recent changes that are retained.
+
+No single request overlaps more changes than this, because the writer waits for each response.
+"""
 
 
 @dataclass(slots=True)
@@ -32,7 +35,9 @@ class _Change:
 
 
 class ChangeLog:
-    """The state history of one resource. One thread makes changes, and any number may check uses.
+    """Records when a resource, such as a key or a role assignment, became usable or unusable.
+
+    One thread changes the resource. Any number of threads may check their requests against the log.
 
     Args:
         usable: Whether the resource is initially usable.

@@ -11,16 +11,27 @@ from typing import Final, Literal
 
 _ODD: Final = bytes(byte & 1 for byte in range(256))
 _HIGH: Final = bytes(byte >= 0xB5 for byte in range(256))
-"""A factor is at least 2^(k-1) times the square root of 2 (FIPS 186-5, A.1.3): it begins with B5 or more."""
+"""Translation table that marks the bytes with which a k-bit RSA prime can begin.
+
+FIPS 186-5 (A.1.3) requires a prime of at least 2^(k-1) times the square root of 2, so its first byte is 0xB5
+or more.
+"""
 
 _ZEROS_MAX: Final = 8
 _DISTINCT_SHARE: Final = 0.5
-"""Random data of a factor's length practically never has over 8 zero bytes or under 50 % distinct ones."""
+"""Thresholds for skipping data that cannot be an RSA prime because it does not look random.
+
+Random data of a prime's length practically never has more than 8 zero bytes, or fewer than 50 % distinct byte
+values.
+"""
 
 _BLOCK_BYTES: Final = 64
 _LOW: Final = bytes(range(128))
 _HIGH_BYTES_MIN: Final = 8
-"""The chance that 64 random bytes have over 8 zeros, or under 8 values above 127, is at most 10^-9."""
+"""Minimum number of bytes above 127 in a 64-byte block that counts as random.
+
+The chance that a truly random block has fewer, or has more than 8 zero bytes, is at most 10^-9.
+"""
 
 ORDERS: Final[tuple[Literal["little", "big"], ...]] = ("little", "big")
 

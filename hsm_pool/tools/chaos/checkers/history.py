@@ -19,16 +19,16 @@ from hsm_pool.tools.chaos.checkers.models import SPECIFICATIONS
 FORMAT_VERSION: Final = 1
 
 _DEFAULT_MODEL: Final = "keys"
-"""The model of a file that names none."""
+"""The reference model that applies to a history file whose header does not name one."""
 
 OPERATIONS_MAX: Final = 200_000
-"""Operations of one history; recording and loading more is refused."""
+"""Maximum number of operations in one history, both when it is recorded and when it is loaded."""
 
 LINE_BYTES_MAX: Final = 1024
-"""One operation in a file; a recorded one has about 200 bytes."""
+"""Maximum size of one operation's line in a history file. A typical line has about 200 bytes."""
 
 HEADER_BYTES_MAX: Final = 1024 * 1024
-"""The first line of a file; its replay command may include a program's command line."""
+"""Maximum size of a history file's header line, which may include the command line of a user's program."""
 
 _FIELD_TYPES: Final[dict[str, tuple[type, ...]]] = {
     "process": (int,),
@@ -77,7 +77,7 @@ class History:
         self._tokens = 0
 
     def invoke(self, process: int, key: str, operation: Hashable) -> int:
-        """Record that a call starts now and return its token."""
+        """Record that a call starts now, and return a token with which the caller reports its outcome."""
         with self._lock:
             if len(self._invocations) >= OPERATIONS_MAX:
                 raise ValueError(f"a history holds at most {OPERATIONS_MAX} operations")
@@ -88,7 +88,7 @@ class History:
         return token
 
     def complete(self, token: int, result: Hashable) -> None:
-        """Record that a call returned with a result, not later than now."""
+        """Record a call's result. The current time is recorded as its return time."""
         returned_at = time.monotonic_ns()
         if result is None:
             raise ValueError("result must not be None; use unknown() for a call without a result")
@@ -97,7 +97,7 @@ class History:
             self._returns[token] = (returned_at, result)
 
     def discard(self, token: int) -> None:
-        """Discard a call that failed with a definite error, so neither changed nor revealed any state."""
+        """Remove a call from the history because it failed without changing or revealing any state."""
         with self._lock:
             self._end(token)
             del self._invocations[token]
@@ -113,7 +113,7 @@ class History:
         self._ended.add(token)
 
     def operations(self) -> list[Operation]:
-        """Return what was recorded, in order of invocation."""
+        """Return the recorded operations, in order of invocation."""
         with self._lock:
             operations = []
             for token, call in self._invocations.items():
@@ -167,7 +167,7 @@ def load(path: Path) -> RecordedHistory:
 
 
 def read(stream: BinaryIO) -> RecordedHistory:
-    """Read a history line by line, and stop at the first line that is wrong.
+    """Parse a history from a stream, stopping at the first invalid line.
 
     Raises:
         InvalidHistory: It is malformed or exceeds a limit; the message names the line.

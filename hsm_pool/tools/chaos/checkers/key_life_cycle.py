@@ -89,7 +89,7 @@ def validate(operation: tuple[Any, ...], result: tuple[Any, ...] | None) -> None
 
 
 def refusal(state: KeyState, operation: tuple[Any, ...]) -> str | None:
-    """Return the reason for which the operation is refused in this state, or None."""
+    """Return the error reason with which the operation must fail in this state, or None if it succeeds."""
     verb = operation[0]
     reason = None
     if verb == "create":
@@ -128,7 +128,7 @@ def step(state: KeyState, operation: tuple[Any, ...], result: tuple[Hashable, ..
 
 
 def _listed(state: KeyState, result: tuple[Any, ...] | None) -> list[KeyState]:
-    """Return the possible states after a list operation, given how it showed this key."""
+    """Return the possible states of a key after a list operation showed it as present or absent."""
     if result is None:
         return [state]
     if result == ("absent",):

@@ -18,9 +18,15 @@ from enum import Enum
 from typing import Any, Final, NamedTuple
 
 MEMORY_BYTES_MAX: Final = 512 * 1024 * 1024
-"""Limit on the estimated size of one key's memoized configurations. Exceeding it gives UNKNOWN."""
+"""Maximum estimated memory for the search states (configurations) that are remembered for one key.
+
+If the search exceeds it, the verdict is UNKNOWN.
+"""
 _CONFIGURATION_BYTES: Final = 200
-"""Size of one configuration, excluding its bit set and state, which grow with the history."""
+"""Fixed memory cost of one remembered search state.
+
+Its bit set of operations and its model state grow with the history, and are counted separately.
+"""
 
 
 class Verdict(Enum):
@@ -33,7 +39,7 @@ class Verdict(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """One call. Times are nanoseconds of one monotonic clock, taken outside the call.
+    """One client call in a history. Times are in nanoseconds, measured by the caller on a monotonic clock.
 
     ``returned_at`` and ``result`` are None when the outcome is not known: the operation may take
     effect at any time after its invocation, or never.
@@ -185,7 +191,7 @@ def _candidates(operations: Sequence[Operation], done: int, twins: Sequence[int]
 
 
 def _twins(operations: Sequence[Operation]) -> list[int]:
-    """Return, for each unknown-outcome operation, the index of the previous identical one, or -1.
+    """Map each operation with an unknown outcome to the index of the previous identical one, or to -1.
 
     Identical operations with unknown outcomes are interchangeable, so only one order is tried.
     """

@@ -41,4 +41,4 @@ SPECIFICATIONS: Final = {
         certificate_operations.READS,
     ),
 }
-"""By the name of the workload that records the history."""
+"""The reference models, keyed by the name of the workload whose histories they check."""

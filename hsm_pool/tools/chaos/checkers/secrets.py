@@ -31,7 +31,10 @@ _SEPARATORS = (" ", "\n", ",", '","', '", "', "', '")
 
 @dataclass(frozen=True, slots=True)
 class Needle:
-    """A search pattern: one encoding of one secret. Any ``run`` consecutive bytes of it count as a match."""
+    """A search pattern, which is one secret in one encoding.
+
+    Data matches if it contains at least ``run`` consecutive bytes of the pattern.
+    """
 
     secret: str
     encoding: str
@@ -107,7 +110,7 @@ class Scanner:
         return {needle.secret for needle in self.needles} | set(self.factors.moduli)
 
     def scan(self, data: bytes) -> Counter[str]:
-        """Return how often each (secret, encoding) occurs, as "name (encoding)"."""
+        """Count the occurrences of the secrets in ``data``. The keys have the form "name (encoding)"."""
         found = Counter(f"{needle.secret} ({needle.encoding})" for needle, _ in self._occurrences(data))
         return found + self.factors.scan(data)
 
@@ -151,7 +154,7 @@ def _run_start(data: bytes, position: int, needle: Needle, offset: int) -> int |
 
 
 def files_under(directory: Path, excluded: Iterable[Path] = ()) -> list[Path]:
-    """Return all regular files under a directory, symbolic links not followed."""
+    """Return all regular files under a directory, without following symbolic links."""
     left_out = set(excluded)
     return [
         path

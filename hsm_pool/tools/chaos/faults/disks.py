@@ -78,7 +78,7 @@ def _needs_strace(pool: PoolUnderTest) -> str:
 
 
 def _lose_disk(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
-    """Delete what a partition and its store member have on their disk, then replace the partition."""
+    """Delete the data of a partition and its etcd member. Reverting the fault replaces the partition."""
     index = rng.choice(_replaceable(pool) or PARTITIONS)
     node = Path(pool.connection.partitions[index].data_directory)
     pool.send_signal(index, "node_agent", signal.SIGKILL)

@@ -20,7 +20,7 @@ class ActiveFault:
 
 
 def no_prerequisites(_: PoolUnderTest) -> str:
-    """Return "", meaning that the fault has no prerequisites."""
+    """Report that no prerequisite is missing. This is the default for a fault that can always be injected."""
     return ""
 
 

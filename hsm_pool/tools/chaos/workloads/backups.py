@@ -33,7 +33,10 @@ class Backups(Workload):
         ]
 
     def step(self, worker: int, rng: random.Random) -> None:
-        """Run one cycle. Calls without a response are retried, so the key exists again afterwards."""
+        """Back up, delete, purge and restore the worker's key, then check a signature from the restored key.
+
+        Changes that get no response are retried, so that the key exists again for the next step.
+        """
         client, name = self._client, f"keys/{self._keys[worker]}"
         backup = self.context.observations.observe("read", lambda: client.backup_key(name))
         self.retry_until_resolved(partial(client.delete_key, name))

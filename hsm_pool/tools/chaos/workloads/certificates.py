@@ -33,7 +33,7 @@ _STATUSES: Final = {
     CertificateOperation.STATUS_CANCELLED: "cancelled",
 }
 _CANARIES_MAX: Final = 8
-"""How many private keys are searched for in the pool's files."""
+"""Maximum number of certificate private keys that the final leak check looks for in the pool's files."""
 
 
 def new_policy(*, external: bool, subject: str, months: str) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""Keys that are disabled, enabled, deleted and recovered while others use them."""
+"""Workload that disables, enables, deletes and recovers keys while other workers sign with them."""
 
 from __future__ import annotations
 

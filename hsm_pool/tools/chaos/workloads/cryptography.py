@@ -34,7 +34,7 @@ class Cryptography(Workload):
         client.create_key(self._sealer, key_type="oct", size_bits=256)
 
     def step(self, worker: int, rng: random.Random) -> None:
-        """Do one operation, or one batch."""
+        """Sign a batch of digests, or encrypt or wrap random data and reverse it. Check each result."""
         client, data = self._clients[worker], rng.randbytes(32)
         observe, wrong = self.context.observations.observe, self.context.findings.add
         choice = rng.random()

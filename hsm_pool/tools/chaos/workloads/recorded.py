@@ -29,7 +29,11 @@ Response = tuple[Hashable, ...]
 _CALLS: Final = 150
 """Calls per round. Rounds are short because unknown outcomes make the search much slower."""
 _CALL_SECONDS: Final = (1.5, 8.0)
-"""Call deadlines. The short one expires during a pause (unknown outcome); the long one outlasts it."""
+"""The two call timeouts, of which each call uses one at random.
+
+The short one can expire while a partition is paused, which gives an unknown outcome. The long one outlasts
+the pause.
+"""
 _SLOTS: Final = 2
 """Maximum concurrent calls per partition, so that a paused partition blocks only some workers."""
 _CHECK_SECONDS: Final = 30.0
@@ -49,7 +53,7 @@ class Round:
     calls: int = 0
     in_flight: int = 0
     learned: dict[str, list[tuple[str, Any]]] = field(default_factory=dict)
-    """For each object, what responses revealed that later calls refer to, such as its versions."""
+    """For each object, values from earlier responses that later calls can use, such as its version names."""
 
 
 def _check_history(operations: list[Operation], model: str) -> Report:

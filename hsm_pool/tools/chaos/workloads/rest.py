@@ -42,7 +42,7 @@ class _Caller:
         self._token, self._token_until = "", 0.0
 
     def call(self, method: str, path: str, body: dict[str, Any] | None = None) -> tuple[int, Any]:
-        """Send a request; return status and content.
+        """Send a request, and return the HTTP status and the parsed JSON body.
 
         Raises:
             _NoResponse: The connection failed, or the pool returned 429 or 5xx.

@@ -41,7 +41,7 @@ class Secrets(VaultWorkload):
         return [f"vaults/{self.vault}/secrets/round-{round_number}-{number}" for number in range(_SECRETS)]
 
     def call(self, worker: int, client: Pool, current: Round, rng: random.Random) -> None:
-        """Make one call to one secret."""
+        """Send one random request for one of the secrets under test, and record it in the history."""
         name = rng.choice(current.names)
         (verb,), versions = rng.choices(list(_WEIGHTS), list(_WEIGHTS.values())), current.learned[name]
         operation: tuple[Any, ...] = (verb,)

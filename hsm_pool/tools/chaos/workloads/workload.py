@@ -17,7 +17,7 @@ from hsm_pool.tools.chaos.under_test import PoolUnderTest
 
 T = TypeVar("T")
 RESOLVE_SECONDS: Final = 120.0
-"""How long a change is still retried after the load ends."""
+"""How long a change with an unknown outcome is still retried after the load has ended."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +30,7 @@ class WorkloadContext:
     seed: int
     replay_command: str
     program: str
-    """What the workload ``program`` runs."""
+    """The shell command that the ``program`` workload runs."""
     stop: threading.Event
     """Set when the load ends."""
     healing: threading.Event = field(default_factory=threading.Event)

@@ -252,7 +252,7 @@ class Writes(Workload):
         return self.retry_until_resolved(lambda _: write.send(client))  # a write has its own request ID
 
     def report(self) -> dict[str, object]:
-        """Return the number of acknowledged writes for each type of operation, and of comparisons."""
+        """Return the numbers of acknowledged writes, of keys compared, and of reads after idle periods."""
         return {
             "acknowledged": dict(self._outcomes),
             "keys_compared": len(self.expected()),
