@@ -41,7 +41,7 @@ _COST_CALLS = 20_000
 _MEBIBYTE = 1024 * 1024
 
 
-class _Beside(threading.Thread):
+class _BackgroundWriter(threading.Thread):
     """Creates keys one at a time and samples the partitions' memory, until it is stopped."""
 
     def __init__(self, pool: BenchmarkPool, names: str) -> None:
@@ -96,7 +96,7 @@ def _maximum(pool: BenchmarkPool, seconds: float, say: Callable[[str], None]) ->
     found: list[tuple[float, float]] = []
     for callers in _CONCURRENCY:
         cpu_before = pool.partition_cpu_seconds()
-        with _Beside(pool, f"maximum-{callers}"):
+        with _BackgroundWriter(pool, f"maximum-{callers}"):
             (outcome,) = offered(pool.directory, [Load("application", seconds, callers=callers)])
         cpu_seconds = pool.partition_cpu_seconds() - cpu_before
         rate = outcome.done / outcome.seconds
@@ -134,14 +134,14 @@ def overload(pool: BenchmarkPool, seconds: float, say: Callable[[str], None]) ->
     greedy = Load("application", seconds, calls_per_second=(FACTOR - MODEST_SHARE) * maximum)
     modest = Load("administrator", seconds, calls_per_second=MODEST_SHARE * maximum)
     cpu_before = pool.partition_cpu_seconds()
-    with _Beside(pool, "overload") as beside:
+    with _BackgroundWriter(pool, "overload") as writer:
         outcomes = offered(pool.directory, [greedy, modest])
     cpu_seconds = pool.partition_cpu_seconds() - cpu_before
     done = sum(outcome.done + outcome.late for outcome in outcomes)
     cpu_ms_overloaded = cpu_seconds * 1000 / max(1, done)
     goodput = sum(outcome.done / outcome.seconds for outcome in outcomes)
     pool.await_whole()
-    lost = _lost(pool, beside.acknowledged)
+    lost = _lost(pool, writer.acknowledged)
     retry = [value for outcome in outcomes for value in outcome.retry_ms]
     return {
         "seconds": seconds,
@@ -168,13 +168,13 @@ def overload(pool: BenchmarkPool, seconds: float, say: Callable[[str], None]) ->
         if retry
         else None,
         "writes": {
-            "acknowledged": len(beside.acknowledged),
-            "not_acknowledged": beside.not_acknowledged,
+            "acknowledged": len(writer.acknowledged),
+            "not_acknowledged": writer.not_acknowledged,
             "lost": lost,
         },
         "resident_mebibytes": {
             "before": round(max(before) / _MEBIBYTE, 1),
-            "peak": round(beside.peak_bytes / _MEBIBYTE, 1),
+            "peak": round(writer.peak_bytes / _MEBIBYTE, 1),
             "after": round(max(resident_bytes(pool)) / _MEBIBYTE, 1),
         },
         "cost_us_per_call": _cost_us(),

@@ -60,7 +60,7 @@ def scan_files(pool: RunningPool, scanner: Scanner, recordings: Path, output: Pa
         "store.log",
     }
     if not expected <= names:
-        raise AssertionError(f"not there to be scanned: {expected - names}")
+        raise AssertionError(f"missing from the scan: {expected - names}")
     groups = {
         "files": [path for path in fabric if path.suffix != ".log"],
         "logs": [path for path in fabric if path.suffix == ".log"] + logs,
@@ -79,6 +79,6 @@ def scan_files(pool: RunningPool, scanner: Scanner, recordings: Path, output: Pa
 
 def _scanned(place: str, contents: list[tuple[str, bytes]], scanner: Scanner) -> Scanned:
     found: Counter[str] = Counter()
-    for name, octets in contents:
-        found += Counter({f"{hit} in {name}": count for hit, count in scanner.scan(octets).items()})
-    return Scanned(place, "", sum(len(octets) for _, octets in contents), found)
+    for name, content in contents:
+        found += Counter({f"{hit} in {name}": count for hit, count in scanner.scan(content).items()})
+    return Scanned(place, "", sum(len(content) for _, content in contents), found)

@@ -50,15 +50,15 @@ class Keyholder:
 def make_keyholders(directory: Path) -> list[Keyholder]:
     """Create three officers and their key files."""
     directory.mkdir(mode=0o700)
-    made = []
+    created = []
     for number in range(1, 4):
         certificate, key = make_officer(f"officer-{number}")
         passphrase = secrets.token_urlsafe(24)
         file = directory / f"officer-{number}.key"
         file.write_bytes(save_private_key(key, passphrase.encode()))
         der = x509.load_pem_x509_certificate(certificate).public_bytes(serialization.Encoding.DER)
-        made.append(Keyholder(TestOfficer(der, key), file, passphrase))
-    return made
+        created.append(Keyholder(TestOfficer(der, key), file, passphrase))
+    return created
 
 
 @dataclass(slots=True)
@@ -147,26 +147,30 @@ class Ceremonies:
 
 def _at_a_terminal(command: list[str], passphrase: str) -> None:
     """Run a command on a pseudo-terminal, because it only prompts for a passphrase on a terminal."""
-    terminal, theirs = os.openpty()
+    terminal, child_terminal = os.openpty()
     try:
         process = subprocess.Popen(
-            command, stdin=theirs, stdout=theirs, stderr=theirs, start_new_session=True
+            command,
+            stdin=child_terminal,
+            stdout=child_terminal,
+            stderr=child_terminal,
+            start_new_session=True,
         )
-        os.close(theirs)
+        os.close(child_terminal)
         shown, deadline = b"", time.monotonic() + _SUBMIT_SECONDS
-        answered = False
+        entered = False
         while select.select([terminal], [], [], max(0.0, deadline - time.monotonic()))[0]:
             try:
-                octets = os.read(terminal, 4096)
+                chunk = os.read(terminal, 4096)
             except OSError:  # the command exited and closed its side of the terminal
                 break
-            shown += octets
+            shown += chunk
             # Input typed before the prompt is discarded.
-            if not answered and b"passphrase: " in shown:
+            if not entered and b"passphrase: " in shown:
                 os.write(terminal, passphrase.encode() + b"\n")
-                answered = True
+                entered = True
         if process.wait(timeout=_SUBMIT_SECONDS):
-            raise AssertionError(f"an officer's share was not taken: {shown.decode(errors='replace')}")
+            raise AssertionError(f"an officer's share was not accepted: {shown.decode(errors='replace')}")
     finally:
         os.close(terminal)
 
@@ -179,15 +183,15 @@ def plant(pool: RunningPool, keyholders: list[Keyholder], ceremonies: Ceremonies
     p, q = (int.from_bytes(imported[f"RSA {name}"]) for name in "pq")
     planted.factors["RSA modulus"] = (p * q, p)
     with pool.client() as client:
-        made = client.create_key("made-rsa", key_type=keys_pb2.KEY_TYPE_RSA, size_bits=2048)
+        created = client.create_key("made-rsa", key_type=keys_pb2.KEY_TYPE_RSA, size_bits=2048)
         client.sign("keys/made-rsa", "RS256", os.urandom(32))
-    public = serialization.load_der_public_key(made.public_key_der)
+    public = serialization.load_der_public_key(created.public_key_der)
     assert isinstance(public, rsa.RSAPublicKey)
     planted.generated["RSA modulus of a key that the pool made"] = public.public_numbers().n
     with pool.client("administrator") as client:
         client.rotate_key_encryption_key(0)
-    learnt, planted.mnemonics = learn_secrets(pool, pool.officers)
-    planted.secrets |= learnt
+    learned, planted.mnemonics = learn_secrets(pool, pool.officers)
+    planted.secrets |= learned
     azure = document.parse(ceremonies.azure_file)
     for number, (keyholder, share) in enumerate(zip(keyholders, azure.shares, strict=True), start=1):
         opened = document.open_share(azure, keyholder.officer.key, share.thumbprint)

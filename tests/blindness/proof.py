@@ -110,7 +110,7 @@ class Proof:
         result.tested = facts(pool)
         result.secrets_by_kind = by_kind(scanner.names)
         result.forms_by_kind = by_kind(name for name, _, _ in planted.pieces())
-        self._say(f"planted and learnt {result.secrets} secrets, looked for in {result.forms} forms")
+        self._say(f"planted and learned {result.secrets} secrets, looked for in {result.forms} forms")
 
         def look(moment: str) -> None:
             result.scanned.append(scan_memory(pool, scanner, moment))
@@ -130,8 +130,8 @@ class Proof:
         if not wanted <= set(result.verbs):
             raise NothingProved(f"the controller received no reply of {wanted - set(result.verbs)}")
         # Text in an error response can only be detected if some call was rejected.
-        if not recording.refusals(recordings):
-            raise NothingProved("the controller received no refusal")
+        if not recording.error_counts(recordings):
+            raise NothingProved("the controller received no error")
         result.divisions = scanner.factors.divisions
         self._say(
             f"scanned files, logs and {result.verbs.total()} recorded replies: {result.hits} hits in all"

@@ -82,7 +82,7 @@ def verbs(directory: Path) -> Counter[str]:
     return Counter(frame.method.rpartition("/")[2] for frame in frames(directory) if frame.kind == "reply")
 
 
-def refusals(directory: Path) -> Counter[str]:
+def error_counts(directory: Path) -> Counter[str]:
     """Count the error responses by method and code, with keys such as "Drain FAILED_PRECONDITION"."""
     return Counter(
         f"{frame.method.rpartition('/')[2]} {frame.name}"

@@ -25,7 +25,7 @@ from hsm_pool.cli.pool import pools_command, setup_command, status_command
 from hsm_pool.node.etcd import etcd_binary
 from mhsm.keys.v1 import keys_pb2
 
-OCTETS = bytes(range(256))
+ALL_BYTES = bytes(range(256))
 
 
 # -- tables ---------------------------------------------------------------------------------
@@ -40,10 +40,10 @@ def test_a_name_is_never_truncated(
     name = f"keys/{'long-name-' * 6}/versions/{'0' * 32}"
     key = keys_pb2.Key(name=name, key_type=keys_pb2.KEY_TYPE_OCT, size_bits=256)
     show_keys([key], {"as_json": False})
-    said = capsys.readouterr()
-    assert said.out.splitlines()[1].split()[0] == name
-    assert all(len(line) <= max(columns, len(name)) for line in said.out.splitlines())
-    assert ("no room for" in said.err) == (columns < 200)
+    captured = capsys.readouterr()
+    assert captured.out.splitlines()[1].split()[0] == name
+    assert all(len(line) <= max(columns, len(name)) for line in captured.out.splitlines())
+    assert ("no room for" in captured.err) == (columns < 200)
 
 
 # -- a file through standard output ---------------------------------------------------------
@@ -57,13 +57,13 @@ def writing(output: tuple[Path, ...], as_json: bool) -> None:
     for path in output:
         refuse_existing(path)
     for path in output:
-        write_new(path, OCTETS)
+        write_new(path, ALL_BYTES)
     report({}, as_json=as_json, text="wrote it", next_steps="mhsm status")
 
 
 def test_standard_output_contains_only_the_file_bytes() -> None:
     ended = CliRunner().invoke(writing, ["--output", "-"])
-    assert (ended.exit_code, ended.stdout_bytes, ended.stderr) == (0, OCTETS, "wrote it\n")
+    assert (ended.exit_code, ended.stdout_bytes, ended.stderr) == (0, ALL_BYTES, "wrote it\n")
 
 
 @pytest.mark.parametrize("arguments", [("--output", "-", "--json"), ("--output", "-", "--output", "-")])
@@ -120,8 +120,10 @@ def test_audit_output_shows_certificate_and_token_callers(
 
 
 def test_git_ignores_the_keys_of_rehearsal_officers(tmp_path: Path) -> None:
-    made = CliRunner().invoke(mhsm, ["officers", "make", "--count", "1", "--output-dir", str(tmp_path / "o")])
-    assert made.exit_code == 0, made.stderr
+    result = CliRunner().invoke(
+        mhsm, ["officers", "make", "--count", "1", "--output-dir", str(tmp_path / "o")]
+    )
+    assert result.exit_code == 0, result.stderr
     assert "*" in (tmp_path / "o" / ".gitignore").read_text().splitlines()
 
 

@@ -91,11 +91,11 @@ def unlock_with_blob(pool: RunningPool, officers: list[TestOfficer]) -> None:
     pool.await_states(["SERVING"] * 3)
 
 
-def restore_backup(pool: RunningPool, place: Path) -> None:
+def restore_backup(pool: RunningPool, directory: Path) -> None:
     """Change the key-encryption key, take a backup and restore it, back up a key."""
     with pool.client("administrator") as client:
         assert client.rotate_key_encryption_key(1) == 2
-        location = open_location(str(place))
+        location = open_location(str(directory))
         backups.take(client, location, lambda *_: None, 1)
         backups.restore(client, location, lambda *_: None)
     with pool.client() as user:
@@ -166,7 +166,7 @@ def used(
     """
     attended = request.param == "attended"
     pool = make_pool(attended=attended)
-    place = tmp_path_factory.mktemp("secrecy") / "backup"
+    directory = tmp_path_factory.mktemp("secrecy") / "backup"
     pool.activate(officers, 2)
     first, first_words = learn(pool, officers, "at first")
     if attended:
@@ -177,7 +177,7 @@ def used(
     until(lambda: (s := pool.status(1)) is not None and s.incarnation > killed, 30, "a new incarnation")
     pool.await_states(["SERVING"] * 3)
     use(pool)
-    restore_backup(pool, place)
+    restore_backup(pool, directory)
     (prove_and_rotate if attended else prove_and_renew)(pool, officers)
     last, last_words = learn(pool, officers, "at last")
     changed = {name: value for name, value in last.items() if value not in first.values()}
@@ -193,7 +193,7 @@ def used(
         pool.unlock(officers[1:])
     pool.await_states(["SERVING"] * 3)
     use(pool)
-    yield Used(pool, secrets, mnemonics, files_under(place), after_ceremonies)
+    yield Used(pool, secrets, mnemonics, files_under(directory), after_ceremonies)
     pool.down()
 
 

@@ -7,7 +7,7 @@ from tests.mutants.mutant import Mutant
 _RENEWAL = "tests/unit/node/supervision/test_renewal.py"
 _RULES = "tests/unit/partition/sandbox/test_rules.py"
 _CEREMONY_START = "tests/unit/partition/ceremony/test_ceremony_start.py"
-_PASSAGE = "tests/unit/node/supervision/test_bind_mounts.py"
+_BIND_MOUNTS = "tests/unit/node/supervision/test_bind_mounts.py"
 
 MUTANTS = (
     Mutant(
@@ -41,7 +41,7 @@ MUTANTS = (
         "hsm_pool/node/supervision/bind_mounts.py",
         "    expose_paths(_mount_state.needed)\n",
         "",
-        (f"{_PASSAGE}::test_renewed_bind_mounts_expose_a_replaced_directory",),
+        (f"{_BIND_MOUNTS}::test_renewed_bind_mounts_expose_a_replaced_directory",),
     ),
     Mutant(
         "the sandbox exposes all of /etc to a privileged non-root process",

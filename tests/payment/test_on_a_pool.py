@@ -80,19 +80,19 @@ def exchange(pool, request, **options):
 @pytest.fixture(scope="module")
 def pool(make_pool):
     (port,) = free_ports(1)
-    made = make_pool(
+    pool = make_pool(
         attended=False, options=("--activate", "--testing", "--payment", "--payment-plain-port", str(port))
     )
-    made.keys = officer_keys(made)
-    assert [exchange(made, request)[:5] for request in ("A00FFFS#P0T2B00E00", "A00001U")] == [
+    pool.keys = officer_keys(pool)
+    assert [exchange(pool, request)[:5] for request in ("A00FFFS#P0T2B00E00", "A00001U")] == [
         "A100S",
         "A100U",
     ]
-    assert exchange(made, "A00FFFS#K1A3B00E00") == "A117"
-    complete(made, COMPONENTS, create_lmk=pb.CreateLmk(test=True, components=2, replace=True))
+    assert exchange(pool, "A00FFFS#K1A3B00E00") == "A117"
+    complete(pool, COMPONENTS, create_lmk=pb.CreateLmk(test=True, components=2, replace=True))
     for lmk_id in (0, 1):
-        complete(made, lmk_id=lmk_id, authorize=pb.Authorize(activities=ACTIVITIES, seconds=3_600))
-    return made
+        complete(pool, lmk_id=lmk_id, authorize=pb.Authorize(activities=ACTIVITIES, seconds=3_600))
+    return pool
 
 
 @pytest.fixture

@@ -100,11 +100,11 @@ class VaultServices:
     def _call(self, verb: str) -> Call:
         return new_call(verb, self._record, self._deadline)
 
-    def _request(self, operation: tuple[Any, ...], answer: Callable[[Any], Any]) -> Request[Any]:
+    def _request(self, operation: tuple[Any, ...], respond: Callable[[Any], Any]) -> Request[Any]:
         return Request(
             key=lambda: self._request_id,
             digest=hashlib.sha256(repr(operation).encode()).digest(),
-            render=answer,
+            render=respond,
             encode=lambda response: json.dumps(response).encode(),
             decode=json.loads,
         )

@@ -52,21 +52,21 @@ def open_shares(
 
 def import_and_use(pool: RunningPool) -> dict[str, bytes]:
     """Import known keys, provoke errors with damaged copies, and return the keys' secret values."""
-    octets = os.urandom(32)
+    data = os.urandom(32)
     rsa_key = rsa.generate_private_key(65537, 2048)
     ec_key = ec.generate_private_key(ec.SECP256R1())
     refused: list[Callable[[], object]] = []
     with pool.client() as client:
-        client.import_key("known-oct", octets=octets)
+        client.import_key("known-oct", octets=data)
         client.import_key("known-rsa", pkcs8_der=pkcs8(rsa_key))
         client.import_key("known-ec", pkcs8_der=pkcs8(ec_key))
         # Parsers often quote invalid input in their error messages.
         for der in (pkcs8(rsa_key), pkcs8(ec_key)):
             refused.append(partial(client.import_key, "cut", pkcs8_der=der[:-1]))
             refused.append(partial(client.import_key, "cut", octets=der))
-        refused.append(partial(client.import_key, "cut", octets=octets + b"x"))
-        refused.append(partial(client.import_key, "not/a/name", octets=octets))
-        refused.append(partial(client.import_key, "cut", pkcs8_der=octets))
+        refused.append(partial(client.import_key, "cut", octets=data + b"x"))
+        refused.append(partial(client.import_key, "not/a/name", octets=data))
+        refused.append(partial(client.import_key, "cut", pkcs8_der=data))
         for call in refused:
             try:
                 call()
@@ -76,7 +76,7 @@ def import_and_use(pool: RunningPool) -> dict[str, bytes]:
     use(pool)
     numbers = rsa_key.private_numbers()
     return {
-        "oct key": octets,
+        "oct key": data,
         "RSA p": numbers.p.to_bytes(128, "big"),
         "RSA q": numbers.q.to_bytes(128, "big"),
         "RSA d": numbers.d.to_bytes(256, "big"),
@@ -141,12 +141,12 @@ def learn_tls_keys(directory: Path) -> dict[str, bytes]:
         name = path.relative_to(directory)
         if name.parts[0] == "fabric":
             continue
-        octets = path.read_bytes()
-        if octets.startswith(b"-----BEGIN"):
-            key = serialization.load_pem_private_key(octets, None)
+        data = path.read_bytes()
+        if data.startswith(b"-----BEGIN"):
+            key = serialization.load_pem_private_key(data, None)
             assert isinstance(key, ec.EllipticCurvePrivateKey)
-            octets = key.private_numbers().private_value.to_bytes((key.key_size + 7) // 8, "big")
-        found[f"file {name}"] = octets
+            data = key.private_numbers().private_value.to_bytes((key.key_size + 7) // 8, "big")
+        found[f"file {name}"] = data
     return found
 
 
@@ -155,9 +155,9 @@ def learn_tls_keys(directory: Path) -> dict[str, bytes]:
 
 def every_form(secrets: Mapping[str, bytes], mnemonics: Mapping[str, str]) -> list[Piece]:
     """Return (secret, encoding, bytes) of every secret in every encoding."""
-    octets = [(name, encodings(value)) for name, value in secrets.items()]
+    data = [(name, encodings(value)) for name, value in secrets.items()]
     words = [(name, mnemonic_encodings(value)) for name, value in mnemonics.items()]
-    return [(name, kind, text) for name, pieces in [*octets, *words] for kind, text, _ in pieces]
+    return [(name, kind, text) for name, pieces in [*data, *words] for kind, text, _ in pieces]
 
 
 @contextlib.contextmanager

@@ -160,10 +160,10 @@ def test_a_corrupt_backup_file_is_reported_as_an_error(
 ) -> None:
     """G8: --json prints one object, the pool is not called, and the backup location is unchanged."""
     servers.write_connection_file()
-    place = tmp_path / "place"
-    place.mkdir()
-    (place / name).write_bytes(content)
-    command = ["mhsm", *arguments, str(place), "--data-dir", str(servers.directory), "--json"]
+    directory = tmp_path / "place"
+    directory.mkdir()
+    (directory / name).write_bytes(content)
+    command = ["mhsm", *arguments, str(directory), "--data-dir", str(servers.directory), "--json"]
     monkeypatch.setattr(sys, "argv", command)
     with pytest.raises(SystemExit) as ended:
         runner.main(mhsm)
@@ -172,7 +172,7 @@ def test_a_corrupt_backup_file_is_reported_as_an_error(
     assert (ended.value.code, shown.out) == (1, "")
     assert (error["reason"], error["definite"]) == ("INVALID_FIELD", True)
     assert name in error["message"]
-    assert {path.name: path.read_bytes() for path in place.iterdir()} == {name: content}
+    assert {path.name: path.read_bytes() for path in directory.iterdir()} == {name: content}
 
 
 def writers(directory: Path) -> dict[str, tuple[tuple[str, ...], str]]:
@@ -180,8 +180,8 @@ def writers(directory: Path) -> dict[str, tuple[tuple[str, ...], str]]:
     data = directory / "data"
     data.write_bytes(bytes(32))
     sealed = directory / "sealed.json"
-    octets = base64.b64encode(bytes(16)).decode()
-    fields = dict.fromkeys(("ciphertext", "initialization_vector", "authentication_tag"), octets)
+    content = base64.b64encode(bytes(16)).decode()
+    fields = dict.fromkeys(("ciphertext", "initialization_vector", "authentication_tag"), content)
     sealed.write_text(json.dumps({"key": "keys/k", "algorithm": "A256GCM", **fields}))
     file = ("--file", str(data))
     return {

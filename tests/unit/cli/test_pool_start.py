@@ -45,9 +45,9 @@ signal.pause()
 @pytest.fixture(scope="module")
 def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The data directory of a stored pool."""
-    made = tmp_path_factory.mktemp("start") / "pool"
-    provision(made, NEW)
-    return made
+    directory = tmp_path_factory.mktemp("start") / "pool"
+    provision(directory, NEW)
+    return directory
 
 
 @pytest.fixture
@@ -103,7 +103,7 @@ def test_a_second_concurrent_start_waits_for_the_first(
         start.begin()
         assert start.joined
         assert not started
-        assert (directory / "connection.json").exists(), "nobody would write it again"
+        assert (directory / "connection.json").exists(), "it would never be written again"
 
 
 def test_up_waits_for_leftover_processes_of_a_killed_pool(
@@ -116,17 +116,17 @@ def test_up_waits_for_leftover_processes_of_a_killed_pool(
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as left:
         assert left.stdout
         assert left.stdout.readline() == "listens\n"
-        said: list[str] = []
+        messages: list[str] = []
 
         def say(what: str) -> None:
-            said.append(what)
+            messages.append(what)
             left.kill()
 
         try:
             PoolStart(directory, say)._await_ports()
         finally:
             left.kill()
-    assert said[0] == f"waiting for port {endpoint}"
+    assert messages[0] == f"waiting for port {endpoint}"
 
 
 @pytest.mark.parametrize("begins_later", [False, True])
@@ -134,20 +134,20 @@ def test_a_second_concurrent_create_uses_the_first_pool(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, begins_later: bool
 ) -> None:
     """Whether the first finishes before the second begins or while the second is still provisioning."""
-    building, made = layout._Builder.build, tmp_path / "pool"
+    building, directory = layout._Builder.build, tmp_path / "pool"
 
     def build(builder: Any) -> str:
         monkeypatch.undo()
-        provision(made, NEW)
+        provision(directory, NEW)
         return building(builder)
 
     monkeypatch.setattr(up_command, "new_pool", lambda *_: NEW)
     if begins_later:
-        provision(made, NEW)
+        provision(directory, NEW)
     else:
         monkeypatch.setattr(layout._Builder, "build", build)
-    assert not up_command._create_pool(made, {})
-    assert list(tmp_path.iterdir()) == [made]
+    assert not up_command._create_pool(directory, {})
+    assert list(tmp_path.iterdir()) == [directory]
 
 
 def test_down_does_not_wait_for_the_supervisor_that_comes_next(tmp_path: Path) -> None:

@@ -54,7 +54,7 @@ def test_a_port_in_time_wait_counts_as_free() -> None:
 
 
 @pytest.mark.parametrize(
-    ("lines", "said"),
+    ("lines", "message"),
     [
         (['{"event": "started", "level": "info"}'], ""),
         (
@@ -75,10 +75,10 @@ def test_a_port_in_time_wait_counts_as_free() -> None:
     ],
     ids=range(7),
 )
-def test_the_last_error_is_extracted_from_a_log(tmp_path: Path, lines: list[str], said: str) -> None:
+def test_the_last_error_is_extracted_from_a_log(tmp_path: Path, lines: list[str], message: str) -> None:
     log = tmp_path / "a.log"
     log.write_text("\n".join(lines))
-    assert start_failures.last_error(log) == said
+    assert start_failures.last_error(log) == message
     assert start_failures.last_error(log, begin=log.stat().st_size) == ""
 
 

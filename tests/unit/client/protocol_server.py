@@ -79,7 +79,7 @@ def fail_with(code: grpc.StatusCode, *, health: bool = True) -> Script:
     return script
 
 
-def answer(_method: str, _request: Any, _context: grpc.ServicerContext) -> None:
+def respond(_method: str, _request: Any, _context: grpc.ServicerContext) -> None:
     """Return the default response."""
 
 
@@ -117,7 +117,7 @@ class Partition:
     """One server: its script and the calls that reached it, in order."""
 
     def __init__(self, credentials: grpc.ServerCredentials) -> None:
-        self.script: Script = answer
+        self.script: Script = respond
         self.stream_script: Callable[[Any, grpc.ServicerContext], Any] | None = None
         """Returns the response to a StreamCalls message; None acts as a release without that method."""
         self.calls: list[tuple[str, Any]] = []
@@ -254,7 +254,7 @@ class Servers:
     def reset(self) -> None:
         """Forget all calls and scripts."""
         for partition in self.partitions:
-            partition.script = answer
+            partition.script = respond
             partition.stream_script = None
             partition.calls.clear()
             partition.release.clear()

@@ -26,7 +26,7 @@ from hsm_pool.errors import BY_REASON, AvailabilityError, InternalError, MHSMErr
 from hsm_pool.partition.api.grpc.errors import error_status
 from mhsm.crypto.v1 import crypto_pb2
 from mhsm.keys.v1 import keys_pb2
-from tests.unit.client.protocol_server import Servers, answer, fail_with, refuse
+from tests.unit.client.protocol_server import Servers, fail_with, refuse, respond
 
 DIGEST = bytes(32)
 SIGN = ("k", "ES256", DIGEST)
@@ -82,8 +82,8 @@ def test_only_errors_that_may_differ_on_another_partition_are_retried(
 ) -> None:
     """For every reason: 1 attempt for a rejection, 3 for a pool-wide state, more for the rest."""
     kind = BY_REASON[reason]
-    refusal = refuse(kind)
-    servers.script(lambda *of: refusal(*of) if sum(servers.count("CreateKey")) <= 3 else None)
+    behaviour = refuse(kind)
+    servers.script(lambda *of: behaviour(*of) if sum(servers.count("CreateKey")) <= 3 else None)
     call = open_client()
     if issubclass(kind, AvailabilityError | InternalError):
         call("create_key", "k", **AES)
@@ -133,7 +133,7 @@ def test_an_unavailable_partition_is_health_checked_before_reuse(
     for _ in range(12):
         call("sign", *SIGN)
     assert servers.count("Sign")[1] == 1
-    sick.script = answer
+    sick.script = respond
     deadline = time.monotonic() + 60
     while servers.count("Sign")[1] == 1 and time.monotonic() < deadline:
         call("sign", *SIGN)
@@ -188,8 +188,8 @@ class _Cutter:
     @staticmethod
     def _pump(source: socket.socket, target: socket.socket) -> None:
         try:
-            while octets := source.recv(65536):
-                target.sendall(octets)
+            while chunk := source.recv(65536):
+                target.sendall(chunk)
         except OSError:
             return
 

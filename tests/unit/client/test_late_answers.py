@@ -32,7 +32,7 @@ Open = Callable[..., Callable[..., Any]]
 
 
 @pytest.fixture(autouse=True)
-def patient_tries(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+def long_attempt_timeouts(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     for kind in ("read", "crypto", "mutation"):
         monkeypatch.setitem(calls.ATTEMPT_SECONDS, kind, 600.0)
     if "servers" in request.fixturenames:
@@ -106,8 +106,8 @@ def test_a_hedged_mutation_uses_the_same_request_id(servers: Servers, open_conne
     for number in range(3):
         call("create_key", f"k{number}", **AES)
     assert servers.count("CreateKey") == [1, 3, 0]
-    asked = [partition.requests("CreateKey")[0] for partition in servers.partitions[:2]]
-    assert asked[0] == asked[1]
+    requests = [partition.requests("CreateKey")[0] for partition in servers.partitions[:2]]
+    assert requests[0] == requests[1]
 
 
 def test_a_rejection_is_indefinite_while_another_attempt_is_in_flight(
@@ -128,9 +128,9 @@ def test_the_slow_first_attempt_decides_a_hedged_mutation(
     servers: Servers, open_client: Open, first: str
 ) -> None:
     refused = threading.Event()
-    refusal = refuse(errors.KeyExists)
-    servers.partitions[1].script = noting(refused, refusal)
-    servers.partitions[0].script = after(refused, refusal if first == "refuses" else lambda *_: None)
+    reject = refuse(errors.KeyExists)
+    servers.partitions[1].script = noting(refused, reject)
+    servers.partitions[0].script = after(refused, reject if first == "refuses" else lambda *_: None)
     call = open_client(timeout_seconds=CALL_SECONDS)
     if first == "refuses":
         with pytest.raises(errors.KeyExists):
@@ -163,35 +163,35 @@ class Simulated:
     def __init__(self, partitions: int = 3) -> None:
         self.balancer = Balancer(partitions)
         self.now = 0.0
-        self.asked = 0
+        self.attempts = 0
 
-    def call(self, call: calls.Call[Any], answer: Callable[[int], float | errors.MHSMError]) -> None:
-        """Make a call; ``answer`` returns a partition's latency or its immediate error."""
+    def call(self, call: calls.Call[Any], respond: Callable[[int], float | errors.MHSMError]) -> None:
+        """Make a call; ``respond`` returns a partition's latency or its immediate error."""
         hedged_call = HedgedCall(self.balancer, call, self.now + 20)
-        under_way: dict[int, float] = {}
+        in_flight: dict[int, float] = {}
         while True:
             step = hedged_call.next(self.now)
             if isinstance(step, HealthCheck):
                 continue
             if isinstance(step, Send):
-                self.asked += 1
-                said = answer(step.index)
-                if isinstance(said, errors.MHSMError):
-                    hedged_call.record_failure(step.index, said, self.now)
+                self.attempts += 1
+                outcome = respond(step.index)
+                if isinstance(outcome, errors.MHSMError):
+                    hedged_call.record_failure(step.index, outcome, self.now)
                 elif hedged_call.allows_parallel:
-                    under_way[step.index] = self.now + said
-                elif said > step.seconds:
+                    in_flight[step.index] = self.now + outcome
+                elif outcome > step.seconds:
                     self.now += step.seconds
                     hedged_call.record_failure(step.index, CallIndefinite("late"), self.now)
                 else:
-                    self.now += said
+                    self.now += outcome
                     hedged_call.record_response(step.index, self.now)
                     return
                 continue
-            ended = [index for index, at in under_way.items() if at <= self.now + step]
+            ended = [index for index, at in in_flight.items() if at <= self.now + step]
             if ended:
-                index = min(ended, key=under_way.__getitem__)
-                self.now = max(self.now, under_way[index])
+                index = min(ended, key=in_flight.__getitem__)
+                self.now = max(self.now, in_flight[index])
                 hedged_call.record_response(index, self.now)
                 return
             self.now += step
@@ -215,8 +215,8 @@ def test_a_healthy_pool_gets_few_hedged_calls(make_call: Callable[[], calls.Call
     for number in range(count):
         slower = 10 if number > count / 2 else 1
         client.call(make_call(), lambda _, by=slower: by * chosen.choice([0.005] * 9 + [0.3]))
-    assert client.asked - count == client.balancer.counts.late
-    assert client.asked - count <= HEDGED_FRACTION * count + 10
+    assert client.attempts - count == client.balancer.counts.late
+    assert client.attempts - count <= HEDGED_FRACTION * count + 10
 
 
 def test_an_overloaded_pool_gets_no_hedged_calls() -> None:
@@ -246,17 +246,17 @@ def test_the_hedging_delay_follows_observed_latency() -> None:
 def test_an_unavailable_partition_is_skipped_until_it_is_healthy() -> None:
     client = Simulated()
     sick = make(errors.NotFresh)
-    asked: list[int] = []
+    called: list[int] = []
 
-    def answer(index: int) -> float | errors.MHSMError:
-        asked.append(index)
+    def respond(index: int) -> float | errors.MHSMError:
+        called.append(index)
         return sick if index == 0 else 0.01
 
     while client.now < 5 * UNHEALTHY_SECONDS:
-        client.call(sign(), answer)
-    assert asked.count(0) == 1
+        client.call(sign(), respond)
+    assert called.count(0) == 1
     client.balancer.record_healthy(0)
-    client.call(sign(), answer)
-    client.call(sign(), answer)
-    client.call(sign(), answer)
-    assert asked.count(0) == 2
+    client.call(sign(), respond)
+    client.call(sign(), respond)
+    client.call(sign(), respond)
+    assert called.count(0) == 2

@@ -207,8 +207,8 @@ def test_a_begun_replacement_is_remembered_until_it_is_done(tmp_path: Path) -> N
     """Even after the goal is dropped and the journal rotated: the partition cannot be resumed meanwhile."""
     work = append(tmp_path, REPLACEMENT, command(7, "HEAL", 0), {"kind": "abandon", "by": "operator"})
     assert (work.goal, work.begun) == (None, (Replacement(2, 9),))
-    anew = {**checkpoint_entry(work), "time_ms": 1}
-    assert replay([anew], POOL) == Work(counter=7, begun=work.begun)
+    rewritten = {**checkpoint_entry(work), "time_ms": 1}
+    assert replay([rewritten], POOL) == Work(counter=7, begun=work.begun)
     assert append(tmp_path, REPLACEMENT, command(8, "HEAL", 0), {"kind": "done"}).begun == ()
 
 

@@ -19,14 +19,14 @@ from fabric_controller.journal import Journal
 from fabric_controller.settings import load
 from fabric_controller.work import RollOut, goal_entry
 
-PLACE = "with space"
+DIRECTORY_NAME = "with space"
 
 
 @pytest.fixture
 def journal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Journal]:
     """The journal of a pool whose data directory is ``PLACE``; no partition is contacted."""
     monkeypatch.chdir(tmp_path)
-    directory = tmp_path / PLACE / "fabric"
+    directory = tmp_path / DIRECTORY_NAME / "fabric"
     directory.mkdir(parents=True)
     settings = {
         "pool_id": "p",
@@ -35,19 +35,19 @@ def journal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Journal
         "data_directory": str(directory),
     }
     (directory / "fabric.json").write_text(json.dumps(settings))
-    with closing(Journal(directory, range(3))) as made:
-        yield made
+    with closing(Journal(directory, range(3))) as journal:
+        yield journal
 
 
 def run(*arguments: str) -> Result:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("sys.argv", ["mhsm-fabric", *arguments])
-        return CliRunner().invoke(cli, [*arguments, "--data-dir", PLACE], standalone_mode=False)
+        return CliRunner().invoke(cli, [*arguments, "--data-dir", DIRECTORY_NAME], standalone_mode=False)
 
 
 def test_halt_resume_and_abandon(journal: Journal) -> None:
     """Each fails when there is no work to act on; a dry run exits the same way and changes nothing."""
-    status = f"mhsm-fabric status --data-dir '{PLACE}'"
+    status = f"mhsm-fabric status --data-dir '{DIRECTORY_NAME}'"
     for command in (["halt"], ["halt", "--abandon"], ["resume"]):
         for options in ([], ["--dry-run"]):
             refused = run(*command, *options)
@@ -55,9 +55,9 @@ def test_halt_resume_and_abandon(journal: Journal) -> None:
             assert refused.stderr.endswith(f"next: {status}\n"), command
         refused = run(*command, "--json")
         assert (refused.exit_code, refused.stdout) == (1, "")
-        told = json.loads(refused.stderr)["error"]
-        assert told.pop("message")
-        assert told == {"reason": "", "definite": True, "exit_code": 1, "next": [status], "hints": []}
+        error = json.loads(refused.stderr)["error"]
+        assert error.pop("message")
+        assert error == {"reason": "", "definite": True, "exit_code": 1, "next": [status], "hints": []}
     with journal.exclusive():
         journal.append(goal_entry(RollOut((1,), {1: 4})))
     planned = run("halt", "--dry-run", "--json")
@@ -69,7 +69,7 @@ def test_halt_resume_and_abandon(journal: Journal) -> None:
     assert (halted.running, halted.halted) == (False, "an operator has halted it")
     again = run("halt")
     assert again.exit_code == 1
-    assert again.stderr.splitlines()[-1] == f"next: mhsm-fabric halt --abandon --data-dir '{PLACE}'"
+    assert again.stderr.splitlines()[-1] == f"next: mhsm-fabric halt --abandon --data-dir '{DIRECTORY_NAME}'"
     for command in (["resume"], ["halt", "--abandon"]):
         planned = run(*command, "--dry-run", "--json")
         assert (planned.exit_code, json.loads(planned.stdout)["dry_run"]) == (0, True)
@@ -79,8 +79,8 @@ def test_halt_resume_and_abandon(journal: Journal) -> None:
     abandoned = run("halt", "--abandon", "--json")
     assert json.loads(abandoned.stdout) == {"dry_run": False, "abandoned": True}
     assert journal.refresh().goal is None
-    told = [json.loads(line)["kind"] for line in run("history", "--json").stdout.splitlines()]
-    assert told == ["goal", "halt", "continue", "abandon"]
+    error = [json.loads(line)["kind"] for line in run("history", "--json").stdout.splitlines()]
+    assert error == ["goal", "halt", "continue", "abandon"]
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
@@ -97,7 +97,7 @@ def test_an_interrupted_watch_says_that_the_goal_continues(
     with journal.exclusive():
         journal.append(goal_entry(RollOut((1,), {1: 4})))
     with pytest.raises(SystemExit) as ended:
-        goal_commands._follow(load(Path(PLACE, "fabric", "fabric.json")), 1)
+        goal_commands._follow(load(Path(DIRECTORY_NAME, "fabric", "fabric.json")), 1)
     assert ended.value.code == 130
     assert "interrupted; the controller continues the work\nnext: mhsm-fabric halt" in capsys.readouterr().err
     assert signal.getsignal(number) is signal.SIG_DFL
@@ -106,8 +106,8 @@ def test_an_interrupted_watch_says_that_the_goal_continues(
 def test_hints_are_labelled_separately_from_commands(journal: Journal) -> None:
     with journal.exclusive():
         journal.append(goal_entry(RollOut((1,), {1: 4})))
-    said = run("halt", "--abandon").stderr.splitlines()
-    assert [line.split(":")[0] for line in said] == ["next", "hint"]
+    lines = run("halt", "--abandon").stderr.splitlines()
+    assert [line.split(":")[0] for line in lines] == ["next", "hint"]
 
 
 @pytest.mark.parametrize(
@@ -115,7 +115,7 @@ def test_hints_are_labelled_separately_from_commands(journal: Journal) -> None:
 )
 def test_usage_errors_exit_with_2(journal: Journal, arguments: list[str]) -> None:
     assert not journal.history()
-    refused = CliRunner().invoke(cli, [*arguments, "--data-dir", PLACE])
+    refused = CliRunner().invoke(cli, [*arguments, "--data-dir", DIRECTORY_NAME])
     assert refused.exit_code == 2, refused.output
 
 
@@ -132,5 +132,5 @@ def test_commands_wait_for_a_controller_that_is_still_starting(
             journal.append({"kind": "done"})
 
     monkeypatch.setattr(goal_commands, "time", SimpleNamespace(monotonic=time.monotonic, sleep=sleep))
-    goal_commands._follow(load(Path(PLACE) / "fabric" / "fabric.json"), 1)
+    goal_commands._follow(load(Path(DIRECTORY_NAME) / "fabric" / "fabric.json"), 1)
     assert journal.refresh().goal is None

@@ -220,7 +220,7 @@ def test_g5_no_plan_takes_a_second_partition_out(faults: list[tuple[object, ...]
 
 
 def test_a_drained_partition_is_resumed_when_another_one_dies() -> None:
-    """Capacity first: the drained partition returns to service, the work goes on later."""
+    """Capacity first: the drained partition returns to service, the work continues later."""
     controller = roll_out(Pool())
     assert controller.step() == Act(Verb.DRAIN, 0)
     controller.pool.end(2, rounds=20)

@@ -11,7 +11,7 @@ from hsm_pool.errors import BackupRefused, MHSMError
 from hsm_pool.identity.backup_courier import JOB_SECONDS_MAX, BackupCourier, _Job
 
 
-class _EndsMeanwhile(_Job):
+class _EndsBetweenChecks(_Job):
     """Succeeds between the first check and the second."""
 
     looks = 0
@@ -19,13 +19,13 @@ class _EndsMeanwhile(_Job):
     def __getattribute__(self, name: str) -> object:
         if name != "ended_at":
             return super().__getattribute__(name)
-        _EndsMeanwhile.looks += 1
-        return None if _EndsMeanwhile.looks == 1 else time.time()
+        _EndsBetweenChecks.looks += 1
+        return None if _EndsBetweenChecks.looks == 1 else time.time()
 
 
 def test_a_job_that_finishes_during_a_status_check_is_not_failed() -> None:
     """Azure's clients stop polling when they see a failure."""
-    job = _EndsMeanwhile({}, begun=time.monotonic() - JOB_SECONDS_MAX / 2)
+    job = _EndsBetweenChecks({}, begun=time.monotonic() - JOB_SECONDS_MAX / 2)
     assert job.status().status == "InProgress"
     assert job.status().status == "Succeeded"
 

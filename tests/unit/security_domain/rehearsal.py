@@ -66,7 +66,7 @@ def context_of(recovery: Recovery) -> Context:
     return Context(ATTEMPT, recovery.exchange_public_key, pool_id=POOL, generation=1)
 
 
-def everything_said(error: BaseException) -> str:
+def all_error_text(error: BaseException) -> str:
     """Return all text that an exception carries, including its causes, contexts and attributes."""
     texts = []
     link: BaseException | None = error

@@ -35,7 +35,7 @@ from security_domain.submission import (
     officers_digest,
 )
 from tests.support.running_pool import TestOfficer
-from tests.unit.security_domain.rehearsal import ATTEMPT, create, everything_said
+from tests.unit.security_domain.rehearsal import ATTEMPT, all_error_text, create
 
 
 def azure_file(officers: list[TestOfficer], required: int) -> tuple[bytes, bytes]:
@@ -102,7 +102,7 @@ def test_a_wrong_share_is_named_even_at_exactly_the_quorum(
         with pytest.raises(ShareRefused) as refused:
             recovery.submit(submission)
         assert refused.value.officer == thumbprint(ten[1])
-        assert forged.hex()[:16] not in everything_said(refused.value) or not forged
+        assert forged.hex()[:16] not in all_error_text(refused.value) or not forged
     assert recovery.accepted_officers == [thumbprint(ten[0])]
     assert recovery.submit(share_for(recovery, file, ten[1])).complete
 
@@ -232,10 +232,10 @@ def test_no_modified_byte_is_accepted(
 
 
 @given(st.binary(max_size=300))
-def test_arbitrary_bytes_are_rejected(files: tuple[bytes, bytes], octets: bytes) -> None:
+def test_arbitrary_bytes_are_rejected(files: tuple[bytes, bytes], data: bytes) -> None:
     """G8: always a typed error, never a crash."""
     with pytest.raises(SubmissionRefused):
-        attempt(files[1]).submit(octets)
+        attempt(files[1]).submit(data)
 
 
 def thumbprint(officer: TestOfficer) -> str:
@@ -249,8 +249,8 @@ def test_only_documents_with_the_expected_items_open(
     """G8: extra, missing, mistagged or mixed items are rejected; the quorum that wrote them may be faulty."""
     own = files[0]
 
-    def opened(octets: bytes) -> list[Item]:
-        parsed = document.parse(octets)
+    def opened(data: bytes) -> list[Item]:
+        parsed = document.parse(data)
         shares = [document.open_share(parsed, officer.key, thumbprint(officer)) for officer in ten[:2]]
         return document.open_items(parsed, shares)
 

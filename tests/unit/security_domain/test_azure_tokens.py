@@ -15,7 +15,7 @@ from security_domain.encoding import decode, encode
 from security_domain.errors import InvalidFile
 from security_domain.secret import Secret
 from tests.support.running_pool import TestOfficer
-from tests.unit.security_domain.rehearsal import everything_said
+from tests.unit.security_domain.rehearsal import all_error_text
 
 PLAINTEXT = Secret(b"sixty-four bytes of a share or an item, whatever it is, 64 in all")
 ITEM_KEY = Secret(bytes(range(64)))
@@ -25,7 +25,7 @@ def refused(opening: Any, *arguments: object) -> None:
     """Check that opening fails, always with the same error, which reveals nothing."""
     with pytest.raises(InvalidFile) as caught:
         opening(*arguments)
-    assert everything_said(caught.value) == "\n".join(
+    assert all_error_text(caught.value) == "\n".join(
         [tokens.REFUSED, repr((tokens.REFUSED,)), "{}", "", "", ""]
     )
 

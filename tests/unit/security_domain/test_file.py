@@ -23,8 +23,8 @@ from security_domain.officers import parse_officer
 from security_domain.wrapping import open_payload, wrap_to_officer
 from tests.support.running_pool import ROOT, TestOfficer
 from tests.unit.security_domain.rehearsal import (
+    all_error_text,
     create,
-    everything_said,
     own_words,
     quotes,
     self_signed,
@@ -181,7 +181,7 @@ def test_no_modified_byte_opens(ten: list[TestOfficer], file: bytes, data: st.Da
     changed[at] ^= data.draw(st.integers(1, 255))
     with pytest.raises(SecurityDomainError) as refused:
         submit_all(bytes(changed), ten[:2])
-    assert not quotes(everything_said(refused.value), own_words(file, ten[0]))
+    assert not quotes(all_error_text(refused.value), own_words(file, ten[0]))
 
 
 def test_only_the_canonical_encoding_is_parsed(file: bytes) -> None:
@@ -226,10 +226,10 @@ def test_junk_is_refused(junk: bytes) -> None:
 
 
 @given(st.binary(max_size=300))
-def test_arbitrary_bytes_are_rejected(octets: bytes) -> None:
+def test_arbitrary_bytes_are_rejected(data: bytes) -> None:
     """G8: always a typed error, never a crash."""
     with pytest.raises(InvalidFile):
-        container.parse(octets)
+        container.parse(data)
 
 
 def test_a_secret_text_that_is_not_json_is_not_quoted(ten: list[TestOfficer], file: bytes) -> None:
@@ -237,13 +237,13 @@ def test_a_secret_text_that_is_not_json_is_not_quoted(ten: list[TestOfficer], fi
     parsed = container.parse(file)
     words = own_words(file, ten[0])
     for text in (words, '{"mnemonic":"' + words, words + "\ud800"):
-        octets = text.encode(errors="surrogatepass")
-        token = wrap_to_officer(ten[0].key.public_key(), parsed.officers[0].thumbprint, octets)
+        data = text.encode(errors="surrogatepass")
+        token = wrap_to_officer(ten[0].key.public_key(), parsed.officers[0].thumbprint, data)
         changed = json.loads(file)
         changed["officers"][0]["share_jwe"] = token
         with pytest.raises(SecurityDomainError) as refused:
             own_words(canonical(changed), ten[0])
-        assert not quotes(everything_said(refused.value), words)
+        assert not quotes(all_error_text(refused.value), words)
 
 
 def test_a_share_with_mismatched_metadata_is_rejected(ten: list[TestOfficer], file: bytes) -> None:

@@ -29,9 +29,9 @@ from tests.unit.security_domain.rehearsal import (
     ATTEMPT,
     MESSAGE,
     POOL,
+    all_error_text,
     context_of,
     create,
-    everything_said,
     own_words,
     quotes,
     submit_all,
@@ -207,7 +207,7 @@ def test_a_bad_submission_is_refused_and_changes_nothing(ten: list[TestOfficer],
     assert refused.value.officer == ("" if forge is truncated else second_officer)
     assert refused.value.officer in str(refused.value)
     for officer in officers:
-        assert not quotes(everything_said(refused.value), own_words(new.file, officer))
+        assert not quotes(all_error_text(refused.value), own_words(new.file, officer))
     with pytest.raises(QuorumMissing):
         recovery.unseal_pool_keys(sealed, 1)
     with pytest.raises(SubmissionRefused, match="before") as again:

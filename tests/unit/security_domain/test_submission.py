@@ -15,8 +15,8 @@ from security_domain.submission import SUBMISSION_BYTES_MAX, make_submission
 from tests.support.running_pool import TestOfficer
 from tests.unit.security_domain.rehearsal import (
     ATTEMPT,
+    all_error_text,
     create,
-    everything_said,
     own_words,
     quotes,
 )
@@ -55,7 +55,7 @@ def test_an_officer_does_not_encrypt_to_an_invalid_exchange_key(
     """G3: with a point of small order (RFC 7748 section 6.1) anybody could open the share."""
     with pytest.raises(SubmissionRefused) as refused:
         make_submission(file, ten[0].key, ATTEMPT, exchange_key)
-    assert not quotes(everything_said(refused.value), own_words(file, ten[0]))
+    assert not quotes(all_error_text(refused.value), own_words(file, ten[0]))
 
 
 @settings(max_examples=150, deadline=None)

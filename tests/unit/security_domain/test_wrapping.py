@@ -21,7 +21,7 @@ from security_domain.officers import parse_officer
 from security_domain.secret import Secret
 from security_domain.wrapping import OneTimeKey, open_payload, unwrap_by_officer, wrap_to_officer
 from tests.support.running_pool import TestOfficer
-from tests.unit.security_domain.rehearsal import everything_said, quotes
+from tests.unit.security_domain.rehearsal import all_error_text, quotes
 
 ACCEPTED: dict[str, Any] = {"alg": "RSA-OAEP-256", "enc": "A256GCM"}
 
@@ -142,7 +142,7 @@ def test_damaged_words_are_refused_and_not_quoted(damage: Callable[[list[str]], 
     words = shares.split(Secret(os.urandom(32)), 2, 3)[0].split()
     with pytest.raises(InvalidShare) as refused:
         shares.parse(" ".join(damage(words)), 2)
-    text = everything_said(refused.value)
+    text = all_error_text(refused.value)
     assert "unicorn" not in text
     assert not quotes(text, " ".join(words))
 

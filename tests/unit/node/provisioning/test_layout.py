@@ -41,7 +41,7 @@ def snapshot(directory: Path) -> Snapshot:
 
 
 @pytest.fixture(scope="module")
-def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def data_directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return the data directory of a pool that was created with no umask."""
     directory = tmp_path_factory.mktemp("layout") / "data"
     before = os.umask(0)
@@ -63,13 +63,13 @@ def node(directory: Path, index: int) -> NodeSettings:
 # -- created files -----------------------------------------------------------------------
 
 
-def test_the_application_starts_as_crypto_user_and_crypto_officer(made: Path) -> None:
-    assignments = partition(made, 0).initial_assignments
+def test_the_application_starts_as_crypto_user_and_crypto_officer(data_directory: Path) -> None:
+    assignments = partition(data_directory, 0).initial_assignments
     roles = {one.role_definition_id for one in assignments if one.principal_id == "client/application"}
     assert roles == {CRYPTO_USER.role_definition_id, CRYPTO_OFFICER.role_definition_id}
 
 
-def test_every_file_that_settings_name_is_there_under_its_final_path(made: Path) -> None:
+def test_every_file_that_settings_name_is_there_under_its_final_path(data_directory: Path) -> None:
     runtime = {"lock", "incarnation", "admission-policy.json"}
     seen = 0
 
@@ -81,22 +81,22 @@ def test_every_file_that_settings_name_is_there_under_its_final_path(made: Path)
         elif isinstance(value, list):
             for inner in value:
                 check(inner)
-        elif isinstance(value, str) and value.startswith(str(made.parent)):
+        elif isinstance(value, str) and value.startswith(str(data_directory.parent)):
             seen += 1
-            assert Path(value).is_relative_to(made)
+            assert Path(value).is_relative_to(data_directory)
             assert Path(value).exists() or Path(value).name in runtime, value
 
-    for path in made.rglob("*.json"):
+    for path in data_directory.rglob("*.json"):
         assert ".new-" not in path.read_text()
         check(json.loads(path.read_text()))
     assert seen > 3 * 20
 
 
-def test_settings_of_the_three_nodes_agree(made: Path) -> None:
-    partitions = [partition(made, index) for index in range(3)]
-    nodes = [node(made, index) for index in range(3)]
-    fabric = json.loads((made / "fabric" / "fabric.json").read_text())
-    pool_id = pool_settings(made)["pool_id"]
+def test_settings_of_the_three_nodes_agree(data_directory: Path) -> None:
+    partitions = [partition(data_directory, index) for index in range(3)]
+    nodes = [node(data_directory, index) for index in range(3)]
+    fabric = json.loads((data_directory / "fabric" / "fabric.json").read_text())
+    pool_id = pool_settings(data_directory)["pool_id"]
     assert {s.pool_id for s in partitions} | {s.pool_id for s in nodes} == {pool_id, fabric["pool_id"]}
     for index, own in enumerate(partitions):
         others = [other for other in partitions if other.index != index]
@@ -118,10 +118,10 @@ def test_settings_of_the_three_nodes_agree(made: Path) -> None:
     assert len({s.store_member.initial_cluster for s in nodes if s.store_member}) == 1
 
 
-def test_all_endpoints_are_distinct_and_on_the_loopback_interface(made: Path) -> None:
+def test_all_endpoints_are_distinct_and_on_the_loopback_interface(data_directory: Path) -> None:
     endpoints = []
     for index in range(3):
-        own, member = partition(made, index), node(made, index).store_member
+        own, member = partition(data_directory, index), node(data_directory, index).store_member
         assert member
         endpoints += [own.client_endpoint, own.peer_endpoint, own.enclave_endpoint, own.node_endpoint]
         endpoints += [member.client_url.removeprefix("https://"), member.peer_url.removeprefix("https://")]
@@ -132,8 +132,8 @@ def test_all_endpoints_are_distinct_and_on_the_loopback_interface(made: Path) ->
     assert {endpoint.partition(":")[0] for endpoint in endpoints} == {"127.0.0.1"}
 
 
-def test_each_node_has_its_own_sealing_key(made: Path) -> None:
-    keys = {(made / f"nodes/{index}/platform/sealing.key").read_bytes() for index in range(3)}
+def test_each_node_has_its_own_sealing_key(data_directory: Path) -> None:
+    keys = {(data_directory / f"nodes/{index}/platform/sealing.key").read_bytes() for index in range(3)}
     assert len(keys) == 3
     assert bytes(32) not in keys
 
@@ -166,21 +166,23 @@ def test_two_pools_share_nothing(tmp_path: Path) -> None:
 # -- modes -------------------------------------------------------------------------------
 
 
-def test_only_the_owner_enters_the_directory_or_reads_a_file_whatever_the_umask(made: Path) -> None:
-    assert made.stat().st_mode & 0o7777 == 0o700
-    files = [path for path in made.rglob("*") if path.is_file()]
+def test_only_the_owner_enters_the_directory_or_reads_a_file_whatever_the_umask(data_directory: Path) -> None:
+    assert data_directory.stat().st_mode & 0o7777 == 0o700
+    files = [path for path in data_directory.rglob("*") if path.is_file()]
     assert len(files) > 100
     assert {path.stat().st_mode & 0o7777 for path in files} == {0o600}
 
 
-def test_directories_with_keys_are_owner_only(made: Path) -> None:
-    holders = {path.parent for path in made.rglob("*.key")} | set(made.glob("nodes/*/partition"))
+def test_directories_with_keys_are_owner_only(data_directory: Path) -> None:
+    holders = {path.parent for path in data_directory.rglob("*.key")} | set(
+        data_directory.glob("nodes/*/partition")
+    )
     assert len(holders) == 4 + 3 * 4
     assert {path.stat().st_mode & 0o7777 for path in holders} == {0o700}
 
 
-def test_every_directory_is_owner_only(made: Path) -> None:
-    assert {path.stat().st_mode & 0o7777 for path in made.rglob("*") if path.is_dir()} == {0o700}
+def test_every_directory_is_owner_only(data_directory: Path) -> None:
+    assert {path.stat().st_mode & 0o7777 for path in data_directory.rglob("*") if path.is_dir()} == {0o700}
 
 
 # -- rejected directories ----------------------------------------------------------------
@@ -245,7 +247,7 @@ def test_a_second_up_does_not_change_what_the_pool_is(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("changed", "said"),
+    ("changed", "message"),
     [
         ({"format": 1}, "made by an older version: format 1"),
         ({"format": 7}, "made by a newer version: format 7, this program knows up to 6"),
@@ -254,11 +256,11 @@ def test_a_second_up_does_not_change_what_the_pool_is(tmp_path: Path) -> None:
         ({"format": True}, "unsupported format"),
     ],
 )
-def test_a_pool_of_another_format_is_refused(tmp_path: Path, changed: dict[str, Any], said: str) -> None:
+def test_a_pool_of_another_format_is_refused(tmp_path: Path, changed: dict[str, Any], message: str) -> None:
     provision(tmp_path / "data", NEW)
     file = tmp_path / "data" / "pool.json"
     file.write_text(json.dumps(json.loads(file.read_text()) | changed))
-    with pytest.raises(DirectoryRefused, match=said):
+    with pytest.raises(DirectoryRefused, match=message):
         pool_settings(tmp_path / "data")
 
 
@@ -309,9 +311,9 @@ class Syncs:
 
 @pytest.fixture
 def syncs(monkeypatch: pytest.MonkeyPatch) -> Iterator[Syncs]:
-    made = Syncs()
-    monkeypatch.setattr(os, "fsync", made)
-    yield made
+    syncs = Syncs()
+    monkeypatch.setattr(os, "fsync", syncs)
+    yield syncs
 
 
 def _full() -> None:

@@ -297,7 +297,7 @@ def test_log_is_synced_when_it_becomes_writable_again(
     log = AuditLog(tmp_path, IDENTITY, 0)
     write = log._write
 
-    def full(octets: bytes) -> None:
+    def full(data: bytes) -> None:
         monkeypatch.setattr(log, "_write", write)
         raise OSError(errno.ENOSPC, "full")
 

@@ -43,10 +43,10 @@ def public_der(one: PrivateKey) -> bytes:
     )
 
 
-def run(*command: str | Path, octets: bytes = b"") -> str:
+def run(*command: str | Path, stdin: bytes = b"") -> str:
     """Run a program, assert that it succeeds and return its output."""
     if shutil.which(str(command[0])) is None:
         pytest.skip(f"{command[0]} is not installed")
-    done = subprocess.run(command, input=octets, capture_output=True, check=False, timeout=120)
+    done = subprocess.run(command, input=stdin, capture_output=True, check=False, timeout=120)
     assert done.returncode == 0, (command, done.stdout.decode(), done.stderr.decode())
     return done.stdout.decode()

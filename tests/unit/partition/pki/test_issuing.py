@@ -33,10 +33,10 @@ def policy(**x509_props: Any) -> CertificatePolicy:
     return policies.of_document({"x509_props": {"subject": "CN=x", **x509_props}})
 
 
-def told(command: str, der: bytes) -> str:
+def openssl_text(command: str, der: bytes) -> str:
     """Return OpenSSL's text dump of a certificate or CSR, without indentation."""
     text = run(
-        "openssl", command, "-inform", "DER", "-noout", "-text", "-nameopt", "utf8,sep_comma_plus", octets=der
+        "openssl", command, "-inform", "DER", "-noout", "-text", "-nameopt", "utf8,sep_comma_plus", stdin=der
     )
     return re.sub(r"\n +", "\n", text)
 
@@ -44,8 +44,8 @@ def told(command: str, der: bytes) -> str:
 @pytest.mark.parametrize("kind", ["RSA", "EC", "P-384", "P-521", "P-256K"])
 def test_csr_reflects_the_policy(kind: str) -> None:
     request = certificates.signing_request(policy(**WHOLE), key(kind))
-    run("openssl", "req", "-inform", "DER", "-noout", "-verify", octets=request)
-    text = told("req", request)
+    run("openssl", "req", "-inform", "DER", "-noout", "-verify", stdin=request)
+    text = openssl_text("req", request)
     assert "Subject: C=US,ST=WA,O=Acme, Inc.,CN=x" in text
     assert "X509v3 Key Usage: critical\nDigital Signature, Key Encipherment" in text
     assert "TLS Web Server Authentication, TLS Web Client Authentication" in text
@@ -62,7 +62,7 @@ def test_csr_reflects_the_policy(kind: str) -> None:
 
 def test_self_signed_certificate_matches_azures() -> None:
     der = certificates.create_self_signed(policy(validity_months=1), key("RSA"), NOW_MS)
-    text = told("x509", der)
+    text = openssl_text("x509", der)
     assert "Version: 3" in text
     assert "Signature Algorithm: sha256WithRSAEncryption" in text
     assert re.search(r"Issuer: CN=x\n[^§]*Subject: CN=x\n", text)
@@ -92,7 +92,7 @@ def test_validity_is_counted_in_calendar_months(now: str, months: int, end: str)
 
 def test_sans_are_critical_without_a_subject() -> None:
     found = policies.of_document({"x509_props": {"sans": {"ipAddresses": ["10.0.0.1"]}}})
-    text = told("x509", certificates.create_self_signed(found, key(), NOW_MS))
+    text = openssl_text("x509", certificates.create_self_signed(found, key(), NOW_MS))
     assert "X509v3 Subject Alternative Name: critical\nIP Address:10.0.0.1" in text
 
 
@@ -104,10 +104,10 @@ def test_built_in_ca_certificate_is_deterministic() -> None:
 
 def test_built_in_ca_issues_certificates_that_openssl_verifies(tmp_path: Path) -> None:
     authority = certificates.create_ca("CN=Our CA, O=Example", key("RSA"), NOW_MS)
-    assert "X509v3 Basic Constraints: critical\nCA:TRUE" in told("x509", authority)
+    assert "X509v3 Basic Constraints: critical\nCA:TRUE" in openssl_text("x509", authority)
     issued = certificates.issue(policy(**WHOLE), key().public_key(), authority, key("RSA"), NOW_MS)
     for name, der in (("ca", authority), ("leaf", issued)):
-        (tmp_path / name).write_text(run("openssl", "x509", "-inform", "DER", octets=der))
+        (tmp_path / name).write_text(run("openssl", "x509", "-inform", "DER", stdin=der))
     run(
         "openssl",
         "verify",
@@ -124,11 +124,11 @@ def test_built_in_ca_issues_certificates_that_openssl_verifies(tmp_path: Path) -
 @given(st.lists(st.sampled_from(KEY_USAGES), unique=True), st.booleans())
 def test_any_key_usage_can_be_asked_for(usages: list[str], ca: bool) -> None:
     """Azure accepts decipherOnly on its own, and its SDK tests request it."""
-    asked = policy(key_usage=usages, basic_constraints={"ca": ca}, ekus=[])
-    said = certificate_reading.x509_props(certificates.create_self_signed(asked, key(), NOW_MS))
-    assert said["key_usage"] == [usage for usage in KEY_USAGES if usage in usages]
-    assert said["basic_constraints"] == {"ca": ca}
-    assert said["ekus"] == []
+    requested = policy(key_usage=usages, basic_constraints={"ca": ca}, ekus=[])
+    properties = certificate_reading.x509_props(certificates.create_self_signed(requested, key(), NOW_MS))
+    assert properties["key_usage"] == [usage for usage in KEY_USAGES if usage in usages]
+    assert properties["basic_constraints"] == {"ca": ca}
+    assert properties["ekus"] == []
 
 
 @pytest.mark.parametrize(
@@ -155,7 +155,7 @@ SANS = st.fixed_dictionaries(dict.fromkeys(("dns_names", "emails", "upns", "uris
 @given(st.text(max_size=30), SANS)
 def test_arbitrary_names_are_issued_or_rejected(subject: str, sans: dict[str, list[str]]) -> None:
     try:
-        asked = policies.of_document({"x509_props": {"subject": f'CN="{subject}"', "sans": sans}})
-        certificates.create_self_signed(asked, key(), NOW_MS)
+        requested = policies.of_document({"x509_props": {"subject": f'CN="{subject}"', "sans": sans}})
+        certificates.create_self_signed(requested, key(), NOW_MS)
     except InvalidField as refused:
         assert refused.metadata["field"].startswith("policy.x509_props")

@@ -201,7 +201,7 @@ def test_the_command_sends_a_pfx_that_needs_no_password(tmp_path: Path) -> None:
 def encrypted_by_openssl(options: str) -> str:
     providers = ("-provider", "legacy", "-provider", "default")
     return run(
-        "openssl", *options.split(), *providers, "-passout", f"pass:{PASSWORD}", octets=KEY_PEM.encode()
+        "openssl", *options.split(), *providers, "-passout", f"pass:{PASSWORD}", stdin=KEY_PEM.encode()
     )
 
 

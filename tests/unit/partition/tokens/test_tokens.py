@@ -67,7 +67,7 @@ class Clock:
         return self.seconds
 
 
-class Place:
+class Harness:
     """A key set in a file, and a verifier of its issuer."""
 
     def __init__(self, directory: Path) -> None:
@@ -80,15 +80,15 @@ class Place:
     def publish(self, *keys: RSAKey | ECKey, **more: Any) -> None:
         self.file.write_text(json.dumps({"keys": [{**key.as_dict(private=False), **more} for key in keys]}))
 
-    def refusal(self, token: str) -> str:
+    def rejection(self, token: str) -> str:
         with pytest.raises(Unauthenticated) as refused:
             self.verifier.verify(token)
         return refused.value.message
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Place:
-    return Place(tmp_path)
+def harness(tmp_path: Path) -> Harness:
+    return Harness(tmp_path)
 
 
 def signed(
@@ -119,14 +119,14 @@ def signed_by_hand(header: dict[str, Any]) -> str:
 
 
 @pytest.mark.parametrize(("key", "algorithm"), [(RSA, "RS256"), (EC, "ES256")], ids=["RS256", "ES256"])
-def test_valid_token_yields_its_principal_and_groups(place: Place, key: Any, algorithm: str) -> None:
-    bearer = place.verifier.verify(signed(key, algorithm))
+def test_valid_token_yields_its_principal_and_groups(harness: Harness, key: Any, algorithm: str) -> None:
+    bearer = harness.verifier.verify(signed(key, algorithm))
     assert bearer.principals == (OID, GROUP)
     assert bearer.expires_at == NOW + 3600 + limits.TOKEN_SKEW_SECONDS
 
 
-def test_less_common_valid_tokens_are_accepted(place: Place) -> None:
-    verify = place.verifier.verify
+def test_less_common_valid_tokens_are_accepted(harness: Harness) -> None:
+    verify = harness.verifier.verify
     assert verify(signed(oid=None, appid=APPID)).principals == (APPID, GROUP)
     assert verify(signed(appid=APPID)).principals == (OID, GROUP), "the object id is whom roles are given to"
     assert verify(signed(groups=None)).principals == (OID,)
@@ -166,41 +166,41 @@ def test_less_common_valid_tokens_are_accepted(place: Place) -> None:
     ],
     ids=lambda value: repr(value)[:50] if isinstance(value, dict) else "",
 )
-def test_a_token_with_bad_claims_is_refused(place: Place, claims: dict[str, Any], why: str) -> None:
-    assert why in place.refusal(signed(**claims))
+def test_a_token_with_bad_claims_is_refused(harness: Harness, claims: dict[str, Any], why: str) -> None:
+    assert why in harness.rejection(signed(**claims))
 
 
-def test_only_rs256_and_es256_are_accepted(place: Place) -> None:
+def test_only_rs256_and_es256_are_accepted(harness: Harness) -> None:
     """The classic attacks: alg none, and HS256 with the public key as its secret (RFC 8725, section 2.1)."""
     for name in ("none", "None", "NONE", ""):
-        place.refusal(raw({"alg": name, "kid": "rsa"}, CLAIMS))
+        harness.rejection(raw({"alg": name, "kid": "rsa"}, CLAIMS))
     for secret in (
         RSA.as_pem(private=False),
         json.dumps(RSA.as_dict(private=False)).encode(),
         RSA.as_der(False),
     ):
         for key_id in ("rsa", "ec"):
-            place.refusal(signed_with_secret(secret, key_id))
+            harness.rejection(signed_with_secret(secret, key_id))
     for algorithm in ("RS384", "PS256"):
-        place.refusal(signed(RSA, algorithm))
-    place.refusal(signed(RSA, "RS256", {"kid": "ec"}))
-    place.refusal(signed(EC, "ES256", {"kid": "rsa"}))
+        harness.rejection(signed(RSA, algorithm))
+    harness.rejection(signed(RSA, "RS256", {"kid": "ec"}))
+    harness.rejection(signed(EC, "ES256", {"kid": "rsa"}))
 
 
-def test_only_the_issuers_keys_are_trusted(place: Place) -> None:
+def test_only_the_issuers_keys_are_trusted(harness: Harness) -> None:
     """A key embedded in the token, or another key with the issuer's key ID, is not trusted."""
     other = RSAKey.generate_key(2048, {"kid": "rsa"})
-    place.refusal(signed(other))
-    place.refusal(signed(other, header={"jwk": other.as_dict(private=False)}))
-    place.refusal(signed(other, header={"jku": "https://127.0.0.1/keys", "x5u": "https://127.0.0.1/"}))
+    harness.rejection(signed(other))
+    harness.rejection(signed(other, header={"jwk": other.as_dict(private=False)}))
+    harness.rejection(signed(other, header={"jku": "https://127.0.0.1/keys", "x5u": "https://127.0.0.1/"}))
     for key_id in (None, 1, ["rsa"], "", "unknown", "../rsa"):
         token = signed()
         _, claims, signature = token.split(".")
         header = base64.urlsafe_b64encode(json.dumps({"alg": "RS256", "kid": key_id}).encode()).rstrip(b"=")
-        place.refusal(f"{header.decode()}.{claims}.{signature}")
+        harness.rejection(f"{header.decode()}.{claims}.{signature}")
 
 
-def test_a_changed_token_is_refused(place: Place) -> None:
+def test_a_changed_token_is_refused(harness: Harness) -> None:
     token = signed()
     header, claims, signature = token.split(".")
     forged = base64.urlsafe_b64encode(json.dumps({**CLAIMS, "oid": APPID}).encode()).rstrip(b"=").decode()
@@ -224,23 +224,23 @@ def test_a_changed_token_is_refused(place: Place) -> None:
         raw({"alg": "RS256", "kid": "rsa"}, [1], b"s"),  # type: ignore[arg-type]
         base64.urlsafe_b64encode(b'{"a":' * 2000).decode() + ".e30.e30",
     ):
-        place.refusal(bad)
+        harness.rejection(bad)
 
 
-def test_a_signed_token_that_demands_an_unknown_extension_is_refused(place: Place) -> None:
+def test_a_signed_token_that_demands_an_unknown_extension_is_refused(harness: Harness) -> None:
     """RFC 7515, 4.1.11: no extension is supported, not even one that the library could process."""
     for demanded in (["exp"], ["alg"], ["b64"], [], "exp", None):
         token = signed_by_hand({"alg": "RS256", "kid": "rsa", "exp": 1, "b64": True, "crit": demanded})
-        place.refusal(token)
-    assert place.verifier.verify(signed_by_hand({"alg": "RS256", "kid": "rsa", "exp": 1})).principals
+        harness.rejection(token)
+    assert harness.verifier.verify(signed_by_hand({"alg": "RS256", "kid": "rsa", "exp": 1})).principals
 
 
-def test_oversized_token_is_rejected_despite_a_valid_signature(place: Place) -> None:
+def test_oversized_token_is_rejected_despite_a_valid_signature(harness: Harness) -> None:
     """G8: the size is checked before any parsing."""
     small = len(signed(filler=""))
     fits = (limits.TOKEN_BYTES_MAX - small) * 3 // 4 - 8
-    assert place.verifier.verify(signed(filler="x" * fits)).principals
-    assert "too large" in place.refusal(signed(filler="x" * (fits + 16)))
+    assert harness.verifier.verify(signed(filler="x" * fits)).principals
+    assert "too large" in harness.rejection(signed(filler="x" * (fits + 16)))
 
 
 # -- audiences and group overage ------------------------------------------------------------
@@ -255,7 +255,7 @@ OTHERS = ["api://own", "api://own/", "https://vault.azure.net//", "https://manag
 
 
 def verifier_for(audience: str, directory: Path) -> TokenVerifier:
-    settings = TokenSettings("127.0.0.1:1", ISSUER, audience, str(Place(directory).file), "")
+    settings = TokenSettings("127.0.0.1:1", ISSUER, audience, str(Harness(directory).file), "")
     return TokenVerifier(settings, IssuerKeys(settings.keys, ""), lambda: NOW)
 
 
@@ -314,7 +314,7 @@ def test_the_challenge_names_the_resource_of_each_service(configured: str, hsm: 
     ],
 )
 def test_group_overage_is_recognized(tmp_path: Path, claims: dict[str, Any], *, expected: bool) -> None:
-    assert Place(tmp_path).verifier.verify(signed(groups=None, **claims)).groups_omitted is expected
+    assert Harness(tmp_path).verifier.verify(signed(groups=None, **claims)).groups_omitted is expected
 
 
 def test_a_denial_by_access_policy_names_group_overage() -> None:
@@ -332,26 +332,26 @@ def test_group_overage_is_not_blamed_for_other_errors() -> None:
 # -- the issuer's keys ----------------------------------------------------------------------
 
 
-def test_a_rotated_key_is_found_and_the_old_one_forgotten(place: Place) -> None:
+def test_a_rotated_key_is_found_and_the_old_one_forgotten(harness: Harness) -> None:
     """An unknown key ID triggers a refetch, and keys that the issuer no longer publishes are rejected."""
     old, new = signed(), RSAKey.generate_key(2048, {"kid": "new"})
-    place.verifier.verify(old)
-    place.publish(new)
-    place.clock.seconds += limits.TOKEN_KEYS_PAUSE_SECONDS
-    assert place.verifier.verify(signed(new)).principals
-    place.refusal(old)
+    harness.verifier.verify(old)
+    harness.publish(new)
+    harness.clock.seconds += limits.TOKEN_KEYS_PAUSE_SECONDS
+    assert harness.verifier.verify(signed(new)).principals
+    harness.rejection(old)
 
 
-def test_old_key_expires_even_if_the_new_one_is_never_used(place: Place) -> None:
+def test_old_key_expires_even_if_the_new_one_is_never_used(harness: Harness) -> None:
     token = signed()
-    place.verifier.verify(token)
-    place.publish(EC)
-    place.clock.seconds += limits.TOKEN_KEYS_RENEWAL_SECONDS + 1
-    place.refusal(token)
+    harness.verifier.verify(token)
+    harness.publish(EC)
+    harness.clock.seconds += limits.TOKEN_KEYS_RENEWAL_SECONDS + 1
+    harness.rejection(token)
 
 
 def test_key_fetches_for_unknown_key_ids_are_rate_limited(
-    place: Place, monkeypatch: pytest.MonkeyPatch
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """G8: whatever callers send, the keys are fetched at most every few seconds."""
     reads = []
@@ -364,27 +364,27 @@ def test_key_fetches_for_unknown_key_ids_are_rate_limited(
     monkeypatch.setattr(IssuerKeys, "_read", counted)
     stranger = RSAKey.generate_key(2048, {"kid": "stranger"})
     for _ in range(50):
-        place.refusal(signed(stranger))
-        place.verifier.verify(signed())
+        harness.rejection(signed(stranger))
+        harness.verifier.verify(signed())
     assert len(reads) == 1
-    place.clock.seconds += limits.TOKEN_KEYS_PAUSE_SECONDS
+    harness.clock.seconds += limits.TOKEN_KEYS_PAUSE_SECONDS
     for _ in range(50):
-        place.refusal(signed(stranger))
+        harness.rejection(signed(stranger))
     assert len(reads) == 2
 
 
-def test_keys_are_trusted_for_an_hour_without_their_issuer(place: Place) -> None:
-    place.verifier.verify(signed())
-    place.file.unlink()
+def test_keys_are_trusted_for_an_hour_without_their_issuer(harness: Harness) -> None:
+    harness.verifier.verify(signed())
+    harness.file.unlink()
     for _ in range(11):
-        place.clock.seconds += limits.TOKEN_KEYS_RENEWAL_SECONDS
-        assert place.verifier.verify(signed()).principals
-    place.clock.seconds += limits.TOKEN_KEYS_RENEWAL_SECONDS + 1
+        harness.clock.seconds += limits.TOKEN_KEYS_RENEWAL_SECONDS
+        assert harness.verifier.verify(signed()).principals
+    harness.clock.seconds += limits.TOKEN_KEYS_RENEWAL_SECONDS + 1
     with pytest.raises(PartitionStarting):
-        place.verifier.verify(signed())
-    place.publish(RSA)
-    place.clock.seconds += limits.TOKEN_KEYS_PAUSE_SECONDS
-    assert place.verifier.verify(signed()).principals
+        harness.verifier.verify(signed())
+    harness.publish(RSA)
+    harness.clock.seconds += limits.TOKEN_KEYS_PAUSE_SECONDS
+    assert harness.verifier.verify(signed()).principals
 
 
 SHORT = rsa.generate_private_key(65537, 1024).public_key().public_numbers().n
@@ -407,11 +407,11 @@ BAD_KEY_SETS = {
 
 
 @pytest.mark.parametrize("content", BAD_KEY_SETS.values(), ids=BAD_KEY_SETS)
-def test_a_bad_key_set_gives_no_key(place: Place, content: str) -> None:
+def test_a_bad_key_set_gives_no_key(harness: Harness, content: str) -> None:
     """Nor is the caller told that the token is invalid, since that is unknown."""
-    place.file.write_text(content)
+    harness.file.write_text(content)
     with pytest.raises((PartitionStarting, Unauthenticated)):
-        place.verifier.verify(signed())
+        harness.verifier.verify(signed())
 
 
 def test_keys_over_http_or_from_elsewhere_cannot_be_configured() -> None:
@@ -427,11 +427,11 @@ def test_keys_over_http_or_from_elsewhere_cannot_be_configured() -> None:
 
 def test_a_redirect_is_not_followed() -> None:
     """The issuer's endpoint cannot redirect a partition elsewhere."""
-    asked: list[str] = []
+    requested: list[str] = []
 
     class Redirecting(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
-            asked.append(self.path)
+            requested.append(self.path)
             self.send_response(302)
             self.send_header("Location", f"http://127.0.0.1:{self.server.server_address[1]}/elsewhere")
             self.end_headers()
@@ -451,7 +451,7 @@ def test_a_redirect_is_not_followed() -> None:
         server.shutdown()
         thread.join()
         server.server_close()
-    assert asked == ["/keys"]
+    assert requested == ["/keys"]
 
 
 # -- the development issuer ------------------------------------------------------------------
@@ -463,32 +463,32 @@ def test_the_development_issuers_tokens_are_accepted(tmp_path: Path) -> None:
     (tmp_path / "keys.json").write_text(json.dumps(issuer.key_set()))
     settings = TokenSettings("127.0.0.1:2", ISSUER, AUDIENCE, str(tmp_path / "keys.json"), "")
     verifier = TokenVerifier(settings, IssuerKeys(settings.keys, ""))
-    made = issuer.token("alice", ["team"])
-    bearer = verifier.verify(made["access_token"])
-    assert bearer.principals == (made["oid"], *made["groups"])
+    issued = issuer.token("alice", ["team"])
+    bearer = verifier.verify(issued["access_token"])
+    assert bearer.principals == (issued["oid"], *issued["groups"])
     assert bearer.principals == (object_id(pool_id, "alice"), object_id(pool_id, "group/team"))
     assert "d" not in issuer.key_set()["keys"][0], "the key set is public"
 
 
-def test_a_token_is_verified_again_when_the_keys_may_have_changed(place: Place) -> None:
+def test_a_token_is_verified_again_when_the_keys_may_have_changed(harness: Harness) -> None:
     """G3: a verified token is cached until the keys are refetched or are due to be."""
     token = signed()
-    place.verifier.verify(token)
-    assert place.verifier.known(token_digest(token)) is None, "the keys were fetched meanwhile"
-    bearer = place.verifier.verify(token)
-    assert place.verifier.known(token_digest(token)) == bearer
-    assert place.verifier.known(token_digest(signed(oid=GROUP))) is None
-    place.clock.seconds += limits.TOKEN_KEYS_RENEWAL_SECONDS + 1
-    assert place.verifier.known(token_digest(token)) is None
-    place.publish(EC)
-    place.verifier.verify(signed(EC, "ES256"))
-    assert place.verifier.known(token_digest(token)) is None
-    place.refusal(token)
+    harness.verifier.verify(token)
+    assert harness.verifier.known(token_digest(token)) is None, "the keys were fetched meanwhile"
+    bearer = harness.verifier.verify(token)
+    assert harness.verifier.known(token_digest(token)) == bearer
+    assert harness.verifier.known(token_digest(signed(oid=GROUP))) is None
+    harness.clock.seconds += limits.TOKEN_KEYS_RENEWAL_SECONDS + 1
+    assert harness.verifier.known(token_digest(token)) is None
+    harness.publish(EC)
+    harness.verifier.verify(signed(EC, "ES256"))
+    assert harness.verifier.known(token_digest(token)) is None
+    harness.rejection(token)
 
 
-def test_a_connection_does_not_extend_or_share_a_token(place: Place) -> None:
+def test_a_connection_does_not_extend_or_share_a_token(harness: Harness) -> None:
     """G3: a connection caches only the digest of its last token, and a proxy may use it for many callers."""
-    authenticator, last_token = BearerAuthenticator(place.verifier), dict[str, bytes]()
+    authenticator, last_token = BearerAuthenticator(harness.verifier), dict[str, bytes]()
 
     def principal(token: str) -> str:
         return authenticator.identify(f"Bearer {token}", last_token=last_token).principals[0]
@@ -501,17 +501,17 @@ def test_a_connection_does_not_extend_or_share_a_token(place: Place) -> None:
         with pytest.raises(Unauthenticated):
             principal(invalid)
     assert principal(first) == OID
-    place.publish(EC)
-    place.clock.seconds += limits.TOKEN_KEYS_RENEWAL_SECONDS + 1
+    harness.publish(EC)
+    harness.clock.seconds += limits.TOKEN_KEYS_RENEWAL_SECONDS + 1
     with pytest.raises(Unauthenticated):
         principal(first)
 
 
-def test_cached_token_expires(place: Place) -> None:
+def test_cached_token_expires(harness: Harness) -> None:
     """A cached token is not verified again, so the cache itself must check the expiry."""
     moment = [NOW]
-    settings = TokenSettings("127.0.0.1:1", ISSUER, AUDIENCE, str(place.file), "")
-    verifier = TokenVerifier(settings, IssuerKeys(str(place.file), "", place.clock), lambda: moment[0])
+    settings = TokenSettings("127.0.0.1:1", ISSUER, AUDIENCE, str(harness.file), "")
+    verifier = TokenVerifier(settings, IssuerKeys(str(harness.file), "", harness.clock), lambda: moment[0])
     token = signed()
     verifier.verify(token)
     bearer = verifier.verify(token)
@@ -525,9 +525,9 @@ def test_the_development_client_gets_a_token_for_its_secret() -> None:
     """As with an Entra ID application; a wrong client, or a wrong or missing secret, gets no token."""
     settings = TokenIssuerSettings("0" * 32, "127.0.0.1:1", "https://127.0.0.1:1", AUDIENCE, IDENTITY)
     issuer, client = Issuer(settings, "the secret"), object_id("0" * 32, "development")
-    answer = issuer.token_of_client(client, "the secret")
-    claims = jwt.decode(answer["access_token"], issuer._key, algorithms=["ES256"]).claims
-    assert (claims["oid"], claims["aud"], answer["token_type"]) == (client, AUDIENCE, "Bearer")
+    response = issuer.token_of_client(client, "the secret")
+    claims = jwt.decode(response["access_token"], issuer._key, algorithms=["ES256"]).claims
+    assert (claims["oid"], claims["aud"], response["token_type"]) == (client, AUDIENCE, "Bearer")
     for one, secret in ((client, "another"), (client, ""), (object_id("0" * 32, "x"), "the secret")):
         with pytest.raises(ValueError, match="secret"):
             issuer.token_of_client(one, secret)
@@ -539,20 +539,20 @@ def test_client_assertion_is_exchanged_for_a_token_with_the_same_expiry() -> Non
     """The flow of az login: only the issuer's own token, for the same client, with no later expiry."""
     issuer = Issuer(TokenIssuerSettings("0" * 32, "127.0.0.1:1", ISSUER, AUDIENCE, IDENTITY))
     shown = issuer.token("alice", ["team"])
-    answer = issuer.token_for(shown["access_token"], shown["oid"])
-    again = issuer.token_for(answer["access_token"], shown["oid"])
+    response = issuer.token_for(shown["access_token"], shown["oid"])
+    again = issuer.token_for(response["access_token"], shown["oid"])
 
     def claims(token: str) -> dict[str, Any]:
         body = token.split(".")[1]
         found: dict[str, Any] = json.loads(base64.urlsafe_b64decode(body + "=="))
         return found
 
-    for made in (answer, again):
-        found = claims(made["access_token"])
+    for issued in (response, again):
+        found = claims(issued["access_token"])
         assert {name: found[name] for name in ("oid", "groups", "exp")} == {
             name: shown[name] for name in ("oid", "groups", "exp")
         }
-        assert 0 < made["expires_in"] <= limits.DEVELOPMENT_TOKEN_SECONDS
+        assert 0 < issued["expires_in"] <= limits.DEVELOPMENT_TOKEN_SECONDS
     other = Issuer(TokenIssuerSettings("0" * 32, "127.0.0.1:1", ISSUER, AUDIENCE, IDENTITY))
     bad = [
         (shown["access_token"], issuer.token("bob", [])["oid"]),
@@ -570,12 +570,12 @@ def test_a_token_that_expires_during_a_call_ends_it(monkeypatch: pytest.MonkeyPa
     """A stream may outlive its caller's token, so the caller is checked again for each message."""
     caller = Caller(f"token/{OID}", Kind.CLIENT, principals=(OID,), expires_at=NOW)
     rule = OPERATIONS["/mhsm.crypto.v1.CryptoService/StreamOperations"]
-    under_way = call.Call(caller, rule, Operation("", caller.uri), Deadline.after(1))
+    in_progress = call.Call(caller, rule, Operation("", caller.uri), Deadline.after(1))
     monkeypatch.setattr(call.time, "time", lambda: NOW - 1)
-    assert under_way.caller is caller
+    assert in_progress.caller is caller
     monkeypatch.setattr(call.time, "time", lambda: NOW)
     with pytest.raises(Unauthenticated):
-        _ = under_way.caller
+        _ = in_progress.caller
 
 
 def test_the_issuers_key_outlives_its_process(tmp_path: Path) -> None:

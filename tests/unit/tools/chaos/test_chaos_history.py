@@ -26,7 +26,7 @@ def test_outcomes() -> None:
     create = history.invoke(1, "a", ("create", True))
     sign = history.invoke(2, "a", ("sign",))
     refused = history.invoke(3, "a", ("sign",))
-    under_way = history.invoke(4, "a", ("get",))
+    in_progress = history.invoke(4, "a", ("get",))
     history.discard(refused)
     history.unknown(sign)
     history.complete(create, ("ok", "v1"))
@@ -40,7 +40,7 @@ def test_outcomes() -> None:
     assert first.returned_at is not None
     assert first.invoked_at <= second.invoked_at <= third.invoked_at <= first.returned_at
     assert (second.returned_at, second.result, third.returned_at) == (None, None, None)
-    history.complete(under_way, ("ok", "v1", True))
+    history.complete(in_progress, ("ok", "v1", True))
     assert history.operations()[2].result == ("ok", "v1", True)
 
 

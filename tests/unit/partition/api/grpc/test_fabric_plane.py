@@ -36,10 +36,10 @@ class Obedient(enclave_pb2_grpc.EnclaveServiceServicer, health_pb2_grpc.HealthSe
     """Responds to every call that the interceptor allows."""
 
     def __init__(self) -> None:
-        self.answer: Callable[[], enclave_pb2.GetStatusResponse] = enclave_pb2.GetStatusResponse
+        self.respond: Callable[[], enclave_pb2.GetStatusResponse] = enclave_pb2.GetStatusResponse
 
     def GetStatus(self, request: Any, context: Any) -> enclave_pb2.GetStatusResponse:  # noqa: ARG002, N802
-        return self.answer()
+        return self.respond()
 
     def Drain(self, request: Any, context: Any) -> enclave_pb2.DrainResponse:  # noqa: ARG002, N802
         return enclave_pb2.DrainResponse()
@@ -52,14 +52,14 @@ class Plane:
         self.now = 100.0
         self.log = AuditLog(directory, "spiffe://pool/partition/0", 0)
         self._directory = directory
-        self.reader, self.answers = RequestReader(1, 1), UnreadResponses()
+        self.reader, self.responses = RequestReader(1, 1), UnreadResponses()
         self.frequency = CallRateLimiter(0, self.log, lambda: self.now)
         interceptor = PipelineInterceptor(
             pipeline_without_roles(self.log),
             lambda _: CONTROLLER,
             CallObserver(CallMetrics(CollectorRegistry()), None),
             self.reader,
-            self.answers,
+            self.responses,
             rate_limit=self.frequency.take,
             bare_errors=True,
         )
@@ -100,12 +100,12 @@ def _code(call: Any) -> str:
 
 @pytest.fixture
 def plane(tmp_path: Path) -> Iterator[Plane]:
-    made = Plane(tmp_path)
-    yield made
-    made.channel.close()
-    made.server.stop(None).wait()
-    made.reader.close()
-    made.log.close()
+    plane = Plane(tmp_path)
+    yield plane
+    plane.channel.close()
+    plane.server.stop(None).wait()
+    plane.reader.close()
+    plane.log.close()
 
 
 def test_rate_limited_calls_are_audited_once_a_second_with_a_count(plane: Plane) -> None:
@@ -113,7 +113,7 @@ def test_rate_limited_calls_are_audited_once_a_second_with_a_count(plane: Plane)
     burst = limits.ENCLAVE_CALLS_BURST
     assert plane.drains(burst + FLOOD) == {"OK": burst, "RESOURCE_EXHAUSTED": FLOOD}
     refused = [entry for entry in plane.records() if entry["operationName"] == "FrequentCalls"]
-    assert len(plane.records()) == burst + len(refused), "what was obeyed is on record, each call"
+    assert len(plane.records()) == burst + len(refused), "every accepted call is audited"
     assert [entry["properties"]["items"] for entry in refused] == [1]
     plane.now += 1.0
     assert plane.status() == "OK", "whatever call comes next brings the rest"
@@ -166,12 +166,12 @@ def test_response_outside_the_contract_is_not_sent(
 ) -> None:
     """G3, G5: a bug in a service cannot give the controller more than the contract allows."""
     assert plane.status() == "OK"
-    plane.service.answer = lambda: reply
+    plane.service.respond = lambda: reply
     assert plane.status() == "INTERNAL"
 
 
 @pytest.mark.parametrize(
-    "refusal",
+    "error_type",
     [
         errors.CommandStale,
         errors.FloorOfTwo,
@@ -182,16 +182,16 @@ def test_response_outside_the_contract_is_not_sent(
         errors.PermissionDenied,
     ],
 )
-def test_errors_carry_only_a_status_code(plane: Plane, refusal: type[errors.MHSMError]) -> None:
+def test_errors_carry_only_a_status_code(plane: Plane, error_type: type[errors.MHSMError]) -> None:
     """G5: no message, reason or details, even for codes for which gRPC has a default message."""
 
     def refuse() -> enclave_pb2.GetStatusResponse:
-        error = refusal("a text that names a key")
+        error = error_type("a text that names a key")
         raise error
 
-    plane.service.answer = refuse
+    plane.service.respond = refuse
     with pytest.raises(grpc.RpcError) as caught:
         plane.stub.GetStatus(enclave_pb2.GetStatusRequest(), timeout=20)
-    assert caught.value.code().name == refusal.code
+    assert caught.value.code().name == error_type.code
     assert not caught.value.details()
     assert not caught.value.trailing_metadata()

@@ -63,13 +63,13 @@ ROUTES = (
 
 @pytest.fixture
 def log(tmp_path: Path) -> Iterator[AuditLog]:
-    made = AuditLog(tmp_path / "audit", "spiffe://pool/partition/0", 0, "stop", 64 * 1024 * 1024)
-    yield made
-    made.close()
+    log = AuditLog(tmp_path / "audit", "spiffe://pool/partition/0", 0, "stop", 64 * 1024 * 1024)
+    yield log
+    log.close()
 
 
 @dataclass(frozen=True)
-class Answered:
+class ParsedResponse:
     """A response with lowercase header names."""
 
     status: int
@@ -88,15 +88,15 @@ class Client:
     dispatcher: RestDispatcher
     token: str
 
-    def ask(self, method: str, path: str, body: bytes = b"", **headers: str) -> Answered:
-        answer = self.dispatcher.handle(HttpRequest(method, path, headers, body, "127.0.0.1"))
-        return Answered(
-            answer.status,
-            {name.lower(): value for name, value in answer.headers.items()},
-            answer.body.decode(),
+    def ask(self, method: str, path: str, body: bytes = b"", **headers: str) -> ParsedResponse:
+        response = self.dispatcher.handle(HttpRequest(method, path, headers, body, "127.0.0.1"))
+        return ParsedResponse(
+            response.status,
+            {name.lower(): value for name, value in response.headers.items()},
+            response.body.decode(),
         )
 
-    def call(self, method: str, path: str, body: bytes = b"", host: str = "localhost:8443") -> Answered:
+    def call(self, method: str, path: str, body: bytes = b"", host: str = "localhost:8443") -> ParsedResponse:
         return self.ask(method, path, body, authorization=f"Bearer {self.token}", host=host)
 
 
@@ -120,8 +120,8 @@ def client(tmp_path: Path, log: AuditLog) -> Client:
 
 
 def token(settings: TokenIssuerSettings, key: ECKey) -> str:
-    made: str = Issuer(settings, key=key).token("alice", [])["access_token"]
-    return made
+    token: str = Issuer(settings, key=key).token("alice", [])["access_token"]
+    return token
 
 
 def expired(monkeypatch: pytest.MonkeyPatch) -> str:
@@ -160,8 +160,8 @@ def test_a_route_sees_version_query_body_and_host_as_its_client_does(client: Cli
 def test_next_link_keeps_the_query_parameters(client: Client) -> None:
     """Otherwise later pages would add unwanted items or omit wanted ones, such as pending certificates."""
     first = client.call("GET", "/page?api-version=7.5&$filter=a%20eq%20%27b%26c%27&maxresults=2").json
-    place = first["nextLink"].removeprefix("https://localhost:8443")
-    second = client.call("GET", place).json
+    path = first["nextLink"].removeprefix("https://localhost:8443")
+    second = client.call("GET", path).json
     assert first["value"] == second["value"] == [{"wanted": "a eq 'b&c'"}]
     assert "&maxresults=2" in second["nextLink"]
 
@@ -169,10 +169,13 @@ def test_next_link_keeps_the_query_parameters(client: Client) -> None:
 def test_success_and_error_are_audited_with_the_request_id(client: Client, tmp_path: Path) -> None:
     """G7: x-ms-request-id is the record's correlation id."""
     for path, status in (("/echo", 200), ("/typed", 400)):
-        answer = client.call("GET", f"{path}?api-version=7.5")
-        assert answer.status == status
+        response = client.call("GET", f"{path}?api-version=7.5")
+        assert response.status == status
         last = recorded(tmp_path)[-1]
-        assert (last["correlationId"], last["httpStatusCode"]) == (answer.headers["x-ms-request-id"], status)
+        assert (last["correlationId"], last["httpStatusCode"]) == (
+            response.headers["x-ms-request-id"],
+            status,
+        )
         assert last["identity"].startswith("token/")
 
 
@@ -183,10 +186,10 @@ def test_inline_response_is_audited_before_it_is_sent(client: Client, tmp_path: 
     for _ in range(2):  # caches the issuer's keys and the token
         assert client.call("GET", "/brief?api-version=7.5").status == 200
     before = len(recorded(tmp_path))
-    answers = [client.dispatcher.handle(request, inline=True) for _ in range(3)]
+    responses = [client.dispatcher.handle(request, inline=True) for _ in range(3)]
     assert len(recorded(tmp_path)) == before
     assert client.dispatcher.flush_audit() is None
-    ids = [answer.headers["x-ms-request-id"] for answer in answers]
+    ids = [response.headers["x-ms-request-id"] for response in responses]
     assert [entry["correlationId"] for entry in recorded(tmp_path)[before:]] == ids
 
     client.dispatcher.handle(request, inline=True)
@@ -200,18 +203,21 @@ def test_inline_response_is_audited_before_it_is_sent(client: Client, tmp_path: 
 
 def test_an_unhandled_exception_shows_a_correlation_id_only(client: Client, tmp_path: Path) -> None:
     """G8: the exception's message appears neither in the response nor in the audit log."""
-    answer = client.call("GET", "/untyped?api-version=7.5")
-    assert (answer.status, answer.json["error"]["code"]) == (500, "InternalError")
-    assert SECRET not in answer.text
-    assert answer.headers["x-ms-request-id"] in answer.text
+    response = client.call("GET", "/untyped?api-version=7.5")
+    assert (response.status, response.json["error"]["code"]) == (500, "InternalError")
+    assert SECRET not in response.text
+    assert response.headers["x-ms-request-id"] in response.text
     assert SECRET not in json.dumps(recorded(tmp_path))
 
 
 def test_request_without_a_token_is_challenged_before_routing(client: Client, tmp_path: Path) -> None:
     """The challenge comes first, even for unknown paths, and is not audited."""
     for method, path in (("GET", "/untyped"), ("POST", "/nothing"), ("GET", "/echo?api-version=")):
-        answer = client.ask(method, path, host="127.0.0.1:8443")
-        assert (answer.status, answer.headers["www-authenticate"]) == (401, CHALLENGE.format("0.0.1:8443"))
+        response = client.ask(method, path, host="127.0.0.1:8443")
+        assert (response.status, response.headers["www-authenticate"]) == (
+            401,
+            CHALLENGE.format("0.0.1:8443"),
+        )
     assert [entry["operationName"] for entry in recorded(tmp_path)] == ["AuditLogCreate"]
     assert client.call("GET", "/nothing").status == 404
     assert client.call("DELETE", "/echo").status == 405
@@ -253,11 +259,11 @@ def test_bad_token_gets_azures_401_and_reaches_no_route(
     client: Client, monkeypatch: pytest.MonkeyPatch, make: Callable[[pytest.MonkeyPatch], str], why: str
 ) -> None:
     """G8: the response has a challenge, so the client gets a new token. The route would return 500."""
-    answer = replace(client, token=make(monkeypatch)).call("GET", "/untyped?api-version=7.5")
-    assert (answer.status, answer.json["error"]["code"]) == (401, "Unauthorized")
-    assert set(answer.json["error"]) == {"code", "message"}
-    assert why in answer.json["error"]["message"]
-    assert answer.headers["www-authenticate"].startswith("Bearer authorization=")
+    response = replace(client, token=make(monkeypatch)).call("GET", "/untyped?api-version=7.5")
+    assert (response.status, response.json["error"]["code"]) == (401, "Unauthorized")
+    assert set(response.json["error"]) == {"code", "message"}
+    assert why in response.json["error"]["message"]
+    assert response.headers["www-authenticate"].startswith("Bearer authorization=")
 
 
 @pytest.mark.parametrize("kind", BY_REASON.values(), ids=lambda kind: str(kind.reason))

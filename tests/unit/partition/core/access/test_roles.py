@@ -89,8 +89,8 @@ def custom(number: int = 1, name: str = "signers", *actions: str) -> RoleDefinit
 def allowed(state: MutableState, access: Access) -> bool:
     try:
         roles.check(state, access)
-    except errors.PermissionDenied as refusal:
-        assert refusal.metadata == {"action": access.action.full_name, "scope": access.scope}
+    except errors.PermissionDenied as error:
+        assert error.metadata == {"action": access.action.full_name, "scope": access.scope}
         return False
     return True
 

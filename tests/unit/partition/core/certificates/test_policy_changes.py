@@ -32,7 +32,7 @@ from tests.unit.partition.pki.made import NOW_MS
 WHO = "client/tenant"
 KEY_ID = ObjectId("kv1", ObjectKind.CERTIFICATE, "web")
 POLICY = certificate_policy.of_document({"key_props": {"kty": "EC"}, "x509_props": {"subject": "CN=web"}})
-UNSAID: Any = Request(lambda: None, b"", lambda _: None, lambda _: b"", lambda _: None)
+EMPTY_REQUEST: Any = Request(lambda: None, b"", lambda _: None, lambda _: b"", lambda _: None)
 
 
 @pytest.fixture
@@ -67,7 +67,7 @@ def test_concurrent_policy_updates_are_all_kept(served: Served, monkeypatch: pyt
         call = call_of(WHO, "/mhsm.certificates.v1.CertificateService/UpdateCertificatePolicy")
         call.vault = "kv1"
         given = {"x509_props": x509_props}
-        Certificates(partition).update_policy(call, KeyReference(KEY_ID), given, UNSAID)
+        Certificates(partition).update_policy(call, KeyReference(KEY_ID), given, EMPTY_REQUEST)
 
     commit = served.submit
 

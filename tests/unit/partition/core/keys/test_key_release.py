@@ -218,10 +218,10 @@ def test_attestation_tokens_and_access_tokens_are_not_interchangeable(tmp_path: 
     authority, keys = "https://127.0.0.1:1" + ISSUER_PATH, tmp_path / "keys.json"
     keys.write_text(json.dumps(issuer.attestation.key_set()))
     verifier = AttestationVerifier([AttestationAuthority(authority, str(keys), "")])
-    said = {"claims": {"tee": "good", "iss": "https://elsewhere", "exp": 1}, "keys": [JWK]}
-    made = issuer.attestation.token(said)
-    target = verifier.verify(made["attestation_token"])
-    assert (target.authority, target.claims["exp"]) == (authority, made["exp"])
+    body = {"claims": {"tee": "good", "iss": "https://elsewhere", "exp": 1}, "keys": [JWK]}
+    issued = issuer.attestation.token(body)
+    target = verifier.verify(issued["attestation_token"])
+    assert (target.authority, target.claims["exp"]) == (authority, issued["exp"])
     with pytest.raises(errors.KeyReleaseRefused):
         verifier.verify(issuer.token("alice", [])["access_token"])
     for bad in ({}, {"claims": []}, {"claims": {}, "keys": {}}, {"claims": {}, "keys": [JWK] * 9}):
@@ -265,9 +265,9 @@ def test_release_response_is_a_jws_under_the_owners_root(tmp_path: Path) -> None
     assert root == pool.anchors.owner_root
     leaf.verify_directly_issued_by(root)
     assert decode(named["x5t#S256"]) == leaf.fingerprint(hashes.SHA256())
-    octets, public = decode(signature), leaf.public_key()
+    data, public = decode(signature), leaf.public_key()
     assert isinstance(public, ec.EllipticCurvePublicKey)
-    r, s = int.from_bytes(octets[:32], "big"), int.from_bytes(octets[32:], "big")
+    r, s = int.from_bytes(data[:32], "big"), int.from_bytes(data[32:], "big")
     digest = hashlib.sha256(f"{header}.{payload}".encode()).digest()
     public.verify(utils.encode_dss_signature(r, s), digest, ec.ECDSA(utils.Prehashed(hashes.SHA256())))
     assert decode(payload) == b'{"a":1}'

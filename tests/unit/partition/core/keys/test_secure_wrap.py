@@ -46,8 +46,8 @@ OTHERS = tuple(operation for operation in KeyOperation if operation not in BOTH)
 
 def secure(*, policy_: KeyReleasePolicy | None = None, **fields: object) -> object:
     """Return a command that creates a secure wrap key."""
-    said = {"key_operations": BOTH, "release_policy": policy_ or policy(), **fields}
-    return create("a", 1, **said)
+    arguments = {"key_operations": BOTH, "release_policy": policy_ or policy(), **fields}
+    return create("a", 1, **arguments)
 
 
 @pytest.mark.parametrize("other", OTHERS, ids=lambda o: o.name)
@@ -168,12 +168,12 @@ def test_secure_unwrap_returns_only_32_byte_keys(size: int, tmp_path: Path) -> N
     authority = AttestationAuthority(AUTHORITY, str(tmp_path / "keys.json"), "")
     served, attester = Served(), TestPool(tmp_path).nodes[0].attester
     served.give("client/somebody", "Crypto User", "/")
-    made = generate(KeyType.OCT, Curve.NONE, 256)
-    served.hold("a", made, BOTH, policy())
+    material = generate(KeyType.OCT, Curve.NONE, 256)
+    served.hold("a", material, BOTH, policy())
     partition: Any = SimpleNamespace(serving=lambda: served.serving, attester=attester)
     wraps = SecureWraps(partition, AttestationVerifier([authority], lambda: NOW))
     call = call_of("client/somebody", "/mhsm.crypto.v1.CryptoService/SecureUnwrapKey")
-    key = load(made.key_type, made.material)
+    key = load(material.key_type, material.material)
     use = Use(KeyReference(oid("a")), "A256KW")
     wrapped = operations.wrap_key(key, algorithms.named("A256KW"), os.urandom(size))
     if size == secure_wrap.WRAPPED_KEY_BYTES:
