@@ -1,7 +1,7 @@
 """Reads certificate files in common formats: PEM with surrounding text, DER, PKCS #7 and bundles.
 
-If a file has several certificates, the leaf or the root is selected only if there is exactly one. Otherwise
-the file is rejected.
+A caller can ask for the leaf or the root certificate of a file. If the file has several certificates that
+could be the leaf or the root, it is rejected as ambiguous.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from security_domain import der, pem
 from security_domain.errors import UnreadableFile
 
 FILE_BYTES_MAX = 64 * 1024
-"""Large enough for a certificate chain with its text dump, even in UTF-16."""
+"""The maximum size of a certificate file. It allows for a chain with its text dump, even in UTF-16."""
 CERTIFICATES_MAX = 100
-"""Certificates in one file or chain."""
+"""The maximum number of certificates in one file or chain."""
 _PKCS7 = frozenset({"PKCS7", "CMS", "PKCS #7 SIGNED DATA"})
 _SIGNED_DATA = cms.ContentType("signed_data").dump()
 _CERTIFICATE_SET = b"\xa0"

@@ -1,4 +1,7 @@
-"""The security-domain file: canonical JSON, see FORMAT.md. It holds ciphertext only."""
+"""Parses and serializes the security-domain file, which is canonical JSON as specified in FORMAT.md.
+
+All secrets in the file are encrypted.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ SHARING_MAX = 1_000_000
 _POOL_ID = re.compile(r"[!-~]{1,64}")
 _CREATED = re.compile(r"\d{4}-\d{2}-\d{2}T\d{2}:\d{2}:\d{2}Z", re.ASCII)
 _OWNER_KEY_BYTES = 120
-"""SubjectPublicKeyInfo of an uncompressed P-384 point (RFC 5480)."""
+"""The size of the owner's public key: a SubjectPublicKeyInfo with an uncompressed P-384 point (RFC 5480)."""
 PAYLOAD_BYTES_MAX = 4096
 
 _FIELDS: dict[str, type] = {

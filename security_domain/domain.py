@@ -131,8 +131,8 @@ def split_among_officers(
 ) -> bytes:
     """Encrypt a domain's secrets (``core``) under a new one-time key, and split that key among officers.
 
-    To rotate shares, call this again with the next ``sharing``. Rotation revokes nothing: an earlier file and
-    its quorum still decrypt the same core.
+    To rotate the shares, call this again with ``sharing`` increased by one. Rotation does not revoke the old
+    shares: a quorum of the earlier officers can still decrypt the same secrets from the earlier file.
 
     Args:
         core: The secrets to protect.

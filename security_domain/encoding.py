@@ -12,7 +12,10 @@ from security_domain.errors import InvalidFile, OtherVersion
 from security_domain.versions import other_version
 
 _VALUES_MAX = 100_000
-"""Maximum JSON values, since parsing holds the GIL. The largest valid document has about 4,000."""
+"""The maximum number of values in a JSON document.
+
+It limits how long parsing can hold the GIL. The largest valid document has about 4,000 values.
+"""
 
 
 def canonical(value: Mapping[str, Any]) -> bytes:
@@ -58,7 +61,8 @@ def parse_object(
         size_max: The maximum size in bytes.
         fields: The expected type of each field.
         form: The expected value of the ``format`` field, if the format is versioned.
-        values_max: Limit on its commas and opening brackets, and so on its values.
+        values_max: The maximum number of JSON values. Before parsing, the number is estimated by counting
+            commas and opening brackets.
 
     Raises:
         InvalidFile: The data exceeds a limit, is not canonical JSON, or has the wrong fields.
@@ -84,7 +88,9 @@ def parse_object(
 
 
 def check_object(value: object, fields: Mapping[str, type]) -> dict[str, Any]:
-    """Check that a parsed value is an object with exactly these fields of these types, text in ASCII.
+    """Check that a parsed JSON value is an object with exactly these fields and types.
+
+    String fields must be ASCII.
 
     Raises:
         InvalidFile: The value is not an object, or a field is missing, unknown or invalid.

@@ -6,7 +6,10 @@ from enum import StrEnum
 
 
 class WhyRefused(StrEnum):
-    """Reasons for rejecting an officer's share that callers handle specially, because a retry cannot help."""
+    """Reasons for rejecting an officer's share for which a retry cannot help.
+
+    Callers match on these values to handle them differently from other errors.
+    """
 
     SUBMITTED_BEFORE = "this officer's share was submitted before"
     NO_OFFICER = "the submission is not from an officer of this security domain"

@@ -13,7 +13,8 @@ _BITS_PER_WORD = 10
 def words(data: bytes) -> str:
     """Return the first 80 bits of SHA-256 as eight words of the SLIP-39 list, separated by spaces.
 
-    80 bits protect against mistakes and second-preimage attacks. Automated checks use the full digest.
+    80 bits are enough for people to detect a mistake, and they resist second-preimage attacks. Programs
+    compare the full digest instead.
     """
     return words_of_digest(hashlib.sha256(data).digest())
 

@@ -1,8 +1,10 @@
 """Password-based key derivation (RFC 7292, RFC 7914, RFC 8018), and the limit on its cost.
 
-A file states its own iteration counts, so the cost of opening it is charged to a :class:`Budget` before any
-key is derived. No function here holds the GIL for long: hashlib releases it during PBKDF2 and scrypt, and the
-Python loops release it at short intervals.
+An encrypted file specifies its own iteration counts, so a hostile file could demand hours of work. The
+iterations are therefore counted against a per-file limit (:class:`Budget`) before any key is derived.
+
+No function here holds the GIL for long: hashlib releases it during PBKDF2 and scrypt, and the Python loops
+release it at short intervals.
 """
 
 from __future__ import annotations
@@ -16,14 +18,17 @@ from security_domain.errors import UnreadableFile
 from security_domain.pacing import paced
 
 ITERATIONS_MAX: Final = 5_000_000
-"""Hash iterations for one file, all derivations together: a few seconds of CPU time.
+"""The maximum number of hash iterations for all key derivations of one file: a few seconds of CPU time.
 
 A PFX that uses 3DES with 600,000 iterations, the most that Windows accepts, needs up to 4,800,000.
 """
 SCRYPT_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Memory for scrypt. OpenSSL has the same limit, and its default parameters need half of it."""
+"""The maximum memory for scrypt. OpenSSL has the same limit, and its default parameters need half of it."""
 BCRYPT_ROUND_COST: Final = 5_000
-"""Iterations charged for one bcrypt round of an OpenSSH key. ssh-keygen uses 16 rounds by default."""
+"""How many hash iterations one bcrypt round of an OpenSSH key counts as, towards ``ITERATIONS_MAX``.
+
+ssh-keygen uses 16 rounds by default.
+"""
 _SCRYPT_FACTOR_MAX: Final = 32
 _SALT_BYTES_MAX: Final = 1024
 _KEY_BYTES_MAX: Final = 128

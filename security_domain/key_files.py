@@ -17,7 +17,7 @@ from security_domain.errors import UnreadableFile, WrongPassword
 from security_domain.password_encryption import Password
 
 FILE_BYTES_MAX = 64 * 1024
-"""Large enough for a key bundled with certificates, even in UTF-16."""
+"""The maximum size of a key file. It allows for a key bundled with certificates, even in UTF-16."""
 _OPENSSH = "OPENSSH PRIVATE KEY"
 _OPENSSH_MAGIC = b"openssh-key-v1\0"
 _INTEGER = b"\x02"
@@ -40,7 +40,7 @@ def private_key(content: bytes, ask_passphrase: Callable[[], bytes] | None = Non
 
 
 def unvalidated_private_key(content: bytes, ask_passphrase: Callable[[], bytes] | None) -> PrivateKeyTypes:
-    """Read a key like :func:`private_key`, for a caller that validates RSA keys itself."""
+    """Read a private key like :func:`private_key`, but skip RSA validation, which the caller must do."""
     if len(content) > FILE_BYTES_MAX:
         raise UnreadableFile(f"a key file must be at most {FILE_BYTES_MAX} bytes")
     blocks = [block for block in pem.blocks(content) if block.label.endswith(pem.PRIVATE)]

@@ -57,7 +57,7 @@ def unvalidated_private_key(data: bytes) -> PrivateKeyTypes:
 
 
 def validate(key: PrivateKeyTypes) -> PrivateKeyTypes:
-    """Return a key that was loaded without RSA validation, once it has passed that validation.
+    """Validate a private key from :func:`unvalidated_private_key`, and return it. Only RSA keys need this.
 
     Raises:
         UnreadableFile: The key is too large or invalid.

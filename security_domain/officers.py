@@ -1,4 +1,4 @@
-"""Officers: holders of the RSA keys to which shares are wrapped."""
+"""Officers' certificates and keys. An officer holds the RSA key to which one share is encrypted."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ RSA_BITS_MIN = 2048
 RSA_BITS_MAX = 8192
 RSA_BITS_GENERATED = 3072
 CERTIFICATE_BYTES_MAX = 8 * 1024
-"""Keeps a security-domain file with ten officers within its size limit."""
+"""The maximum size of an officer's certificate.
+
+It ensures that a security-domain file with ten officers stays within the file size limit.
+"""
 FILE_BYTES_MAX = key_files.FILE_BYTES_MAX
 """The size limit for an officer's certificate file or key file."""
 _VALIDITY = timedelta(days=3650)

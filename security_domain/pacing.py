@@ -11,8 +11,9 @@ from contextlib import contextmanager
 def paced(count: int, step: int) -> Iterator[range]:
     """Split ``range(count)`` into ranges of ``step`` items, and release the GIL between them.
 
-    Otherwise every other thread waits for the interpreter's switch interval (5 ms) each time it needs the
-    GIL, which is many times per request. Choose a step that takes less than a millisecond.
+    If a loop never releases the GIL, every other thread waits for the interpreter's switch interval (5 ms)
+    each time it needs the GIL, which happens many times per request. Choose a ``step`` that takes less than a
+    millisecond to process.
     """
     for start in range(0, count, step):
         if start:
@@ -23,8 +24,8 @@ def paced(count: int, step: int) -> Iterator[range]:
 class Cooldown:
     """Spaces out library calls that hold the GIL, so that they use at most half of the time.
 
-    Back to back, a few such calls would keep a partition from renewing the lease that allows it to serve
-    requests.
+    Without the pauses, a few such calls in a row would keep a partition from renewing its lease, which it
+    needs to serve requests.
     """
 
     def __init__(self) -> None:
@@ -33,7 +34,10 @@ class Cooldown:
 
     @contextmanager
     def turn(self) -> Iterator[None]:
-        """Run the ``with`` block in one thread at a time, after a pause as long as the previous block."""
+        """Run the ``with`` block in only one thread at a time.
+
+        Before it starts, wait until as much time has passed since the previous block as that block took.
+        """
         with self._lock:
             time.sleep(max(0.0, self._ready_at - time.monotonic()))
             started = time.monotonic()

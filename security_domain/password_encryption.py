@@ -1,7 +1,10 @@
 """Password-based encryption and MACs of PFX files and private keys: PKCS #5, PKCS #12 and legacy PEM.
 
-cryptography's loaders accept any iteration count, and hold the GIL while they derive the key. Here, creating
-a :class:`Scheme` or a :class:`Mac` charges its cost to the file's budget, and the work happens later.
+The loaders in pyca/cryptography accept any iteration count, and hold the GIL while they derive the key. This
+module instead limits the total number of iterations per file. Creating a :class:`Scheme` or a :class:`Mac`
+counts its iterations against that limit; the key is derived only when the object is used.
+
+Malformed parameters raise the exceptions of asn1crypto, which callers report as a damaged file.
 
 Malformed parameters raise whatever asn1crypto raises; callers report those as a damaged file.
 """
@@ -25,7 +28,7 @@ from security_domain import key_derivation, rc2
 from security_domain.key_derivation import Budget, Derivation, unsupported
 
 _KEY, _IV, _MAC = 1, 2, 3
-"""What a key is derived for (RFC 7292, B.3)."""
+"""The PKCS #12 purpose IDs for deriving an encryption key, an IV and a MAC key (RFC 7292, B.3)."""
 _BLOCK_BYTES: Final = 8
 _SCRYPT: Final = "1.3.6.1.4.1.11591.4.11"
 _PBES2_CIPHERS: Final = {"aes128_cbc", "aes192_cbc", "aes256_cbc", "tripledes_3key", "des", "rc2"}
@@ -162,7 +165,9 @@ class Mac:
 
 
 def legacy_pem(dek_info: str) -> Callable[[Password, bytes], bytes]:
-    """Return the decryption function for a PEM block with a DEK-Info header. Its cost is fixed.
+    """Return the decryption function for a PEM block with a DEK-Info header (OpenSSL's legacy encryption).
+
+    This format has no iteration count, so its key derivation needs no limit.
 
     Raises:
         UnreadableFile: The cipher is unsupported.

@@ -39,7 +39,7 @@ class Block:
     label: str
     body: str
     missing: str = ""
-    """BEGIN or END, if the block lacks that line."""
+    """"BEGIN" or "END" if the block lacks that marker line, or "" if the block is complete."""
 
     @property
     def headers(self) -> dict[str, str]:
@@ -101,7 +101,10 @@ def _scan(text: str) -> list[Block]:
 
 
 def from_base64(data: bytes) -> bytes:
-    """Decode a file of base64 or base64url, with or without padding, quotes and line breaks; else b""."""
+    """Decode a file that contains base64 or base64url. Return b"" if it contains anything else.
+
+    Padding is optional. Line breaks and surrounding quotes are ignored.
+    """
     bare = "".join(_text(data).split()).strip("\"'").rstrip("=")
     try:
         return base64.b64decode(
@@ -120,7 +123,10 @@ def der_of(content: bytes) -> bytes:
 
 
 def pfx_of(content: bytes) -> bytes:
-    """Return the PFX in a file: binary, base64, or one PEM block as ``certutil -encode`` writes; else b""."""
+    """Return the binary PFX in a file, or b"" if the file is not a PFX.
+
+    The file may be binary, base64, or a single PEM block such as ``certutil -encode`` writes.
+    """
     if _PKCS12.match(content):
         return content
     found = blocks(content)

@@ -24,7 +24,7 @@ _PI: Final = bytes.fromhex(
 """The RFC's PITABLE, a permutation based on the digits of pi."""
 _ROTATIONS: Final = (1, 2, 3, 5)
 _MASHED_BEFORE: Final = (43, 19)
-"""The key word indexes, counting down, before which a mashing round occurs."""
+"""The indexes of the expanded key words that are preceded by a "mashing" round during decryption."""
 
 
 def decrypt_cbc(key: bytes, iv: bytes, data: bytes) -> bytes:

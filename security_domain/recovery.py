@@ -118,7 +118,7 @@ class Recovery:
         return list(self._mnemonics)
 
     def accept(self, core: Core) -> None:
-        """Complete the recovery without shares, using the domain's secrets (``core``) from a restore blob.
+        """Complete the recovery without shares, using the secrets from a restore blob (``core``).
 
         Raises:
             SubmissionRefused: The quorum is complete already.
@@ -133,7 +133,8 @@ class Recovery:
         """Split the recovered domain among new officers, and start collecting a quorum of the new shares.
 
         Returns:
-            (new file, recovery that takes its officers' submissions under the same exchange key).
+            The new security-domain file, and a recovery that collects the new officers' submissions with the
+                same exchange key.
 
         Raises:
             QuorumMissing: The quorum is not complete.
@@ -200,7 +201,7 @@ class Recovery:
         return Secret(self.opened().derived.backup.private_bytes_raw())
 
     def opened(self) -> Core:
-        """Return the core secrets that the quorum decrypted.
+        """Return the security domain's secrets, which the completed recovery has decrypted.
 
         Raises:
             QuorumMissing: The quorum is not complete.

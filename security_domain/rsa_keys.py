@@ -11,9 +11,9 @@ from security_domain.errors import UnreadableFile
 from security_domain.pacing import Cooldown
 
 BITS_MAX: Final = 8192
-"""The largest key size that is used anywhere, which is the limit for an officer's key."""
+"""The maximum RSA key size in bits. It is the limit for an officer's key, the largest key in use."""
 _VALIDATIONS: Final = Cooldown()
-"""cryptography holds the GIL while it validates a key, for about 0.3 s at 4096 bits."""
+"""Spaces out RSA key validations, each of which holds the GIL (for about 0.3 s at 4096 bits)."""
 
 
 def validate(numbers: rsa.RSAPrivateNumbers) -> None:
@@ -54,8 +54,9 @@ def check_consistency(numbers: rsa.RSAPrivateNumbers) -> None:
 def from_exponents(n: int, e: int, d: int) -> rsa.RSAPrivateNumbers:
     """Recover the factors of a key from its exponents (NIST SP 800-56B, C.2).
 
-    This method needs no exponentiation, but it needs factors of equal size and a small public exponent, as
-    every importable key has. cryptography's method can run for hours on numbers that are not a key.
+    This method is fast, because it needs no exponentiation. It requires factors of equal size and a small
+    public exponent, which every importable key has. The method in pyca/cryptography is not used, because it
+    can run for hours on numbers that are not a valid key.
 
     Raises:
         UnreadableFile: The numbers are not those of such a key.

@@ -1,8 +1,10 @@
 """Splits a one-time wrapping key into SLIP-39 shares, with a hash commitment to each share.
 
 The reference implementation (shamir-mnemonic) is documented as not hardened against side channels, so shares
-are handled only in a short-lived process. Given exactly a quorum of shares, it cannot tell which one is
-wrong; the commitments identify that share.
+are handled only in a short-lived process.
+
+If one of exactly a quorum of shares is wrong, SLIP-39 cannot tell which one. The security-domain file
+therefore stores a hash of each share (its commitment), which identifies the wrong share.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ WRAPPING_KEY_BYTES = 32
 WORDS = 33
 _CHARACTERS_MAX = WORDS * 9
 _EXPONENT = 0
-"""SLIP-39's key stretching is minimal, because the key is random and there is no passphrase."""
+"""SLIP-39's iteration exponent. It is the minimum, because a random key needs no key stretching."""
 
 
 def split(key: Secret, required: int, total: int) -> list[str]:

@@ -64,7 +64,7 @@ class AttemptContext:
     attempt_id: bytes
     exchange_public_key: bytes
     purpose: str = RECOVERY
-    """What the officer agrees to: one of :data:`PURPOSES`."""
+    """The kind of ceremony that the officer approves by submitting the share: one of :data:`PURPOSES`."""
     detail: bytes = b""
     """For a share rotation, the digest of the new officers and quorum; otherwise b""."""
 
@@ -102,7 +102,7 @@ class AttemptContext:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Context(AttemptContext):
-    """What a native-format share submission is valid for: one attempt, purpose, pool and generation."""
+    """The attempt, purpose, pool and generation to which a native-format share submission is bound."""
 
     pool_id: str
     generation: int
@@ -245,7 +245,7 @@ def open_with_exchange_key(sealed: bytes, key: X25519PrivateKey, info: bytes, of
 
 
 def sign(fields: Mapping[str, Any], private_key: rsa.RSAPrivateKey) -> bytes:
-    """Return a submission: its fields and the officer's signature over them."""
+    """Sign a submission's fields with the officer's key, and return them with the signature as JSON."""
     signature = private_key.sign(canonical(fields), _PADDING, hashes.SHA256())
     return canonical({**fields, "signature": encode(signature)})
 

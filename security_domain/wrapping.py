@@ -29,7 +29,10 @@ JWE_CHARACTERS_MAX = 4096
 
 
 class Registry(jwe.JWERegistry):
-    """Raises joserfc's size limit, which is too small for RSA keys of more than 6144 bits."""
+    """A JWE registry with a larger limit on the encrypted key's size.
+
+    The default limit in joserfc is too small for RSA keys of more than 6144 bits.
+    """
 
     max_encrypted_key_length = 1366
     """The encoded length of a key that is encrypted with RSA-8192."""

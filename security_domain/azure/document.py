@@ -41,7 +41,7 @@ class WrappedShare:
     thumbprint: str
     token: str
     commitment: str
-    """The result of :func:`commitment`; "" if the document has no commitments, as in Azure's own."""
+    """A hash of the share (see :func:`commitment`), or "" if there is none, as in documents from Azure."""
 
     def check(self, share: Secret) -> None:
         """Check that a share is well formed and the one that this officer was given.
@@ -204,7 +204,7 @@ def _share(value: object) -> WrappedShare:
 
 
 def _committed(key_id: str) -> str:
-    """Return a share's JWE ``kid`` if it is a hash of the share (see :func:`commitment`), else "".
+    """Return a share's JWE key ID if it is a hash of the share (see :func:`commitment`), otherwise "".
 
     Such a hash is a version 8 UUID. The key IDs that Azure writes are version 4 UUIDs.
     """

@@ -1,4 +1,7 @@
-"""The items in a security domain. Each is encrypted under a key derived from the master key and its tag."""
+"""The items (encrypted entries) of an Azure security-domain document.
+
+Each item is encrypted under its own key, which is derived from the master key and the item's tag.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """The restore blob: a security domain's secrets, re-encrypted to the target pool's exchange certificate.
 
-This is the single-workstation flow of Azure's clients: one process holds a quorum of private keys and sees
-the decrypted items.
+This is how Azure's clients recover a security domain: a single process on one workstation holds the private
+keys of a quorum of officers, and sees the decrypted secrets.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""Azure's ``shamir_share``: each byte of a 32-byte key shared by its own polynomial over GF(257).
+"""Azure's ``shamir_share`` algorithm: Shamir secret sharing of a 32-byte key over GF(257).
+
+Each byte of the key is shared with its own polynomial.
 
 A share is 64 bytes: one 16-bit little-endian word for each byte of the key, with the share number x in the
 upper 7 bits and the value f(x), 0 to 256, in the lower 9. A share has no integrity check, so a wrong one is
@@ -45,7 +47,7 @@ def split(key: Secret, required: int, total: int) -> list[Secret]:
 
 
 def make_share(polynomials: Sequence[Sequence[int]], number: int) -> Secret:
-    """Evaluate one polynomial for each byte at a share's number.
+    """Build the share with this number, by evaluating each key byte's polynomial at x = ``number``.
 
     Args:
         polynomials: Coefficients, 0 to 256, constant term (the secret byte) first.

@@ -53,7 +53,7 @@ _FIELDS: dict[str, type] = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Context(AttemptContext):
-    """What an Azure-format share submission is valid for: one recovery attempt, purpose and document."""
+    """The recovery attempt, purpose and document to which an Azure-format share submission is bound."""
 
     document_digest: bytes
 

@@ -82,7 +82,7 @@ def unseal(key: Secret, token: str, tag: str) -> Secret:
 
 
 def check_form(token: str, algorithm: str, characters_max: int) -> dict[str, Any]:
-    """Check everything about a token that needs no key: sizes, header, lengths of IV and tag.
+    """Check a JWE's structure without decrypting it: its size, its header, and its IV and tag lengths.
 
     Returns:
         The header.

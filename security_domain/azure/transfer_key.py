@@ -22,7 +22,10 @@ from security_domain.errors import InvalidFile
 from security_domain.officers import RSA_BITS_GENERATED, RSA_BITS_MAX, RSA_BITS_MIN
 
 CERTIFICATE_BYTES_MAX = 32 * 1024
-"""Large enough for Azure's own certificate, which carries an attestation of several kilobytes."""
+"""The maximum size of an exchange certificate.
+
+It allows for Azure's own certificate, which carries an attestation of several kilobytes.
+"""
 _COMMON_NAME = re.compile(r"[ -~]{1,64}")
 _YEAR_MIN = 1950
 _FIELDS: dict[str, type] = {

@@ -24,7 +24,11 @@ from security_domain.errors import UnreadableFile
 from security_domain.saved_text import decode
 
 AUTHORITY = "urn:mhsm-pool-simulator:platform-and-owner"
-"""The policy authority for claims that verify under both roots of a pool. One root is not enough."""
+"""The ``authority`` that an admission policy must name.
+
+It stands for evidence that verifies under both of a pool's root CAs: the platform root and the owner root.
+Evidence that verifies under only one of them is rejected.
+"""
 
 
 def default_document(
@@ -79,7 +83,9 @@ def default_policy(
 
 
 def load(path: Path | None, measurements: frozenset[bytes] = frozenset()) -> ReleasePolicy:
-    """Read the pool's admission policy, or return the default for these measurements if there is no file.
+    """Read the pool's admission policy from ``path``, or return the default policy if there is no file.
+
+    The default policy admits the running code and the firmware images whose digests are in ``measurements``.
 
     Raises:
         InvalidField: The file is not a valid policy.

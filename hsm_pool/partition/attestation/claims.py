@@ -53,7 +53,10 @@ class Claims:
     partition_index: int
     nonce: bytes
     device_id: bytes
-    """UEID of the node: 01, then the digest of its platform key (RFC 9711, section 4.2.1)."""
+    """The node's universal entity ID (UEID; RFC 9711, section 4.2.1).
+
+    It is the byte 01 followed by the digest of the node's platform key.
+    """
     debug_status: DebugStatus
     boot_count: int
     """Number of times the partition has started, also called its incarnation."""
@@ -67,13 +70,13 @@ class Claims:
     peer_tls_key: bytes
     """Digest of the TLS key (SubjectPublicKeyInfo) that the partition presents to other partitions."""
     report_data: bytes
-    """Digest that binds the evidence to its purpose."""
+    """A digest of the evidence's purpose, so that the evidence cannot be reused for another purpose."""
     issued_at: int
     """When the evidence was issued, in Unix seconds."""
     signer: bytes = b""
     """Digest of the TUF root that signed the running image; b"" for the unsigned installed distribution."""
     exchange_key: bytes = b""
-    """Digest of the HPKE public key to encrypt to; b"" when there is none."""
+    """Digest of the HPKE public key to which secrets for this partition are encrypted; b"" for none."""
     expires_at: int = 0
     """When the evidence expires, in Unix seconds; 0 if only the nonce establishes freshness."""
 

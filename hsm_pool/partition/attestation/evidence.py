@@ -40,7 +40,7 @@ _RANDOM_DEVICE_ID = b"\x01"
 
 
 def measurement() -> bytes:
-    """Return the SHA-384 of the running code (:mod:`~hsm_pool.partition.firmware.measurement`)."""
+    """Return the measurement of the running code: a SHA-384 digest over its source files."""
     return running().measurement
 
 
@@ -70,7 +70,11 @@ def exchange_key_report_data(
 
 
 def client_report_data(nonce: bytes) -> bytes:
-    """Return the report data (a digest in the evidence) that marks evidence as requested by a client."""
+    """Return the report data for evidence that a client requested with this nonce.
+
+    Report data is a digest in the evidence that states its purpose. This value prevents evidence that was
+    issued to a client from being used for anything else.
+    """
     return report_data("client", nonce)
 
 
@@ -114,8 +118,8 @@ class Signer:
     def json_web_signature(self, payload: bytes, root: x509.Certificate) -> str:
         """Sign a payload as a compact JWS (RFC 7515) that includes the certificate chain up to the root.
 
-        The signing input starts differently from any COSE structure, so neither can be mistaken for the
-        other.
+        The same key also signs COSE tokens. A JWS signing input starts with different bytes than any COSE
+        structure, so a signature of one kind cannot be passed off as the other.
         """
         certificate = self.certificate.public_bytes(serialization.Encoding.DER)
         thumbprint = encode(hashlib.sha256(certificate).digest())

@@ -1,9 +1,11 @@
 """Key attestation: proof, verifiable offline, of a key version's properties and of the pool that holds it.
 
-The fields match Azure's ``attestation`` object. The blobs do not: only the HSM vendor can produce its format,
-so these have their own version string. Each blob is a nested CBOR Web Token (RFC 8392): the partition's
-platform key signs the claims, and its owner-certified key signs the result. As with evidence, one root proves
-that an HSM holds the key, and the other that the HSM belongs to this pool. The platform is simulated; see
+The fields match Azure's ``attestation`` object, but the blobs in them have a different format and version
+string, because only the HSM vendor can produce Azure's format.
+
+Each blob is a nested CBOR Web Token (RFC 8392). The partition signs the claims with its platform key, and
+then signs the result with a key that the pool owner's CA certified. The first signature proves that an HSM
+holds the key, and the second proves that this HSM belongs to the pool. The platform is simulated; see
 docs/threat-model.md for the consequences.
 """
 
@@ -37,7 +39,10 @@ class KeyAttestation:
     """The fields of Azure's key attestation response, as raw bytes."""
 
     certificates_pem: bytes
-    """The platform chain, then the owner chain. Each is the partition's certificate followed by the root."""
+    """The certificate chains of the platform key and of the owner-certified key, in that order.
+
+    Each chain is the partition's certificate followed by its root certificate.
+    """
     private_key: bytes
     public_key: bytes
     """The attestation of the public key; b"" for a symmetric key."""

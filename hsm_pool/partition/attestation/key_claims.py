@@ -67,7 +67,7 @@ class KeyClaims:
 
     @staticmethod
     def of(version: ObjectVersion, part: Part, pool_id: str, partition_index: int) -> KeyClaims:
-        """Build the claims that a partition issues for a key version."""
+        """Build the claims with which a partition attests a key version's private or public key."""
         key = version.key
         return KeyClaims(
             pool_id=pool_id,

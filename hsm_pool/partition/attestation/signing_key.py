@@ -1,4 +1,4 @@
-"""A COSE key with deterministic signatures (RFC 6979), so that a statement always has the same bytes.
+"""A COSE key with deterministic signatures (RFC 6979): signing the same data gives the same bytes.
 
 Import this module lazily: loading the COSE library would slow down the partition's startup.
 """

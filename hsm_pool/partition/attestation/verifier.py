@@ -207,8 +207,8 @@ def claimed_pool_id(evidence: evidence_pb2.Evidence) -> str:
 def verified_statement(token: bytes, root: x509.Certificate) -> tuple[bytes, str]:
     """Verify a long-lived token, ignoring certificate expiry; return (payload, signer's URI).
 
-    The result depends only on the arguments. It is cached because a partition presents the same token with
-    every audit checkpoint and cosignature.
+    The result depends only on the arguments, so it can be cached. This saves time, because a partition sends
+    the same token with every audit log checkpoint that it signs or cosigns.
 
     Raises:
         EvidenceRefused: The token does not verify under this root.

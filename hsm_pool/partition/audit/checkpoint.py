@@ -1,9 +1,13 @@
 """Checkpoints of an audit log: signed notes (C2SP tlog-checkpoint) with cosignatures (C2SP tlog-cosignature).
 
-Each incarnation (process start) of a partition generates an Ed25519 signing key (RFC 8032) and never stores
-it. That key is certified by the partition's own key, which the pool's owner has certified, so the owner's
-root certificate is enough to verify a checkpoint of any age. Checkpoints are numbered and each contains the
-digest of the previous one, so a dropped checkpoint is detected.
+A checkpoint states a log's size and Merkle root hash. A cosignature is another partition's signature on it.
+
+Each time a partition starts, it generates an Ed25519 signing key (RFC 8032), which it never stores. The
+partition certifies that key with its long-term key, which in turn is certified by the pool owner's CA. The
+owner's root certificate is therefore enough to verify a checkpoint of any age.
+
+Checkpoints are numbered and each contains the digest of the previous one, so a dropped checkpoint is
+detected.
 """
 
 from __future__ import annotations
@@ -36,7 +40,7 @@ _BODY = re.compile(
     r"number (?P<number>[1-9][0-9]{0,18})\nprevious (?P<previous>[0-9A-Za-z+/=]{44})\n"
 )
 FIRST_PREVIOUS = bytes(HASH_BYTES)
-"""The previous digest in the first checkpoint of a log."""
+"""The value of the ``previous`` field in a log's first checkpoint, which has no predecessor."""
 
 
 class CheckpointInvalid(Exception):
@@ -44,7 +48,7 @@ class CheckpointInvalid(Exception):
 
 
 def origin(pool_id: str, partition: int, log_id: str) -> str:
-    """Return the origin line that identifies a log in its checkpoints."""
+    """Return the name that identifies an audit log. It is the first line ("origin") of each checkpoint."""
     return f"mhsm/{pool_id}/partition/{partition}/{log_id}"
 
 
@@ -104,7 +108,10 @@ class Checkpoint:
 
 @dataclass(frozen=True, slots=True)
 class Note:
-    """A checkpoint with its signature lines. The first line is from the partition that owns the log."""
+    """A signed checkpoint: the checkpoint's content followed by signature lines (C2SP signed-note).
+
+    The first signature is from the partition that owns the log. The others are cosignatures from its peers.
+    """
 
     checkpoint: Checkpoint
     signatures: tuple[str, ...]
@@ -146,7 +153,7 @@ class Note:
 
 
 def signer_of(line: str) -> str:
-    """Return the name in a signature line."""
+    """Return the signer's name from one of a checkpoint's signature lines."""
     return line.removeprefix(_PREFIX).partition(" ")[0]
 
 
@@ -302,7 +309,7 @@ class Signer:
         return Note(checkpoint, (self._line(_SIGNATURE_TYPE, self._key.sign(checkpoint.text.encode())),))
 
     def cosign(self, checkpoint: Checkpoint) -> str:
-        """Return the cosignature of another partition's checkpoint."""
+        """Cosign another partition's checkpoint, and return the signature line to add to it."""
         seconds = int(time.time())
         signature = self._key.sign(_cosigned(checkpoint.text, seconds))
         return self._line(_COSIGNATURE_TYPE, seconds.to_bytes(8, "big") + signature)

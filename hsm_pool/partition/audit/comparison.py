@@ -1,7 +1,7 @@
 """Compares an audit log's records with its checkpoints, as stored by other partitions or in backups.
 
-A changed record changes every later root hash, so only the first mismatch is reported for each place that
-stores checkpoints.
+Changing one record changes the root hash of every later checkpoint. To avoid repetition, only the first
+mismatch is reported for each source of checkpoints, such as a peer or a backup.
 """
 
 from __future__ import annotations
@@ -11,7 +11,10 @@ from hsm_pool.partition.audit.lost_logs import Anchor
 
 
 class Comparison:
-    """Collects root hash comparisons for one log. Add them in order of tree size."""
+    """Collects the mismatches between one audit log's records and its checkpoints.
+
+    The caller must pass the checkpoints in order of increasing tree size.
+    """
 
     def __init__(self) -> None:
         self._agreed: dict[str, int] = {}

@@ -1,8 +1,8 @@
 """Checks that each partition still stores the audit log checkpoints that it cosigned.
 
-Each partition is a witness of the other partitions' logs. A witness writes a checkpoint to disk before
-cosigning it. A cosignature in another partition's log therefore reveals a witness whose disk was rolled back
-or erased, before an attacker can exploit that.
+Each partition acts as a witness of the other partitions' logs: it stores their checkpoints on its own disk
+and then cosigns them. If a log contains a cosignature for a checkpoint that the witness no longer stores, the
+witness's disk was rolled back or erased. This check reports that before an attacker can exploit it.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from hsm_pool.partition.audit.checkpoint import Checkpoint, SignerKey
 
 
 class Cosignatures:
-    """The cosignatures found in all logs, by signer."""
+    """Collects the cosignatures in a pool's audit logs, to check them against each cosigner's files."""
 
     def __init__(self) -> None:
         self._newest: dict[tuple[SignerKey, str], int] = {}

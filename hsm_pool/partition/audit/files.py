@@ -7,8 +7,9 @@
     peers.json                            newest checkpoints of the other partitions' logs
     peers-after.json                      the same, read after the logs; in an export only
 
-A header contains the log's id, the index of the file's first record and the Merkle frontier before that
-record, so a file can be hashed without the earlier files.
+The header of a record file contains the log's ID, the index of the file's first record, and the Merkle
+frontier (the subtree hashes that summarize all earlier records). With these, root hashes can be computed
+without reading the earlier files.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ class Header:
     first: int
     frontier: tuple[bytes, ...]
     sequence: int
-    """The newest chain sequence whose audit records are in earlier files."""
+    """The sequence number of the last committed transaction whose audit records are in earlier files."""
 
     def line(self) -> bytes:
         """Return the header as a line."""
@@ -116,7 +117,7 @@ def checkpoints_name(first: int) -> str:
 
 
 def list_files(directory: Path, prefix: str) -> list[Path]:
-    """Return the files of one kind, the oldest first."""
+    """Return the record files or the checkpoint files, as selected by ``prefix``, oldest first."""
     return sorted(directory.glob(f"{prefix}{'[0-9]' * 16}.jsonl"))
 
 
@@ -131,7 +132,9 @@ def read_header(path: Path) -> Header:
 
 
 def read_lines(path: Path, *, skip_header: bool = False) -> Iterator[bytes]:
-    """Yield the complete lines of a file. A trailing partial line was never acknowledged and is skipped.
+    """Yield the complete lines of a file, without their newlines.
+
+    A partial last line is skipped. It comes from an unfinished write, which was never acknowledged.
 
     Raises:
         Unreadable: A line exceeds the maximum length.

@@ -25,7 +25,10 @@ class CheckpointHistory:
         self._lock = threading.Lock()
         self._file: int | None = None
         self._signers: dict[tuple[str, bytes], SignerKey] = {}
-        """Signers in the current file, by name and key. A partition that lost its disk reuses names."""
+        """The signers that the current file lists, keyed by name and public key.
+
+        The name alone is not unique, because a partition that lost its disk reuses its earlier signer names.
+        """
         self.newest: Note | None = None
         self.newest_cosigned: Note | None = None
         """The newest checkpoint that has a cosignature, with all cosignatures received."""
@@ -70,7 +73,10 @@ class CheckpointHistory:
             return self.newest, [key for key in keys if any(key.is_named_by(line) for line in lines)]
 
     def next(self, origin: str, size: int, root: bytes) -> Checkpoint:
-        """Return the checkpoint that follows the newest one."""
+        """Build the next checkpoint, without storing it.
+
+        It has the next number and contains the digest of the newest stored checkpoint.
+        """
         before = self.newest.checkpoint if self.newest else None
         number, previous = (before.number + 1, before.digest) if before else (1, FIRST_PREVIOUS)
         return Checkpoint(origin, size, root, number, previous)

@@ -1,11 +1,12 @@
 """The append-only audit log on a partition's disk (guarantee G7, audit).
 
 ``append`` returns once the kernel has the record, so records survive kill -9. A background thread syncs the
-file within 100 ms. Checkpoints cover only synced records, so a log that is shorter than its checkpoint was
-truncated; a crash cannot cause that.
+file to disk within 100 ms. A checkpoint covers only records that are already synced, so a crash cannot leave
+a log shorter than its checkpoint. A log that is shorter has been truncated.
 
-If a record cannot be written, the failure policy decides: with ``stop`` operations fail, and with
-``continue`` the record is counted as lost. A failed write leaves no partial record in the file.
+The failure policy decides what happens if a record cannot be written. Under the ``stop`` policy, the
+operation fails. Under the ``continue`` policy, it proceeds and the record is counted as lost. A failed write
+leaves no partial record in the file.
 """
 
 from __future__ import annotations
@@ -34,7 +35,10 @@ _NOTE_CHECKPOINT = b'"operationName":"NoteCheckpoint"'
 _RETRY_SECONDS = 0.25
 """Interval between retries after a write failure."""
 _UNHASHED_MAX = 128
-"""Records are added to the Merkle tree in groups, which costs much less than adding one per request."""
+"""How many records are collected before they are added to the Merkle tree.
+
+Adding them in groups costs much less than adding one per request.
+"""
 
 
 T = TypeVar("T")
@@ -42,7 +46,7 @@ OnFailure = Literal["stop", "continue"]
 
 
 class AuditLog:
-    """The log of one partition. Thread-safe; :meth:`close` ends its thread.
+    """The audit log of one partition. Thread-safe; :meth:`close` stops its background sync thread.
 
     Args:
         directory: Created if it is missing. No other writer may use it.
@@ -68,7 +72,10 @@ class AuditLog:
         self.file = directory / files.records_name(0)
         """The file that records are currently appended to."""
         self.noteworthy_size = 0
-        """The log size after the newest record, ignoring records that are about checkpoints."""
+        """The log's size up to its newest record, not counting records that only audit a checkpoint commit.
+
+        Ignoring those records prevents each checkpoint commit from triggering another one.
+        """
         self._identity, self._partition = identity, partition
         self._on_failure = on_failure
         self._file_bytes = file_bytes
@@ -81,7 +88,7 @@ class AuditLog:
         self._rotated: list[int] = []
         self._size = 0
         self._unhashed: list[bytes] = []
-        """The newest records. They are in the file, but not in the tree yet."""
+        """The records that have been written to the file but not yet added to the Merkle tree."""
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._open()
         self._thread = threading.Thread(target=self._run, name="audit-sync", daemon=True)
@@ -214,7 +221,10 @@ class AuditLog:
     # -- files ---------------------------------------------------------------------------
 
     def _open(self) -> None:
-        """Resume after the last complete record. A partial record from a crash was never acknowledged."""
+        """Open the newest record file for appending, or create a new log if there is none.
+
+        A partial record that a crash left at the end is removed. It was never acknowledged.
+        """
         existing = files.list_files(self.directory, files.RECORDS)
         if not existing:
             self.log_id, self.sequence, self._tree = uuid.uuid4().hex, 0, Tree()
@@ -263,7 +273,7 @@ class AuditLog:
             os.close(descriptor)
 
     def _rotate(self) -> None:
-        """Start a new file. If that fails, for example on a full disk, keep using the current one."""
+        """Start a new record file. If that fails, for example on a full disk, keep using the current file."""
         finished = self._file
         try:
             os.fdatasync(finished)  # the next file's header commits to all earlier records

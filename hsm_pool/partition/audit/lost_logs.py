@@ -1,4 +1,4 @@
-"""Detects lost audit logs: those that no longer exist although one of their checkpoints does.
+"""Detects audit logs that no longer exist, from checkpoints of them that are stored elsewhere.
 
 A partition that is replaced on an empty disk starts a log with a new id. The old log is lost with its disk,
 but its last checkpoint survives at both peers, in the pool's shared store, in backups and in ceremony
@@ -15,7 +15,7 @@ from hsm_pool.partition.audit.checkpoint import Checkpoint
 
 @dataclass(frozen=True, slots=True)
 class Anchor:
-    """A checkpoint that is stored outside its log, and where it came from."""
+    """A checkpoint that is stored outside its own log, and its source, such as a peer or a backup."""
 
     checkpoint: Checkpoint
     source: str
@@ -27,11 +27,11 @@ class LostLog:
 
     checkpoint: Checkpoint
     held_by: tuple[str, ...]
-    """The sources that hold the checkpoint."""
+    """The places that store this checkpoint, such as peers or backups."""
     known: bool
     """Whether the operator has acknowledged the loss."""
     replaced: bool
-    """Whether the partition has another log now."""
+    """Whether the partition that owned the lost log now has a different log."""
 
     @property
     def log_id(self) -> str:

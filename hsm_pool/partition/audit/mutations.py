@@ -11,7 +11,7 @@ from hsm_pool.partition.audit import files
 from hsm_pool.partition.audit.tree import leaf_hash
 
 ReportFinding = Callable[[int, str], None]
-"""Reports a finding: the partition index (-1 for the whole pool) and a description."""
+"""A callback that reports a problem, given the partition index (-1 for the whole pool) and a description."""
 
 
 @dataclass(slots=True)
@@ -22,7 +22,7 @@ class _Transaction:
     expected: int
     count: int = 0
     size: int = 0
-    """The log size including the transaction's newest record."""
+    """The number of records in the log up to and including this transaction's latest record."""
     digest: Any = field(default_factory=hashlib.sha256)
 
     @property
@@ -31,7 +31,7 @@ class _Transaction:
 
 
 class Mutations:
-    """Cross-checks the mutations in all logs of a pool."""
+    """Checks that all audit logs of a pool have the same records for each committed transaction."""
 
     def __init__(self, add_finding: ReportFinding) -> None:
         self._add_finding = add_finding

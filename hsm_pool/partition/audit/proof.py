@@ -1,9 +1,11 @@
 """Standalone proof files for an audit log, verifiable with only the owner's root certificate.
 
-An inclusion proof shows that a record is in a checkpoint's tree. A consistency proof shows that the tree
-extends an older one (RFC 6962 section 2.1, RFC 9162 sections 2.1.3 and 2.1.4). The file also contains the
-checkpoint, its cosignatures and the signers' certificates. It must be canonical JSON, so any changed byte is
-detected. The content matches C2SP tlog-proof, plus the certificates, which that format cannot carry.
+An inclusion proof shows that a record is in a checkpoint's Merkle tree. A consistency proof shows that the
+tree extends an older one (RFC 6962 section 2.1, RFC 9162 sections 2.1.3 and 2.1.4).
+
+A proof file also contains the checkpoint, its cosignatures and the signers' certificates. It must be
+canonical JSON, so any changed byte is detected. The file has the same content as a C2SP tlog-proof, but uses
+its own format because a tlog-proof cannot carry certificates.
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ class Inclusion:
     record: str
     """The record, canonical JSON."""
     hashes: tuple[bytes, ...]
-    """The audit path, from the leaf to the root."""
+    """The sibling hashes on the path from the record's leaf to the root (the audit path of RFC 6962)."""
 
     def document(self) -> dict[str, Any]:
         """Return the proof as a JSON object."""
@@ -129,7 +131,7 @@ class Proof:
         return proof
 
     def verify(self, root: x509.Certificate) -> dict[int, int]:
-        """Check certificates, signature, cosignatures and hashes.
+        """Verify the signers' certificates, the checkpoint's signatures and the Merkle proof.
 
         Args:
             root: The pool owner's root certificate. The pool id is taken from the checkpoint.

@@ -65,7 +65,7 @@ class Filter:
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """Records with their indexes, and the index at which the next page starts."""
+    """One page of query results: (index, record) pairs, and the index at which the next page starts."""
 
     records: list[tuple[int, bytes]]
     next_index: int

@@ -1,7 +1,7 @@
 """One record of the audit log, in the shape of Azure's AuditEvent.
 
-Field names follow Azure Managed HSM logging. The fields are an allow list: caller, operation, key and result.
-Records never contain values, digests or error messages.
+Field names follow Azure Managed HSM logging. A record contains only fields from a fixed list, which describe
+the caller, the operation, the key and the result. It never contains values, digests or error messages.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ _FORBIDDEN_IN_VAULTS: Final = _FORBIDDEN | {
     "OPERATION_NOT_PERMITTED",
     "PURGE_PROTECTED",
 }
-"""Reasons that are a failed precondition in gRPC and a 403 in Azure."""
+"""Error reasons for which a vault returns HTTP 403, as Azure does, although gRPC uses FAILED_PRECONDITION."""
 
 _process = os.urandom(8).hex()
 _numbers = itertools.count(1)
@@ -66,7 +66,11 @@ class RoleChange:
 
     role_definition_id: str = ""
     assignment: str = ""
-    """GUID of the assignment. It links a deletion to the creation record, which has the principal."""
+    """The GUID of the role assignment.
+
+    The audit record of a deletion can be matched by this GUID to the record of the creation, which names the
+    principal.
+    """
     principal_id: str = ""
     scope: str = ""
 
@@ -92,7 +96,10 @@ class Operation:
     object_id: ObjectId | None = None
     key_version: str = ""
     vault: str = ""
-    """The vault that is created, updated or deleted, or that denied a request before it was parsed."""
+    """The name of the vault that the operation creates, updates or deletes.
+
+    It is also set if a vault denies a request before the request has been parsed.
+    """
     algorithm: str = ""
     items: int = 0
     officer: str = ""
@@ -102,19 +109,22 @@ class Operation:
     changed: tuple[str, ...] = ()
     """Names of the fields of a key that an update sets."""
     firmware_version: int = 0
-    """Version that is staged or activated."""
+    """The firmware version that the operation stages or activates."""
     details: Mapping[str, str | int | float] | None = None
-    """Further properties, such as the arguments of a test control."""
+    """Additional properties for the audit record, such as the arguments of a call to the test control API."""
     fault: Fault | None = None
     """The fault that a test injected into this request."""
     code: str = "OK"
     reason: str = ""
     kept_from: tuple[RetentionBoundary, ...] = ()
-    """The retention boundary of each audit log whose oldest records may have been removed."""
+    """For each audit log whose old records may have been removed, the oldest record that it must retain."""
     on_chain: bool = False
     """Whether a committed transaction already contains this operation's audit record."""
     groups_omitted: bool = False
-    """Whether the caller's token omits their groups. It explains a denial and is not written to the log."""
+    """Whether the issuer left the caller's groups out of the token (group overage).
+
+    This is used only to explain an access denial to the caller. It is not written to the log.
+    """
     correlation_id: str = field(default_factory=correlation_id)
     started_ns: int = field(default_factory=time.monotonic_ns)
     time_ms: int = field(default_factory=lambda: time.time_ns() // 1_000_000)
@@ -163,7 +173,10 @@ class Operation:
         ).encode()
 
     def _more_properties(self) -> dict[str, Any]:
-        """Return the properties that cryptographic operations and reads do not have."""
+        """Return the less common properties of the record, such as the vault, officer or role.
+
+        The result is empty for ordinary cryptographic operations and reads, whose serialization is cached.
+        """
         properties: dict[str, Any] = {}
         if self.vault:
             properties["vault"] = self.vault
@@ -198,10 +211,10 @@ def _serialize(
     injected_status: int,
     more: Mapping[str, Any] | None,
 ) -> tuple[str, str]:
-    """Return the JSON text that the records of repeated requests have in common.
+    """Serialize the fields of a record that stay the same when a request is repeated, so they can be cached.
 
-    Fields are sorted by name. The first part precedes ``correlationId``, and the second part goes between
-    ``durationMs`` and ``time``.
+    Returns two JSON fragments, because a record's fields are sorted by name. The first fragment precedes
+    ``correlationId``, and the second goes between ``durationMs`` and ``time``.
     """
     first = {"callerIpAddress": address} if address else {}
     first["category"] = "AuditEvent"

@@ -1,8 +1,10 @@
 """Removes the oldest files of a partition's log when it exceeds its retention size.
 
 Before files are removed, the removal is committed to the pool's shared store and must appear in another
-partition's audit log; see :mod:`hsm_pool.partition.audit.retention` for the reason. The files must form a
-contiguous sequence, so an attacker with disk access cannot trigger a removal by adding a large file.
+partition's audit log; see :mod:`hsm_pool.partition.audit.retention` for the reason.
+
+Nothing is removed unless each file continues the previous one. This prevents an attacker with disk access
+from triggering a removal by adding a large file.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ from hsm_pool.partition.audit.tree import Tree, leaf_hash
 _log = structlog.get_logger()
 _BLOCK_BYTES = 1024 * 1024
 _FILES_MIN = 2
-"""Always retain the current file and the one before it."""
+"""The minimum number of record files to retain: the current file and the one before it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,13 +33,13 @@ class _Removal:
 
     boundary: RetentionBoundary
     sequence: int
-    """The sequence that another partition must have applied before files are removed."""
+    """The transaction sequence number that another partition must have applied before files are removed."""
     size: int
     """The log size that a checkpoint must cover before files are removed."""
 
 
 class Removals:
-    """Enforces the retention size of one log. Not thread-safe.
+    """Removes an audit log's oldest files when the log exceeds its size limit. Not thread-safe.
 
     Args:
         log: The log.
@@ -115,7 +117,9 @@ class Removals:
         )
 
     def _check_contiguous(self, path: Path, size: int, following: Path, *, hashed: bool) -> None:
-        """Check that the file ``following`` continues ``path``: by hash if ``hashed``, else by record count.
+        """Check that the record file ``following`` starts exactly where the file ``path`` ends.
+
+        If ``hashed`` is true, compare the Merkle hashes. Otherwise, compare only the record counts.
 
         Raises:
             Unreadable: The files are not contiguous.

@@ -1,10 +1,12 @@
 """Tracks which old records of an audit log may legitimately be missing because of its size limit.
 
-A retention boundary names the oldest record and checkpoint that a log must still contain. A log cannot vouch
-for its own boundary: an attacker with disk access can append a line, which the partition signs when it
-resumes. The running partition therefore commits the boundary to the pool's shared store, so that every
-partition writes an audit record of it before anything is removed. Each such record lists the boundaries of
-all logs, so removing one log's old records never removes the last statement about another log.
+A retention boundary names the oldest record and checkpoint that a log must still contain. A log's own
+statement of its boundary cannot be trusted: an attacker with disk access could append such a statement, and
+the partition would sign it after a restart.
+
+The running partition therefore commits the boundary to the pool's shared store, and every partition writes an
+audit record of it before anything is removed. Each such record lists the boundaries of all logs, so removing
+one log's old records never removes the last statement about another log.
 """
 
 from __future__ import annotations
@@ -35,9 +37,10 @@ class RetentionBoundary:
 def boundaries_to_commit(
     known: Iterable[RetentionBoundary], removal: RetentionBoundary | None
 ) -> tuple[RetentionBoundary, ...]:
-    """Return the retention boundaries to commit. Each names an audit log's oldest retained record.
+    """Return the retention boundaries to commit to the shared store.
 
-    There is one for each log whose oldest records may have been removed.
+    A boundary names the oldest record that an audit log must retain. The result has one boundary for each log
+    whose old records may have been removed.
 
     Args:
         known: The retention boundaries that are already committed to the shared store.
@@ -91,7 +94,9 @@ class Claims:
         self._claims.extend((partition, sequence, size, boundary) for boundary in boundaries_in(record))
 
     def cover(self, partition: int, size: int, sequence: int) -> None:
-        """Record how much of a log its checkpoints cover. Later records are not trusted.
+        """Record how many of a log's records are covered by signed checkpoints.
+
+        Retention boundaries that are stated in later, unsigned records are ignored.
 
         Args:
             partition: The partition that owns the log.
@@ -103,10 +108,13 @@ class Claims:
     def kept_from(self, partition: int, log_id: str) -> RetentionBoundary:
         """Return the oldest record and checkpoint that a log must contain. Call it after reading all logs.
 
-        A retention boundary stated in another partition's log is trusted. One stated only in the log itself
-        could be forged, so it is trusted only if its transaction is newer than all those in the other logs,
-        as when an export read the other logs first. A forgery is exposed once the other logs record the real
-        transaction with that sequence number.
+        The result is the latest trusted retention boundary of that log. A boundary that another partition's
+        log states is always trusted.
+
+        A boundary that only the log itself states could be forged. It is trusted only if its transaction is
+        newer than every transaction in the other logs, which happens when an export read those logs first. If
+        it is forged, that is exposed later, when the other logs record the real transaction with the same
+        sequence number.
 
         Args:
             partition: The partition that owns the log.

@@ -31,11 +31,13 @@ class Signers:
             known.append(key)
 
     def any(self) -> bool:
-        """Return whether any key is certified."""
+        """Return whether at least one signer key has been verified and added."""
         return any(self._keys.values())
 
     def of_line(self, line: str) -> SignerKey:
-        """Return the key for a signature line. The key id distinguishes keys that share a name.
+        """Return the key that a checkpoint's signature line refers to.
+
+        If several keys have the signer's name, the key ID in the line selects among them.
 
         Raises:
             CheckpointInvalid: No key of this name is certified.
@@ -46,7 +48,7 @@ class Signers:
         return next((key for key in known if key.is_named_by(line)), known[0])
 
     def repeated_names(self) -> dict[str, int]:
-        """Return the number of keys for each name that has more than one."""
+        """Return the signer names that have more than one key, each with its number of keys."""
         return {name: len(keys) for name, keys in self._keys.items() if len(keys) > 1}
 
     def check_note(self, note: Note, partition: int) -> dict[int, int]:

@@ -89,7 +89,10 @@ class AuditTrail:
         self.history.close()
 
     def note(self, name: str, **properties: str | int) -> None:
-        """Audit an action that the partition itself initiated. It is queued while the log is unwritable."""
+        """Write an audit record for an action that the partition itself initiated.
+
+        If the log cannot be written, the record is queued and written later.
+        """
         self._pending.append(own_record(name, self.identity, self.partition, **properties))
         self._flush_pending()
 
@@ -111,7 +114,10 @@ class AuditTrail:
         return sorted([*([own.text] if own else []), *self.witness.newest()])
 
     def checkpoint_to_commit(self, committed_size: int) -> Note | None:
-        """Return the newest cosigned checkpoint if it should be committed to the pool's shared store.
+        """Return the newest cosigned checkpoint if it should be committed to the shared store, or None.
+
+        It should be committed if the log has new records, other than the records of earlier checkpoint
+        commits.
 
         Args:
             committed_size: The number of records covered by this log's last committed checkpoint.
@@ -154,7 +160,7 @@ class AuditTrail:
         return note
 
     def _request_cosignature(self, note: Note, index: int) -> bool:
-        """Ask one peer to cosign. Return False if the request should be retried."""
+        """Ask one peer to cosign a checkpoint. Return False if the request should be retried later."""
         try:
             for _ in range(2):
                 response = self._cosign_peer(index, self._request(note, index))

@@ -15,7 +15,7 @@ HASH_BYTES = 32
 
 
 class Forgotten(LookupError):
-    """A node that this root or proof needs is no longer available."""
+    """A root hash or proof cannot be computed, because the old tree nodes that it needs were discarded."""
 
 
 class ProofRefused(Exception):
@@ -91,7 +91,7 @@ class Tree:
         )
 
     def forget(self, size: int) -> None:
-        """Drop the nodes that are needed only for proofs about leaves before this size."""
+        """Free memory by dropping the nodes that only proofs about the first ``size`` leaves need."""
         size = self._checked(size)
         for level, nodes in enumerate(self._levels):
             first = _first_remembered(size, level)
@@ -168,7 +168,10 @@ class Tree:
 
 
 def _first_remembered(size: int, level: int) -> int:
-    """Return the index of the first subtree at height ``level`` that a tree of ``size`` leaves must keep."""
+    """Return the index of the first node at height ``level`` that must stay in memory.
+
+    Earlier nodes are not needed to append more leaves to a tree of ``size`` leaves.
+    """
     return (size >> level) - (size >> level & 1)
 
 

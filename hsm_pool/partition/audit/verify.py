@@ -1,9 +1,9 @@
 """Offline verification of audit logs, on a partition's disk or in an export (guarantee G7, audit).
 
 The records of each log are hashed once, in order, and each checkpoint's root hash must match the Merkle root
-of the records it covers. This applies to the log's own checkpoints, those that other partitions
-cosigned, and those saved in backups and ceremony records (anchors). It is equivalent to a consistency proof
-between all checkpoints.
+of the records that it covers. Three kinds of checkpoint are checked: the log's own, those that other
+partitions stored when they cosigned, and those saved in backups and ceremony records. The code calls the last
+two kinds anchors. The check is equivalent to verifying a consistency proof between every pair of checkpoints.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ _OWN = "the log"
 """The source label for checkpoints that are stored in the log itself."""
 
 Progress = Callable[[int], None]
-"""Receives the number of bytes hashed since the last call."""
+"""A progress callback. It receives the number of bytes hashed since it was last called."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,11 +65,11 @@ class LogReport:
     records: int = 0
     checkpoints: int = 0
     cosigned: int = 0
-    """Checkpoints with at least one cosignature."""
+    """The number of checkpoints that at least one other partition cosigned."""
     covered: int = 0
     """The number of records that the log's own checkpoints cover. Later records are not yet protected."""
     sequences: tuple[int, int] = (0, 0)
-    """The first and last chain sequence whose mutations the log contains."""
+    """The sequence numbers of the first and last committed transactions that the log has records of."""
 
 
 @dataclass(slots=True)
@@ -83,11 +83,17 @@ class Report:
     """The number of external checkpoints that were skipped because they predate the retained records."""
     findings: list[Finding] = field(default_factory=list)
     beyond: set[str] = field(default_factory=set)
-    """The holders of checkpoints that cover more records than the log contains."""
+    """The sources, such as peers or backups, whose checkpoints cover more records than the log has."""
     lost: list[LostLog] = field(default_factory=list)
-    """Lost logs. A loss that the operator has not acknowledged is also a finding."""
+    """The logs that no longer exist.
+
+    Each is also reported in ``findings``, unless the operator has acknowledged its loss.
+    """
     repeated_names: dict[str, int] = field(default_factory=dict)
-    """Key counts of signer names with several keys. Incarnation numbers restart when a disk is lost."""
+    """The signer names that have several keys, each with its number of keys.
+
+    A name contains the partition's boot count, so names repeat after a partition loses its disk.
+    """
 
     @property
     def ok(self) -> bool:
@@ -109,12 +115,12 @@ class Verifier:
         self._report = Report()
         self._signers = Signers(pool_id, root)
         self._refused: dict[tuple[int, str], None] = {}
-        """Rejected signers, as (partition whose files contain the signer, reason)."""
+        """The signer keys that failed verification, as (partition whose files list the key, reason)."""
         self._mutations = Mutations(self._add_finding)
         self._cosignatures = Cosignatures()
         self._claims = Claims()
         self._present: dict[int, str | None] = {}
-        """Origin of the log that each partition has; None while it could not be read."""
+        """The name (checkpoint origin) of each partition's current log, or None if the log is unreadable."""
 
     def verify(
         self,
@@ -194,7 +200,7 @@ class Verifier:
         ]
 
     def _read_witnessed(self, witness: int, path: Path) -> list[Checkpoint]:
-        """Return the checkpoints of other logs that a witness has stored, after verifying them."""
+        """Verify and return the checkpoints that partition ``witness`` stored when it cosigned them."""
         found: list[Checkpoint] = []
         if not path.exists():
             return found
@@ -208,7 +214,10 @@ class Verifier:
         return found
 
     def _check_witnesses(self, directories: dict[int, Path]) -> None:
-        """Compare each witness's stored checkpoints with its cosignatures, after the logs were read."""
+        """Check that each partition still stores the checkpoints that it cosigned.
+
+        Call this after all logs have been read.
+        """
         for witness, directory in sorted(directories.items()):
             path = directory / PEERS_AFTER
             known = self._read_witnessed(witness, path if path.exists() else directory / files.PEERS)

@@ -52,7 +52,10 @@ class Witness:
     def cosign(
         self, request: peer_pb2.CosignRequest, partition: int, committed: CheckpointRecord | None = None
     ) -> peer_pb2.CosignResponse:
-        """Cosign a checkpoint, or respond with the size from which a consistency proof is needed.
+        """Cosign another partition's checkpoint if the request proves that it extends the last one seen here.
+
+        If the request's consistency proof starts at a different log size than that last checkpoint, the
+        response has no cosignature. It contains the expected size instead, so that the sender can retry.
 
         Args:
             request: The other partition's request.
@@ -115,9 +118,9 @@ class Witness:
 def _proof_base(known: Checkpoint, committed: CheckpointRecord | None) -> Checkpoint:
     """Return the checkpoint that the next one must extend, normally the newest one witnessed here.
 
-    If this partition was offline for so long that the records after that checkpoint were removed, no
-    consistency proof exists. The checkpoint in the pool's shared store (``committed``), which another
-    partition cosigned, is used instead.
+    This partition may have been offline for so long that the other partition has removed the records that
+    follow that checkpoint. No consistency proof from it exists then. In that case, return the checkpoint in
+    the pool's shared store (``committed``), which another partition cosigned.
     """
     if committed is None or committed.first_record <= known.size:
         return known
@@ -142,7 +145,7 @@ def _check_consistency(size: int, root: bytes, checkpoint: Checkpoint, proof: li
 
 
 def read_peers(path: Path) -> list[dict[str, Any]]:
-    """Read a partition's witnessed checkpoints and the keys that signed them.
+    """Read the file in which a partition stores the checkpoints that it cosigned and their signers' keys.
 
     Raises:
         Unreadable: The file is malformed or in another format version.

@@ -1,4 +1,4 @@
-"""The format of backups: content key, parts and manifest. FORMAT.md specifies it."""
+"""Encrypts and decrypts backups, which consist of a manifest and parts. FORMAT.md specifies the format."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ class ContentKey:
 
 
 class Sealer:
-    """Creates one backup: first its content key, then its parts, and finally its manifest."""
+    """Creates one backup. The caller encrypts each part with ``content_key``, then calls :meth:`manifest`."""
 
     def __init__(
         self, backup_id: str, domain: Domain, backup_private_key: SecretBytes, form: str = FORMAT

@@ -25,7 +25,11 @@ from hsm_pool.partition.store.sealing import PoolKeys, open_version, seal_materi
 from mhsm.record.v1 import record_pb2
 
 PART_BYTES = 512 * 1024
-"""Target size of a part. A key is never split across parts; a large certificate or its secret may be."""
+"""The target size of one part (file) of a backup.
+
+All versions of a key are in the same part. The versions of a large certificate, or of its secret, may be
+split across parts.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +73,7 @@ Stored = StoredKey | StoredAccess
 
 
 def into_parts(everything: Iterable[Stored]) -> list[tuple[Stored, ...]]:
-    """Group keys and roles into parts. An empty pool still produces one part."""
+    """Group a pool's keys, roles and other entries into backup parts. An empty pool produces one part."""
     parts: list[tuple[Stored, ...]] = []
     part: list[Stored] = []
     size = 0
@@ -83,7 +87,10 @@ def into_parts(everything: Iterable[Stored]) -> list[tuple[Stored, ...]]:
 
 
 def _pieces(stored: Stored) -> Iterable[Stored]:
-    """Split an object whose versions exceed the size limit, such as a certificate, into pieces."""
+    """Yield a backup entry, split into several entries if its versions together exceed the size limit.
+
+    This can happen to a certificate with many versions.
+    """
     if isinstance(stored, StoredAccess) or stored.size_about <= limits.KEY_STORED_BYTES_MAX:
         yield stored
         return
@@ -99,7 +106,7 @@ def _pieces(stored: Stored) -> Iterable[Stored]:
 
 
 def into_batches(everything: Iterable[Stored]) -> list[tuple[Restorable, ...]]:
-    """Group records into batches that each fit into one staging transaction."""
+    """Group the records to restore into batches, each small enough for one store transaction."""
     batches: list[tuple[Restorable, ...]] = []
     batch: list[Restorable] = []
     size = 0

@@ -59,7 +59,7 @@ _AKP: dict[int, Callable[[], MLDSAPrivateKey | MLKEMPrivateKey]] = dict(
         strict=True,
     )
 )
-"""Key generators by public key size, in the order of the algorithm table."""
+"""ML-DSA and ML-KEM key generation functions, by the size of the public key in bits."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +91,11 @@ def generate(key_type: KeyType, curve: Curve, size_bits: int, public_exponent: i
 
 
 def _generate_rsa(size_bits: int, public_exponent: int) -> rsa.RSAPrivateKey:
-    """Generate an RSA key with any supported exponent, using primes that the library generates."""
+    """Generate an RSA key with any supported public exponent.
+
+    For an exponent other than 65537, generate a normal key and compute a new private exponent from its
+    primes.
+    """
     for _ in range(_PRIME_ATTEMPTS_MAX):
         key = rsa.generate_private_key(RSA_EXPONENT, size_bits)
         if public_exponent == RSA_EXPONENT:

@@ -1,8 +1,8 @@
 """Wraps keys to an RSA key for import and release: CKM_RSA_AES_KEY_WRAP and its variants.
 
-PKCS #11 v3.0, 2.1.21: a one-time AES key is encrypted with RSAES-OAEP, and the target key is wrapped with it
-using AES key wrap with padding (RFC 5649). The names of the variants with other hashes come from Azure Key
-Vault.
+The mechanism is defined in PKCS #11 v3.0, section 2.1.21. A one-time AES key is encrypted with RSAES-OAEP,
+and the target key is wrapped with that AES key using AES key wrap with padding (RFC 5649). The variants use
+other hashes for OAEP, and their names come from Azure Key Vault.
 """
 
 from __future__ import annotations

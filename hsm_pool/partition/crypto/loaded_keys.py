@@ -87,14 +87,21 @@ def load(key_type: KeyType, material: SecretBytes) -> LoadedKey:
 
 
 class LoadedKeyCache:
-    """A cache of parsed keys that evicts the oldest first, so that a hit needs no lock. Thread-safe."""
+    """A thread-safe cache of parsed keys.
+
+    It evicts in insertion order instead of by last use, so that a cache hit changes nothing and needs no
+    lock.
+    """
 
     def __init__(self, capacity: int) -> None:
         self._capacity = capacity
         self._keys: dict[Hashable, LoadedKey] = {}
         self._lock = threading.Lock()
         self._invalidations = 0
-        """Counts invalidations. A key that was being parsed during one is not cached."""
+        """The number of calls to :meth:`discard` and :meth:`clear`.
+
+        If it changes while a key is being parsed, that key may be stale and is not cached.
+        """
 
     def get(self, token: Hashable, load_material: Callable[[], tuple[KeyType, SecretBytes]]) -> LoadedKey:
         """Return the cached key for ``token``. On a miss, call ``load_material`` and parse the result."""

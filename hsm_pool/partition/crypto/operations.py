@@ -228,9 +228,10 @@ def _gcm_encrypt(key: OctKey, nonce: bytes, plaintext: bytes, additional_data: b
 def decrypt(key: LoadedKey, algorithm: Algorithm, data: EncryptedData, additional_data: bytes = b"") -> bytes:
     """Decrypt a ciphertext produced by :func:`encrypt`.
 
-    Only GCM detects a modified ciphertext. CBC returns whatever it decrypts to. CBCPAD reveals whether the
-    padding was valid, which the caller can prevent only by authenticating the ciphertext. With invalid
-    padding, RSA1_5 returns bytes derived from the key and ciphertext (the library's implicit rejection).
+    Only GCM detects a modified ciphertext. CBC without padding returns the decrypted bytes unchecked. CBCPAD
+    fails on invalid padding and so acts as a padding oracle, unless the caller authenticates the ciphertext
+    first. RSA1_5 does not fail on invalid padding: it returns pseudorandom bytes derived from the key and the
+    ciphertext (implicit rejection).
 
     Raises:
         DecryptionFailed: Decryption failed. The cause is deliberately not reported.
@@ -311,7 +312,10 @@ def unwrap_key(key: LoadedKey, algorithm: Algorithm, wrapped: bytes) -> bytes:
 def kem_key_encryption_key(
     shared_secret: SecretBytes, other_info: bytes = KEM_OTHER_INFO, length_bytes: int = 32
 ) -> SecretBytes:
-    """Derive the AES key from a shared secret with HKDF-SHA-256 and no salt, as in RFC 9936 for CMS."""
+    """Derive the AES wrapping key from an ML-KEM shared secret.
+
+    The derivation is HKDF-SHA-256 without a salt, as RFC 9936 specifies for CMS.
+    """
     return SecretBytes(HKDF(hashes.SHA256(), length_bytes, None, other_info).derive(shared_secret.reveal()))
 
 

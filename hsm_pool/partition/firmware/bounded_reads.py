@@ -1,6 +1,7 @@
 """Reads with a timeout from a firmware repository, which may be on a remote disk that hangs.
 
-The caller waits no longer than its timeout. A read that hangs blocks only later reads.
+Each read runs in a background thread, so the caller never waits longer than its timeout. If a read hangs,
+later reads time out too, but nothing else in the partition is blocked.
 """
 
 from __future__ import annotations
@@ -57,6 +58,6 @@ class BoundedReads:
             raise FirmwareUnavailable(_NO_RESPONSE) from None
 
     def close(self) -> None:
-        """Wait briefly for a read in progress. A read that hangs ends when the process exits."""
+        """Wait up to a second for a read in progress. If it hangs, its thread is left running until exit."""
         if self._thread:
             self._thread.join(_CLOSE_SECONDS)

@@ -7,11 +7,14 @@ from collections.abc import Iterator
 from pathlib import Path
 
 PACKAGES = ("hsm_pool", "security_domain", "mhsm")
-"""The packages that contain a partition's own code. Third-party libraries count as part of the machine."""
+"""The packages that contain a partition's own code.
+
+Third-party libraries are treated as part of the machine, and are not measured.
+"""
 INSIDE = frozenset({"partition", "common", "__init__.py", "errors.py", "limits.py"})
 """The entries of hsm_pool that a partition imports. Only these are measured and packed into firmware."""
 MANIFEST = "firmware.json"
-"""The manifest file next to an image's packages. The installed distribution has none."""
+"""The name of the manifest file in a firmware image. A normal installation of the package has no manifest."""
 
 
 def files_of(package: str, root: Path, pattern: str = "*") -> Iterator[Path]:
@@ -27,9 +30,10 @@ def files_of(package: str, root: Path, pattern: str = "*") -> Iterator[Path]:
 
 
 def measure(roots: dict[str, Path], manifest: bytes = b"") -> bytes:
-    """Return SHA-384 over the sorted (path, SHA-384) of all modules, and the image's manifest.
+    """Return the measurement: a SHA-384 digest over the manifest and every module's path and SHA-384 hash.
 
-    All modules of an image are measured, because any of them could be imported.
+    For a firmware image, all modules are measured, because any of them could be imported. For the installed
+    distribution, only the modules that :func:`files_of` yields are measured.
 
     Args:
         roots: Directory of each package, by its name.

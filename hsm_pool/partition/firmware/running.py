@@ -12,7 +12,10 @@ from hsm_pool.partition.firmware.slots import INSTALLED
 
 @dataclass(frozen=True, slots=True)
 class Running:
-    """The running code's version (0 if it is not an image), security version and 48-byte digest."""
+    """The firmware version, security version and 48-byte measurement of the running code.
+
+    The version is 0 if the process runs the installed package instead of a firmware image.
+    """
 
     version: int
     security_version: int

@@ -31,18 +31,27 @@ class Active:
 
     version: int = INSTALLED
     previous: int = INSTALLED
-    """The last version that served before this one; the active version if no rollback is possible."""
+    """The version to roll back to, which is the last one that served requests before the active version.
+
+    It equals the active version if no rollback is possible.
+    """
     confirmed: bool = True
     """Whether the partition has served successfully with the active version."""
     starts: int = 0
     failed: int = INSTALLED
     """The version that was most recently rolled back; 0 for none."""
     previous_measurement: str = ""
-    """Hex measurement of the previous code, which peers may still run and which may be in no repository."""
+    """The measurement (code digest) of the previous version, in hexadecimal.
+
+    It is stored because peers may still run that code, and the firmware repository may not list it.
+    """
 
 
 class Slots:
-    """The firmware images of one node. The agent and its partition never write at the same time."""
+    """Manages the firmware images of one node and the files that record which image is active.
+
+    The node agent and its partition both use these files, but never write them at the same time.
+    """
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -118,16 +127,20 @@ class Slots:
             self._write(replace(state, confirmed=True, starts=0))
 
     def mark_unconfirmed(self) -> None:
-        """Allow rollback of the active image again, because a new partition has not yet served with it.
+        """Mark the active image as not yet proven to work, so that failed starts can roll it back again.
 
-        Called when the node's partition is replaced.
+        This is called when the node's partition is replaced, because the new partition has not served
+        requests with the image yet.
         """
         state = self.active()
         if state.version != state.previous:
             self._write(replace(state, confirmed=False, starts=0))
 
     def note_waiting(self) -> None:
-        """Record that the starting partition is not hung but waiting for officers, etcd or to be resumed."""
+        """Record that the starting partition is waiting, so that the node agent does not consider it hung.
+
+        It may be waiting for officers to submit their shares, for etcd, or for the controller to resume it.
+        """
         if not self._waiting.exists():
             self._replace(self._waiting, b"")
 
@@ -139,7 +152,10 @@ class Slots:
         return not self.active().confirmed and not self._waiting.exists()
 
     def starting(self) -> Path | None:
-        """Count a start, roll back if the image failed too often, and return the image directory to run.
+        """Record a start attempt, and return the directory of the firmware image to run.
+
+        If the active image has failed to start too often, roll back to the previous one first. The result is
+        None for the installed distribution.
 
         Raises:
             FirmwareRefused: A file is not readable.

@@ -1,8 +1,9 @@
 """Firmware downloads, which each partition fetches and verifies itself (guarantee G5, blind controller).
 
-The partition takes only a version number from the fabric controller. It trusts the repository only as far as
-the TUF metadata chains to the root that was pinned at provisioning. Content that is unsigned, swapped, rolled
-back, frozen or of the wrong length is rejected.
+The fabric controller tells the partition only which version number to fetch. The partition accepts content
+from the repository only if its metadata (The Update Framework, TUF) chains to the root that was pinned at
+provisioning. It rejects content that is unsigned, substituted, older than content already seen, expired, or
+of the wrong length.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ _CHUNK_BYTES = 64 * 1024
 
 
 class _Files(FetcherInterface):
-    """Reads file URLs below one directory."""
+    """A TUF fetcher that reads ``file:`` URLs, and only those inside the repository's directory."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory.resolve()

@@ -1,4 +1,4 @@
-"""Instruments API calls: always with a metric, and with a span if tracing is enabled."""
+"""Records a duration metric for every API call, and also a trace span if tracing is enabled."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any, Final, Protocol
 
 GRPC: Final = "grpc"
 HTTP: Final = "http"
-"""Values of OpenTelemetry's rpc.system.name: the API that received a call."""
+"""The values of OpenTelemetry's rpc.system.name attribute, which identifies the API that received a call."""
 
 
 class Durations(Protocol):

@@ -49,13 +49,18 @@ _log = structlog.get_logger()
 class CallMetrics:
     """Call counts and durations by method and status code. Thread-safe.
 
-    This is on every call's path, so a call only updates two numbers. The histogram is built at scrape time.
+    Every API call is recorded here, so recording only updates two numbers. The histogram is built from them
+    when Prometheus scrapes the metrics.
     """
 
     def __init__(self, registry: CollectorRegistry) -> None:
         self._lock = threading.Lock()
         self._counts: dict[tuple[str, str, str], list[float]] = {}
-        """Keyed by (method, code, system): the count per bucket, the overflow count and total seconds."""
+        """Call statistics, keyed by (method, status code, API).
+
+        Each list holds the number of calls in each duration bucket, then the number of calls slower than the
+        last bucket, then the total duration in seconds.
+        """
         registry.register(self)
 
     def observe(self, method: str, code: str, seconds: float, system: str = GRPC) -> None:
@@ -283,7 +288,10 @@ class _Server(HTTPServer):
         super().__init__(address, _Handler)
 
     def handle_error(self, request: Any, client_address: Any) -> None:
-        """Ignore the error: the scraper disconnected, and exception text could contain secrets."""
+        """Ignore an error in a connection, which typically means that the scraper disconnected.
+
+        The default handler would print the exception, whose text could contain secrets.
+        """
 
 
 class MetricsListener:

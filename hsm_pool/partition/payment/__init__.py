@@ -1,4 +1,4 @@
-"""The Payment HSM: payShield host commands. A partition imports it only if its settings enable it.
+"""Implements payShield host commands. A partition imports this only if the Payment HSM is enabled.
 
 - ``crypto/``: payment cryptography as pure functions.
 - ``protocol/``: the table of host commands and their fields, and the parser that it drives.

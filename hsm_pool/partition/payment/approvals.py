@@ -1,4 +1,7 @@
-"""An officer's signature of a ceremony. The officer's own program and the partition both use this module."""
+"""Creates and verifies the signatures with which officers approve a payment ceremony.
+
+Both the officer's command-line program and the partition use this module.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,10 @@ _PADDING: Final = padding.PSS(padding.MGF1(hashes.SHA256()), hashes.SHA256.diges
 
 
 def component_algorithm(proposal: payment_pb2.Proposal) -> str:
-    """Return the algorithm code of the components that a ceremony takes, or "" if it takes none."""
+    """Return the algorithm code, such as "A3", of the key components that officers enter in a ceremony.
+
+    The result is "" if the ceremony takes no components.
+    """
     return LMK_ALGORITHM if proposal.create_lmk.components else proposal.load_key.algorithm
 
 
@@ -40,7 +46,9 @@ def component_check_value(proposal: payment_pb2.Proposal, component: bytes) -> s
 
 
 def sign(key: rsa.RSAPrivateKey, ceremony: payment_pb2.Ceremony, component: bytes = b"") -> bytes:
-    """Return an officer's signature of a ceremony and of the officer's component.
+    """Sign an officer's approval of a ceremony.
+
+    The signature covers the ceremony's statement and the check value of the officer's key component, if any.
 
     Raises:
         InvalidField: The component does not fit the ceremony.

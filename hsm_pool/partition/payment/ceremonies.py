@@ -1,7 +1,7 @@
-"""Ceremonies: an administrator proposes a change, and it is applied once enough officers have signed it.
+"""Payment ceremonies: an administrator proposes a change, which is applied once enough officers sign it.
 
-The officers are those of the current security domain. A pending ceremony is stored like the LMKs, so any
-partition can continue it.
+The officers are those of the current security domain. A pending ceremony is kept in the pool's shared store,
+like the local master keys (LMKs), so any partition can continue it.
 """
 
 from __future__ import annotations
@@ -35,7 +35,10 @@ _PENDING: Final = payment_pb2.CEREMONY_STATE_PENDING
 
 @dataclass(slots=True, repr=False)  # a repr would show the clear LMKs and components
 class Ceremonies:
-    """Changes a private copy of the stored state. After an error, the caller must discard the copy."""
+    """Begins, approves and cancels ceremonies by modifying a copy of the stored payment state.
+
+    If a method raises an error, the copy may be partly modified, and the caller must discard it.
+    """
 
     lmks: stored_pb2.StoredLmks
     activity: stored_pb2.StoredActivity
@@ -54,7 +57,7 @@ class Ceremonies:
             self._end(pending, payment_pb2.CEREMONY_STATE_EXPIRED)
 
     def public_lmks(self) -> list[payment_pb2.Lmk]:
-        """Return the LMKs without their material."""
+        """Return a public description of each local master key (LMK), without its key material."""
         return [
             payment_pb2.Lmk(
                 lmk_id=number,
@@ -99,7 +102,9 @@ class Ceremonies:
     def approve(
         self, ceremony_id: str, officers: Sequence[OfficerEntry], signature: bytes, component: bytes
     ) -> tuple[Ceremony, str]:
-        """Add an approval, and apply the change if it is the last. Return the ceremony and the officer.
+        """Add an officer's approval, and apply the ceremony's change if it now has enough approvals.
+
+        Returns the ceremony and the certificate thumbprint of the officer who signed.
 
         Raises:
             MHSMError: The ceremony cannot continue, or the signature or component is rejected.
@@ -153,7 +158,7 @@ class Ceremonies:
         return ceremony
 
     def _describe(self, proposal: Proposal) -> tuple[str, int]:
-        """Validate a proposal. Return what the officers sign, and how many must sign it."""
+        """Validate a proposal. Return the text that officers sign and the number of signatures required."""
         change, required = proposal.WhichOneof("change"), limits.OFFICERS_REQUIRED
         if change is None:
             raise InvalidField("proposal must contain a change", field="proposal")
@@ -284,7 +289,7 @@ class Ceremonies:
 
 
 def state_name(ceremony: Ceremony) -> str:
-    """Return pending, complete, cancelled or expired."""
+    """Return a ceremony's state as a word: "pending", "complete", "cancelled" or "expired"."""
     return payment_pb2.CeremonyState.Name(ceremony.state).removeprefix("CEREMONY_STATE_").lower()
 
 

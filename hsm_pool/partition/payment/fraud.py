@@ -1,4 +1,8 @@
-"""Limits PIN guessing: after too many failed verifications, all are rejected until officers reset it."""
+"""Limits PIN guessing.
+
+After too many failed PIN verifications, all further verifications are rejected until officers approve a
+reset.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,7 @@ class FraudDetector:
     """Counts one partition's failed PIN verifications, in memory. Thread-safe.
 
     Args:
-        failures_max: How many may fail within a minute.
+        failures_max: The number of verifications that may fail within one minute before all are blocked.
     """
 
     def __init__(self, failures_max: int) -> None:
@@ -23,7 +27,11 @@ class FraudDetector:
         self._lock = threading.Lock()
 
     def is_detected(self, reset: str) -> bool:
-        """Return whether the limit was exceeded. ``reset`` identifies the officers' latest reset."""
+        """Return whether PIN verification is blocked because too many verifications failed.
+
+        ``reset`` is the ID of the latest ceremony in which officers approved a reset. If it is new, the block
+        and the recorded failures are cleared first.
+        """
         with self._lock:
             if reset and reset != self._reset:  # a restore empties it, and needs no officers
                 self._reset, self._detected = reset, False

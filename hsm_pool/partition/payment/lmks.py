@@ -19,10 +19,10 @@ LMK_BYTES: Final = 32
 
 
 class Lmk(ABC):
-    """An LMK. Thread-safe."""
+    """A local master key (LMK), which encrypts the keys and PINs that hosts store. Thread-safe."""
 
     schemes: ClassVar[str]
-    """The letters that its keys start with."""
+    """The key schemes that this LMK supports. A scheme is the first letter of an encrypted key."""
 
     def __init__(self, lmk_id: int, secret: bytes, check_value: str, *, test: bool) -> None:
         self.id, self.check_value, self.test = f"{lmk_id:02}", check_value, test
@@ -33,15 +33,15 @@ class Lmk(ABC):
 
     @abstractmethod
     def encrypt_key(self, key: Key) -> str:
-        """Return a key as hosts store it."""
+        """Encrypt a key under this LMK, and return the string that a host stores."""
 
     @abstractmethod
     def decrypt_key(self, text: str, key_type: str) -> Key:
-        """Return the key in a field that has one of this LMK's schemes."""
+        """Decrypt a key that :meth:`encrypt_key` encrypted. Its scheme must be one that this LMK supports."""
 
     @abstractmethod
     def encrypt_pin(self, pin: str, account: str) -> str:
-        """Return a PIN as hosts store it, bound to the 12 digits of an account."""
+        """Encrypt a PIN for a host to store. The result is bound to the 12-digit account number."""
 
     @abstractmethod
     def decrypt_pin(self, text: str, account: str) -> str:
@@ -57,10 +57,11 @@ class Lmk(ABC):
         return clear[:8].hex() if clear[8:] == bytes(8) else None
 
     def mac_state_key(self, mac_key: CipherKey) -> CipherKey:
-        """Return the key that hides the intermediate value of a MAC, which would allow forgeries.
+        """Return the key that encrypts the intermediate state of a multi-part MAC before it goes to the host.
 
-        It differs for each MAC key. Otherwise a host could continue with a key that it knows, and compute
-        the intermediate value from the result.
+        A host that learned the intermediate state could forge MACs. The returned key is different for each
+        MAC key. Otherwise a host could continue the MAC with a key that it knows, and compute the state from
+        the result.
         """
         return CipherKey(mac_key.algorithm, hmac.digest(self._mac_state_key, mac_key.material, "sha256")[:24])
 
@@ -116,7 +117,10 @@ class VariantLmk(Lmk):
         return key
 
     def encrypt_pin(self, pin: str, account: str) -> str:
-        """Return one digit more than the PIN has. A payShield's method is not published, so they differ."""
+        """Encrypt a PIN as a string of digits that is one digit longer than the PIN.
+
+        The payShield's method is not published, so the result differs from that of a real device.
+        """
         return self._shift(pin + _check_digit(pin), account, 1)
 
     def decrypt_pin(self, text: str, account: str) -> str:  # noqa: D102
@@ -140,7 +144,10 @@ def _check_digit(pin: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """What host commands depend on. LMKs are listed by id, so the first is the default."""
+    """The LMKs and authorizations that host commands use.
+
+    The LMKs are ordered by ID, and the first one is the default.
+    """
 
     current: dict[str, Lmk]
     old: dict[str, Lmk]
@@ -168,5 +175,5 @@ class State:
 
 
 def load_lmk(lmk_id: int, material: bytes, *, test: bool) -> Lmk:
-    """Return the LMK with stored material, which is empty for the variant test LMK."""
+    """Create an LMK object from its stored key material. Empty material stands for the variant test LMK."""
     return KeyBlockLmk(lmk_id, material, test=test) if material else VariantLmk(lmk_id)

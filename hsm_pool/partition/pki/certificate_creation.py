@@ -63,7 +63,10 @@ def private_key(material: SecretBytes) -> PrivateKey:
 
 
 def versions(keys: PoolKeys, new: NewCertificate, now_ms: int) -> tuple[ObjectVersion, ...]:
-    """Build the certificate's version record and, if it is issued, those of its key and secret."""
+    """Build the version record of a certificate.
+
+    If the certificate has been issued, also build the version records of its key and its secret.
+    """
     material, is_issued = new.material, bool(new.chain)
     times = (0, 0)
     if is_issued:
@@ -217,7 +220,7 @@ def renewal(
     now_ms: int,
     timeout_seconds: float,
 ) -> StoreCertificate:
-    """Build the store write command that renews a certificate with a new version.
+    """Build the store command that renews a certificate by adding a new version.
 
     Args:
         keys: The pool's encryption keys.

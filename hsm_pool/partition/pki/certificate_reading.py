@@ -1,4 +1,4 @@
-"""Parses certificates: validity, names, chain order and the policy that would produce them.
+"""Parses certificates: reads their validity and names, sorts chains, and derives certificate policies.
 
 It uses asn1crypto, because pyca/cryptography (used for signing) rejects some certificates that Azure issues.
 """
@@ -60,7 +60,7 @@ class _Name(core.SequenceOf):  # type: ignore[misc]
 
 
 def facts(certificate_der: bytes) -> CertificateFacts:
-    """Parse a DER certificate's validity, subject and thumbprint.
+    """Parse a DER certificate's validity period, subject and thumbprint.
 
     Raises:
         InvalidField: The certificate cannot be parsed.

@@ -1,6 +1,7 @@
 """Reads PFX files (PKCS #12, RFC 7292) in all common variants, and writes the variant that Azure uses.
 
-That variant is old, but it is the only one that OpenSSL, Java, .NET and Go all open with an empty password.
+Azure's variant uses old algorithms (3DES and SHA-1), but it is the only variant that OpenSSL, Java, .NET and
+Go can all open with an empty password.
 
 The reader does not use cryptography's PKCS #12 loader, which takes no iteration limit: a file of 1 KiB could
 keep a partition busy for half an hour. Here all key derivations of a file share one iteration limit, and all
@@ -87,7 +88,10 @@ def _wrong_password() -> InvalidField:
 
 @dataclass(frozen=True, slots=True)
 class _Encrypted:
-    """An encrypted SafeContents or key whose key derivation cost has been counted against the limit."""
+    """An encrypted SafeContents or private key that is waiting to be decrypted.
+
+    The cost of its key derivation has already been counted against the file's iteration limit.
+    """
 
     scheme: Scheme
     data: bytes
@@ -95,7 +99,7 @@ class _Encrypted:
 
 
 _Item = _Encrypted | SecretBytes | bytes
-"""Encrypted data, a key or a certificate."""
+"""An entry of a PFX: data that is still encrypted, a private key (SecretBytes) or a certificate (bytes)."""
 
 
 class _Reader:
@@ -181,8 +185,8 @@ def serialize(key: SecretBytes | None, chain: Sequence[bytes], leaf: int, passwo
         key: PKCS #8, DER.
         chain: Certificates, DER.
         leaf: The index in ``chain`` of the certificate that matches the key.
-        password: With one, the PFX uses AES-256 and random salts. Without one, it has Azure's form, and the
-            same contents always give the same bytes.
+        password: If it is not empty, the PFX uses AES-256 and random salts. If it is empty, the PFX uses the
+            same algorithms as Azure, and the same contents always produce the same bytes.
     """
     private = key.reveal() if key else b""
     seed = os.urandom(64) if password else hashlib.sha512(b"".join([private, *chain])).digest()

@@ -4,9 +4,10 @@ Both start child processes: the agent starts its partition and etcd member, and 
 process that handles security-domain ceremonies. Children inherit the sandbox, so the agent keeps the access
 that all of them need, and each restricts itself further.
 
-A rule applies to the file that is at its path when the sandbox is created. Where the system may replace files
-(an upgrade, a new virtual environment), the rule covers the directory if that contains no secrets.
-:class:`HeldFiles` detects replacement of the remaining files.
+A Landlock rule applies to the file that is at its path when the sandbox is created, not to a later
+replacement. Some files may be replaced by an upgrade or a new virtual environment. For those, the rule covers
+the whole directory, provided that it contains no secrets. :class:`HeldFiles` detects when any other file is
+replaced.
 """
 
 from __future__ import annotations
@@ -50,11 +51,15 @@ class HeldFiles:
 
 
 _held: HeldFiles | None = None
-"""The files that this process's rules apply to. The rules cannot be removed."""
+"""The files that this process's Landlock rules apply to. It is global because the rules are permanent."""
 
 
 def _identity(path: Path) -> tuple[int, int, bool] | None:
-    """Return a file's unique identity. The kernel does not reuse an inode that a Landlock rule refers to."""
+    """Return a value that changes when the file at ``path`` is replaced; None if it cannot be accessed.
+
+    Inode numbers are reliable for this, because the kernel does not reuse an inode that a Landlock rule
+    refers to.
+    """
     try:
         found = path.stat()
     except OSError:
@@ -64,9 +69,11 @@ def _identity(path: Path) -> tuple[int, int, bool] | None:
 
 
 def programs_at(program: Path) -> Path:
-    """Return the program's directory if it contains only executables (no secrets), else the program.
+    """Return the path for which a Landlock rule should allow executing ``program``.
 
-    A rule for the directory stays valid when an upgrade replaces the program.
+    The result is the program's directory if that is known to contain only executables and no secrets. A rule
+    for the directory stays valid when an upgrade replaces the program. Otherwise, the result is the program
+    itself.
     """
     directory = program.resolve().parent
     return directory if directory.name in _PROGRAM_DIRECTORIES else program
@@ -154,7 +161,10 @@ def replaced() -> list[Path]:
 
 
 def in_force() -> bool:
-    """Return whether Landlock is active. Only Landlock would deny listing the root directory."""
+    """Return whether Landlock restricts this process.
+
+    The test is to list the root directory, which nothing but Landlock would deny.
+    """
     try:
         os.scandir("/").close()
     except PermissionError:

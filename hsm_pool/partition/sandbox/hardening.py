@@ -25,7 +25,10 @@ _FILTERED = b"\nSeccomp:\t2\n"
 """SECCOMP_MODE_FILTER"""
 
 _filtered = False
-"""Whether this module loaded a seccomp filter. A container may have loaded its own."""
+"""Whether this module has loaded a seccomp filter.
+
+The kernel's status alone does not show this, because a container may have loaded a filter of its own.
+"""
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -87,7 +90,10 @@ def drop_all_access() -> tuple[Measure, ...]:
 
 
 def _threads() -> Iterator[bytes]:
-    """Yield the /proc status file of each thread of this process; every status request reads them all."""
+    """Yield the content of the /proc status file of each thread of this process.
+
+    The reads are unbuffered for speed, because this runs for every status request.
+    """
     for task in Path("/proc/self/task").iterdir():
         try:
             with (task / "status").open("rb", buffering=0) as file:

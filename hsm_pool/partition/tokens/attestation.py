@@ -1,8 +1,9 @@
 """Verifies attestation tokens: JWTs in which an attestation authority describes an environment.
 
 These are the tokens of Azure's secure key release. Besides its claims, a token carries the environment's
-public key in ``x-ms-runtime.keys``, and the released key is encrypted to it. Only configured authorities are
-trusted, whatever a release policy names. URLs in a token or policy are never fetched.
+public key in ``x-ms-runtime.keys``, and the released key is encrypted to it. Only the authorities in the
+pool's configuration are trusted, even if a release policy names others. URLs in a token or policy are never
+fetched.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """The audiences of Managed HSM and Key Vault tokens in Azure's public cloud.
 
-Entra ID sets ``aud`` to the resource as the client spelled it (v1.0 tokens) or to the resource's application
-ID (v2.0 tokens). A pool configured with an audience of either service also accepts the other service's
-tokens, for requests to that service. Any other configured audience is compared exactly.
+Entra ID sets ``aud`` to the resource URL as the client spelled it (v1.0 tokens), or to the resource's
+application ID (v2.0 tokens). If a pool is configured with an audience of either service, it also accepts
+tokens for the other service, but only in requests to that other service. Any other configured audience must
+match exactly.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Group overage: Entra ID leaves the groups out of a token when the caller is in too many.
 
-The token then points to Microsoft Graph, which a partition cannot reach. The caller keeps their own roles,
-and a denial says that roles of their groups were not considered.
+Such a token refers to Microsoft Graph for the list of groups, and a partition cannot reach that service.
+Roles that are assigned directly to the caller still apply. If access is denied, the error says that roles
+assigned to the caller's groups were not considered.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """The public keys of a token issuer (JWKS, RFC 7517), fetched when they are needed.
 
-An unknown key ID suggests a rotation and triggers a refresh, but at most once every few seconds, whatever
-callers send. Keys that could not be refreshed for too long are no longer trusted.
+A token with an unknown key ID may mean that the issuer has rotated its keys, so it triggers a refresh.
+Refreshes happen at most once every few seconds, however many such tokens arrive. If the keys cannot be
+refreshed for too long, they are no longer trusted.
 """
 
 from __future__ import annotations
@@ -49,7 +50,10 @@ class IssuerKeys:
         self._lock = threading.Lock()
 
     def age(self) -> tuple[float, bool]:
-        """Return when the keys were fetched, and whether cached verification results are still valid."""
+        """Return the time at which the keys were fetched, and whether they are still fresh.
+
+        Cached token verification results may be used only while the keys are fresh.
+        """
         fetched_at = self._fetched_at
         return fetched_at, self._clock() - fetched_at <= limits.TOKEN_KEYS_RENEWAL_SECONDS
 

@@ -33,7 +33,10 @@ _REGISTRY = JWSRegistry(algorithms=list(ALGORITHMS), strict_check_header=False)
 
 
 class Bearer(NamedTuple):
-    """A token's caller. ``principals`` holds the object ID (or application ID), then the group IDs."""
+    """The caller that a verified token identifies.
+
+    ``principals`` holds the caller's object ID (or application ID), followed by the IDs of their groups.
+    """
 
     principals: tuple[str, ...]
     expires_at: float
@@ -122,7 +125,7 @@ class TokenVerifier:
 
 
 def token_digest(token: str) -> bytes:
-    """Return a token's cache key. A token grants access to the pool, so only its hash is cached."""
+    """Return a token's SHA-256 hash, for use as a cache key, so that the cache holds no usable tokens."""
     return hashlib.sha256(token.encode("utf-8", "surrogatepass")).digest()
 
 

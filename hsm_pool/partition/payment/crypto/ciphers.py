@@ -16,7 +16,7 @@ _ODD_PARITY: Final = bytes(byte ^ (byte.bit_count() % 2 == 0) for byte in range(
 
 
 class Algorithm(StrEnum):
-    """A key's algorithm, by its letter in a key block."""
+    """A key's algorithm. The value is the letter that identifies it in a key block header."""
 
     TDES = "T"
     AES = "A"
@@ -25,7 +25,7 @@ class Algorithm(StrEnum):
 
 @dataclass(slots=True, eq=False)
 class CipherKey:
-    """A clear Triple DES or AES key. A Triple DES key of 8 bytes computes single DES."""
+    """An unencrypted Triple DES or AES key. A Triple DES key of only 8 bytes is equivalent to single DES."""
 
     algorithm: Algorithm
     material: bytes = field(repr=False)
@@ -63,7 +63,11 @@ class CipherKey:
         return mac.finalize()
 
     def check_value(self, digits: int = 6) -> str:
-        """Return the key check value of ANSI X9.24-1: a zero block's encryption (TDES) or CMAC (AES)."""
+        """Return the key check value (ANSI X9.24-1) as hexadecimal digits.
+
+        For Triple DES it is the start of an encrypted block of zeros. For AES it is the start of that block's
+        CMAC.
+        """
         value = self.encrypt(bytes(8)) if self.algorithm is Algorithm.TDES else self.cmac(bytes(16))
         return to_hex(value)[:digits]
 

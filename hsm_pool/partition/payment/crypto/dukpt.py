@@ -45,7 +45,7 @@ _ALGORITHM_INDICATORS: Final = {
 
 
 def initial_key(bdk: CipherKey, ksn: bytes) -> CipherKey:
-    """Return the key that is loaded into a terminal. The KSN's counter is ignored.
+    """Derive the initial key that is loaded into a terminal. The transaction counter in the KSN is ignored.
 
     Raises:
         Rejected: A Triple DES BDK does not have double length.
@@ -76,12 +76,12 @@ def transaction_key(bdk: CipherKey, ksn: bytes) -> CipherKey:
 def working_key(
     bdk: CipherKey, ksn: bytes, purpose: Purpose, size: tuple[Algorithm, int] | None = None
 ) -> CipherKey:
-    """Return the key that protects one transaction.
+    """Derive the key that a terminal uses for one purpose, such as PIN encryption, in one transaction.
 
     Args:
         bdk: The base derivation key.
         ksn: The key serial number.
-        purpose: With Triple DES, one of PIN, MAC and DATA.
+        purpose: What the key is used for. A Triple DES BDK supports only PIN, MAC and DATA.
         size: For an AES BDK, the algorithm and length of the result; by default those of the BDK.
     """
     key = transaction_key(bdk, ksn)

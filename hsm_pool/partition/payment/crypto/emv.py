@@ -7,7 +7,7 @@ from hsm_pool.partition.payment.crypto.ciphers import CipherKey, tdes, with_odd_
 
 
 def card_key(issuer_key: CipherKey, card_data: bytes) -> CipherKey:
-    """Derive a card's master key from the 8 bytes of :func:`option_a`.
+    """Derive a card's master key from the issuer master key and the 8 bytes that :func:`option_a` returns.
 
     Raises:
         Rejected: The issuer master key is not a double-length Triple DES key.
@@ -17,18 +17,27 @@ def card_key(issuer_key: CipherKey, card_data: bytes) -> CipherKey:
 
 
 def option_a(pan: str, sequence_number: str) -> bytes:
-    """Return the card data of derivation option A."""
+    """Return the input for deriving a card's master key with EMV option A.
+
+    It is the last 16 digits of the account number (PAN) followed by the card's sequence number, as 8 bytes.
+    """
     return bytes.fromhex((pan + sequence_number)[-16:].zfill(16))
 
 
 def session_key(card: CipherKey, diversifier: bytes) -> CipherKey:
-    """Derive a common session key from 8 bytes that start with the transaction counter."""
+    """Derive a session key from a card's master key with EMV's common session key derivation.
+
+    ``diversifier`` has 8 bytes and starts with the application transaction counter.
+    """
     blocks = (diversifier[:2] + marker + diversifier[3:] for marker in (b"\xf0", b"\x0f"))
     return tdes(with_odd_parity(card.encrypt(b"".join(blocks))))
 
 
 def arqc(key: CipherKey, data: bytes, padding: int) -> bytes:
-    """Return a card's request cryptogram. ``padding`` is the method of ISO 9797-1."""
+    """Compute a card's authorization request cryptogram (ARQC) over the transaction data.
+
+    ``padding`` is the number of an ISO 9797-1 padding method.
+    """
     return macs.retail_mac(key, macs.pad(data, padding))
 
 

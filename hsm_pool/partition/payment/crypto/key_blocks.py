@@ -1,7 +1,8 @@
-"""Key blocks of ANSI X9.143 (TR-31): versions B and D, and for reading also A and C.
+"""Key blocks of ANSI X9.143 (TR-31). Versions B and D are read and written; A and C are only read.
 
-Version "1" is the form in which a key block LMK hands keys to hosts. Its header and its 8-byte MAC are laid
-out like a payShield's, whose method is not published. The method here is that of version D.
+This module also implements version "1", in which hosts store keys that are encrypted under a local master key
+(LMK). Its header and 8-byte MAC have the same layout as on a payShield. The payShield's encryption method is
+not published, so the method of version D is used instead.
 """
 
 from __future__ import annotations
@@ -64,7 +65,7 @@ class Protection:
         self._decryptor_lock = threading.Lock()
 
     def wrap(self, key: Key) -> str:
-        """Return a key's block. Like a payShield's, it does not hide the key's length.
+        """Encrypt a key and return its key block. As on a payShield, the key's length is not hidden.
 
         Raises:
             Rejected: The version is read-only, or the optional blocks are too long.
@@ -85,7 +86,7 @@ class Protection:
         return header + to_hex(self._cbc(mac).encryptor().update(clear) + mac)
 
     def unwrap(self, block: str) -> Key:
-        """Return the key in a block.
+        """Authenticate and decrypt a key block, and return its key.
 
         Raises:
             Rejected: The block is malformed or fails authentication, or its algorithm is unknown.
@@ -117,7 +118,11 @@ class Protection:
         return mac.finalize()[: self._mac_bytes]
 
     def _decrypt(self, iv: bytes, encrypted: bytes) -> bytes:
-        """Decrypt in CBC mode. There, the preceding ciphertext block acts as the IV."""
+        """Decrypt in CBC mode with the shared decryptor.
+
+        The decryptor's IV cannot be reset. CBC uses each ciphertext block as the IV of the next one, so
+        ``iv`` is passed as an extra first block, whose output is discarded.
+        """
         size = self._block_bytes
         with self._decryptor_lock:
             return self._decryptor.update(iv.ljust(size, b"\0") + encrypted)[size:]
@@ -165,7 +170,10 @@ def _parse_fixed_header(header: str) -> tuple[Algorithm, Attributes, int, int]:
 
 
 def _encode_optional(blocks: Sequence[tuple[str, str]], block_bytes: int) -> list[str]:
-    """Return the optional blocks, and a padding block if the header would not fill whole cipher blocks."""
+    """Encode the optional blocks of a key block header.
+
+    A padding block is appended if the header's length would not be a multiple of the cipher's block size.
+    """
     encoded = [
         f"{name}{len(data) + 4:02X}{data}"
         if len(data) + 4 <= 0xFF

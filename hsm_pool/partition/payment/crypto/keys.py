@@ -20,11 +20,14 @@ SIZES: Final[Mapping[str, tuple[Algorithm, int]]] = {
 }
 """The algorithm and length in bytes of each symmetric key, by its code in host commands."""
 STANDARD_USAGES: Final = {"51": "K0", "52": "K0", "71": "P0", "72": "P0"}
-"""The TR-31 equivalent of each payShield usage."""
+"""Maps each payShield-specific key usage code to the standard TR-31 usage code."""
 
 
 class Use(StrEnum):
-    """What a command does with a key. The value lists the modes of use that allow it."""
+    """An operation that a command performs with a key.
+
+    Each letter of the value is a TR-31 mode of use that allows the operation.
+    """
 
     ENCRYPT = "BEN"
     DECRYPT = "BDN"
@@ -35,14 +38,14 @@ class Use(StrEnum):
 
 
 class Kind(NamedTuple):
-    """A purpose that keys have in host commands."""
+    """A kind of payment key, such as a zone master key (ZMK) or a card verification key (CVK)."""
 
     name: str
     description: str
     usages: tuple[str, ...]
-    """The key usages in a key block."""
+    """The usage codes that identify this kind of key in a key block header."""
     types: tuple[str, ...]
-    """The key types under a variant LMK."""
+    """The key type codes that identify this kind of key under a variant LMK, which uses no key blocks."""
     modes: str
     """The modes of use that such a key can have."""
 
@@ -71,14 +74,14 @@ RSA_PUBLIC: Final = Kind("RSA", "RSA public key", ("02",), (), "VEN")
 
 
 class Attributes(NamedTuple):
-    """The header of a key block, apart from the algorithm."""
+    """The attributes in a key block's header, except for the algorithm."""
 
     usage: str
     mode: str = "N"
     version: str = "00"
-    """Two digits, or "c" and a digit for a key component."""
+    """The key version number: two digits, or "c" and a digit if the key is a component of another key."""
     exportability: str = "N"
-    """N for never, E for only in a key block, S for any form."""
+    """How the key may be exported: N for never, E for only in a key block, and S for in any form."""
     optional_blocks: tuple[tuple[str, str], ...] = ()
 
     def check(self) -> None:
@@ -101,12 +104,12 @@ class Key(CipherKey):
     """A clear key and what it may be used for."""
 
     attributes: Attributes | None = None
-    """None for a key under a variant LMK, which has only a type."""
+    """The key block attributes, or None for a key under a variant LMK, which has only a ``key_type``."""
     key_type: str = "FFF"
 
     @property
     def kinds(self) -> list[Kind]:
-        """The purposes that the key can serve."""
+        """The kinds of key, such as ZMK, that this key's usage or key type matches."""
         if self.attributes is None:
             return [kind for kind in KINDS if self.key_type in kind.types]
         return [kind for kind in KINDS if self.attributes.usage in kind.usages]
@@ -135,7 +138,7 @@ def generate(algorithm: Algorithm, length: int) -> bytes:
 
 
 def check_strength(key: CipherKey) -> None:
-    """Check a symmetric key that enters the HSM.
+    """Check that a symmetric key from outside the HSM has a valid length and is not weak.
 
     Raises:
         Rejected: The length is invalid, or a Triple DES key reduces to single DES.

@@ -9,7 +9,11 @@ from hsm_pool.partition.payment.error_codes import Code, Rejected
 
 
 def pad(data: bytes, method: int, block_bytes: int = 8) -> bytes:
-    """Pad data with zeros (method 1), with 0x80 and zeros (2), or with a length block and zeros (3)."""
+    """Pad data to whole blocks with one of the padding methods of ISO 9797-1.
+
+    Method 1 appends zeros. Method 2 appends 0x80 and then zeros. Method 3 prepends a block with the data's
+    length, and appends zeros.
+    """
     if method == 2:
         data += b"\x80"
     elif method == 3:
@@ -18,7 +22,7 @@ def pad(data: bytes, method: int, block_bytes: int = 8) -> bytes:
 
 
 def cbc_mac(key: CipherKey, padded: bytes) -> bytes:
-    """Return the MAC of algorithm 1.
+    """Return the CBC-MAC (ISO 9797-1 algorithm 1) of data that is already padded.
 
     Raises:
         Rejected: The data is not one or more whole blocks.
@@ -30,7 +34,7 @@ def cbc_mac(key: CipherKey, padded: bytes) -> bytes:
 
 
 def retail_mac(key: CipherKey, padded: bytes) -> bytes:
-    """Return the MAC of algorithm 3, which is also that of ANSI X9.19.
+    """Return the retail MAC (ISO 9797-1 algorithm 3, ANSI X9.19) of data that is already padded.
 
     Raises:
         Rejected: The key is not a double-length Triple DES key, or the data is not whole blocks.
@@ -50,7 +54,7 @@ def halves(key: CipherKey) -> tuple[CipherKey, CipherKey]:
 
 
 def require_double_length(key: CipherKey) -> None:
-    """Check a key for an algorithm that is defined only for double-length Triple DES.
+    """Check that a key is a double-length (16-byte) Triple DES key, as some algorithms require.
 
     Raises:
         Rejected: The key has another algorithm or length.

@@ -1,4 +1,4 @@
-"""MDC-2 (ISO 10118-2), a hash built from DES that the GM command offers and OpenSSL 3 has retired."""
+"""The DES-based hash MDC-2 (ISO 10118-2), for the GM host command. OpenSSL 3 disables it by default."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from hsm_pool.partition.payment.crypto.ciphers import tdes, xor
 
 
 def mdc2(data: bytes) -> bytes:
-    """Return the 16-byte digest of data that is padded with zeros."""
+    """Return the 16-byte MDC-2 digest of the data, after padding it with zeros to whole blocks."""
     left, right = b"\x52" * 8, b"\x25" * 8
     padded = macs.pad(data, 1) if data else b""
     for start in range(0, len(padded), 8):

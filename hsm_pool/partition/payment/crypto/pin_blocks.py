@@ -15,7 +15,7 @@ PIN_DIGITS_MAX: Final = 12
 
 
 class Format(StrEnum):
-    """A PIN block format, by the first digit of its PIN field."""
+    """An ISO 9564-1 PIN block format. The value is the first digit of a decrypted block's PIN field."""
 
     ISO_0 = "0"
     ISO_1 = "1"
@@ -37,7 +37,7 @@ def account_digits(pan: str) -> str:
 
 
 def pan_field(pan: str) -> bytes:
-    """Return the account number field of format 4."""
+    """Encode an account number (PAN) as the 16-byte field that ISO format 4 PIN blocks use."""
     return bytes.fromhex(f"{max(len(pan) - 12, 0)}{pan.zfill(12)}".ljust(32, "0"))
 
 

@@ -1,7 +1,8 @@
-"""Keys under the double-length variant test LMK that Thales publishes. It protects nothing.
+"""Encrypts keys under Thales' variant test LMK (local master key). It is public, so it gives no security.
 
-A key type such as 402 selects an LMK pair (02) and a variant (4). Source of the scheme and of the pairs: the
-HSM guide at github.com/snowch/hsm-guide, and open simulators that agree with it.
+The LMK consists of several double-length keys, called pairs. A key type such as 402 selects a pair (02) and a
+variant (4), which is a constant that is XORed into that pair. The scheme and the pairs are taken from the HSM
+guide at github.com/snowch/hsm-guide, and from open simulators that agree with it.
 """
 
 from __future__ import annotations
@@ -34,7 +35,11 @@ def encrypt(key_type: str, material: bytes) -> bytes:
 
 
 def decrypt(key_type: str, encrypted: bytes) -> bytes:
-    """Decrypt a key. With the wrong type the result is random, which only its parity reveals."""
+    """Decrypt a key of the given key type.
+
+    A wrong key type raises no error and gives random bytes. The caller can detect that only by checking the
+    DES parity of the result.
+    """
     return b"".join(key.decrypt(part) for key, part in _parts(key_type, encrypted))
 
 

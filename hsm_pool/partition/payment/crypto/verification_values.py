@@ -15,13 +15,17 @@ _TABLE_REPEATS_MAX: Final = 4
 
 
 def decimalize(data: bytes, count: int) -> str:
-    """Return the first decimal digits of data in hexadecimal, then its digits A to F as 0 to 5 if needed."""
+    """Convert bytes to ``count`` decimal digits, as the PVV and CVV algorithms do.
+
+    Take the digits 0 to 9 from the data's hexadecimal form, in order. If there are too few, continue with its
+    digits A to F, converted to 0 to 5.
+    """
     digits = "".join(sorted(data.hex(), key=str.isalpha))
     return digits[:count].translate(_LETTERS_TO_DIGITS)
 
 
 def visa_pvv(pvk: CipherKey, key_index: str, pin: str, account: str) -> str:
-    """Return a Visa PIN verification value. ``account`` ends before the PAN's check digit."""
+    """Return a Visa PIN verification value (PVV). ``account`` is the PAN without its check digit."""
     return decimalize(pvk.encrypt(bytes.fromhex(account[-11:] + key_index + pin[:4])), 4)
 
 
@@ -47,7 +51,7 @@ def check_table(table: str) -> None:
 
 
 def ibm3624_pin(pvk: CipherKey, table: str, validation_data: bytes, offset: str) -> str:
-    """Return the PIN that belongs to an IBM 3624 offset. It has as many digits as the offset."""
+    """Compute the PIN from its IBM 3624 offset. The PIN has as many digits as the offset."""
     natural = _natural_pin(pvk, table, validation_data)
     return "".join(str((int(left) + int(right)) % 10) for left, right in zip(offset, natural, strict=False))
 

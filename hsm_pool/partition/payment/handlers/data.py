@@ -46,12 +46,12 @@ def translate(session: Session) -> str:
 
 
 def generate_mac(session: Session) -> str:
-    """M6: return a MAC, or the state after one part of the message."""
+    """M6: generate a MAC. For a first or middle part of a message, return the intermediate state instead."""
     return _mac(session, Use.GENERATE)
 
 
 def verify_mac(session: Session) -> str:
-    """M8: verify a MAC, or return the state after one part of the message."""
+    """M8: verify a MAC. For a first or middle part of a message, return the intermediate state instead."""
     result = _mac(session, Use.VERIFY)
     return _compare(session, result) if "mac" in session.values else result
 
@@ -82,7 +82,10 @@ def _output(session: Session, data: bytes) -> str:
 
 
 def _apply(session: Session, use: Use, data: bytes, prefix: str = "") -> tuple[bytes, str]:
-    """Encrypt or decrypt. Return the result, and the IV that continues the message if the mode has one."""
+    """Encrypt or decrypt data with the key, mode and IV in the request fields that start with ``prefix``.
+
+    Returns the output and the IV for the next part of the message. That IV is "" in ECB and OFB mode.
+    """
     values, key_type = session.values, session.values[f"{prefix}key_type"]
     key: CipherKey
     if f"{prefix}ksn" in values:

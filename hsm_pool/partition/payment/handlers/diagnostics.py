@@ -21,12 +21,16 @@ def diagnostics(session: Session) -> str:
 
 
 def status(session: Session) -> str:
-    """NO: return the limits of the host interface, or that the device is not PCI HSM compliant."""
+    """NO: return the HSM's status.
+
+    Mode 00 returns the limits of the host interface. Mode 01 reports that the device is not PCI HSM
+    compliant.
+    """
     return f"31{limits.CONNECTIONS_MAX:04}{FIRMWARE}00000" if session.values["mode"] == "00" else "0" * 11
 
 
 def echo(session: Session) -> str:
-    """B2: return the data."""
+    """B2: echo the request's data back to the host."""
     return session.values["data"]
 
 
@@ -53,6 +57,6 @@ def random_bytes(session: Session) -> str:
 
 
 def hash_data(session: Session) -> str:
-    """GM: return a digest."""
+    """GM: hash the request's data and return the digest."""
     name, data = _HASHES.get(session.values["hash"]), session.raw("data")
     return text(hashlib.new(name, data).digest() if name else mdc2(data))

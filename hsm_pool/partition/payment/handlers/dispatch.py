@@ -1,4 +1,4 @@
-"""Runs one host command, from the request's text to the response's."""
+"""Parses a host command, runs its handler and builds the response."""
 
 from __future__ import annotations
 
@@ -59,7 +59,10 @@ SLOW: Final = frozenset({"EI", "EW"})
 
 
 def run(session: Session, message: str) -> tuple[str, Code | None]:
-    """Return the response to a request, and the code if it was rejected. Neither has the message header."""
+    """Run a host command. Return its response, and its error code or None if it succeeded.
+
+    ``message`` and the response both exclude the message header.
+    """
     code, values = messages.response_code(message[:2]), session.values
     try:
         fields = HANDLERS[messages.read_request(message, values).code](session)

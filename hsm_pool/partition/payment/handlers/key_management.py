@@ -15,7 +15,7 @@ from hsm_pool.partition.payment.protocol.fields import Values
 
 _LENGTHS = {"U": 16, "T": 24, "X": 16, "Y": 24}
 _EXPORTABILITIES = "NES"
-"""From the most restrictive to the least."""
+"""The exportability codes, ordered from the most restrictive to the least restrictive."""
 
 
 def generate(session: Session) -> str:
@@ -140,7 +140,7 @@ def _attributes_for_type(key: Key, attributes: Attributes) -> Attributes:
 
 
 def _typed(values: Values, algorithm: Algorithm, material: bytes) -> Key:
-    """Return a key with the attributes or the type that the request states."""
+    """Build a key with the key block attributes, or the variant key type, that the request specifies."""
     if values["scheme"] == "S":
         return Key(algorithm, material, _attributes(values))
     if values["key_type"] == "FFF":
@@ -224,7 +224,11 @@ def _check_wrapping(wrapping: Key, key: Key) -> None:
 
 
 def _check_x917(session: Session, scheme: str, wrapping: Key) -> None:
-    """Allow the schemes of ANSI X9.17, which do not protect a key's usage, only under a test LMK."""
+    """Check that a key may be imported or exported in ANSI X9.17 format (key scheme X or Y).
+
+    That format does not protect a key's usage, so it is allowed only under a test LMK. It also requires a
+    Triple DES wrapping key.
+    """
     if scheme not in "XY" or not session.lmk.test:
         raise Rejected(Code.KEY_LENGTH if scheme == "Z" else Code.KEY_SCHEME)
     if wrapping.algorithm is not Algorithm.TDES:
@@ -232,7 +236,7 @@ def _check_x917(session: Session, scheme: str, wrapping: Key) -> None:
 
 
 def _short_type(values: Values) -> str:
-    """Return the key type of BU and BW, which can abbreviate it to two digits."""
+    """Return the three-digit key type in a BU or BW request, expanding its two-digit short form if used."""
     code = values["type_code"].upper()
     key_type = values.get("key_type", "FFF") if code == "FF" else f"{code[0]}0{code[1]}"
     if values["key"][0] != "S" and not any(key_type in kind.types for kind in keys.KINDS):

@@ -14,7 +14,10 @@ from hsm_pool.partition.payment.error_codes import Code, Rejected
 from hsm_pool.partition.payment.handlers.session import Session
 
 FOREIGN_TABLE: Final = "0123456789012345"
-"""Under a test LMK, the decimalization table that stands in for one that another device encrypted."""
+"""A substitute decimalization table, used only under a test LMK.
+
+It replaces a table in a request that another device encrypted, which this HSM cannot decrypt.
+"""
 _FORMATS: Final = {"01": Format.ISO_0, "05": Format.ISO_1, "47": Format.ISO_3, "48": Format.ISO_4}
 
 
@@ -107,7 +110,10 @@ def _pvk(session: Session, kind: Kind, use: Use) -> CipherKey:
 
 
 def _account(session: Session, block_format: Format = Format.ISO_0) -> str:
-    """Return the account number as a PIN block format needs it: whole, or 12 of its digits."""
+    """Return the request's account number in the form that a PIN block format needs.
+
+    ISO format 4 needs the whole number. The other formats need the 12 digits before the check digit.
+    """
     account = session.values["account"]
     if account[-1] == ";":
         return account[:-1] if block_format is Format.ISO_4 else pin_blocks.account_digits(account[:-1])
@@ -134,7 +140,7 @@ def _stored_pin(session: Session) -> str:
 
 
 def _guess(session: Session, key: CipherKey) -> str:
-    """Return the PIN to verify, unless verification is blocked."""
+    """Decrypt the PIN to verify. Reject the request if fraud detection has blocked PIN verification."""
     if session.device.fraud.is_detected(session.state.fraud_reset):
         raise Rejected(Code.FRAUD)
     return _decrypt_block(session, key)

@@ -19,7 +19,7 @@ _CHECK_VALUES_MAX: Final = 4_096
 
 @dataclass(frozen=True, slots=True)
 class Device:
-    """What a partition provides to all host commands."""
+    """The state that all host commands on one partition share."""
 
     serial_number: str
     now_ms: Callable[[], int]
@@ -47,19 +47,23 @@ class Session:
     ) -> None:
         self.device, self.state, self.values, self.rsa_slot = device, state, values, rsa_slot
         self.result = Code.OK
-        """The code of a successful response."""
+        """The result code to send if the command succeeds. Some commands set it to a warning code."""
         self.selected: Lmk | None = None
-        """The LMK, once the request has named or implied one."""
+        """The local master key (LMK) that this command uses, or None if none has been selected yet."""
         self.check_values: list[str] = []
-        """Those of the keys that the command used or created, for the audit record."""
+        """The check values of the keys that the command used or created, for the audit record."""
 
     @property
     def lmk(self) -> Lmk:
-        """The LMK that the request names or that its keys are under, and otherwise the default one."""
+        """The local master key (LMK) for this command.
+
+        It is the LMK that the request names, or under which its keys are encrypted. Otherwise it is the
+        default LMK.
+        """
         return self.selected or self._select(self.values.get("lmk_id") or next(iter(self.state.current), ""))
 
     def raw(self, name: str) -> bytes:
-        """Return a binary field."""
+        """Return the bytes of a binary field of the request."""
         return self.values[name].encode("latin-1")
 
     def decoded(self, name: str) -> bytes:
@@ -67,10 +71,11 @@ class Session:
         return bytes.fromhex(self.values[name])
 
     def use_scheme(self, scheme: str, lmk_id: str = "") -> Lmk:
-        """Return the request's LMK after checking that it has a key scheme.
+        """Select the local master key (LMK) for this request, and check that it supports a key scheme.
 
-        A payShield has a port for each LMK. Here a request without an LMK id gets the LMK in the header of
-        its first key block (``lmk_id``), or else the first LMK that has the scheme.
+        A payShield can select the LMK by the TCP port of the connection, which this HSM does not do. If the
+        request has no LMK ID field, it uses the LMK named in the header of its first key block (``lmk_id``),
+        or else the first LMK that supports ``scheme``.
 
         Raises:
             Rejected: There is no such LMK, or the request already uses another.
@@ -103,12 +108,15 @@ class Session:
         return key
 
     def any_key(self, name: str, key_type: str) -> Key:
-        """Decrypt a key field, whatever its usage."""
+        """Decrypt the key in a request field without checking what the key may be used for."""
         text = self.values[name]
         return self.decrypt(self.use_scheme(text[0], text[15:17] if text[0] == "S" else ""), text, key_type)
 
     def decrypt(self, lmk: Lmk, text: str, key_type: str) -> Key:
-        """Decrypt a key that has one of an LMK's schemes."""
+        """Decrypt a key under ``lmk``, and add its check value to the audit record.
+
+        The caller must have checked that the LMK supports the key's scheme. RSA keys have no check value.
+        """
         if text[0] != "S" and key_type == "FFF":
             raise Rejected(Code.KEY_TYPE)
         try:
@@ -133,10 +141,12 @@ class Session:
         return self.check_values[-1]
 
     def require_activity(self, activity: str, key: Key | None = None) -> None:
-        """Check that the officers have authorized an activity for this key, or without one for any key.
+        """Check that the officers have authorized an activity, such as "export", for this kind of key.
+
+        If ``key`` is None, it is enough that the activity is authorized for any kind of key.
 
         Raises:
-            Rejected: They have not, or the authorization has expired.
+            Rejected: The activity is not authorized, or its authorization has expired.
         """
         authorized = self.state.activities(self.lmk, self.device.now_ms())
         if key is None:
@@ -156,5 +166,5 @@ class Session:
 
 
 def text(data: bytes) -> str:
-    """Return bytes as a binary field of a response."""
+    """Convert bytes to the Latin-1 string that represents a binary field in a response."""
     return data.decode("latin-1")

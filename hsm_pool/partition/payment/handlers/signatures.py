@@ -1,7 +1,7 @@
 """RSA key pairs and signatures.
 
-A private key's block holds only its two primes, which keeps the response for a 4096-bit key within the 4 KiB
-that simple clients read. A public key's block holds its PKCS #1 encoding.
+The key block of a private key holds only the two primes. This keeps the response for a 4096-bit key within 4
+KiB, which is all that some simple clients read. The key block of a public key holds its PKCS #1 encoding.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ def generate(session: Session) -> str:
 
 
 def import_public_key(session: Session) -> str:
-    """EO: return a public key in a key block."""
+    """EO: import an RSA public key, and return it as a key block under the LMK."""
     values, lmk = session.values, session.use_scheme("S")
     mode, version = values.get("mode_of_use", "N"), values.get("key_version", "00")
     attributes = Attributes("02", mode, version, values.get("exportability", "N"))
@@ -86,7 +86,11 @@ def verify(session: Session) -> str:
 
 
 def _encode(numbers: rsa.RSAPublicNumbers, *, signed: bool) -> bytes:
-    """Return a PKCS #1 public key. Encoding 01 omits the zero byte that keeps a DER integer positive."""
+    """Encode an RSA public key as PKCS #1.
+
+    If ``signed`` is false (public key encoding type 01), omit the leading zero byte that keeps a DER INTEGER
+    positive.
+    """
     integers = (value.to_bytes((value.bit_length() + 7 + signed) // 8) for value in (numbers.n, numbers.e))
     return bytes(
         parser.emit(0, 1, _SEQUENCE, b"".join(parser.emit(0, 0, _INTEGER, part) for part in integers))
@@ -94,7 +98,7 @@ def _encode(numbers: rsa.RSAPublicNumbers, *, signed: bool) -> bytes:
 
 
 def _decode(der: bytes) -> rsa.RSAPublicNumbers:
-    """Parse a PKCS #1 public key in either encoding."""
+    """Parse a PKCS #1 public key, whose integers may lack the leading zero byte that DER requires."""
     try:
         content = parser.parse(der, strict=True)[4]
         modulus = parser.parse(content)

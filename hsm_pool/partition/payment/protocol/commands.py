@@ -1,4 +1,6 @@
-"""The layout of every host command: the one source for the parser, ``mhsm payment send`` and the reference.
+"""The request and response layouts of all host commands.
+
+The parser, ``mhsm payment send`` and the generated command reference all use these definitions.
 
 Thales' manuals are not public. The layouts follow open clients and messages recorded from devices; the main
 source is github.com/softwaregroup-bg/ut-codec-payshield.
@@ -49,7 +51,7 @@ class Command:
     """The fields after the error code. Their conditions may refer to fields of the request."""
     notes: str = ""
     warning: Code | None = None
-    """The code other than 00 with which the command succeeds."""
+    """A result code other than 00 that also means success for this command, if there is one."""
 
 
 LMK: Final = optional(literal("lmk_delimiter", "%"), digits("lmk_id", 2, "the LMK to use"))
@@ -172,12 +174,16 @@ _ENCODING: Final = choice("encoding", {"01": "unsigned integers", "02": "standar
 
 
 def _block(name: str, key_name: str, meaning: str = "") -> Field:
-    """Return a field that has the size of a key's cipher block."""
+    """Return a hexadecimal field that is one cipher block long, for the key in the field ``key_name``."""
     return sized(name, "16H; 32H with AES", lambda values: 32 if is_aes(values[key_name]) else 16, meaning)
 
 
 def _pin_under_lmk(following: str = "") -> Field:
-    """Return a PIN under the LMK. Under a variant LMK, only the fields after it reveal its length."""
+    """Return the field for a PIN that is encrypted under the LMK.
+
+    Under a variant LMK, the field has a variable length and no delimiter. ``following`` is a regular
+    expression for the fields after it, which is used to find where it ends.
+    """
     expression = f"M{HEX}{{32}}|[0-9]{{5,13}}(?={following}(?:%|\x19|\\Z))"
     return pattern("pin", "`M` and 32H, or 5-13N", expression, "the PIN under a key block or variant LMK")
 

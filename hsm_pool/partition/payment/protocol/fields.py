@@ -21,7 +21,11 @@ HEX: Final = "[0-9A-Fa-f]"
 
 
 class Malformed(Rejected):
-    """A field cannot be read. ``offset`` counts from the command code. The field's content is not kept."""
+    """A field of a message cannot be parsed.
+
+    ``offset`` is the field's position, counted from the start of the command code. The exception does not
+    store the field's content.
+    """
 
     def __init__(self, name: str, offset: int, expected: str, code: Code = Code.MALFORMED) -> None:
         super().__init__(code)
@@ -38,7 +42,7 @@ class Field:
     find_end: Callable[[str, int, Values], int]
     """Returns the offset after the field, given the message and the field's offset; -1 if it is invalid."""
     expression: re.Pattern[str] | None = None
-    """The regular expression that ``find_end`` applies, if it is one."""
+    """The regular expression that defines the field, or None if it is not defined by one."""
 
     def read(self, message: str, offset: int, values: Values) -> int:
         """Add the field to ``values``, and return the offset after it.
@@ -124,7 +128,7 @@ def literal(name: str, text: str) -> Field:
 
 
 def choice(name: str, options: Mapping[str, str], unknown: Code = Code.MALFORMED) -> Field:
-    """Return a field with a few values of equal length.
+    """Return a field whose value must be one of a fixed set of options, which all have the same length.
 
     Args:
         name: The field's name.
@@ -209,16 +213,16 @@ def is_bdk(encrypted_key: str) -> bool:
 
 
 def when(condition: str, holds: Callable[[Values], bool], *elements: Field | Group) -> Group:
-    """Return fields that are present if earlier fields meet a condition."""
+    """Return a group of fields that is read only if ``holds`` returns true for the fields read so far."""
     return Group(condition, lambda _message, _offset, values: holds(values), elements)
 
 
 def when_in(name: str, options: Sequence[str], *elements: Field | Group) -> Group:
-    """Return fields that are present if an earlier field has one of some values."""
+    """Return a group of fields that is read only if the earlier field ``name`` has a value in ``options``."""
     condition = f"`{name}` is {' or '.join(options)}"
     return Group(condition, lambda _message, _offset, values: values.get(name) in options, elements)
 
 
 def optional(first: Field, *others: Field | Group) -> Group:
-    """Return fields that are present if the message continues with the first of them."""
+    """Return a group of optional fields, which is read only if the message continues with ``first``."""
     return Group("optional", lambda *arguments: first.find_end(*arguments) >= 0, (first, *others))

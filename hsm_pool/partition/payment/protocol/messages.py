@@ -1,4 +1,4 @@
-"""Reads whole requests and responses. A message here starts at its command code, after the header."""
+"""Parses whole requests and responses. Callers must remove the message header first."""
 
 from __future__ import annotations
 
