@@ -61,9 +61,12 @@ _KEY_TYPES: Final = {"FFF": "key block"} | dict.fromkeys(
     sorted({t for kind in KINDS for t in kind.types}), ""
 )
 _KEY_TYPE: Final = choice("key_type", _KEY_TYPES, Code.KEY_TYPE)
-_SCHEME: Final = pattern("scheme", "1A", "[A-Z]", "S key block, U double length, T triple length")
+_SCHEME: Final = pattern("scheme", "1A", "[A-Z]", "S = key block, U = double length, T = triple length")
 _EXPORT_SCHEME: Final = pattern(
-    "export_scheme", "1A", "[A-Z]", "R TR-31; under a test LMK also X (double length) and Y (triple length)"
+    "export_scheme",
+    "1A",
+    "[A-Z]",
+    "R = TR-31; a test LMK also allows X (double length) and Y (triple length)",
 )
 _CHECK_VALUE: Final = hexadecimal("check_value", 6)
 _KEY_VERSION: Final = pattern("key_version", "2A", "[0-9c][0-9]", "00 to 99, or c1 to c9 for a component")
@@ -110,7 +113,8 @@ _ACCOUNT: Final = pattern(
     "account",
     "12N, or 13-19N and `;`",
     _ACCOUNT_PATTERN,
-    "the 12 digits before the check digit, or the whole account number, which format 48 needs",
+    "either the 12 digits before the account number's check digit, or the whole account number. "
+    "PIN block format 48 needs the whole number",
 )
 _MAXIMUM_PIN_LENGTH: Final = digits("maximum_pin_length", 2)
 _CHECK_LENGTH: Final = digits("check_length", 2, "the minimum PIN length")
@@ -166,7 +170,7 @@ _DIGEST_BYTES: Final = {"01": 20, "02": 16, "03": 16, "05": 28, "06": 32, "07": 
 _SIGNATURE_METHOD: Final = (
     choice("hash", _SIGNATURE_HASHES, Code.UNSUPPORTED),
     choice("signature_algorithm", {"01": "RSA"}, Code.UNSUPPORTED),
-    choice("padding", {"01": "PKCS #1 v1.5", "04": "the same"}, Code.UNSUPPORTED),
+    choice("padding", {"01": "PKCS #1 v1.5", "04": "also PKCS #1 v1.5"}, Code.UNSUPPORTED),
 )
 _SIGNATURE: Final = (digits("signature_length", 4), counted("signature", "signature_length"))
 _SIGNED_DATA: Final = (digits("length", 4), counted("data", "length"), literal("data_delimiter", ";"))
@@ -185,12 +189,17 @@ def _pin_under_lmk(following: str = "") -> Field:
     expression for the fields after it, which is used to find where it ends.
     """
     expression = f"M{HEX}{{32}}|[0-9]{{5,13}}(?={following}(?:%|\x19|\\Z))"
-    return pattern("pin", "`M` and 32H, or 5-13N", expression, "the PIN under a key block or variant LMK")
+    return pattern(
+        "pin",
+        "`M` and 32H, or 5-13N",
+        expression,
+        "the PIN, encrypted under a key block LMK (`M` and 32H) or a variant LMK (digits)",
+    )
 
 
 def _ksn(key_name: str, prefix: str = "") -> tuple[Field, Field]:
     return (
-        hexadecimal(f"{prefix}ksn_descriptor", 3, "not used, because `ksn` is complete"),
+        hexadecimal(f"{prefix}ksn_descriptor", 3, "ignored, because the next field holds the whole KSN"),
         sized(f"{prefix}ksn", "20H; 24H with AES", lambda values: 24 if is_aes(values[key_name]) else 20),
     )
 
@@ -211,7 +220,9 @@ _TRANSLATED: Final = (
     _block("target_block", "target_key"),
     digits("block_format", 2),
 )
-_TRANSLATION_NOTES: Final = "Only a block in format 05 can be translated to format 05."
+_TRANSLATION_NOTES: Final = (
+    "The target format can be 05 (ISO format 1) only if the source PIN block is also in format 05."
+)
 
 
 def _verify_offset(code: str, kind: str) -> Command:
@@ -259,7 +270,8 @@ def _cipher(code: str, title: str) -> Command:
     mode = choice("mode", _DATA_MODES, Code.WARNING)
     request = (mode, _INPUT_FORMAT, _OUTPUT_FORMAT, *_data_key(), _iv(), *_DATA, LMK)
     notes = (
-        "The host pads the data. A length counts the bytes of its field, so two for each hexadecimal byte."
+        "The HSM adds and removes no padding, so the caller must pad the data. `length` and `output_length` "
+        "count the bytes of the field as it is sent, so in hexadecimal format they are twice the data's size."
     )
     return Command(code, title, request, (_next_iv(), *_OUTPUT), notes)
 
@@ -273,7 +285,7 @@ _MAC_INPUT: Final = (
     choice("mac_algorithm", {"1": "ISO 9797-1 algorithm 1", "3": "retail MAC", "6": "CMAC"}),
     choice(
         "padding",
-        {"0": "none, as CMAC requires", "1": "zeros", "2": "0x80 and zeros", "3": "length and zeros"},
+        {"0": "none (required for CMAC)", "1": "zeros", "2": "0x80 and zeros", "3": "length and zeros"},
     ),
     choice("key_type", {"FFF": "key block", "003": "TAK", "008": "ZAK"}, Code.KEY_TYPE),
     key("key"),
@@ -285,9 +297,12 @@ _MAC: Final = when_in(
 )
 _MAC_STATE: Final = when_in("mode", ("1", "2"), _block("next_iv", "key", "encrypted under the LMK"))
 _MAC_NOTES: Final = (
-    "A first or middle part must be whole blocks, and a last part at least one block. Padding 3 needs mode 0."
+    "A long message can be sent in several parts, with `mode` 1, 2 and 3. The first and middle parts must "
+    "consist of whole cipher blocks, and the last part must be at least one block long. `padding` 3 is "
+    "allowed only if the whole message is sent at once (`mode` 0)."
 )
 _GW_MAC: Final = sized("mac", "16H; 8H for a half", lambda values: 16 if values["mode"] in "14" else 8)
+_AUTHORIZED: Final = "officers must first [authorize the activity](payment.md#the-authorized-state)"
 
 _COMMANDS: Final = (
     Command("NC", "Diagnostics", (LMK,), (hexadecimal("lmk_check_value", 16), characters("firmware", 9))),
@@ -301,7 +316,7 @@ _COMMANDS: Final = (
                 ("00",),
                 digits("buffer_size", 1, "3 for 32 KiB"),
                 digits("transport", 1, "1 for TCP"),
-                digits("connections", 4, "the maximum for each partition"),
+                digits("connections", 4, "the maximum number of connections to each partition"),
                 characters("firmware", 9),
                 digits("reserved", 5),
             ),
@@ -326,8 +341,9 @@ _COMMANDS: Final = (
                 "lmks",
                 "text",
                 "[^\x15]*",
-                "for each LMK: id 2N, authorized 1N, activities 2N, scheme K or V, algorithm 2 (AES) or 0, "
-                "L (live) or T (test), a comment, and 0x14",
+                "one entry for each LMK: its id (2N), whether any activity is authorized (1N), the number of "
+                "authorized activities (2N), K2 for an AES key block LMK or V0 for a variant LMK, "
+                "L (live) or T (test), a comment, and the byte 0x14",
             ),
             literal("lmks_delimiter", "\x15"),
             digits("fraud_detected", 1, "1 while PIN verification is blocked"),
@@ -377,7 +393,7 @@ _COMMANDS: Final = (
             when_in(
                 "mode",
                 ("1", "B"),
-                optional(pattern("wrapping_kind", "`;` and 1N", ";[01]|[01](?=[STU])", "0 ZMK, 1 TMK")),
+                optional(pattern("wrapping_kind", "`;` and 1N", ";[01]|[01](?=[STU])", "0 = ZMK, 1 = TMK")),
                 key("wrapping_key"),
                 _EXPORT_SCHEME,
             ),
@@ -393,7 +409,8 @@ _COMMANDS: Final = (
             when_in("mode", ("1", "B"), *_EXPORT_OPTIONS),
         ),
         (key("key"), when_in("mode", ("1", "B"), key("exported_key")), _CHECK_VALUE),
-        "A ZMK, or a TMK in a key block, needs the activity `generate`. Modes 1 and B need `export`.",
+        f"To generate a ZMK, or a TMK in a key block, {_AUTHORIZED} `generate`. Modes 1 and B also export "
+        "the key, so they require the activity `export`.",
     ),
     Command(
         "A4",
@@ -412,7 +429,8 @@ _COMMANDS: Final = (
             optional(_HASH_SIGN, digits("key_version", 2), _NO_OPTIONAL_BLOCKS),
         ),
         (key("key"), _CHECK_VALUE),
-        "Needs the activity `form`. Components in key blocks have the key versions c1 to c9.",
+        f"The key is the XOR of the components. To use this command, {_AUTHORIZED} `form`. A component "
+        "that is a key block must have a key version from c1 to c9, which marks it as a component.",
     ),
     Command(
         "A6",
@@ -420,13 +438,17 @@ _COMMANDS: Final = (
         (
             _KEY_TYPE,
             key("wrapping_key", "a ZMK"),
-            key("wrapped_key", "scheme R; under a test LMK also X or Y"),
+            key("wrapped_key", "a key with scheme R; a test LMK also allows X and Y"),
             _SCHEME,
             LMK,
             when(
                 "`wrapped_key` has scheme R",
                 lambda values: values["wrapped_key"][0] == "R",
-                optional(_HASH_SIGN, characters("usage", 2, "to narrow P0 or K0"), _NO_OPTIONAL_BLOCKS),
+                optional(
+                    _HASH_SIGN,
+                    characters("usage", 2, "a more specific usage: 71 or 72 for P0, 51 or 52 for K0"),
+                    _NO_OPTIONAL_BLOCKS,
+                ),
             ),
             when(
                 "`wrapped_key` has scheme X or Y, and `scheme` is S",
@@ -436,7 +458,8 @@ _COMMANDS: Final = (
             ),
         ),
         (key("key"), _CHECK_VALUE),
-        "Needs the activity `import`. Reads TR-31 versions A, B, C and D.",
+        f"To use this command, {_AUTHORIZED} `import`. The command accepts TR-31 key blocks of versions "
+        "A, B, C and D.",
         Code.NOT_VERIFIED,
     ),
     Command(
@@ -444,7 +467,8 @@ _COMMANDS: Final = (
         "Export a key",
         (_KEY_TYPE, key("wrapping_key", "a ZMK"), key("key"), _EXPORT_SCHEME, LMK, *_EXPORT_OPTIONS),
         (key("exported_key"), _CHECK_VALUE),
-        "Needs the activity `export`. The block version defaults to the one that fits the ZMK.",
+        f"To use this command, {_AUTHORIZED} `export`. If `block_version` is omitted, the TR-31 key block "
+        "has version D if the ZMK is an AES key, and version B otherwise.",
     ),
     Command(
         "BU",
@@ -455,7 +479,8 @@ _COMMANDS: Final = (
             LMK,
         ),
         (pattern("check_value", "6H or 16H", f"{HEX}{{16}}|{HEX}{{6}}"),),
-        "The default is 6 digits for a key block, otherwise 16. Under a live LMK the last 10 of 16 are 0.",
+        "By default, the check value has 6 digits if the key is a key block, and 16 digits otherwise. Under "
+        "a live (not test) LMK, a 16-digit check value has only 6 real digits, followed by 10 zeros.",
     ),
     Command(
         "BW",
@@ -493,7 +518,8 @@ _COMMANDS: Final = (
         "Translate a PIN from DUKPT to a ZPK or BDK",
         (key("key", "a BDK"), *_TARGET_KEY, *_ksn("key"), _TARGET_KSN, *_TRANSLATION),
         _TRANSLATED,
-        f"{_TRANSLATION_NOTES} An AES BDK derives AES keys of its own length, and needs format 48.",
+        f"{_TRANSLATION_NOTES} If the BDK is an AES key, the keys derived from it are AES keys of the same "
+        "length, and the PIN block must be in format 48 (ISO format 4).",
     ),
     Command(
         "JA",
@@ -508,7 +534,7 @@ _COMMANDS: Final = (
         "Translate a PIN from the LMK to a ZPK",
         (key("key", "a ZPK"), _PIN_FORMAT, _ACCOUNT, _pin_under_lmk(), LMK),
         (_PIN_BLOCK,),
-        "Format 05 is not a permitted target.",
+        "The resulting PIN block cannot be in format 05 (ISO format 1).",
     ),
     Command(
         "BE",
@@ -561,9 +587,15 @@ _COMMANDS: Final = (
             when_in("mode", ("1",), binary("response_code", 2)),
             LMK,
         ),
-        (when_in("mode", ("1",), binary("arpc", 8, "method 1, under the card's master key")),),
-        "The data is padded with zeros, so the host appends 0x80 if the card does. Scheme 1 derives a "
-        "session key from the counter and the unpredictable number; the others use the card's key.",
+        (
+            when_in(
+                "mode", ("1",), binary("arpc", 8, "computed with ARPC method 1 and the card's master key")
+            ),
+        ),
+        "The HSM pads the transaction data with zeros only. If the card's padding starts with 0x80, the "
+        "caller must append that byte to `data`. For `card_scheme` 1 (Mastercard), the ARQC is verified with "
+        "a session key derived from `atc` and `unpredictable_number`. The other schemes use the card's "
+        "master key directly.",
     ),
     _cipher("M0", "Encrypt data"),
     _cipher("M2", "Decrypt data"),
@@ -607,7 +639,8 @@ _COMMANDS: Final = (
             optional(_AMPERSAND, _EXPORTABILITY),
         ),
         (der("public_key", "PKCS #1"), literal("private_key_length", "FFFF"), key("private_key")),
-        "The RSA commands need a key block LMK. The public exponent is 65537.",
+        "The RSA commands work only with a key block LMK, not with a variant LMK. The public exponent is "
+        "always 65537.",
     ),
     Command(
         "EO",
@@ -627,8 +660,8 @@ _COMMANDS: Final = (
         (
             *(*_SIGNATURE_METHOD, *_SIGNED_DATA),
             choice("key_flag", {"99": "the key follows"}, Code.UNSUPPORTED),
-            hexadecimal("private_key_length", 4, "FFFF; not used, because the key block has its length"),
-            key("key", "from EI"),
+            hexadecimal("private_key_length", 4, "FFFF; ignored, because a key block states its own length"),
+            key("key", "a private key that command EI returned"),
             LMK,
         ),
         _SIGNATURE,
@@ -638,7 +671,7 @@ _COMMANDS: Final = (
         "Verify an RSA signature",
         (
             *(*_SIGNATURE_METHOD, *_SIGNATURE, literal("signature_delimiter", ";"), *_SIGNED_DATA),
-            *(key("key", "from EO"), LMK),
+            *(key("key", "a public key that command EO returned"), LMK),
         ),
     ),
 )

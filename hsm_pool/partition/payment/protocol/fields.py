@@ -145,7 +145,7 @@ def choice(name: str, options: Mapping[str, str], unknown: Code = Code.MALFORMED
             raise Rejected(unknown)
         return -1
 
-    meaning = ", ".join(f"{value} {text}".strip() for value, text in options.items())
+    meaning = ", ".join(f"{value} = {text}" if text else value for value, text in options.items())
     return Field(name, f"{length}{'N' if ''.join(options).isdigit() else 'A'}", meaning, find_end)
 
 
