@@ -28,7 +28,7 @@ class CompatRule:
 
 
 _RECORDINGS: Final = "Recorded traffic in the tests of Microsoft's SDKs"
-_CHECKLIST: Final = "the Keyring project's checks on real vaults (`docs/real-vault-checklist.md`)"
+_CHECKLIST: Final = "the Keyring project's checks on real vaults (its file `docs/real-vault-checklist.md`)"
 _DOCUMENTATION: Final = "Key Vault documentation"
 
 ASYNC_DELETE: Final = CompatRule(
