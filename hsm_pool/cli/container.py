@@ -19,7 +19,7 @@ from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client.connection import NoConnection, default_data_directory, load_running
 
 DEPLOYED: Final = Path("/var/lib/mhsm/pool")
-"""Where deploy/compose.yaml and deploy/kubernetes.yaml mount one machine's data directory."""
+"""The path at which deploy/compose.yaml and deploy/kubernetes.yaml mount one machine's data directory."""
 _DEFAULTS: Final = {
     "activate": True,
     "listen": "0.0.0.0",  # noqa: S104 - the container's own interfaces
@@ -45,7 +45,7 @@ def serve() -> None:
 
 
 def _start_console() -> None:
-    """Start ``mhsm console`` if it has a secret. It ends when this process does."""
+    """Start ``mhsm console`` if MHSM_CONSOLE_SECRET is set. The console exits when this process does."""
     from hsm_pool.node.supervision.processes import with_parent_death_signal
 
     if not os.environ.get("MHSM_CONSOLE_SECRET"):

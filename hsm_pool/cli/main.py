@@ -107,7 +107,7 @@ def mhsm() -> None:
 
 
 def main() -> None:
-    """Entry point."""
+    """Run the mhsm command line. This is the entry point of the installed ``mhsm`` program."""
     deferred_methods.install()  # for the whole run, because commands import their modules on demand
     try:
         from hsm_pool.cli.common import runner  # slow to import, so Ctrl-C may arrive here

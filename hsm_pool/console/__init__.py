@@ -7,6 +7,6 @@ It builds on the CLI's helpers. No other package imports it.
 - ``clients``, ``processes``: the console's connections to the pool; the commands that it runs.
 - ``monitor``, ``timeline``, ``audit_feed``: the live data behind the overview and the request log.
 - ``objects``, ``permissions``: one view of keys, secrets and certificates; explanations of denials.
-- ``visit``, ``forms``, ``problems``: what a page is given, how it offers an action, and how it fails.
+- ``visit``, ``forms``, ``problems``: a page handler's context, its forms, and its error display.
 - ``pages``: one module for each section. ``templates`` and ``static`` hold the HTML, CSS and JavaScript.
 """

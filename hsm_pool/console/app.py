@@ -56,7 +56,10 @@ SECTIONS: Final = (
 
 
 def create_app(clients: Clients, sessions: Sessions, hosts: Iterable[str] = ()) -> ASGIApp:
-    """Return the console as an ASGI application. ``hosts`` are its host names besides localhost."""
+    """Return the console as an ASGI application.
+
+    ``hosts`` lists the names that are accepted in the Host header in addition to localhost.
+    """
     console = Console(clients, Monitor(clients), AuditFeed(), Verification(), sessions.uses_secret)
     endpoints = _Endpoints(console, sessions)
     theme = resources.files("hsm_pool.tools").joinpath("theme.css").read_bytes()
@@ -121,7 +124,10 @@ class _Endpoints:
         return RedirectResponse("/sign-in", 303)
 
     async def _visit(self, request: Request) -> Visit | None:
-        """Return the visit of a signed-in browser, after checking the CSRF token of a POST."""
+        """Return the request's Visit, or None if the browser is not signed in.
+
+        For a POST, also read the form and check its CSRF token.
+        """
         session = self._sessions.find(self._cookie(request))
         if session is None:
             return None

@@ -1,4 +1,4 @@
-"""The newest audit records of all partitions, read incrementally, and the verification of the logs."""
+"""Reads the newest audit records of all partitions incrementally, and runs the verification of the logs."""
 
 from __future__ import annotations
 
@@ -21,18 +21,27 @@ from mhsm.audit.v1 import audit_pb2
 Record = dict[str, Any]
 RECORDS_SHOWN: Final = 50
 WINDOWS: Final = (100, 2_000, 20_000)
-"""How many of a partition's newest records are searched. The next size is tried if too few match."""
+"""The numbers of a partition's newest records to search, in order.
+
+If too few records in one window match the filter, the next larger window is searched.
+"""
 _VIEWS_MAX: Final = 8
 _VERIFY_SECONDS: Final = 1800.0
 _POLLS: Final = frozenset(
     {"QueryRecords", "ExportRecords", "NoteCheckpoint", "SecurityDomainBackupStatusGet"}
 )
-"""Operations that pages or the log itself cause all the time. Their successes are hidden by default."""
+"""Operations that the console's own polling and the log's checkpoints cause constantly.
+
+Their successful records are hidden unless the filter names an operation.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Filter:
-    """Selects records as ``mhsm audit query`` does. ``result`` may also be "Denied"."""
+    """Selects audit records with the filters of ``mhsm audit query``.
+
+    In addition to "Success" and "Failed", ``result`` may be "Denied", which selects permission errors.
+    """
 
     operation: str = ""
     identity: str = ""
@@ -40,7 +49,7 @@ class Filter:
     result: str = ""
 
     def request(self, start: int) -> audit_pb2.QueryRecordsRequest:
-        """Return the request with the part of the filter that the partition applies."""
+        """Return a query from record index ``start`` on, with the filters that a partition can apply."""
         return audit_pb2.QueryRecordsRequest(
             start_index=start,
             operation_name=self.operation,
@@ -50,7 +59,7 @@ class Filter:
         )
 
     def admits(self, record: Record) -> bool:
-        """Apply the rest of the filter."""
+        """Return whether a record passes the filters that a partition cannot apply in :meth:`request`."""
         if self.result == "Denied":
             return bool(record["resultSignature"] == "PERMISSION_DENIED")
         return bool(
@@ -65,7 +74,7 @@ class _Cursor:
 
 
 class AuditFeed:
-    """Follows the logs for the most recently used filters. Thread-safe."""
+    """Caches the newest matching audit records for each recently used filter. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -120,7 +129,7 @@ def _advance(pool: Pool, index: int, wanted: Filter, cursor: _Cursor) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """The result of ``mhsm audit verify --json``, or why there is none."""
+    """The result of a verification: the output of ``mhsm audit verify --json``, or an error message."""
 
     at: datetime
     report: dict[str, Any]

@@ -1,4 +1,4 @@
-"""The console's identity, and its connections to the pool."""
+"""Manages the console's connections to the pool, and the identity that they authenticate with."""
 
 from __future__ import annotations
 
@@ -21,13 +21,20 @@ _WITHOUT_AS: Final = frozenset({"audit", "security-domain"})
 
 
 class Operand(str):
-    """An object's name in a command. It may start with a hyphen, and must not be read as an option."""
+    """Marks a word of a command as an object's name, which must not be parsed as an option.
+
+    This matters because a name may start with a hyphen.
+    """
 
     __slots__ = ()
 
 
 def split_operands(words: Sequence[str]) -> tuple[list[str], list[str]]:
-    """Split a command in two. The second part is "--" and the operands that start with a hyphen."""
+    """Split a command's words into two lists, so that no name is parsed as an option.
+
+    Operands that start with a hyphen are moved to the second list, after "--". If there are none, the second
+    list is empty.
+    """
     moved = [isinstance(word, Operand) and word.startswith("-") for word in words]
     start = [word for word, moves in zip(words, moved, strict=True) if not moves]
     end = [word for word, moves in zip(words, moved, strict=True) if moves]
@@ -35,11 +42,14 @@ def split_operands(words: Sequence[str]) -> tuple[list[str], list[str]]:
 
 
 class Clients:
-    """Opens clients on demand, and again when the pool or the token file has changed. Thread-safe.
+    """Creates and caches the console's gRPC clients. Thread-safe.
+
+    The clients are recreated when the pool's id, its endpoints or the token file change.
 
     Args:
         data_directory: The pool's data directory.
-        client: The client to use for everything; "" to choose one for each request, as commands do.
+        client: The client certificate for all requests. If it is "", each request uses the same client as
+            the equivalent mhsm command.
         token_file: A bearer token to use for everything.
         show_data_directory: Whether the commands that the console shows need --data-dir.
     """
@@ -64,7 +74,7 @@ class Clients:
 
     @property
     def identity(self) -> str:
-        """Who the console acts as, for display."""
+        """A description of the identity that the console authenticates with, for display."""
         if self.token_file:
             return "bearer token"
         return f"client/{self._client}" if self._client else f"{APPLICATION} + {ADMINISTRATOR}"
@@ -75,7 +85,9 @@ class Clients:
         return not self.token_file and self._client in {"", ADMINISTRATOR}
 
     def require_administrator(self) -> None:
-        """Guard an action that the pool's RBAC does not cover, such as killing a process.
+        """Check that the console runs as the administrator.
+
+        This protects actions that the pool's RBAC does not cover, such as killing a process.
 
         Raises:
             PermissionDenied: The console was started with another identity.
@@ -84,7 +96,11 @@ class Clients:
             raise PermissionDenied(f"only a console that runs as client/{ADMINISTRATOR} may do this")
 
     def principal(self, default: str) -> str:
-        """Return the principal that calls in place of the client ``default``, or a token's placeholder."""
+        """Return the id of the principal that makes the console's requests.
+
+        This is the client given with --as, or else ``default``. If the console uses a bearer token, the
+        result is the placeholder OBJECT-ID.
+        """
         return "OBJECT-ID" if self.token_file else f"client/{self._client or default}"
 
     def connection(self) -> Connection:
@@ -96,7 +112,11 @@ class Clients:
         return load_running(self.data_directory)
 
     def pool(self, default: str, timeout_seconds: float | None = None) -> Pool:
-        """Return a shared client. ``default`` is the one that the equivalent command uses without --as."""
+        """Return a cached gRPC client, which the caller must not close.
+
+        ``default`` names the client certificate to use if the console was started without --as. Pass the same
+        default as the equivalent mhsm command has.
+        """
         connection = self.connection()
         token_time = self.token_file.stat().st_mtime_ns if self.token_file else 0
         current = (connection.pool_id, [entry.endpoint for entry in connection.partitions], token_time)
@@ -111,7 +131,7 @@ class Clients:
             return self._pools[key]
 
     def options(self, words: Sequence[str], *, own_identity: bool = True) -> list[str]:
-        """Return the options with which the command ``words`` uses the console's pool and identity."""
+        """Return the options that make the command ``words`` use the console's pool and identity."""
         options = ["--data-dir", str(self.data_directory)] if self._show_data_directory else []
         if not own_identity or words[0] != "mhsm" or words[1] in _WITHOUT_CALLER:
             return options
@@ -120,7 +140,10 @@ class Clients:
         return [*options, "--as", self._client] if self._client and words[1] not in _WITHOUT_AS else options
 
     def command(self, *words: str, own_identity: bool = True) -> str:
-        """Return a command line to show. Without ``own_identity``, it is meant for an administrator."""
+        """Return a command line for display, with the options that select the console's pool and identity.
+
+        If ``own_identity`` is false, omit the identity options, so that an administrator can run the command.
+        """
         start, end = split_operands(words)
         return shlex.join([*start, *self.options(words, own_identity=own_identity), *end])
 

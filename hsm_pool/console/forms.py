@@ -1,4 +1,7 @@
-"""Actions. Each is a form that shows the equivalent command, and that confirms before it destroys."""
+"""The forms through which the user changes the pool.
+
+Each form shows the equivalent mhsm command. A destructive one also asks for confirmation.
+"""
 
 from __future__ import annotations
 
@@ -25,17 +28,27 @@ class Field:
     name: str
     label: str
     option: str | None = None
-    """The command's option for the value; "" for a positional argument, None to leave the value out."""
+    """The command-line option that takes this field's value.
+
+    It is "" if the value is a positional argument, and None if the command does not show the value.
+    """
     kind: Literal["text", "date", "number", "lines", "secret", "certificates"] = "text"
-    """Each line of "lines" repeats the option. "secret" and "certificates" are never sent back."""
+    """The type of the input.
+
+    For "lines", the command repeats the option for each line. The values of "secret" and "certificates"
+    fields are never sent back to the browser.
+    """
     required: bool = False
     default: str = ""
     help: str = ""
     choices: Mapping[str, str] | None = None
-    """For a drop-down list: each choice, and the quoted text that it adds to the command."""
+    """For a drop-down list, maps each choice to the shell-quoted arguments that it adds to the command."""
 
     def arguments(self, value: str) -> str:
-        """Return the quoted text that a value adds to the command. console.js does the same while typing."""
+        """Return the shell-quoted arguments that a value of this field adds to the displayed command.
+
+        console.js has the same logic, to update the command while the user types.
+        """
         if self.choices is not None:
             return self.choices.get(value, "")
         if self.option is None:
@@ -49,7 +62,10 @@ class Field:
 
 @dataclass(frozen=True, slots=True)
 class Done:
-    """The result of an action: a message, and the page to show if it is not the form's ``back``."""
+    """The result of an action: a message for the user, and optionally the URL to redirect to.
+
+    If ``location`` is empty, the browser returns to the form's ``back`` URL.
+    """
 
     text: str
     location: str = ""
@@ -57,12 +73,12 @@ class Done:
 
 @dataclass(frozen=True, slots=True)
 class Form:
-    """An action on a specific target."""
+    """Describes one action on a specific target: its inputs, its equivalent command and how to run it."""
 
     title: str
     button: str
     words: Sequence[str]
-    """The equivalent command, without the fields' arguments."""
+    """The words of the equivalent mhsm command, without the arguments that come from the form's fields."""
     run: Callable[[Values], Done]
     back: str
     description: str = ""
@@ -71,7 +87,7 @@ class Form:
     typed_confirmation: str = ""
     """A name that the user must type, for an action that cannot be undone."""
     then: Sequence[str] = ()
-    """A second command, if the action takes two."""
+    """The words of a second command, if the action is equivalent to two commands run in sequence."""
 
     @property
     def start(self) -> str:
@@ -95,7 +111,7 @@ Action = Callable[[Visit], Form]
 
 
 def choices(option: str, names: Sequence[str]) -> dict[str, str]:
-    """Return the choices of a field whose value is that of one option."""
+    """Return the choices of a drop-down field in which each name adds ``option NAME`` to the command."""
     return {name: shlex.join([option, name]) for name in names}
 
 

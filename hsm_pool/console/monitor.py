@@ -23,10 +23,14 @@ from hsm_pool.console.problems import EXPECTED, Problem, problem_of
 HISTORY_SECONDS: Final = 120
 _SAMPLE_SECONDS: Final = 1
 _STEADY_SAMPLE_SECONDS: Final = 3
-"""The interval once nothing has happened for _STEADY_AFTER_SECONDS, so that an open page costs little."""
+"""The sampling interval after _STEADY_AFTER_SECONDS without an event. It keeps an idle page's load low."""
 _STEADY_AFTER_SECONDS: Final = 10.0
 _METRICS_SECONDS: Final = 5.5
-"""A scrape costs a partition several times as much as a status request."""
+"""The minimum interval between reads of the Prometheus metrics.
+
+It is longer than the sampling interval, because a read costs a partition several times as much as a status
+request.
+"""
 _IDLE_SECONDS: Final = 30.0
 """How long sampling continues after the last page view."""
 _CALL_SECONDS: Final = 1.5
@@ -40,12 +44,15 @@ _METRIC = re.compile(rb"^mhsm_service_api_latency_milliseconds_(count|sum)\{.*\}
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """One partition and its etcd member."""
+    """The sampled state of one partition and of the etcd member on the same node."""
 
     status: Mapping[str, Any]
     """The partition's row in ``mhsm status --json``."""
     state: str
-    """The status's state in lower case, or "paused" or "no lease"."""
+    """The partition's state from ``status`` in lower case, or one of two states that the console adds.
+
+    "paused" means that its process is stopped. "no lease" means that it is serving but has no valid lease.
+    """
     store_state: str
     is_here: bool
     firmware_version: int = 0
@@ -54,17 +61,17 @@ class Node:
 
 @dataclass(frozen=True, slots=True)
 class Controller:
-    """What the fabric controller reports about itself."""
+    """The state of the fabric controller, from its status file and its journal."""
 
     state: str
     work: Mapping[str, Any] = field(default_factory=dict)
     commands: tuple[Mapping[str, Any], ...] = ()
-    """Its newest enclave commands with their result codes, newest first."""
+    """The latest commands that the controller sent to partitions, with their result codes, newest first."""
 
 
 @dataclass(frozen=True, slots=True)
 class Traffic:
-    """The client requests of all partitions since the previous scrape."""
+    """The rate and mean latency of client requests to all partitions since the metrics were last read."""
 
     per_second: float
     mean_ms: float | None
@@ -72,7 +79,10 @@ class Traffic:
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """The pool at one time, in Unix seconds. Without nodes, ``problem`` says why."""
+    """The state of the pool at the Unix time ``at``.
+
+    If the pool could not be queried, ``nodes`` is empty and ``problem`` gives the reason.
+    """
 
     at: float
     nodes: tuple[Node, ...] = ()
@@ -83,7 +93,7 @@ class Sample:
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """A change of state, or an action of the user."""
+    """An entry on the overview's timeline: a state change in the pool, or an action that the user took."""
 
     at: float
     text: str
@@ -110,7 +120,10 @@ class Monitor:
         return _SAMPLE_SECONDS if time.monotonic() < self._steady_from else _STEADY_SAMPLE_SECONDS
 
     def watch(self) -> tuple[list[Sample], list[Event]]:
-        """Return the samples and events, oldest first, and keep sampling for a while."""
+        """Return the samples and events, oldest first.
+
+        Each call starts the sampling thread if necessary, and keeps it running for another _IDLE_SECONDS.
+        """
         with self._changed:
             self._wanted_until = time.monotonic() + _IDLE_SECONDS
             if self._thread is None:
@@ -136,7 +149,7 @@ class Monitor:
             thread.join(_FIRST_SAMPLE_SECONDS)
 
     def _add_events(self, events: list[Event]) -> None:
-        """The caller must hold the lock."""
+        """Record events and switch to the short sampling interval. The caller must hold the lock."""
         if events:
             self._events.extend(events)
             self._steady_from = time.monotonic() + _STEADY_AFTER_SECONDS
@@ -224,7 +237,10 @@ def _process_state(process_id: int | None) -> str:
 
 
 def _controller(connection: Connection) -> tuple[Controller, dict[int, Mapping[str, Any]]]:
-    """Return the controller's state, and its view of each partition. Its files are not trusted."""
+    """Return the fabric controller's state, and the status that it last saw for each partition.
+
+    The controller's files are untrusted input, so malformed content is ignored.
+    """
     if "data_directory" not in connection.fabric_controller:
         return Controller("on another machine"), {}
     from fabric_controller import controller  # it cannot be imported on Windows

@@ -1,4 +1,7 @@
-"""One view of keys, secrets and certificates, which share names, versions, attributes and soft delete."""
+"""Gives the console's pages one interface to keys, secrets and certificates.
+
+All three kinds have names, versions, attributes and soft delete.
+"""
 
 from __future__ import annotations
 
@@ -15,19 +18,25 @@ from hsm_pool.common.key_kinds import Curve, KeyType
 from hsm_pool.limits import PAGE_SIZE_MAX
 
 SEARCH_PAGES_MAX: Final = 200
-"""The pool has no search, so the console reads this many pages at most for one page of results."""
+"""The maximum number of list pages that the console reads to fill one page of search results.
+
+The pool has no search API, so the console filters the lists itself.
+"""
 _EXPIRY_WARNING: Final = timedelta(days=30)
 
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """A kind of object. The client's methods, the responses' fields and the commands are named after it."""
+    """Describes one kind of object: key, secret or certificate.
+
+    The names of client methods, response fields and commands are derived from ``noun``.
+    """
 
     noun: str
     detail_title: str
     detail: Callable[[Any], str]
     list_page: Callable[[str, str], Call[Any]]
-    """Builds the call for a vault and a page token."""
+    """Takes a vault name and a page token, and returns the request for that page of the list."""
     list_deleted_page: Callable[[str, str], Call[Any]]
 
     @property
@@ -36,7 +45,10 @@ class Kind:
         return f"{self.noun}s"
 
     def path(self, vault: str, name: str = "") -> str:
-        """Return the URL of the list or of an object. Without the first slash, it is the resource name."""
+        """Return the console's URL path for an object, or for the list of objects if ``name`` is empty.
+
+        An object's path is its resource name with a leading slash.
+        """
         return (f"/vaults/{vault}" if vault else "") + f"/{self.plural}" + (f"/{name}" if name else "")
 
     def resource(self, vault: str, name: str, version: str = "") -> str:
@@ -70,7 +82,7 @@ KINDS: Final = {kind.noun: kind for kind in (SECRET, KEY, CERTIFICATE)}
 
 @dataclass(frozen=True, slots=True)
 class Item:
-    """One version of an object."""
+    """The fields that the console displays for one version of a key, secret or certificate."""
 
     name: str
     version: str
@@ -126,7 +138,10 @@ def time_of(message: Any, name: str) -> datetime | None:
 def find(
     pool: Pool, kind: Kind, vault: str, search: str, token: str, now: datetime, *, deleted: bool
 ) -> tuple[list[Item], str]:
-    """Return about one page of matching objects from ``token`` on, and the token of the next page."""
+    """Return the objects that contain ``search``, and the page token from which to continue.
+
+    The search starts at the page ``token`` and stops once about one page of matches has been found.
+    """
     items: list[Item] = []
     for _ in range(SEARCH_PAGES_MAX):
         if deleted:

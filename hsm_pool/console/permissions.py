@@ -1,4 +1,4 @@
-"""Explains a denial: the missing data action, and the built-in role that would grant it."""
+"""Explains a permission error by naming the missing data action and a built-in role that would grant it."""
 
 from __future__ import annotations
 
@@ -42,7 +42,10 @@ class Grant:
 
 
 def for_error(metadata: Mapping[str, str], principal: str, vault: str) -> list[Grant]:
-    """Explain a PermissionDenied error of the console's own request to ``vault`` ("" for the Managed HSM)."""
+    """Return the role assignments that would allow a request for which the console got PermissionDenied.
+
+    ``metadata`` is the error's metadata. ``vault`` is the request's vault, or "" for the Managed HSM.
+    """
     action = _ACTIONS.get(metadata.get("action", "").partition(" or ")[0])
     if action is None:
         return []
@@ -53,11 +56,11 @@ def for_error(metadata: Mapping[str, str], principal: str, vault: str) -> list[G
 
 
 def for_record(record: Mapping[str, Any], principal: str) -> list[Grant]:
-    """Explain the audit record of a denied request.
+    """Return the role assignments that would have allowed the denied request in an audit record.
 
-    A caller without the data action at any scope is denied before the request is parsed, so the record names
-    no object, and over gRPC no vault either. A key operation then has two explanations: one for the Managed
-    HSM, and one for vaults.
+    A caller who lacks the data action at every scope is denied before the request is parsed. The record then
+    names no object and, for a gRPC request, no vault either. For a key operation, the result then has two
+    assignments: one for the Managed HSM, and one for vaults.
     """
     rule = _RULES.get(record.get("operationName", ""))
     if rule is None or record.get("resultSignature") != "PERMISSION_DENIED":
@@ -77,7 +80,10 @@ def for_record(record: Mapping[str, Any], principal: str) -> list[Grant]:
 
 
 def _grants(principal: str, action: Action, scope: str) -> list[Grant]:
-    """Return the assignment of the built-in role with the fewest other rights, if a role has the action."""
+    """Return an assignment of the least privileged built-in role that has the data action.
+
+    The list is empty if no built-in role has it.
+    """
     candidates = [
         (sum("/read" not in each.value for each in role.data_actions), len(role.data_actions), role.role_name)
         for roles in (BUILT_IN_ROLES, VAULT_ROLES)

@@ -1,4 +1,4 @@
-"""Turns an error into what a page shows in place of its content."""
+"""Converts an error to the title, message and advice that a page displays instead of its normal content."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from hsm_pool.errors import MHSMError, NotActivated, PermissionDenied, Unauthent
 from security_domain.errors import SecurityDomainError
 
 EXPECTED: Final = (MHSMError, SecurityDomainError, NoConnection, NoClient, OSError, click.ClickException)
-"""Errors that a page reports. Any other is a bug."""
+"""The exception types that pages catch and display to the user. Any other exception is a bug."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +33,10 @@ class Problem:
 
 
 def problem_of(error: Exception, principal: str = "", vault: str = "") -> Problem:
-    """Describe one of the EXPECTED errors, which ``principal`` got for a request to ``vault``."""
+    """Convert one of the EXPECTED errors to a Problem.
+
+    For a permission error, ``principal`` and ``vault`` are used to suggest a role assignment.
+    """
     if isinstance(error, PermissionDenied):
         grants = permissions.for_error(error.metadata, principal, vault)
         return Problem("forbidden", 403, "Access denied", error.message, grants=grants)

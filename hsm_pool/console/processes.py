@@ -1,4 +1,7 @@
-"""Runs the commands that are more than one request to the pool: signals, maintenance and verification."""
+"""Runs mhsm and mhsm-fabric as subprocesses, for actions that are not a single request to the pool.
+
+These actions are sending signals, maintenance, and verifying the audit logs.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sign-in, with a one-time link or a secret, and the sessions that it creates."""
+"""Signs browsers in with a one-time link or a shared secret, and tracks their sessions."""
 
 from __future__ import annotations
 
@@ -47,12 +47,13 @@ def _digest(text: str) -> bytes:
 
 
 class Sessions:
-    """The sessions of one console. Only the event loop uses it.
+    """The browser sessions of one console. Not thread-safe: use it only from the event loop.
 
     Args:
-        cookie_name: Browsers share cookies between ports, so each console needs its own name.
+        cookie_name: The session cookie's name. Browsers share cookies between ports, so each console needs
+            its own.
         secret: The secret that signs in any number of browsers, or "" for a one-time link.
-        clock: Monotonic seconds.
+        clock: Returns a monotonic time in seconds.
     """
 
     def __init__(
@@ -67,7 +68,7 @@ class Sessions:
         self._failures: deque[float] = deque(maxlen=FAILURES_PER_MINUTE_MAX)
 
     def redeem_link(self, token: str) -> str | None:
-        """Use up the link and return a session cookie, or None if the token is wrong or already used."""
+        """Exchange the one-time link's token for a session cookie. Return None if it is wrong or was used."""
         if not matches(token, self.link_token):
             return None
         self.link_token = ""

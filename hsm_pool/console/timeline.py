@@ -1,4 +1,7 @@
-"""The geometry of the overview's timeline. The x axis is in seconds, with the present at the right edge."""
+"""Computes the coordinates for the timeline chart on the overview page.
+
+The x axis is in seconds, with the present at the right edge.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ from typing import Final
 from hsm_pool.console.monitor import HISTORY_SECONDS, Event, Sample
 
 _GAP_SECONDS: Final = 5.0
-"""Samples that are further apart are not connected, because the pool was not being watched."""
+"""The time between two samples at which the chart shows a gap. Sampling stops while no page is open."""
 _HEIGHT: Final = 100
 
 
@@ -33,7 +36,7 @@ class Series:
 
 @dataclass(frozen=True, slots=True)
 class Timeline:
-    """Everything that the timeline draws."""
+    """The data that the timeline's template draws: partition states, two charts and the user's actions."""
 
     lanes: list[list[Span]]
     rate: Series
@@ -43,7 +46,7 @@ class Timeline:
 
 
 def draw(samples: Sequence[Sample], events: Sequence[Event]) -> Timeline:
-    """Lay out the samples, of which there is at least one, and the user's actions."""
+    """Convert the samples and the user's actions to chart coordinates. ``samples`` must not be empty."""
     origin = samples[-1].at - HISTORY_SECONDS
     steps: list[tuple[float, float, Sample]] = []
     for before, sample in zip([None, *samples], samples, strict=False):

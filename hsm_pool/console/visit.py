@@ -1,4 +1,4 @@
-"""What a page is given: the request, the session and the console's shared state."""
+"""The context that a page handler receives: the request, the session and the console's shared state."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from hsm_pool.errors import InvalidField
 _NAME = re.compile(r"[0-9A-Za-z-]{1,127}")
 _NUMBER = re.compile(r"[0-9]{1,19}")
 _FETCH_HEADER: Final = "x-console-fetch"
-"""Marks the requests of console.js, which refresh a page or load a form."""
+"""The header that console.js sends when it refreshes a page or loads a form in the background."""
 
 
 def url(path: str, **query: object) -> str:
@@ -36,7 +36,10 @@ def url(path: str, **query: object) -> str:
 
 
 def _sentence(text: str) -> str:
-    """Capitalize one of the pool's messages, unless it starts with an identifier."""
+    """Format a message from the pool as a sentence: add a period, and capitalize the first letter.
+
+    A message that starts with an identifier is not capitalized.
+    """
     text = text if text.endswith((".", "?")) else f"{text}."
     return text[0].upper() + text[1:] if text.partition(" ")[0].isalpha() else text
 
@@ -80,7 +83,7 @@ class Console:
 
 @dataclass(slots=True)
 class Visit:
-    """One request of a signed-in browser."""
+    """The context of one HTTP request from a signed-in browser, including the page's navigation state."""
 
     console: Console
     request: Request
@@ -102,7 +105,10 @@ class Visit:
         return self.console.clients
 
     def pool(self, default: str, timeout_seconds: float | None = None) -> Pool:
-        """Return a client like :meth:`Clients.pool`, and remember it to explain a denial."""
+        """Return a gRPC client, as :meth:`Clients.pool` does.
+
+        The client's name is remembered, so that :meth:`problem` can say which principal lacks a permission.
+        """
         self._caller = default
         return self.clients.pool(default, timeout_seconds)
 
@@ -111,7 +117,7 @@ class Visit:
         return str(self.request.path_params.get(name) or self.request.query_params.get(name, ""))
 
     def name(self, parameter: str, *, required: bool = True) -> str:
-        """Return a parameter that becomes one segment of a resource name or URL."""
+        """Return a request parameter that holds a name, after checking that it is safe as a path segment."""
         value = self.parameter(parameter)
         return valid_name(value, parameter) if value or required else ""
 
@@ -120,7 +126,7 @@ class Visit:
         return valid_number(self.parameter(parameter), parameter, maximum)
 
     def problem(self, error: Exception) -> Problem:
-        """Describe an error of this request."""
+        """Convert an error that occurred while handling this request to a Problem for display."""
         return problem_of(error, self.clients.principal(self._caller), self.vault)
 
     def render(self, template: str, status: int = 200, **values: Any) -> Response:
@@ -151,7 +157,7 @@ Page = Callable[[Visit], Response]
 
 
 def valid_name(value: str, what: str) -> str:
-    """Return the name of a vault, object or version, or raise InvalidField."""
+    """Return ``value`` if it is a valid name for a vault, object or version; otherwise raise InvalidField."""
     if not _NAME.fullmatch(value):
         raise InvalidField(f"{what} must be 1 to 127 letters, digits and hyphens", field=what)
     return value

@@ -45,7 +45,7 @@ class HasConnection(Protocol):
 
     @property
     def connection(self) -> Connection:
-        """The pool's connection file."""
+        """The contents of the pool's connection file."""
 
 
 Target = str | os.PathLike[str] | Connection | HasConnection
@@ -95,7 +95,7 @@ def apply(target: Target, seed: Seed, baseline: Baseline, progress: Callable[[in
 
 @contextmanager
 def _located(where: str) -> Iterator[None]:
-    """Add an entry's location in the seed to an error from the pool."""
+    """Prefix the pool's errors with ``where``, the location in the seed file of the entry being applied."""
     try:
         yield
     except MHSMError as error:
@@ -191,7 +191,10 @@ def _vault(pool: Pool, wanted: Vault, stored: vaults_pb2.Vault | None) -> Action
 
 
 def _contents(pool: Pool, seed: Seed, existing: set[str]) -> _Contents:
-    """List the objects in those vaults of the seed that existed before, and in the Managed HSM ("")."""
+    """List the active and soft-deleted objects of each vault that the seed has objects for.
+
+    Only the vaults in ``existing`` are listed. The name "" stands for the Managed HSM.
+    """
     contents: _Contents = {}
     for vault in existing & {item.entry.vault for item in seed.objects}:
         active: list[objects.Stored] = [*pool.list_keys(vault=vault)]
@@ -208,7 +211,10 @@ def _contents(pool: Pool, seed: Seed, existing: set[str]) -> _Contents:
 
 
 def _check_objects(seed: Seed, contents: _Contents) -> None:
-    """Reject an object whose name belongs to another kind. A certificate also has a key and a secret."""
+    """Reject a seed object whose name conflicts with an existing object of another kind.
+
+    A certificate reserves its name for a key and a secret too, so it conflicts with both.
+    """
     for item in seed.objects:
         vault, name = item.entry.vault, item.entry.name.lower()
         has_certificate = (vault, "certificates", name) in contents
@@ -263,7 +269,7 @@ def _role_assignment(pool: Pool, wanted: RoleAssignment) -> Action:
 
 
 def _set_baseline(pool: Pool, seed: Seed, *, replace: bool) -> None:
-    """Tell a testing pool that a reset must return to what the seed has created."""
+    """Record the seed's vaults, objects and role assignments as the state that ``mhsm reset`` restores."""
     vaults = [vault.name for vault in seed.vaults]
     names = [objects.resource_name(item) for item in seed.objects]
     grants = [

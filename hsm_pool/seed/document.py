@@ -28,7 +28,7 @@ DEPTH_MAX: Final = 16
 SIZE_MAX: Final = 16 * 1024 * 1024
 """Maximum size of a document with its aliases expanded, in characters."""
 _NODE_SIZE: Final = 64
-"""What each node adds to that size, so that it also limits the number of nodes."""
+"""The size that each node counts toward SIZE_MAX in addition to its text. This limits the number of nodes."""
 
 _JSON_TOKEN: Final = re.compile(r'"(?>(?:\\.|[^"\\])*)"|[\[{]|[^\s,:\]}]++')
 _INTEGER: Final = re.compile(r"[0-9]{1,10}")
@@ -37,18 +37,21 @@ _MERGE_KEY: Final = "<<"
 
 @dataclass(frozen=True, slots=True)
 class _Value:
-    """A parsed value. An alias shares the value of its anchor."""
+    """A parsed scalar, list or mapping. A YAML alias shares its content with the anchor that it refers to."""
 
     line: int
-    """0 for a value that is not from a file."""
+    """The line number in the file, or 0 if the value comes from a Python mapping."""
     content: str | list[_Value] | dict[str, tuple[int, _Value]] | None = field(repr=False)
-    """For a mapping, the line and the value of each key."""
+    """The text of a scalar, the items of a list, or None for null.
+
+    For a mapping, it maps each key to the key's line number and its value.
+    """
     size: int
 
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A value at one position in a document. Its methods check the value's type, and raise InvalidSeed."""
+    """A value and its location in the document. Its methods raise InvalidSeed if the type is wrong."""
 
     _value: _Value
     _source: str
@@ -81,12 +84,15 @@ class Node:
         return InvalidSeed(f"{self.where}: {problem}", remedy)
 
     def name_error(self, problem: str, remedy: str = "") -> InvalidSeed:
-        """Return the error for a problem with this value's key, which it does not show."""
+        """Return the error for a problem with this value's key.
+
+        The message does not quote the key, because a mistyped key may be part of a secret.
+        """
         return InvalidSeed(f"{self._location(self._parent_path)}: {problem}", remedy)
 
     @contextmanager
     def checking(self) -> Iterator[None]:
-        """Report the errors of the pool's validators and of file parsers as errors of this value."""
+        """Convert validation and parsing errors in the block to InvalidSeed with this value's location."""
         try:
             yield
         except InvalidSeed:
@@ -132,7 +138,7 @@ class Node:
         ]
 
     def text(self) -> str:
-        """Return a scalar as it was typed."""
+        """Return a scalar's text as it appears in the document, without converting it to another type."""
         content = self._value.content
         if content is None:
             raise self.error("the value is missing or null", 'write "" for an empty value, or add quotes')
@@ -271,7 +277,10 @@ def _json_root(text: str) -> _Value:
 
 
 def _yaml_root(text: str) -> _Value:
-    """Build the tree from parser events: ``yaml.load`` would turn ``no`` into False and drop duplicates."""
+    """Build the tree from YAML parser events.
+
+    ``yaml.load`` is not used, because it would convert ``no`` to False and silently drop duplicate keys.
+    """
     events = secret_files.yaml_events(text)
     anchors: dict[str, _Value] = {}
 

@@ -24,7 +24,7 @@ class InvalidSeed(UnreadableFile):
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """What secrets, keys and certificates have in common."""
+    """The location, name, attributes and tags that a seed declares for a secret, key or certificate."""
 
     where: str
     vault: str
@@ -55,7 +55,10 @@ class Key:
     size_bits: int
     operations: tuple[KeyOperation, ...]
     rotation: tuple[str, str, str] | None
-    """The policy's time_after_create, time_before_expiry and expiry_time; None leaves the policy alone."""
+    """The rotation policy's time_after_create, time_before_expiry and expiry_time.
+
+    None means that an existing policy is left unchanged.
+    """
     material: bytes = field(default=b"", repr=False)
     """PKCS #8 DER, or the bytes of an oct key; empty to generate the key."""
     public_key_der: bytes = b""
@@ -78,17 +81,17 @@ Object = Secret | Key | Certificate
 
 @dataclass(frozen=True, slots=True)
 class Principal:
-    """A principal id (a GUID or client/NAME), or a name at the pool's own token issuer."""
+    """A principal in a seed, given by its id (a GUID or client/NAME) or by its name at the token issuer."""
 
     where: str
     name: str
     principal_id: str = ""
-    """Empty if the id is derived from the name, which needs the pool's id."""
+    """The principal's id. If it is empty, the id is derived from the name and the pool's id when applying."""
 
 
 @dataclass(frozen=True, slots=True)
 class Vault:
-    """A vault's settings. None leaves a setting of an existing vault unchanged."""
+    """A vault's settings. A setting that is None is left unchanged if the vault already exists."""
 
     where: str
     name: str
@@ -121,7 +124,7 @@ class Seed:
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """What applying a seed did to one vault, object or role assignment."""
+    """The outcome of applying a seed for one vault, object or role assignment."""
 
     kind: Literal["vault", "secret", "key", "certificate", "role assignment"]
     name: str

@@ -90,7 +90,7 @@ class Files:
 
 
 def secret(node: Node, vault: str, name: str, files: Files) -> Secret:
-    """Validate a secret: its value, or a mapping."""
+    """Validate a secret's entry, which is either just its value or a mapping of fields."""
     _check_name(node, name)
     known = ("value", "file", "content_type", *_ATTRIBUTES)
     fields = node.fields(known) if node.is_mapping else {"value": node}
@@ -112,7 +112,7 @@ def secret(node: Node, vault: str, name: str, files: Files) -> Secret:
 
 
 def secrets_in_file(node: Node, vault: str, files: Files) -> list[Secret]:
-    """Validate a dotenv, JSON or YAML file in the format of ``mhsm secret import``."""
+    """Return the secrets of a dotenv, JSON or YAML file in the format that ``mhsm secret import`` reads."""
     content = files.read(node, secret_files.FILE_BYTES_MAX)
     with node.checking():
         found = secret_files.parse(content, secret_files.detect_format(node.text(), content))
@@ -123,7 +123,7 @@ def secrets_in_file(node: Node, vault: str, files: Files) -> list[Secret]:
 
 
 def key(node: Node, vault: str, name: str, files: Files) -> Key:
-    """Validate a key: its type, or a mapping."""
+    """Validate a key's entry, which is either just its type, such as RSA, or a mapping of fields."""
     _check_name(node, name)
     known = ("type", "file", "encoding", "operations", "rotation", *_ATTRIBUTES)
     fields = node.fields(known) if node.is_mapping or node.is_null else {"type": node}
@@ -158,7 +158,7 @@ def key(node: Node, vault: str, name: str, files: Files) -> Key:
 
 
 def certificate(node: Node, vault: str, name: str, files: Files) -> Certificate:
-    """Validate a certificate: a self-signed one to issue, or a file to import."""
+    """Validate a certificate's entry, which describes a self-signed certificate or names a file to import."""
     _check_name(node, name)
     fields = node.fields((*_ISSUED, *_IMPORTED, "policy", "enabled", "tags"))
     is_imported = "file" in fields
@@ -199,7 +199,7 @@ def _entry(node: Node, vault: str, name: str, fields: Mapping[str, Node], kind: 
 
 
 def _time(node: Node) -> datetime:
-    """Parse an ISO 8601 date or time, by default in UTC, to whole seconds."""
+    """Parse an ISO 8601 date or time, and truncate it to whole seconds. UTC is assumed if it has no zone."""
     try:
         parsed = datetime.fromisoformat(node.text())
         moment = parsed.astimezone(UTC) if parsed.tzinfo else parsed.replace(tzinfo=UTC)
@@ -219,7 +219,10 @@ def _rotation(node: Node, vault: str) -> tuple[str, str, str]:
 
 
 def _policy(fields: Mapping[str, Node], given: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the policy fields that the short fields of a certificate set, and the defaults."""
+    """Convert a certificate entry's subject, dns_names, key_type and valid_months to Azure policy fields.
+
+    A default issuer and subject are added unless ``given``, the entry's own policy, sets them.
+    """
     x509: dict[str, Any] = {}
     policy: dict[str, Any] = {"x509_props": x509} | (
         {} if "issuer" in given else {"issuer": {"name": "Self"}}

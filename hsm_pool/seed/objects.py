@@ -1,4 +1,4 @@
-"""Brings one secret, key or certificate in line with its entry in a seed, writing only if they differ."""
+"""Creates or updates one secret, key or certificate to match its seed entry, writing only if they differ."""
 
 from __future__ import annotations
 
@@ -133,7 +133,11 @@ def _same_material(pool: Pool, name: str, wanted: Key, stored: keys_pb2.Key) -> 
 
 
 def _same_symmetric_key(pool: Pool, name: str, key: bytes, permitted: set[KeyOperation]) -> bool:
-    """Compare a key that has no public part, by the result of an operation that it permits."""
+    """Return whether the pool's symmetric key ``name`` has the same bytes as ``key``.
+
+    The pool never reveals the bytes, so this runs one permitted operation and checks its result locally. If
+    no suitable operation is permitted, the keys are assumed to be equal.
+    """
     probe, bits = bytes(32), 8 * len(key)
     try:
         if KeyOperation.WRAP_KEY in permitted:

@@ -110,7 +110,10 @@ def _vault_objects(fields: Mapping[str, Node], vault: str, files: Files) -> Iter
 
 
 def _check_names(objects: list[Object]) -> None:
-    """Check that names are unique and within the limits. A certificate also has a key and a secret."""
+    """Check that object names are unique, and that no vault or the Managed HSM has too many objects.
+
+    A certificate also counts as a key and a secret of the same name.
+    """
     used: dict[tuple[str, str, str], Object] = {}
     counts: Counter[str] = Counter()
     for item in objects:
@@ -185,7 +188,10 @@ def _condition(node: Node, role_definition_id: str, scope: str) -> str:
 
 
 def _role(node: Node, scope: str) -> tuple[str, str]:
-    """Return the id and name of the built-in role with this GUID, name, or name without its prefix."""
+    """Return the id and name of the built-in role that ``node`` names, if it applies at ``scope``.
+
+    The role may be given by its GUID, its full name, or its name without "Managed HSM" or "Key Vault".
+    """
     if roles.vault_of_scope(scope):
         prefixes = ["Key Vault "]
     else:

@@ -22,7 +22,10 @@ from security_domain.saved_text import decode
 FILE_BYTES_MAX: Final = 4 * 1024 * 1024
 LINES_MAX: Final = 200_000
 BLANKS_MAX: Final = 256
-"""Consecutive blanks in a dotenv file: python-dotenv takes quadratic time for each run of them."""
+"""The maximum number of consecutive blanks in a dotenv file.
+
+The limit exists because python-dotenv takes quadratic time to parse a run of blanks.
+"""
 
 _NAME: Final = re.compile(rf"[0-9a-zA-Z_-]{{1,{KEY_ID_LENGTH_MAX}}}")
 _YAML_MISTAKES: Final = (
@@ -49,7 +52,10 @@ class Entry:
 
 
 def detect_format(file_name: str, content: bytes) -> str:
-    """Return a file's format from its extension or, failing that, its content: JSON or else dotenv."""
+    """Return "yaml", "json" or "dotenv" according to the file's extension.
+
+    If the extension is not known, a file that starts with "{" is JSON, and any other is dotenv.
+    """
     extension = file_name.lower().rpartition(".")[2]
     if extension in {"yaml", "yml"}:
         return "yaml"
@@ -287,7 +293,10 @@ def _yaml_scalar(line: int, event: yaml.NodeEvent, anchors: dict[str, yaml.Scala
 
 
 def yaml_events(text: str) -> Iterator[tuple[int, yaml.Event]]:
-    """Yield each event with its line. PyYAML's own error messages quote the file, so they are dropped."""
+    """Yield each YAML parser event with its line number.
+
+    PyYAML's error messages are replaced, because they quote the file and could reveal a secret.
+    """
     line = 1
     try:
         for event in yaml.parse(text, yaml.SafeLoader):
@@ -308,6 +317,9 @@ def yaml_events(text: str) -> Iterator[tuple[int, yaml.Event]]:
 
 
 def _likely_cause(text: str, line: int) -> str:
-    """Name a mistake that is hard to see in an editor, if an invalid line or the one before it has one."""
+    """Return a suffix for a YAML syntax error that names its likely cause, or "" if none is recognized.
+
+    The invalid line and the one before it are searched for mistakes that are hard to see, such as a tab.
+    """
     nearby = "\n".join(text.split("\n")[max(0, line - 2) : line])
     return next((f": {cause}" for pattern, cause in _YAML_MISTAKES if pattern.search(nearby)), "")

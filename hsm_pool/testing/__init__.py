@@ -35,7 +35,7 @@ _WORKER_FINDINGS = "mhsm_findings"
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the options of the pool, each also as an ini option."""
+    """Register the plugin's command-line options and ini options."""
     group = parser.getgroup("managed-hsm", "Key Vault and Managed HSM simulator")
     strict = "reject the requests that Azure rejects, instead of listing them after the run"
     group.addoption("--mhsm-strict", action="store_true", help=strict)
@@ -48,7 +48,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_testnodedown(node: Any) -> None:
-    """Receive the findings of a pytest-xdist worker. One that crashed has no output."""
+    """Collect the compatibility findings of a finished pytest-xdist worker. A crashed worker sends none."""
     if found := getattr(node, "workeroutput", {}).get(_WORKER_FINDINGS):
         node.config.stash.setdefault(_FINDINGS, []).extend(found)
 
@@ -101,7 +101,11 @@ def _managed_hsm(
 
 @pytest.fixture
 def _mhsm_pool(managed_hsm: ManagedHSM, request: pytest.FixtureRequest) -> Iterator[ManagedHSM]:
-    """The pool for one test. The other fixtures depend on it, so a reset comes before and after them."""
+    """Provide the session's pool to one test, and reset it if the test's fixtures require that.
+
+    The other per-test fixtures depend on this one, so resets happen before their setup and after their
+    teardown.
+    """
     from hsm_pool.testing.recorder import Recorder
 
     recorder = request.config.pluginmanager.get_plugin(Recorder.NAME)

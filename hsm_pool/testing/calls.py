@@ -41,7 +41,10 @@ class AuditedCall:
 
 
 class Calls:
-    """The calls since the start of the test, without those of the pool itself and of client/administrator."""
+    """Reads the requests that the pool has audited since the test started.
+
+    The pool's internal requests and those of client/administrator are left out.
+    """
 
     def __init__(self, administrator: Pool) -> None:
         self._pool = administrator
@@ -49,7 +52,7 @@ class Calls:
         self.clear()
 
     def clear(self) -> None:
-        """Forget the calls so far, for example those that prepared the test."""
+        """Exclude all calls made so far from later results, for example those that prepared the test."""
         self._since = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
         for partition in self._starts:
             with suppress(AvailabilityError):  # then the time alone selects this partition's records
@@ -103,7 +106,10 @@ class Calls:
 
 
 def _words(operation: str) -> frozenset[str]:
-    """Return the words that SecretGet, GetSecret and get_secret share, or KeySign and Sign."""
+    """Split an operation name into lowercase words, so that different spellings can be compared.
+
+    SecretGet, GetSecret and get_secret give the same result. "key" is dropped, so KeySign matches Sign.
+    """
     return frozenset(map(str.lower, _WORD.findall(operation))) - {"key"}
 
 

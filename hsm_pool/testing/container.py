@@ -1,4 +1,4 @@
-"""The container image as a Testcontainers class. It needs Docker and the extra ``testcontainers``.
+"""A Testcontainers class that runs the simulator's image. It needs Docker and the ``testcontainers`` extra.
 
 ::
 
@@ -95,7 +95,7 @@ class MhsmContainer(DockerContainer):
 
     @property
     def ca_file(self) -> str:
-        """A local file with the pool's CAs and the public ones."""
+        """The path of a local file with the pool's CA certificates and those of the public CAs."""
         if self._files is None:
             raise RuntimeError("the container is not running")
         return str(Path(self._files.name) / "mhsm-ca-bundle.crt")
@@ -112,7 +112,10 @@ class MhsmContainer(DockerContainer):
 
     @property
     def client_options(self) -> dict[str, Any]:
-        """Keyword arguments that send an Azure SDK client to this container. Without them it calls Azure."""
+        """Keyword arguments that route an Azure SDK client to this container.
+
+        A client that is created without them sends its requests to the real Azure.
+        """
         return {"proxies": {"https": self.proxy_url}, "connection_verify": self.ca_file}
 
     @property
@@ -127,7 +130,10 @@ class MhsmContainer(DockerContainer):
 
     @property
     def environment(self) -> dict[str, str]:
-        """Variables that send an unchanged program with ``DefaultAzureCredential`` to this container."""
+        """Environment variables that route an unmodified program to this container.
+
+        They also make ``DefaultAzureCredential`` sign in as the development client.
+        """
         tenant_id, client_id, secret = self._credentials()
         bundles = ("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "NODE_EXTRA_CA_CERTS")
         return {

@@ -10,7 +10,10 @@ from hsm_pool.client.testing_calls import FaultFields
 
 
 class Clock:
-    """The time of keys, secrets, certificates and vaults. Tokens and the test process stay on real time."""
+    """The clock by which keys, secrets, certificates and deleted vaults expire.
+
+    Tokens and the test process continue to use real time.
+    """
 
     def __init__(self, administrator: Pool) -> None:
         self._pool = administrator
@@ -20,7 +23,10 @@ class Clock:
         return self._pool.get_clock().now.ToDatetime(UTC)
 
     def advance(self, duration: timedelta | str) -> datetime:
-        """Move forward, such as by "31d", wait for the work that becomes due, and return the new time."""
+        """Move the clock forward by a duration such as "31d", and return the new time.
+
+        The call waits for the rotations, renewals and purges that become due.
+        """
         return self._pool.advance_clock(duration).now.ToDatetime(UTC)
 
 

@@ -1,4 +1,7 @@
-"""The compatibility findings of tests, as plain dictionaries that pytest-xdist can send."""
+"""Collects each test's compatibility findings: the requests that Azure would have rejected.
+
+They are kept as plain dictionaries, so that pytest-xdist workers can send them to the main process.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ _FIELDS: Final = ("rule", "message", "azure", "remedy", "count")
 
 
 def take(administrator: Pool, test: str) -> list[Finding]:
-    """Remove the pool's findings, and return them as the findings of a test."""
+    """Return the pool's compatibility findings, labeled with a test's name, and clear them in the pool."""
     found = administrator.compat_findings()
     if found:
         administrator.clear_compat_findings()
@@ -24,6 +27,9 @@ def take(administrator: Pool, test: str) -> list[Finding]:
 
 
 def summary(findings: Iterable[Finding]) -> list[str]:
-    """Return the lines of the summary. It names each finding's test, because vault names are random."""
+    """Return the lines that pytest prints about the findings.
+
+    Each finding is shown with its test instead of its vault, because the tests' vault names are random.
+    """
     ordered = sorted(findings, key=lambda finding: (finding["rule"], finding["test"]))
     return summary_lines(SimpleNamespace(vault=finding["test"], **finding) for finding in ordered)

@@ -136,7 +136,10 @@ class ManagedHSM:
 
     @property
     def administrator(self) -> Pool:
-        """The gRPC client that the fixtures share. Do not close it; ``client("administrator")`` is yours."""
+        """The administrator's gRPC client, which all fixtures share, so do not close it.
+
+        For a client of your own, call ``client("administrator")``.
+        """
         self._administrator = self._administrator or self.client("administrator")
         return self._administrator
 

@@ -1,4 +1,4 @@
-"""The hooks that run for each test. They are registered only while the session has a pool."""
+"""The pytest hooks that run for each test. They are registered only while the session's pool is running."""
 
 from __future__ import annotations
 
@@ -31,19 +31,19 @@ class Recorder:
         self._closed = False
 
     def pytest_runtest_setup(self, item: pytest.Item) -> None:
-        """Note which test runs."""
+        """Remember the id of the test that is about to run."""
         self._test = item.nodeid
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_call(self, item: pytest.Item) -> None:
-        """Forget the calls that the test's fixtures made."""
+        """Clear ``mhsm_calls`` before the test's body runs, so that it omits the calls made by fixtures."""
         calls = getattr(item, "funcargs", {}).get("mhsm_calls")
         if isinstance(calls, Calls):
             calls.clear()
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_teardown(self, item: pytest.Item) -> Generator[None, None, None]:
-        """Collect a test's findings once its fixtures have healed the pool."""
+        """Collect a test's compatibility findings after its fixtures have undone any injected faults."""
         self._test = item.nodeid  # the test that started the pool had no setup hook
         try:
             return (yield)
@@ -52,7 +52,7 @@ class Recorder:
                 self._collect()
 
     def reset_pool(self) -> None:
-        """Reset the pool, without losing its findings."""
+        """Collect the compatibility findings so far, and then reset the pool, which would discard them."""
         self._collect()
         self._pool.administrator.reset()
 

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class _Host(Protocol):
-    """What a vault needs from its pool."""
+    """The part of ManagedHSM that KeyVault uses."""
 
     @property
     def connection(self) -> Connection: ...
@@ -27,7 +27,7 @@ class _Host(Protocol):
 
 
 class KeyVault:
-    """A vault: ``SecretClient(vault.url, vault.credential)``.
+    """The URL and credentials of one vault, for use as in ``SecretClient(vault.url, vault.credential)``.
 
     Attributes:
         name: The vault's name.
@@ -69,7 +69,7 @@ class KeyVault:
         return self._pool.credential_of(principal)
 
     def seed(self, **content: Mapping[str, Any] | str) -> None:
-        """Add objects as a seed file declares them for a vault: ``seed(secrets={"db-password": "x"})``.
+        """Add objects to the vault, written as in a seed file: ``seed(secrets={"db-password": "x"})``.
 
         Raises:
             InvalidSeed: The content is invalid. Nothing was written.

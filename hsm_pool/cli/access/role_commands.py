@@ -188,7 +188,10 @@ def delete_assignment(name: str, scope: str, request_id: str, **common: Any) -> 
 
 
 def definitions(pool: Pool) -> list[roles_pb2.RoleDefinition]:
-    """Return the Managed HSM's roles plus the vault roles, which the list API omits, as in Azure."""
+    """Return all role definitions: those of the Managed HSM, the vault roles and any Payment HSM roles.
+
+    As in Azure, the list API returns only the Managed HSM's roles, so the others are added here.
+    """
     vault_roles = (
         roles_pb2.RoleDefinition(
             role_definition_id=role.role_definition_id,

@@ -45,7 +45,7 @@ _POLL_SECONDS = 0.5
 _PAGE_RECORDS = 1000
 _PARTITIONS = range(PARTITIONS)
 _TOKEN_PREFIX = "token/"  # noqa: S105
-"""Prefix of the identity of a caller that uses a bearer token. Such identities have no pool id."""
+"""The prefix that audit records give a caller with a bearer token. No pool id is part of such an identity."""
 _partition = click.option(
     "--partition", type=click.IntRange(0, PARTITIONS - 1), help="Only the log of this partition."
 )
@@ -238,11 +238,11 @@ def _verify(
 
 
 def _layout(directory: Path) -> tuple[str, dict[int, Path], Path, list[str]]:
-    """Return (pool id, each partition's log directory, owner's root certificate file, checkpoints).
+    """Locate the audit logs in an audit export or in a pool's data directory.
 
-    ``directory`` is an audit export or a pool's data directory. The checkpoints are those that the pool
-    recorded in its replicated store. An export includes them; for a data directory the list is empty, because
-    the store is not read.
+    Return the pool id, each partition's log directory, the file with the owner's root certificate, and the
+    checkpoints that the pool recorded in etcd. An export includes those checkpoints. For a data directory the
+    list is empty, because etcd is not read.
     """
     try:
         if (directory / EXPORT_FILE).is_file():
@@ -352,7 +352,11 @@ def _partitions(pool: Pool, partition: int | None) -> list[int]:
 
 
 def read_records(pool: Pool, index: int, request: audit_pb2.QueryRecordsRequest) -> Iterator[dict[str, Any]]:
-    """Yield a partition's matching records, then set ``request.start_index`` to the end of its log."""
+    """Yield the audit records of partition ``index`` that match the request.
+
+    After the last record, ``request.start_index`` is set to the end of the log, so that the caller can
+    continue from there later.
+    """
     request.page_size = _PAGE_RECORDS
     while True:
         page = pool.call(audit_calls.query_records(request), index)
@@ -387,7 +391,7 @@ def _show(index: int, record: dict[str, Any], *, as_json: bool) -> None:
 
 
 def full_identity(caller: str, pool_id: str) -> str:
-    """Return the identity that audit records have for a caller's short name."""
+    """Expand a caller's short name, such as client/NAME, to the identity that appears in audit records."""
     is_short = caller and not caller.startswith((_TOKEN_PREFIX, "spiffe://"))
     return f"spiffe://{pool_id}/{caller}" if is_short else caller
 

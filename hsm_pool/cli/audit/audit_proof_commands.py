@@ -38,9 +38,9 @@ from mhsm.audit.v1 import audit_pb2
 
 _POLL_SECONDS = 0.2
 _WAIT_SECONDS = 5.0
-"""Wait this long for the next checkpoint (made every second) to get both cosignatures."""
+"""How long to wait for a checkpoint that both other partitions have cosigned. One is created every second."""
 _GIVE_UP_SECONDS = 30.0
-"""Wait this long for at least one cosignature, which can be slow on a busy machine."""
+"""How long to wait for a checkpoint with at least one cosignature, which can be slow on a busy machine."""
 
 
 @click.command("prove")
@@ -198,7 +198,7 @@ def _parse_note(text: str) -> Note:
 
 
 def _verify_proof(proof: Proof, root: x509.Certificate, next_steps: str = "") -> dict[str, Any]:
-    """Verify an audit proof and return what it proves as a JSON object."""
+    """Verify an audit proof, and return a JSON object that describes the checkpoint and the proven fact."""
     try:
         cosigned = proof.verify(root)
     except ProofRefused as refused:

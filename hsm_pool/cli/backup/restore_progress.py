@@ -52,7 +52,10 @@ def status_line(state: backup_pb2.Restore) -> str:
 
 
 def next_steps(state: backup_pb2.Restore, location: str = "BACKUP") -> str:
-    """Return the commands that finish or cancel a restore. A committed one finishes automatically."""
+    """Return the commands that resume or cancel a restore.
+
+    A committed restore finishes automatically, so only the status command is suggested for it.
+    """
     if state.phase == backup_pb2.RESTORE_PHASE_STAGING:
         return f"mhsm backup restore --from {location}\nmhsm backup cancel"
     return "mhsm backup status"

@@ -1,4 +1,4 @@
-"""mhsm certificate download and import: certificates in files, with or without their keys."""
+"""mhsm certificate download and import: write certificates to files, and import them from files."""
 
 from __future__ import annotations
 
@@ -77,7 +77,9 @@ def download(name: str, vault: str, output: Path, with_key: bool, **options: Any
 
 @contextmanager
 def _name_file_in_errors(file: Path, next_steps: str) -> Iterator[None]:
-    """Add the file name to errors about its content, but not to errors about name, policy or tags.
+    """Add the file name to the pool's errors about the imported file's content.
+
+    Errors about the certificate's name, policy or tags are left unchanged.
 
     Args:
         file: The imported file.

@@ -29,11 +29,11 @@ def read(path: Path) -> bytes:
 
 
 def read_for_import(files: Sequence[Path], password_file: Path | None) -> tuple[bytes, str]:
-    """Return the bytes to import and their password.
+    """Read certificate files, and return the bytes to import and their password.
 
-    Files are decrypted here, because a slow key derivation would count against the deadline of the request.
-    A single PFX file is sent as a PFX; any other input is combined into one PEM document. The pool reports
-    missing or extra keys and certificates.
+    Files are decrypted here and not by the pool, where a slow key derivation would count against the
+    request's deadline. A single PFX file is sent as a PFX, and any other input is combined into one PEM
+    document. The pool checks for missing or extra keys and certificates.
 
     Args:
         files: A PFX; or certificates and their key, in one file or several.
@@ -59,10 +59,10 @@ def read_for_import(files: Sequence[Path], password_file: Path | None) -> tuple[
 
 
 def _as_pfx(data: bytes, ask: Callable[[], bytes]) -> tuple[bytes, str]:
-    """Return a PFX re-encoded with a fast key derivation, and the password to send with it.
+    """Return a PFX re-encoded without a password, and the password to send with it (normally "").
 
-    ``ask`` is called for the file's password only if it has one. A PFX that the pool will reject is returned
-    unchanged.
+    ``ask`` is called for the password only if the file has one. A PFX that the pool will reject is returned
+    unchanged, with its password, so that the pool reports the error.
     """
     password = ""
     try:

@@ -1,4 +1,4 @@
-"""How certificates of vaults are named and shown on the command line."""
+"""Builds the resource names of vault certificates, and prints certificates."""
 
 from __future__ import annotations
 

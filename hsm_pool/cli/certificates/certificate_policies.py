@@ -1,4 +1,4 @@
-"""Certificate policies on the command line: options for common fields, a file for the rest."""
+"""Builds a certificate policy from command-line options and from an optional JSON policy file."""
 
 from __future__ import annotations
 
@@ -109,7 +109,8 @@ def policy_of(options: Mapping[str, Any], *, new: bool) -> dict[str, Any] | None
 def with_key_type(key_props: Mapping[str, Any], key_type: Mapping[str, Any]) -> dict[str, Any]:
     """Return a policy's key properties with --key-type applied.
 
-    An HSM key remains an HSM key. If no size is given, a key of the same type keeps its size or curve.
+    If the old type has the -HSM suffix, so does the new one. If --key-type names the same type as before
+    without a size or curve, the existing size or curve is kept.
     """
     family, _, suffix = str(key_props.get("kty")).upper().partition("-")
     keeps_size = family == key_type["kty"] and not {"key_size", "crv"} & set(key_type)

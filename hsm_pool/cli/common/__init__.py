@@ -1,1 +1,1 @@
-"""What all commands share: options, input files, output, errors and exit codes."""
+"""Code that all commands share: options, input files, output, errors and exit codes."""

@@ -8,7 +8,10 @@ import click
 
 
 class AnyCase(click.Choice[str]):
-    """Like click.Choice(case_sensitive=False), which would show every choice in lower case."""
+    """A choice that ignores case, but shows its values in help text with their original spelling.
+
+    ``click.Choice(case_sensitive=False)`` would show them all in lower case.
+    """
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
         """Return the matching choice in its canonical spelling."""

@@ -1,10 +1,12 @@
 """Exit codes and failure messages of commands.
 
-Exit codes: 0 done · 1 failed · 2 usage · 3 not activated, or locked · 4 share refused, or quorum missing ·
-5 unreachable · 6 a signature or evidence does not verify · 7 outcome unknown (retry with the same
-request id) · 130 interrupted. Results go to standard output, everything else to standard error: with --json
-an error as one object in the last line, ``{"error": {"message", "reason", "definite", "exit_code", "next",
-"hints"}}``, plus ``"retry_seconds"`` if the pool sent a retry delay.
+The exit codes are: 0 success, 1 failure, 2 usage error, 3 the pool is not activated or is locked, 4 a share
+was rejected or the quorum is incomplete, 5 the pool is unreachable, 6 a signature or attestation evidence is
+invalid, 7 the outcome is unknown (retry with the same request id), and 130 interrupted.
+
+Results go to standard output, and everything else goes to standard error. If --json is given, an error is
+printed on the last line as one object: ``{"error": {"message", "reason", "definite", "exit_code", "next",
+"hints"}}``. The object also has ``"retry_seconds"`` if the pool sent a retry delay.
 """
 
 from __future__ import annotations
@@ -20,15 +22,15 @@ from hsm_pool.client import command_failures
 FAILED, USAGE, LOCKED, QUORUM, VERIFICATION, UNKNOWN, INTERRUPTED = 1, 2, 3, 4, 6, 7, 130
 UNREACHABLE = command_failures.UNREACHABLE
 NO_VERDICT = 8
-"""Exit code when ``mhsm chaos`` itself fails. It cannot be 1, which is the verdict "invalid"."""
+"""The exit code if ``mhsm chaos`` itself fails. Code 1 is taken: it means that a guarantee was violated."""
 
 
 class Failure(click.ClickException):
-    """A failed command: what happened and what to do next.
+    """The error that ends a command. It has a message, an exit code and suggested next steps.
 
     Attributes:
         reason: The pool's error reason, as gRPC clients get it; "" for an error detected locally.
-        definite: Whether it is certain that nothing was changed.
+        definite: True if the command certainly changed nothing; false if it may have taken effect.
     """
 
     retry_seconds: float | None = None
@@ -62,5 +64,8 @@ class Failure(click.ClickException):
 
 
 def fail(message: str, next_steps: str = "", exit_code: int = FAILED, *, reason: str = "") -> NoReturn:
-    """Fail the command with a message. ``--json`` prints ``reason``, so that scripts can branch on it."""
+    """Fail the command by raising Failure.
+
+    If --json is given, the error output includes ``reason``, so that scripts can tell failures apart.
+    """
     raise Failure(message, next_steps, exit_code, reason=reason)

@@ -68,11 +68,14 @@ _ALWAYS: dict[type[Exception], tuple[str, int]] = {
     SignatureInvalid: ("", VERIFICATION),
     Unauthenticated: ("mhsm token --as NAME --output FILE", FAILED),
 }
-"""Error types that always have the same hint and exit code."""
+"""The next steps and exit code of each error type for which they do not depend on the error's details."""
 
 
 POLL = "poll the download: GET /securitydomain/download/pending at any partition (mhsm help azure)"
-"""The hint after a security domain download over REST, which no mhsm command can confirm."""
+"""The hint for a pool whose security domain was downloaded over REST.
+
+Such a pool becomes active when the download's status is polled, which no mhsm command does.
+"""
 
 
 def failure_of(error: Exception, request_id: str | None = None, key: str = "NAME") -> Failure:

@@ -1,6 +1,7 @@
-"""Files that commands write: never overwritten, never half-written, readable by the owner only.
+"""Writes the output files of commands.
 
-``-`` means standard output. Messages then go to standard error.
+A file is never overwritten or left half-written, and by default only its owner can read it. The path ``-``
+means standard output; the command's messages then go to standard error.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ T = TypeVar("T", str, Path)
 
 
 def refuse_existing(path: Path) -> None:
-    """Exit before any work is done if the file exists or cannot be created."""
+    """Exit if an output file exists or cannot be created. Commands call this before they do any work."""
     if str(path) == "-":
         _take_standard_output()
         return

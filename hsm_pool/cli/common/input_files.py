@@ -1,4 +1,4 @@
-"""Reading input files in any encoding or formatting that an editor, Windows or a tool produces."""
+"""Reads input files, accepting the encodings and formatting that editors, Windows and other tools produce."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ _ENCODING_OVERHEAD = 4
 
 @contextmanager
 def errors_for_file(path: Path, next_steps: str = "") -> Iterator[None]:
-    """Add the file name to errors about its content, and a hint if the error has none."""
+    """Turn errors about a file's content into a command failure whose message starts with the file name.
+
+    ``next_steps`` is shown if the error has no hint of its own.
+    """
     try:
         yield
     except (SecurityDomainError, InvalidField) as error:
@@ -75,7 +78,10 @@ def read_token(path: Path, bytes_max: int) -> str:
 
 
 def read_text(path: Path, length_max: int) -> str:
-    """Read text from a file, or standard input for ``-``. A single line loses its trailing newline."""
+    """Read text from a file, or from standard input if the path is ``-``.
+
+    If the text is a single line, its trailing newline is removed.
+    """
     if str(path) == "-":
         content = sys.stdin.buffer.read(_ENCODING_OVERHEAD * length_max + 1)
     else:

@@ -23,7 +23,7 @@ class LazyGroup(click.Group):
         self.deferred = deferred
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """Return all command names: in declaration order if all are lazily imported, otherwise sorted."""
+        """Return the command names, sorted. If all are lazily imported, keep their declared order."""
         own = super().list_commands(ctx)
         return sorted([*self.deferred, *own]) if own else list(self.deferred)
 

@@ -1,4 +1,4 @@
-"""Options shared by commands, and connecting to the pool that they select."""
+"""Defines the options that commands share, and connects to the pool that those options select."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def common_options(function: F) -> F:
 
 
 def _caller_options(default: str) -> Callable[[F], F]:
-    """Return a decorator that adds the common options, and --as: which client calls the pool.
+    """Return a decorator that adds the common options and --as, which selects the client certificate.
 
     Args:
         default: The client to use if --as is not given.

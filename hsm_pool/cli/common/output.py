@@ -16,7 +16,7 @@ OUTPUT_IS_TAKEN = "hsm_pool.cli.output_is_taken"
 
 
 def report(value: dict[str, Any], *, as_json: bool, text: str | Sequence[str], next_steps: str = "") -> None:
-    """Print a result: one JSON object, or text with the next command.
+    """Print a command's result, either as one JSON object or as text followed by suggested next steps.
 
     Args:
         value: The JSON object.

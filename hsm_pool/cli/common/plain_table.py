@@ -10,7 +10,7 @@ from hsm_pool.cli.common.terminal import echo, escape
 
 
 def print_table(titles: Sequence[str], rows: Sequence[Sequence[str]], full_view: str) -> None:
-    """Print a table to standard output, and to standard error how many columns do not fit.
+    """Print a table to standard output. If some columns do not fit the terminal, name them on standard error.
 
     Args:
         titles: The column titles. Columns are dropped from the right; the first is always shown.

@@ -1,4 +1,4 @@
-"""Which commands run on which operating system. A pool needs Linux; its clients do not."""
+"""Lists the commands that need a specific operating system. A pool needs Linux, but its clients do not."""
 
 from __future__ import annotations
 
@@ -31,11 +31,14 @@ SYSTEMS: Final = {
     "firmware": _UNIX,
     "openapi": _UNIX,
 }
-"""Commands that are not listed run everywhere."""
+"""The operating systems that each restricted command runs on. Commands that are not listed run everywhere."""
 
 
 class PlatformGroup(LazyGroup):
-    """The top-level group. It does not import a command that cannot run here, which could fail."""
+    """The top-level command group, which replaces commands that this operating system does not support.
+
+    Such a command is never imported, because the import itself could fail.
+    """
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Return a command, or a stub that reports an unsupported platform."""

@@ -1,4 +1,4 @@
-"""Progress bars on standard error, shown only on a terminal and not with --json."""
+"""Progress bars on standard error. They are hidden if it is not a terminal, or if --json is given."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
 
 @contextmanager
 def progress_bars(common: dict[str, Any]) -> Iterator[Callable[[str, int, int], None]]:
-    """Yield a function that takes a fixed label, the number of items done, and their total."""
+    """Yield a function ``progress(label, done, total)`` that creates or updates the bar with that label.
+
+    The label is not escaped, so it must be a constant.
+    """
     columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn())
     console = Console(stderr=True)
     hidden = common["as_json"] or not console.is_terminal

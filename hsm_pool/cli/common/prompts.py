@@ -27,7 +27,7 @@ def has_terminal() -> bool:
 
 
 def confirmed(prompt: str, next_steps: str) -> bool:
-    """Ask for confirmation. Exit if there is no input to read it from."""
+    """Ask a yes/no question and return the answer. Exit if standard input is empty and not a terminal."""
     return _prompt(lambda: click.confirm(escape(prompt), err=True), next_steps)
 
 

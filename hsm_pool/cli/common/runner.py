@@ -23,18 +23,21 @@ from security_domain.errors import SecurityDomainError
 
 F = TypeVar("F", bound=Callable[..., Any])
 _ALLOCATIONS_PER_COLLECTION = 50_000
-"""With Python's default, the garbage collector would scan the modules many times while they are imported."""
+"""The garbage collector's threshold.
+
+With Python's lower default, the collector would run many times during imports and slow down start-up.
+"""
 
 
 def failure_of(error: Exception, request_id: str | None = None, key: str = "NAME") -> Failure:
-    """Convert an error to a command failure. Imports :mod:`failures` lazily and takes the same arguments."""
+    """Call :func:`failures.failure_of`, importing that slow module only when a command has failed."""
     from hsm_pool.cli.common import failures  # slow: it imports grpc
 
     return failures.failure_of(error, request_id, key)
 
 
 def typed_errors(function: F) -> F:
-    """Map the errors of a command to exit codes."""
+    """Decorate a command so that pool errors and file errors become a Failure with the matching exit code."""
 
     @functools.wraps(function)
     def guarded(*arguments: Any, **options: Any) -> Any:
@@ -66,7 +69,10 @@ def _open_closed_streams() -> None:
 
 
 def _show(error: click.ClickException) -> None:
-    """Print an error. --json is read from sys.argv, because parsing itself may have failed."""
+    """Print an error as text or, if --json was given, as JSON.
+
+    The flag is read from sys.argv, because the error may have come from parsing the options.
+    """
     if "--json" not in sys.argv[1:]:
         # Click reports a group without arguments as an error whose message is the help page.
         if not isinstance(error, getattr(click.exceptions, "NoArgsIsHelpError", ())):

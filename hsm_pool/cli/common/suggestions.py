@@ -1,4 +1,4 @@
-"""Next steps: suggested commands and hints, one per line."""
+"""Builds and prints the next steps that follow a command's output: suggested commands and hints."""
 
 from __future__ import annotations
 
@@ -54,9 +54,10 @@ def with_pool_options(next_steps: str) -> str:
 
 
 def given_data_directory() -> str:
-    """Return " --data-dir PATH" if the current command line has that option, else "".
+    """Return " --data-dir PATH" if the current command line has that option, and otherwise "".
 
-    :func:`with_pool_options` imports a suggested command to find its options, unless they are there already.
+    Appending the result to a suggested command saves time. :func:`with_pool_options` would otherwise import
+    that command to find out whether it accepts the option.
     """
     context = click.get_current_context(silent=True)
     if not context or context.get_parameter_source("data_dir") is not ParameterSource.COMMANDLINE:
@@ -65,7 +66,10 @@ def given_data_directory() -> str:
 
 
 def _escape_newlines_of_arguments(next_steps: str) -> str:
-    """Escape newlines in arguments that a hint quotes, such as file names, so they cannot add a hint."""
+    """Escape the newlines in any of this command's arguments that appear in ``next_steps``.
+
+    Otherwise a file name with a newline in it would be printed as an additional hint.
+    """
     context = click.get_current_context(silent=True)
     for value in context.params.values() if context else ():
         for argument in map(str, value if isinstance(value, tuple) else (value,)):

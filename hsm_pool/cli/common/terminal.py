@@ -36,6 +36,9 @@ def echo(*lines: str, err: bool = False) -> None:
 
 
 def write_exact(content: bytes) -> None:
-    """Write to standard output without escaping: only for a value or file that the caller requested."""
+    """Write bytes to standard output without escaping them.
+
+    Use this only for a value or file content that the user asked the command to print.
+    """
     sys.stdout.buffer.write(content)
     sys.stdout.buffer.flush()

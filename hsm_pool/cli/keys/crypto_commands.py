@@ -51,9 +51,10 @@ def crypto() -> None:
 
 
 def _digest(pool: Pool, key_name: str, algorithm: str, file: Path) -> bytes:
-    """Hash a file with the algorithm's hash function. RSNULL has none, so the content is returned.
+    """Hash a file with the algorithm's hash function.
 
-    The ML-DSA digest depends on the public key, which is fetched from the pool.
+    RSNULL has no hash function, so the file's content is returned instead. The ML-DSA digest depends on the
+    public key, which is fetched from the pool.
     """
     kind = algorithms.named(algorithm).hash
     if algorithms.named(algorithm).scheme is algorithms.Scheme.ML_DSA:

@@ -176,7 +176,10 @@ def create(name: str, type_name: str, curve: str | None, size: int | None, **opt
 
 
 def _material(file: Path, encoding: str | None, options: dict[str, Any]) -> dict[str, bytes]:
-    """Read key material from a file. A JWK's key_ops become the operations unless --operation is given."""
+    """Read the key material to import from a file.
+
+    If the file is a JWK and --operation was not given, also set ``options["operations"]`` from its key_ops.
+    """
     content = read_bounded(file, 4 * IMPORT_BYTES_MAX)  # allows for PEM and UTF-16 encoding
     with errors_for_file(file):
         found = key_material.material_of(content, encoding)

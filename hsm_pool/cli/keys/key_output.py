@@ -1,4 +1,4 @@
-"""How keys are named and shown on the command line."""
+"""Converts key names between command-line arguments and resource names, and prints keys."""
 
 from __future__ import annotations
 
@@ -19,13 +19,16 @@ if TYPE_CHECKING:
     from mhsm.keys.v1 import keys_pb2
 
 TYPES = {f"{key_type.azure_name}{suffix}": key_type for suffix in ("", "-HSM") for key_type in KeyType}
-"""As in Managed HSM, all keys are HSM-protected, so the -HSM suffix makes no difference."""
+"""The accepted names of each key type. All keys are HSM-protected, so the -HSM suffix makes no difference."""
 CURVES = {curve.azure_name: curve for curve in Curve if curve is not Curve.NONE}
 OPERATIONS = {operation.azure_name: operation for operation in KeyOperation}
 
 
 def resource(name: str, vault: str = "") -> str:
-    """Return keys/NAME for a plain name, in a vault if one is given; a full resource name stays as it is."""
+    """Convert a key argument to its resource name: keys/NAME, or vaults/VAULT/keys/NAME if a vault is given.
+
+    An argument that is already a full resource name is returned unchanged.
+    """
     if name.startswith("vaults/") and name.count("/") > 2:  # otherwise it is a key named "vaults"
         return name
     key = name if name.startswith("keys/") else f"keys/{name}"
@@ -33,7 +36,7 @@ def resource(name: str, vault: str = "") -> str:
 
 
 def argument(key_name: str, vault: str) -> str:
-    """Return the command-line argument for a key's resource name, relative to the given vault."""
+    """Convert a key's resource name to a command-line argument. This is the inverse of :func:`resource`."""
     return key_name.removeprefix(resource("", vault))
 
 
@@ -54,7 +57,7 @@ def _operations(found: keys_pb2.Key) -> list[str]:
 
 
 def _state(attributes: keys_pb2.KeyAttributes) -> str:
-    """Return a key version's state by the local clock: enabled, disabled, not valid yet or expired."""
+    """Return "enabled", "disabled", "not valid yet" or "expired", according to this machine's clock."""
     if not attributes.enabled:
         return "disabled"
     if attributes.HasField("not_before") and datetime.now(UTC) < attributes.not_before.ToDatetime(UTC):

@@ -1,4 +1,4 @@
-"""mhsm key secure-wrap and secure-unwrap: new keys for attested environments."""
+"""mhsm key secure-wrap and secure-unwrap: generate keys that only an attested environment can unwrap."""
 
 from __future__ import annotations
 

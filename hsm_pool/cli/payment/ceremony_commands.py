@@ -1,4 +1,4 @@
-"""mhsm payment approve, cancel and transcript, and what all commands that propose a change share."""
+"""mhsm payment approve, cancel and transcript, and helpers for the commands that propose a change."""
 
 from __future__ import annotations
 
@@ -36,7 +36,11 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 @contextmanager
 def connect_admin(common: dict[str, Any]) -> Iterator[PaymentAdmin]:
-    """Connect to the Payment HSM. Its errors get their own hints, instead of those for keys and shares."""
+    """Yield an administration client for the Payment HSM.
+
+    Errors in the block get payment hints. The default hints would refer to the key and security-domain
+    commands, which do not apply here.
+    """
     with connect(common) as pool:
         try:
             yield PaymentAdmin(pool)
@@ -56,7 +60,10 @@ def proposal_options(function: F) -> F:
 
 
 def propose(proposal: Proposal, common: dict[str, Any], next_steps: str = "mhsm payment status") -> None:
-    """Begin a ceremony and report it. ``next_steps`` are shown if it is complete."""
+    """Propose a change to the Payment HSM, which begins a ceremony, and print the ceremony's state.
+
+    ``next_steps`` is shown if the ceremony needs no further approvals.
+    """
     keys = []
     if common.get("own_officers"):
         from hsm_pool.tools import development_officers  # cannot be imported on Windows

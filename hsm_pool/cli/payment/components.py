@@ -54,7 +54,10 @@ def create(output: Path, algorithm: str, as_json: bool) -> None:
 
 
 def read(path: Path) -> bytes:
-    """Read a component file, in which white space is ignored. Exit without showing it if it is invalid."""
+    """Read a key component from a file of hexadecimal digits, ignoring white space.
+
+    If the content is invalid, exit with an error that does not quote it.
+    """
     digits = "".join(read_text(path, _FILE_CHARACTERS_MAX).split())
     if not _COMPONENT.fullmatch(digits):
         fail(f"{path} must contain 32, 48 or 64 hexadecimal digits", "mhsm payment component create --help")

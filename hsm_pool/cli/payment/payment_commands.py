@@ -1,4 +1,4 @@
-"""mhsm payment: the status, and the commands that propose a change."""
+"""mhsm payment: the status command, and the commands that propose a change for officers to approve."""
 
 from __future__ import annotations
 

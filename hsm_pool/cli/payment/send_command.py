@@ -24,7 +24,7 @@ from hsm_pool.partition.payment.protocol.fields import Malformed, Values
 
 _BINARY = re.compile(r"<((?:[0-9A-Fa-f]{2})+)>")
 _PLAIN = re.compile(r"[ -;=-~]*")
-"""Printable ASCII without "<", which starts a run of bytes."""
+"""Matches a field that can be shown as text: printable ASCII except "<", which marks hexadecimal bytes."""
 _HINTS = {
     Code.NOT_AUTHORIZED: (
         'mhsm role assignment create --role "Payment HSM Host" --assignee client/NAME\n'
@@ -79,7 +79,10 @@ def send(request: str, host_name: str, partition: int | None, data_dir: Path, as
 
 
 def explain(request: str, response: str) -> dict[str, Any]:
-    """Describe an exchange. The request is parsed here, with the table that the partition uses."""
+    """Split a host command and its response into named fields, and describe the response's error code.
+
+    The request is parsed locally, with the same command definitions that the partition uses.
+    """
     values: Values = {}
     malformed = None
     try:

@@ -1,4 +1,4 @@
-"""mhsm apply: create what a seed file declares. Other commands use its parts for --seed-file."""
+"""mhsm apply: create the objects that a seed file declares. ``mhsm up --seed-file`` also uses this module."""
 
 from __future__ import annotations
 
@@ -81,7 +81,10 @@ def seed_for_start(file: Path | None, directory: Path, *, activate: bool) -> See
 
 
 def apply_at_start(connection: Connection, loaded: Seed, *, as_json: bool) -> None:
-    """Apply the --seed-file of ``mhsm up``, which becomes the whole baseline of a testing pool."""
+    """Apply the --seed-file of ``mhsm up``.
+
+    On a testing pool, the seed also replaces the baseline, which is the state that ``mhsm reset`` restores.
+    """
     from hsm_pool.client import calls
     from hsm_pool.client.pool import Pool
 

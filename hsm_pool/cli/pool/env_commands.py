@@ -87,7 +87,10 @@ def env(
 
 
 def _require_vault(connection: Connection, vault: str) -> None:
-    """Exit if the vault does not exist. Only warn if that cannot be checked, as in a locked pool."""
+    """Exit if the vault does not exist or is soft-deleted.
+
+    If the pool cannot answer, for example because it is locked, print a warning and continue.
+    """
     from hsm_pool.client.pool import Pool
 
     otherwise = "use --allow-missing if the program does this itself"

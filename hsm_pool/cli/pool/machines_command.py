@@ -1,4 +1,4 @@
-"""mhsm machines: a pool that runs on three machines."""
+"""mhsm machines: create the data directories for a pool that runs on three machines."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""mhsm down and kill: signals to a pool's processes on this machine."""
+"""mhsm down and mhsm kill: stop a pool's processes on this machine, or send them signals."""
 
 from __future__ import annotations
 

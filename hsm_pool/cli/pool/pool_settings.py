@@ -60,7 +60,7 @@ def usable_etcd(configured: str | None) -> str:
 
 
 def require_stopped(directory: Path, changed: str = "settings") -> None:
-    """Exit if the pool is running, because it would not notice the change."""
+    """Exit if the pool is running, because changed settings or credentials apply only from its next start."""
     if supervisor_process_id(directory) is not None:
         fail(
             f"the pool is running: new {changed} apply from its next start",
@@ -104,9 +104,10 @@ def _json(path: Path) -> Any:
 
 
 def _with_key_files(path: Path) -> dict[str, Any]:
-    """Read a token issuer's JSON configuration file, resolving the paths in it relative to that file.
+    """Read the JSON file that describes a token issuer or an attestation authority.
 
-    Exit if a referenced file is missing, because no partition would start.
+    Paths of key files in it are resolved relative to the JSON file. Exit if such a file is missing, because
+    no partition could start without it.
     """
     described = dict(_json(path))
     for name in ("keys", "keys_ca_file"):

@@ -31,7 +31,10 @@ _UP_SECONDS = 90.0
 _POLL_SECONDS = 0.1
 _EARLY_POLL_SECONDS = 0.025
 _EARLY_SECONDS = 5.0
-"""How long the short interval is used. A start that takes longer has a busy machine or a problem."""
+"""How long readiness is polled at the short interval, _EARLY_POLL_SECONDS.
+
+A start that takes longer indicates a busy machine or a problem, so polling then slows down.
+"""
 _PORT_SECONDS = 5.0
 """How long to wait for another process to release a port."""
 _END_SECONDS = 40.0
@@ -45,12 +48,12 @@ _STORED_POOL_BYTES = 16 * _MEBIBYTE
 
 
 class NotStarted(Exception):
-    """The pool is not ready.
+    """The pool failed to start, or did not become ready in time.
 
     Args:
         text: The cause.
         next_steps: Suggested commands and hints, one per line.
-        permanent: Whether waiting cannot help, so the started processes should be stopped.
+        permanent: True if waiting longer cannot help, so the started processes should be stopped.
         reason: The reason in the command's JSON error.
     """
 
@@ -67,8 +70,8 @@ class PoolStart:
     Args:
         directory: The pool's data directory.
         on_progress: Called repeatedly with a description of the current wait.
-        attached: Whether the pool must be started by this process, and end with it.
-        delay_controller: Whether the fabric controller starts only with :meth:`starting_controller`.
+        attached: If true, this process must start the pool itself, and the pool stops when it exits.
+        delay_controller: If true, the fabric controller does not start until :meth:`starting_controller`.
     """
 
     def __init__(
@@ -87,7 +90,7 @@ class PoolStart:
         self._log_size = 0
         self.joined = self._is_supervised()
         self.awaited: list[str] = []
-        """The other machines, at least one of which must start before the pool can."""
+        """The hosts of a three-machine pool's other machines, if the start waits for one of them."""
 
     def begin(self) -> None:
         """Start the supervisor, unless it is already running.
@@ -128,7 +131,7 @@ class PoolStart:
                 os.close(log)
 
     def wait(self) -> int:
-        """Wait until the supervisor of an attached pool exits, and return its exit code."""
+        """Wait until the supervisor that this command started exits, and return its exit code."""
         assert self._process
         return self._process.wait()
 
@@ -186,9 +189,10 @@ class PoolStart:
 
     @contextmanager
     def starting_controller(self) -> Iterator[None]:
-        """Start a new pool's delayed controller before the block, and wait for it afterwards.
+        """Start the fabric controller on entry, if its start was delayed, and wait for it on exit.
 
-        Enter the block once a partition is ready. A timeout is not an error: the pool serves without it.
+        Enter the block only after a partition is ready. If the controller does not report in time, no error
+        is raised, because the pool can serve requests without it.
         """
         supervisor = self._process if self._delay_controller else None
         if supervisor:

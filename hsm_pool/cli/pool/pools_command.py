@@ -1,4 +1,4 @@
-"""mhsm pools: which pools run on this machine."""
+"""mhsm pools: list the pools that are running on this machine."""
 
 from __future__ import annotations
 
@@ -52,7 +52,10 @@ def pools(as_json: bool) -> None:
 
 
 def find_running() -> Iterator[tuple[int, Path]]:
-    """Yield the process id and data directory of each supervisor that holds its directory's lock."""
+    """Yield the process id and data directory of each running pool supervisor.
+
+    A supervisor counts as running if it holds the lock file in its data directory.
+    """
     for entry in Path("/proc").iterdir():
         if not entry.name.isdigit():
             continue
@@ -96,7 +99,10 @@ def _printable(path: str) -> str:
 
 
 def _start_time(process_id: int) -> str:
-    """Return when a process was started (proc_pid_stat(5), field 22; proc_stat(5), btime)."""
+    """Return a process's start time in ISO 8601 format, or "-" if the process has exited.
+
+    The time is computed from field 22 in proc_pid_stat(5) and ``btime`` in proc_stat(5).
+    """
     try:
         # The process name before it, in parentheses, may contain any character.
         ticks = int(Path(f"/proc/{process_id}/stat").read_text().rpartition(")")[2].split()[19])

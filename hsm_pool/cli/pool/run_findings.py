@@ -1,4 +1,4 @@
-"""The compatibility findings of one mhsm run.
+"""Reads the compatibility findings of one ``mhsm run``: the requests that Azure would have rejected.
 
 They are read over REST, because importing the gRPC client would add a noticeable delay to every run.
 """
@@ -20,7 +20,10 @@ _BYTES_MAX = 4 * 1024 * 1024
 
 
 def summary(connection: Connection, since_ms: int) -> list[str]:
-    """Return a summary of the findings since a time. It is empty if the pool does not respond."""
+    """Return lines that summarize the findings since ``since_ms`` (Unix time in milliseconds).
+
+    The list is empty if the pool does not respond.
+    """
     if connection.rest is None:
         return []
     try:

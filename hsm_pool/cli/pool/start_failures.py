@@ -16,7 +16,10 @@ if TYPE_CHECKING:
 RECOVER = "recover it in a new pool, from a backup\nmhsm help ceremonies"
 """The hint for a pool that is permanently lost."""
 _FAILURES_MIN = 5
-"""Consecutive early exits before a process counts as failed. The first few may be transient."""
+"""How often in a row a process must exit soon after its start before the pool's start counts as failed.
+
+The first few exits may have a transient cause.
+"""
 _LOG_BYTES_MAX = 64 * 1024
 _TEXT_LENGTH_MAX = 300
 _LOGS = 5
@@ -28,7 +31,7 @@ PROCESSES = {
     "partition": ("process", "partition"),
     "node_agent": ("node agent", "node-agent-{index}"),
 }
-"""Display name and log name of each process, in dependency order."""
+"""The display name and log file name of each of a node's processes. They are in dependency order."""
 
 
 def explain_port_in_use(port: TakenPort, *, is_rest_port: bool = False) -> tuple[str, str]:

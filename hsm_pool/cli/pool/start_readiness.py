@@ -34,13 +34,14 @@ class Progress(NamedTuple):
     """The states of this machine's partitions, or None if they are not all ready."""
     waits_for: str = ""
     awaited_machines: tuple[str, ...] = ()
-    """The other machines, at least one of which must start before the pool can."""
+    """The hosts of a three-machine pool's other machines, if one of them must start first."""
 
 
 class Readiness:
-    """Polls the partitions' states. Not thread-safe; close it after use.
+    """Polls the states of a starting pool's partitions. Not thread-safe; close it after use.
 
-    A poll is cheap: it opens a client only once the partition listens, and keeps the client while it works.
+    To keep polling cheap, it connects to a partition only once its port is open, and reuses the connection
+    until a request fails.
     """
 
     def __init__(self) -> None:
@@ -52,7 +53,10 @@ class Readiness:
             self._clients.popitem()[1].close()
 
     def check(self, connection: Connection, *, first_only: bool) -> Progress:
-        """Return the partitions' states if all (or the first) are ready, or else the reason for waiting."""
+        """Return the states of this machine's partitions if they are ready, or else the reason for waiting.
+
+        If ``first_only`` is true, only the first partition is checked.
+        """
         states: list[PartitionState.ValueType] = []
         for entry in filter(lambda entry: entry.is_here, connection.partitions):
             if not entry.process_ids.get("partition"):

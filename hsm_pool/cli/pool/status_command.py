@@ -1,4 +1,4 @@
-"""mhsm status: one line per partition."""
+"""mhsm status: show the state of each partition in a table, followed by any problems."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ from mhsm.security_domain.v1 import security_domain_pb2
 
 _REFRESH_SECONDS = 0.5
 _WATCH_SECONDS = 1.0
-"""Interval between updates when they are appended instead of redrawn."""
+"""The interval of --watch if the output is not a terminal, or is JSON."""
 _PIPE_WIDTH = 200
 _WIDTH_MAX = 1000
 """A console width that is large enough for any line."""
@@ -53,10 +53,11 @@ _SERVING = "SERVING"
 _OTHERS_MIN = 2
 """The number of partitions that must be serving before another may be replaced.
 
-The pool rejects a replacement that would leave fewer serving (guarantee G5, blind and bounded controller).
+The pool rejects a replacement that would leave fewer serving. This is part of guarantee G5, which limits the
+harm that the fabric controller can do.
 """
 _FAILURES_SHOWN = 2
-"""Consecutive exits before a process is reported. A single one may be a deliberate kill."""
+"""How often in a row a process must exit before it is reported. A single exit may be a deliberate kill."""
 _RESPONSE_FIELDS = (
     "lease_remaining_ms",
     "applied_sequence",
@@ -87,7 +88,10 @@ _RESTORE_HINT = (
     "restore a copy (firmware/root.json is the same in all nodes): a replacement does not recreate it"
 )
 _SILENT_SECONDS_SHOWN = 20
-"""Age at which the controller's status is stale. Its polling round takes at most 13 s."""
+"""The age of the fabric controller's status file above which the controller is reported as stopped or hung.
+
+A working controller rewrites the file after each round of polling, which takes at most 13 s.
+"""
 _EXPIRY_WARNING = timedelta(days=180)
 """How long before the certificates expire a warning is shown."""
 _STORE_FULL = "the store is nearly full: writes that add data are rejected; delete and purge keys"
@@ -281,7 +285,7 @@ def _print_next_steps(
 
 
 def _init_recovery(rows: list[dict[str, Any]]) -> str:
-    """Return the command that unlocks the pool at a partition whose disk is intact."""
+    """Return the command that starts an unlock ceremony, addressed to a partition that still has its disk."""
     intact = [row["index"] for row in rows if row["state"] == "LOCKED" and not row["store_disk_lost"]]
     at = f" --partition {intact[0]}" if intact and intact[0] else ""
     return f"mhsm security-domain init-recovery{at} --output attempt.json"
@@ -290,7 +294,7 @@ def _init_recovery(rows: list[dict[str, Any]]) -> str:
 def _show_pool_activity(
     connection: Connection, restore: backup_pb2.Restore | None, responding: list[int]
 ) -> None:
-    """Report a restore or startup that keeps the whole pool from serving, and the next step."""
+    """If the pool is not serving because it is being restored or is still starting, print that reason."""
     if restore:
         echo(restore_progress.status_line(restore))
         print_next_steps(with_pool_options(restore_progress.next_steps(restore)))
@@ -299,7 +303,10 @@ def _show_pool_activity(
 
 
 def rows_of(pool: Pool, connection: Connection) -> list[dict[str, Any]]:
-    """Return one table row per partition, with the same fields whether or not it responds."""
+    """Query each partition and return its status as a row.
+
+    All rows have the same fields. If a partition does not respond, the fields that it would report are None.
+    """
     rows: list[dict[str, Any]] = []
     half_replaced: set[int] = set()
     for entry in connection.partitions:
@@ -402,7 +409,10 @@ def repair_commands(rows: list[dict[str, Any]]) -> Iterator[str]:
 def annotate_activation(
     rows: list[dict[str, Any]], found: Iterable[security_domain_pb2.Ceremony | str]
 ) -> None:
-    """If an activation is in progress, set each unactivated row's ``reason`` to the missing share count."""
+    """If an activation is in progress, note in the rows how many shares are still missing.
+
+    The note replaces the ``reason`` of each partition that is not activated yet.
+    """
     for ceremony in found:
         if not isinstance(ceremony, str) and purpose(ceremony) == "activation":
             missing = ceremony.required - ceremony.accepted
@@ -435,7 +445,7 @@ def _hardened_with(measures: list[str]) -> str:
 
 
 def _controller_hardening(connection: Connection) -> list[str] | None:
-    """Return the hardening that the running controller reports, or None if its status is unreadable."""
+    """Return the hardening measures that the fabric controller reports, or None if they are unavailable."""
     controller = connection.fabric_controller
     try:
         content = read_own_file(Path(controller["data_directory"]) / "status.json", _STATUS_BYTES_MAX)
@@ -494,8 +504,8 @@ def store_lines(rows: list[dict[str, Any]]) -> Iterator[str]:
 def expiry_warning(ca_file: Path) -> str:
     """Return a warning if the pool's certificates expire soon, otherwise "".
 
-    They cannot be renewed, because most CA keys were deleted after the pool was created. In pools created by
-    older versions they expire after 825 days.
+    The certificates cannot be renewed, because most CA keys were deleted after the pool was created. In pools
+    created by older versions, the certificates expire after 825 days.
     """
     from cryptography import x509
 
@@ -540,9 +550,9 @@ def _exit_code(rows: list[dict[str, Any]]) -> int:
 
 
 def table(rows: list[dict[str, Any]], console: Console) -> RenderableType:
-    """Return the status table with as many of COLUMNS, from the left, as fit the terminal.
+    """Return the status table, with as many of the leftmost COLUMNS as fit the terminal.
 
-    Cells are never wrapped. A last line says how many columns do not fit.
+    Cells are never wrapped. If columns are omitted, a line below the table says how many.
     """
     for count in range(len(COLUMNS), 0, -1):
         fitting = Table(box=None, pad_edge=False)

@@ -31,7 +31,10 @@ def options(function: F) -> F:
 
 
 def is_strict(strict: bool | None, exceptions: Collection[str]) -> bool:
-    """Return whether the options select strict mode. --strict-except does, unless --no-strict is given."""
+    """Return whether the options select strict mode.
+
+    --strict-except implies strict mode, unless --no-strict is also given.
+    """
     return bool(exceptions) if strict is None else strict
 
 

@@ -1,4 +1,4 @@
-"""mhsm up --activate: activates or unlocks a started pool with generated officers."""
+"""mhsm up --activate: activates or unlocks a started pool, using officer keys generated for that pool."""
 
 from __future__ import annotations
 

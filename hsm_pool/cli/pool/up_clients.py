@@ -1,6 +1,7 @@
 """The options of ``mhsm up`` for programs that cannot read the data directory, such as other containers.
 
-The user chooses the development client's credentials, and receives the CA certificates in a directory.
+With these options, the user chooses the credentials of the development client in advance, and has the pool's
+CA certificates exported to a directory that the programs can read.
 """
 
 from __future__ import annotations
@@ -66,7 +67,10 @@ def options(function: F) -> F:
 def chosen_credentials(
     context: click.Context, client_id: uuid.UUID | None, secret_file: Path | None
 ) -> dict[str, str]:
-    """Return the files to store in the token issuer's directory, by name. Exit if the secret is invalid."""
+    """Return the client id and secret that the user chose, as a mapping from file name to content.
+
+    The files belong in the token issuer's directory. Exit if the secret is invalid.
+    """
     source, secret = _SECRET_VARIABLE, up_variables.take_secret(context, _SECRET_VARIABLE)
     if secret_file:
         if secret:
@@ -102,7 +106,11 @@ def check_export_directory(target: Path) -> None:
 
 
 def export_authorities(directory: Path, target: Path) -> None:
-    """Write a running pool's CA certificates: alone, with the system's CAs, and as a Java trust store."""
+    """Export a running pool's CA certificates to three files in ``target``.
+
+    The first has only the pool's CAs. The second adds the system's CAs, and the third has the same
+    certificates as a Java trust store.
+    """
     from hsm_pool.client.azure_environment import write_authorities
     from hsm_pool.cloud.environment import java_trust_store
 

@@ -1,4 +1,8 @@
-"""The gateway proxy options of ``mhsm up``, and waiting for Managed HSMs created through the ARM API."""
+"""Handles the gateway proxy options of ``mhsm up``.
+
+It also waits for the additional Managed HSMs that programs have created through the simulated Azure Resource
+Manager (ARM) API.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
 """mhsm up: create a pool, start its processes and wait until they are ready.
 
-Nothing else runs until this command has started the supervisor, so it imports gRPC and protobuf after that.
+To shorten the start, this command imports gRPC and protobuf only after it has started the supervisor. The
+slow imports then overlap with the start of the pool's processes.
 """
 
 from __future__ import annotations
@@ -216,8 +217,9 @@ def _start_and_activate(
 ) -> list[PartitionState.ValueType]:
     """Start the pool, activate or unlock it, and return the partition states.
 
-    A new pool's activation begins as soon as its first partition is ready. It runs one step at a time, so the
-    fabric controller starts during it instead of competing with the partitions.
+    A new pool's activation begins as soon as its first partition is ready. The activation is sequential and
+    leaves CPU time free. The fabric controller is therefore started during the activation, and not earlier,
+    when it would slow down the partitions' start.
     """
     with _starting(start, as_json=as_json):
         start.begin()
@@ -257,7 +259,10 @@ def _starting(start: pool_start.PoolStart, *, as_json: bool) -> Iterator[None]:
 
 @contextmanager
 def _progress(*, as_json: bool) -> Iterator[Callable[[str], None]]:
-    """Yield a function that shows what the start is waiting for: in a spinner, or in occasional lines."""
+    """Yield a function that displays the reason why the pool is not ready yet.
+
+    On a terminal it updates a spinner. Otherwise it prints a line every ten seconds.
+    """
     if sys.stderr.isatty():
         from rich.console import Console
         from rich.text import Text

@@ -19,9 +19,11 @@ _FLUSH_SECONDS: Final = 2.0
 
 @contextmanager
 def attached(directory: Path, start: PoolStart) -> Iterator[None]:
-    """Print the pool's logs. After the block, wait for a signal or for the pool's exit; then stop the pool.
+    """Keep the pool in the foreground, and copy its logs to standard error.
 
-    Use it inside ``interruptible``. A signal is the normal way to stop, so it does not fail the command.
+    The block starts the pool. After the block, wait until a signal arrives or the supervisor exits, and then
+    stop the pool. Use this inside ``interruptible``. A signal is the normal way to stop, so it does not fail
+    the command.
     """
     with _logs_on_standard_error(directory):
         try:

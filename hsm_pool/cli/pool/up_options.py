@@ -1,4 +1,4 @@
-"""The options of ``mhsm up``. Each is also read from a variable (up_variables.py)."""
+"""The options of ``mhsm up``. Each can also be set by an environment variable; see up_variables.py."""
 
 from __future__ import annotations
 

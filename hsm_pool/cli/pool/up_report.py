@@ -1,4 +1,4 @@
-"""What ``mhsm up`` prints when the pool has started."""
+"""Prints the output of ``mhsm up`` after the pool has started."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from mhsm.enclave.v1.enclave_pb2 import PartitionState
 
 _OFFICERS = [Path("officers") / f"officer-{number}.crt" for number in (1, 2, 3)]
-"""The certificates that the suggested ``mhsm officers create`` writes."""
+"""The certificate files that ``mhsm officers create`` writes if it is run as this module suggests."""
 UNLOCK = "mhsm security-domain init-recovery --output attempt.json"
 
 

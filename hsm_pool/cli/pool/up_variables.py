@@ -13,10 +13,13 @@ import click
 from click.core import ParameterSource
 
 _WITHOUT_VARIABLE: Final = frozenset({"as_json", "data_dir", "ignore_env"})
-"""--data-dir reads MHSM_DATA_DIR itself, as in every command."""
+"""Options for which this module reads no variable. --data-dir reads MHSM_DATA_DIR itself."""
 _IGNORED: Final = f"{__name__}.ignored"
 _SERVICE_LINK: Final = "tcp://"
-"""Kubernetes sets MHSM_PORT=tcp://ADDRESS:PORT in every pod if a Service is named mhsm."""
+"""Values with this prefix are ignored, because Kubernetes sets them and the user does not.
+
+If a Service is named mhsm, Kubernetes sets MHSM_PORT=tcp://ADDRESS:PORT in every pod.
+"""
 
 
 def is_given(context: click.Context, name: str) -> bool:
@@ -25,7 +28,10 @@ def is_given(context: click.Context, name: str) -> bool:
 
 
 def take_secret(context: click.Context, variable: str) -> str:
-    """Return a variable's value and remove it, so that the pool's processes do not inherit it."""
+    """Return an environment variable's value and unset it, so that child processes do not inherit it.
+
+    If --ignore-env is given, the variable is still unset, but the result is "".
+    """
     value = os.environ.pop(variable, "").strip()
     return "" if context.meta.get(_IGNORED) else value
 
@@ -47,7 +53,10 @@ def _read_variables(context: click.Context, _parameter: click.Parameter, ignore:
 
 
 def _checked(context: click.Context, parameter: click.Parameter, variable: str, text: str) -> Any:
-    """Return a variable's value, which is a comma-separated list for a repeatable option."""
+    """Validate an environment variable's value for an option, and return it as the option's default.
+
+    For a repeatable option, the value is split at commas.
+    """
     value = [item.strip() for item in text.split(",") if item.strip()] if parameter.multiple else text
     try:
         converted = parameter.type_cast_value(context, value)

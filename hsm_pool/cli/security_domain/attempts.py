@@ -68,13 +68,14 @@ class Attempt:
     new_required: int
     evidence: evidence_pb2.Evidence
     exchange_certificate_der: bytes
-    """The certificate that restore blobs are encrypted to in a recovery; b"" in other ceremonies."""
+    """The certificate to encrypt a restore blob to in a recovery. It is empty in other ceremonies."""
 
     @property
     def detail(self) -> bytes:
-        """The digest of the new officers and quorum size, to which each submitted share is bound.
+        """The digest of the new officers and the new quorum size.
 
-        It is b"" for a ceremony that does not appoint officers.
+        Each submitted share is bound to this digest, so it cannot be used to appoint other officers. The
+        result is empty for a ceremony that does not appoint officers.
         """
         if self.purpose not in submission.WITH_OFFICERS:
             return b""
@@ -185,7 +186,10 @@ def require_own_pool(source: Path, attempt: Attempt, data_dir: Path) -> None:
 def require_share(
     source: Path, document: Document, certificate_file: Path, certificate_der: bytes
 ) -> officers.Officer:
-    """Return the officer for a certificate, or exit if the Azure-format file has no share for it."""
+    """Return the officer who has the given certificate.
+
+    Exit if ``document``, a security domain file in Azure's format, contains no share for that officer.
+    """
     with errors_for_file(certificate_file):
         officer = officers.parse_officer(certificate_der)
     try:
@@ -227,7 +231,10 @@ def certificates(paths: Iterable[Path]) -> list[bytes]:
 
 
 def new_officers(paths: Sequence[Path], required: int) -> list[officers.Officer]:
-    """Return the officers for a new set of shares, or exit with an error that names the invalid file."""
+    """Read and validate the certificates of the officers who are to receive new shares.
+
+    Exit if a file is invalid, two files have the same key, or the officer count or the quorum is not allowed.
+    """
     found = certificates(paths)
     keys: dict[int, Path] = {}
     for path, der in zip(paths, found, strict=True):

@@ -1,4 +1,4 @@
-"""mhsm ceremony: running a written plan, and checking the transcript that it leaves."""
+"""mhsm ceremony: run a ceremony from a plan file, and verify the signed transcript of such a run."""
 
 from __future__ import annotations
 
@@ -293,14 +293,20 @@ def verify(transcript_file: Path, ca_file: Path | None, files: tuple[Path, ...],
 
 
 def _active_attempts(connection: Connection) -> dict[int, bytes]:
-    """Return the attempt id of each reachable partition's security-domain ceremony in progress."""
+    """Return the attempt id of each security-domain ceremony in progress, by partition index.
+
+    Partitions that do not respond are omitted.
+    """
     with Pool(connection, "administrator", timeout_seconds=_STATUS_SECONDS) as pool:
         found = ceremony_progress.active_ceremonies(pool, range(len(connection.partitions)))
     return {index: entry.attempt_id for index, entry in found.items() if not isinstance(entry, str)}
 
 
 def _match(path: Path, verified: verification.Verified) -> tuple[str, str]:
-    """Find a file in the transcript by its digest; return its path and where it is recorded, or exit."""
+    """Return a file's path, and a description of the place in the transcript that has its digest.
+
+    Exit if the transcript does not contain the file's digest.
+    """
     seen = transcript.evidence(str(path))["sha256"]
     digests = {seen: ""}
     with suppress(UnreadableFile):
@@ -401,7 +407,7 @@ def _read_answers(path: Path, plan: Plan) -> dict[str, Any]:
 
 
 def _dry_run(plan: Plan, answers: Mapping[str, Any], data_dir: Path, *, as_json: bool) -> None:
-    """Print the steps; a parameter without a value stays as its placeholder."""
+    """Print a plan's steps without running them. A parameter that has no value is shown as a placeholder."""
     values = _parameter_values(plan, answers.get("parameters", {}))
     values[DATA_DIRECTORY] = _data_directory(data_dir)
     steps = plan.fill_steps(values)

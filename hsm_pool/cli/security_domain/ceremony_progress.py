@@ -1,4 +1,4 @@
-"""Text for a ceremony's progress, result and next step."""
+"""Describes the progress, result and next step of a security-domain ceremony."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 ATTEMPT_FILE, DOMAIN_FILE, OFFICER_KEY = "ATTEMPT.json", "SECURITY-DOMAIN.json", "OFFICER.key"
 """Placeholders for unknown file names in suggested commands."""
 _UNLOCKED_SECONDS = 10.0
-"""How long to wait for an unlocked partition to serve. After that, ``mhsm status`` shows why not."""
+"""How long to wait for an unlocked partition to serve requests. If it does not, ``mhsm status`` shows why."""
 _POLL_SECONDS = 0.1
 _DONE = {
     security_domain_pb2.CEREMONY_PURPOSE_ACTIVATION: "the pool is active",
@@ -38,9 +38,10 @@ def purpose(ceremony: security_domain_pb2.Ceremony) -> str:
 
 
 def stage(ceremony: security_domain_pb2.Ceremony) -> str:
-    """Return whose shares a share rotation needs now: "old quorum" or "new officers".
+    """Return the stage of a share rotation, named after the officers who must submit now.
 
-    Other ceremonies have only one stage, so the result for them is "".
+    The stage is "old quorum" or "new officers". Other ceremonies have only one stage, so the result for them
+    is "".
     """
     if ceremony.purpose != security_domain_pb2.CEREMONY_PURPOSE_SHARE_ROTATION:
         return ""
@@ -50,7 +51,10 @@ def stage(ceremony: security_domain_pb2.Ceremony) -> str:
 def active_ceremonies(
     pool: Pool, partitions: Iterable[int] = range(PARTITIONS)
 ) -> dict[int, security_domain_pb2.Ceremony | str]:
-    """Return the ceremonies in progress by partition index, or the error message if a query failed."""
+    """Ask the partitions for their ceremonies in progress, and return them by partition index.
+
+    If a partition's query fails, its entry is the error message. A partition without a ceremony has no entry.
+    """
     found: dict[int, security_domain_pb2.Ceremony | str] = {}
     for index in partitions:
         try:
@@ -100,7 +104,10 @@ def submit_share(
 
 
 def officer_key(certificates: Sequence[Path]) -> Path | str:
-    """Return the key file next to the first certificate, or a placeholder if there is none."""
+    """Return the first officer's key file for a suggested command.
+
+    It is the .key file with the same name as the certificate, or a placeholder if there is no such file.
+    """
     beside = certificates[0].with_suffix(".key")
     return beside if beside.is_file() else OFFICER_KEY
 

@@ -1,4 +1,4 @@
-"""Attestation evidence files, and the root certificates and policy that verify them. Works offline."""
+"""Reads and writes attestation evidence files, and loads the trust anchors that verify them offline."""
 
 from __future__ import annotations
 
@@ -54,17 +54,20 @@ def root_options(function: F) -> F:
 
 @dataclass(frozen=True, slots=True)
 class Anchors:
-    """The root certificates and policy that this machine verifies evidence with."""
+    """The root certificates and the admission policy against which this machine verifies evidence."""
 
     verifier: Verifier
     words: dict[str, str]
-    """Word fingerprints of the roots, keyed by "platform" and "owner"."""
+    """The fingerprints of the root certificates, spelled as words, under the keys "platform" and "owner"."""
     pool_id: str
-    """The roots' pool id; only a prefix if the roots were given as files, and "" if unknown."""
+    """The id of the pool that the root certificates belong to, or "" if it is unknown.
+
+    If the roots were given as files, only the first characters of the id are known.
+    """
     swapped: Verifier
     """A verifier with the two roots exchanged, used only to diagnose swapped options."""
     firmware_versions: dict[bytes, int]
-    """The firmware version of each code measurement that is signed in the given repository."""
+    """Maps the code digest of each signed image in --firmware-repository to its firmware version."""
 
     def verify(self, source: Path, evidence: evidence_pb2.Evidence, expected: Expected) -> Claims:
         """Verify attestation evidence that was read from the file ``source``, and return its claims.

@@ -15,7 +15,7 @@ def report_interruption(partition: int, retry_hint: str = "") -> Iterator[None]:
 
     Args:
         partition: The partition that runs the ceremony.
-        retry_hint: A hint on how to get the missed response, if that is possible.
+        retry_hint: A hint on how to retry the command to get its lost response, if it can be retried.
     """
     with interruptible():
         try:

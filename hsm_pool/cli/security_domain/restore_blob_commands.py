@@ -1,4 +1,7 @@
-"""mhsm security-domain restore-blob and upload: Azure's recovery procedure, on one workstation."""
+"""mhsm security-domain restore-blob and upload: recover a security domain with Azure's procedure.
+
+In that procedure, a quorum of officers' private keys is used on a single workstation.
+"""
 
 from __future__ import annotations
 

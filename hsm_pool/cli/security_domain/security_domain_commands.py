@@ -1,4 +1,4 @@
-"""mhsm security-domain: the ceremonies of the pool's officers and its administrator."""
+"""mhsm security-domain: the command group, and its commands that inspect or cancel a ceremony."""
 
 from __future__ import annotations
 
@@ -143,7 +143,7 @@ def status(**common: Any) -> None:
 
 
 def _fingerprint_inputs(ceremony: security_domain_pb2.Ceremony) -> dict[str, bytes]:
-    """Return the ceremony's files and keys whose fingerprints, spelled as words, the officers compare."""
+    """Return the file and keys of a ceremony by display name. Officers compare their fingerprints."""
     file = "new security-domain file" if ceremony.new_file else "security-domain file"
     named = {
         file: ceremony.security_domain_file,

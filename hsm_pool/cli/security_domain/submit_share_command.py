@@ -1,4 +1,4 @@
-"""mhsm security-domain submit-share: one officer's part of a ceremony."""
+"""mhsm security-domain submit-share: an officer decrypts their share and submits it to a ceremony."""
 
 from __future__ import annotations
 
@@ -39,7 +39,10 @@ from security_domain.errors import SecurityDomainError
 from security_domain.fingerprints import words, words_of_digest
 
 _NEW_FILE_PURPOSES = frozenset({submission.ACTIVATION, submission.NEW_GENERATION})
-"""Ceremonies that create a new file, so the officers to approve are those listed in the file."""
+"""The ceremonies that create a new security-domain file.
+
+In these, the list of new officers that is shown for confirmation comes from that file.
+"""
 _DOMAIN_FILE_HINT = "--security-domain is the file that download or fetch-file wrote"
 _RIGHT_FILE = (
     "use the file of the officers who must submit now: --security-domain\n"
@@ -141,7 +144,10 @@ def submit_share(
 def _make_submission(
     attempt: Attempt, domain_file: Path, key_file: Path, certificate_file: Path | None, *, yes: bool
 ) -> bytes:
-    """Build the submission. The officer confirms before the private key is loaded."""
+    """Decrypt the officer's share and return it as a signed submission, encrypted to the exchange key.
+
+    The officer is asked for confirmation before the private key is loaded.
+    """
     file = read_json(domain_file, DOCUMENT_BYTES_MAX, _DOMAIN_FILE_HINT)
     if azure_document.is_document(file):
         if certificate_file is None:
@@ -209,7 +215,10 @@ def _make_azure_submission(
 
 
 def _confirm_purpose(attempt: Attempt, new_officers: tuple[str, ...], required: int, *, yes: bool) -> None:
-    """Show the share's purpose and the new officers' fingerprints, and ask for confirmation at a terminal."""
+    """Show what the share will be used for, and the fingerprints of any new officers.
+
+    At a terminal, also ask for confirmation unless ``yes`` is true. Exit if the officer declines.
+    """
     purpose_line = f"this share is given for: {attempt.purpose.replace('_', ' ')}"
     if new_officers:
         purpose_line += f", to any {required} of these officers"

@@ -1,1 +1,1 @@
-"""Commands for the test controls."""
+"""The clock, fault and reset commands, which control a pool that was created with --testing."""

@@ -1,4 +1,4 @@
-"""mhsm clock: show and advance the object clock of a testing pool."""
+"""mhsm clock: show and advance the clock by which a testing pool's keys, secrets and certificates expire."""
 
 from __future__ import annotations
 

@@ -29,7 +29,10 @@ _EXIT_CODES: Final = {"valid": 0, "invalid": FAILED, "unknown": UNKNOWN}
 
 
 def _exit_distinctly_on_crash(command: Callable[..., None]) -> Callable[..., None]:
-    """Make ``command`` exit with code 8 if it fails itself, because code 1 means a violated guarantee."""
+    """Decorate ``command`` so that its own errors exit with code 8.
+
+    The usual code for an error, 1, is reserved for a run that finds a violated guarantee.
+    """
 
     @functools.wraps(command)
     def guarded(**options: Any) -> None:

@@ -255,7 +255,7 @@ def list_images(repository: Path, as_json: bool) -> None:
 
 
 def _measurement_lines(measurement: bytes) -> list[str]:
-    """Format a code measurement as `mhsm attest` does, with its fingerprint words."""
+    """Format a firmware image's code digest as ``mhsm attest`` does: in hexadecimal, and spelled as words."""
     return [f"  measurement: {measurement.hex()}", f"  measurement in words: {words(measurement)}"]
 
 

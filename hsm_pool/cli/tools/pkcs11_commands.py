@@ -38,7 +38,7 @@ _public_client_option = click.option(
 
 
 def _module_file() -> str:
-    """Return the path of this user's p11-kit module file. For root, p11-kit reads only /etc."""
+    """Return the path at which p11-kit looks for this user's module file. For root, it is below /etc."""
     own = "/etc" if os.geteuid() == 0 else os.environ.get("XDG_CONFIG_HOME") or "~/.config"
     return f"{own}/pkcs11/modules/managed-hsm.module"
 

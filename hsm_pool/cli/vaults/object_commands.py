@@ -20,21 +20,21 @@ from hsm_pool.limits import KEY_BACKUP_BYTES_MAX
 
 @dataclass(frozen=True, slots=True)
 class ObjectType:
-    """What differs between the commands for secrets and those for certificates."""
+    """The parameters that adapt the shared commands either to secrets or to certificates."""
 
     word: str
-    """The name of the command group, which is also part of client method names, such as delete_secret."""
+    """Either "secret" or "certificate". It names the command group and client methods like delete_secret."""
     show_command: str
     """The command that shows one object."""
     show: Callable[[Any, dict[str, Any], str, str], None]
     """Prints an object, given the common options, a headline and the suggested next command."""
     show_list: Callable[..., None]
-    """Prints objects or, with ``versions=True``, the versions of one."""
+    """Prints a list of objects. If called with ``versions=True``, it prints one object's versions."""
     as_dict: Callable[[Any], dict[str, Any]]
     """Returns an object as --json shows it."""
     purge_question: str
     help: Mapping[str, str]
-    """The help of list, versions, delete, list-deleted and backup."""
+    """The help text of the commands list, versions, delete, list-deleted and backup, by command name."""
     list_options: Mapping[str, Any] = field(default_factory=dict)
     """Additional arguments for the client's list method."""
 

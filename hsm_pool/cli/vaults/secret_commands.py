@@ -1,4 +1,4 @@
-"""mhsm secret: the secrets of vaults."""
+"""mhsm secret: set, read and delete the secrets in a vault."""
 
 from __future__ import annotations
 

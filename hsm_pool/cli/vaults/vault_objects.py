@@ -35,12 +35,12 @@ def _vault_option(**settings: Any) -> Callable[[F], F]:
 
 
 def plain_name(resource: str) -> str:
-    """Return the NAME of vaults/{vault}/{kind}/{NAME}/..., as commands take it."""
+    """Return the NAME part of a resource name such as vaults/VAULT/secrets/NAME/versions/VERSION."""
     return resource.split("/")[3]
 
 
 def version_of(resource: str) -> str:
-    """Return the version that a resource name ends with, as --version takes it."""
+    """Return the version id at the end of a resource name."""
     return resource.rpartition("/")[2]
 
 

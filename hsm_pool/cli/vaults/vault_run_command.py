@@ -81,7 +81,7 @@ def _probe_namespace(prefix: list[str]) -> str:
 
 
 def _exit_code(command: Sequence[str]) -> int:
-    """Run a command and return its exit code as a shell would."""
+    """Run a command and return its exit code. If a signal killed it, return 128 plus the signal number."""
     try:
         code = subprocess.run(command, check=False).returncode
     except FileNotFoundError as missing:

@@ -25,7 +25,10 @@ from mhsm.keys.v1 import keys_pb2
 
 
 def enter(visit: Visit, kind: Kind) -> str:
-    """Set the navigation for the Managed HSM or a vault, and return the vault's name or ""."""
+    """Select the request's vault or the Managed HSM, and update the page's navigation to match.
+
+    Return the vault's name, or "" for the Managed HSM.
+    """
     vault = visit.vault = visit.name("vault", required=kind is not KEY)
     visit.section = "vaults" if vault else "keys"
     visit.trail = [("Vaults", "/vaults")] if vault else []
@@ -134,7 +137,7 @@ def _certificate_facts(pool: Pool, listed: Any) -> dict[str, str]:
 
 
 def _now(pool: Pool) -> datetime:
-    """Return the time by which objects expire. On a testing pool, it can be ahead of real time."""
+    """Return the current time on the pool's clock, which a testing pool can set ahead of real time."""
     return datetime.now(UTC) + timedelta(seconds=pool.call(calls.partition_status()).clock_offset_seconds)
 
 

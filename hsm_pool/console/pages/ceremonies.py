@@ -1,4 +1,7 @@
-"""Ceremonies: begin one and follow it. Officers submit their shares with mhsm, never through the console."""
+"""The page on which an administrator starts a security-domain ceremony and follows its progress.
+
+Officers submit their shares with the mhsm command, never through the console.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +51,7 @@ class _Progress:
     fingerprints: dict[str, str]
     fetch_command: str
     officers: list[_Officer]
-    """Empty in a recovery from Azure's format, which names no officers."""
+    """The officers of the ceremony. The list is empty in a recovery from a file in Azure's format."""
 
 
 def _common_name(certificate_der: bytes) -> str:
@@ -110,7 +113,10 @@ def _show(visit: Visit) -> Response:
 
 
 def _partition(visit: Visit, state: str) -> int:
-    """Return the first partition in a state that has its disk, or else 0, which then reports the error."""
+    """Return the index of the first partition that is in ``state`` and has not lost its disk.
+
+    If there is none, return 0. The request to that partition then fails with an error that explains why.
+    """
     visit.section = "ceremonies"
     pool = visit.pool(ADMINISTRATOR, _POLL_SECONDS)
     rows = rows_of(pool, visit.clients.connection())

@@ -24,7 +24,7 @@ _EFFECTS: Final[dict[str, tuple[str, dict[str, Any]]]] = {
     },
     "Only latency": ("", {}),
 }
-"""The command's options and the client's arguments for each choice."""
+"""For each choice of fault effect, the options of ``mhsm fault add`` and the arguments of ``add_fault``."""
 
 
 def _show(visit: Visit) -> Response:

@@ -1,4 +1,4 @@
-"""The overview: the boundary diagram, the timeline, and the actions that disturb or maintain the pool."""
+"""The overview page: a diagram of the pool, a timeline, and actions for chaos testing and maintenance."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _SIGNALS: Final = {
     "Pause": ("STOP", "Paused", "The process stops responding until you resume it."),
     "Resume": ("CONT", "Resumed", "The process continues, and catches up with the others."),
 }
-"""The signal, past tense and effect of each button."""
+"""For each button: the signal to send, the verb that reports the action, and a description of its effect."""
 
 
 def overview(visit: Visit) -> Response:
@@ -55,7 +55,7 @@ def _control(
     destructive: bool = False,
     version: Field | None = None,
 ) -> Form:
-    """Return a form that runs its own command, and marks it on the timeline."""
+    """Return a form that runs the command ``words`` as a subprocess and notes it on the timeline."""
     visit.section = "overview"
     visit.clients.require_administrator()
 

@@ -21,7 +21,7 @@ _ASSIGNMENTS_SHOWN: Final = 200
 
 
 def _enter(visit: Visit) -> str:
-    """Set the navigation for the Managed HSM or a vault, and return the URL of the roles there."""
+    """Select the request's vault or the Managed HSM, update the navigation, and return its roles page URL."""
     vault = visit.vault = visit.name("vault", required=False)
     visit.section = "vaults" if vault else "roles"
     visit.trail = [("Vaults", "/vaults")] if vault else []
