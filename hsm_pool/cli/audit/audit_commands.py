@@ -312,8 +312,8 @@ def _report(result: Report, known_lost: tuple[str, ...], common: dict[str, Any],
             )
         for name, count in sorted(result.repeated_names.items()):
             echo(
-                f"{name} names {count} keys, all certified: that partition's disk was lost, which reset "
-                "its start counter"
+                f"{count} validly certified signing keys share the name {name}: that partition's disk was "
+                "lost, which reset the start counter in the name"
             )
         for lost in result.lost:
             if lost.known:

@@ -18,9 +18,9 @@ from hsm_pool.cli.vaults.vault_objects import document, in_vault, tag_option
 from mhsm.certificates.v1 import certificates_pb2
 
 _OUTCOMES = {
-    certificates_pb2.CertificateOperation.STATUS_COMPLETED: "it was issued already",
-    certificates_pb2.CertificateOperation.STATUS_CANCELLED: "it was cancelled",
-    certificates_pb2.CertificateOperation.STATUS_FAILED: "it failed",
+    certificates_pb2.CertificateOperation.STATUS_COMPLETED: "the certificate was already issued",
+    certificates_pb2.CertificateOperation.STATUS_CANCELLED: "the request was cancelled",
+    certificates_pb2.CertificateOperation.STATUS_FAILED: "the request failed",
 }
 
 
@@ -38,7 +38,7 @@ def request(name: str, vault: str, output: Path | None, **common: Any) -> None:
     next_steps = f"mhsm certificate merge {name} --file FILE"
     if found.status in _OUTCOMES:
         outcome = " ".join(filter(None, (_OUTCOMES[found.status], found.error)))
-        next_steps = f"{outcome}: a new one is needed\nmhsm certificate create {name}"
+        next_steps = f"{outcome}: a new request is needed\nmhsm certificate create {name}"
     if output:
         write_new(output, text.encode(), 0o644)
     result = {"operation": document(found)}

@@ -92,7 +92,8 @@ def running_gateway(data_dir: Path) -> tuple[Connection, GatewayConnection]:
     directory = Path(connection.data_directory)
     if cloud_settings.load(directory).hosted:
         fail(
-            f"this pool is reached through the gateway of the pool in {directory.parents[1]}", "use that one"
+            f"this pool is reached through the gateway of the pool in {directory.parents[1]}",
+            "run the command with that --data-dir",
         )
     if cloud_settings.is_supported(directory):
         fail("this pool was started by a version without a gateway", "mhsm down\nmhsm up")

@@ -64,7 +64,7 @@ def require_stopped(directory: Path, changed: str = "settings") -> None:
     if supervisor_process_id(directory) is not None:
         fail(
             f"the pool is running: new {changed} apply from its next start",
-            "mhsm down\nthe same command again",
+            "mhsm down\nthen run this command again",
         )
 
 
@@ -142,9 +142,9 @@ def _authorities(files: tuple[Path, ...]) -> tuple[AttestationAuthority, ...]:
         try:
             authorities.append(AttestationAuthority(**{"keys_ca_file": "", **_with_key_files(path)}))
         except (OSError, ValueError, TypeError):
-            fail(f"{path} does not describe an attestation authority", "see mhsm up --help")
+            fail(f"{path} does not describe an attestation authority", "mhsm up --help")
     if len({entry.issuer for entry in authorities}) < len(authorities):
-        fail("an attestation authority is named twice", "see mhsm up --help")
+        fail("two --attestation-authority files have the same issuer", "mhsm up --help")
     if len(authorities) >= ATTESTATION_AUTHORITIES_MAX:
         fail(f"at most {ATTESTATION_AUTHORITIES_MAX - 1} attestation authorities can be named")
     return tuple(authorities)

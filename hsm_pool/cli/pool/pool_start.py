@@ -137,7 +137,7 @@ class PoolStart:
 
     def _check_not_attached(self) -> None:
         if self.attached and self.joined:
-            raise NotStarted("the pool is running already", "mhsm down\nthe same command again")
+            raise NotStarted("the pool is running already", "mhsm down\nthen run this command again")
 
     def end(self) -> bool:
         """Stop the supervisor that this command started, and return whether it was running."""
@@ -208,7 +208,8 @@ class PoolStart:
         endpoints = ports.endpoints_in(self._directory)
         if foreign := ports.first_foreign(endpoints):
             raise NotStarted(
-                f"{foreign} is not an address of this machine", "each machine has a data directory of its own"
+                f"{foreign} is not an address of this machine",
+                "use the data directory that was created for this machine",
             )
         rest_port = ports.rest_port(self._directory)
         if rest_port:

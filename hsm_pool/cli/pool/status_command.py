@@ -85,7 +85,8 @@ _RESPONSE_FIELDS = (
 """JSON fields that come from the partition itself, and are null while it does not respond."""
 _STORE_DISK_LOST = "the disk of its store member is lost: the member is down until the partition is replaced"
 _RESTORE_HINT = (
-    "restore a copy (firmware/root.json is the same in all nodes): a replacement does not recreate it"
+    "restore them from a copy, because replacing the partition does not recreate them "
+    "(firmware/root.json is the same in all nodes)"
 )
 _SILENT_SECONDS_SHOWN = 20
 """The age of the fabric controller's status file above which the controller is reported as stopped or hung.
@@ -490,7 +491,7 @@ def _missing_files(connection: Connection) -> Iterator[str]:
     for entry in filter(lambda entry: entry.is_here, connection.partitions):
         lost = data_directory.missing_files(Path(connection.data_directory), entry.index)
         if lost:
-            yield f"partition {entry.index}: gone: {', '.join(lost)}; {_RESTORE_HINT}"
+            yield f"partition {entry.index}: missing files: {', '.join(lost)}; {_RESTORE_HINT}"
 
 
 def store_lines(rows: list[dict[str, Any]]) -> Iterator[str]:
