@@ -1,6 +1,7 @@
 """The partition's operations, each implemented once and independent of any transport.
 
-The gRPC and REST APIs translate their requests into these calls. Start in ``pipeline/`` with ``operations``,
-the table of all calls, and ``pipeline``, the steps that every call goes through. The operations are in
-``keys/``, ``vaults/`` and ``admin/``, and ``registry`` creates one instance of each service.
+The gRPC and REST APIs translate their requests into calls to these services. Start reading in ``pipeline/``:
+its ``operations`` module lists every method, and its ``pipeline`` module has the steps that every call goes
+through. The operations themselves are in ``keys/``, ``vaults/`` and ``admin/``. The ``registry`` module
+creates one instance of each service.
 """

@@ -1,6 +1,7 @@
-"""The worker threads of a client listener, with a bound on the calls that run or wait for one.
+"""The thread pool of a gRPC listener for clients, which limits how many calls run or wait for a thread.
 
-grpcio's own bound, ``maximum_concurrent_rpcs``, rejects calls without an error reason or a retry delay.
+grpcio's own limit, ``maximum_concurrent_rpcs``, is not used because it rejects calls without an error reason
+or a retry delay.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Serves StreamCalls, which carries many unary calls on one stream to avoid gRPC's per-call setup.
 
-A message waits for one slot in the admission queue. Its calls then go through the pipeline one by one, each
-as its own unary method. A call that is slow or has to wait is deferred: it has had no effect, and the client
-sends it as a unary call. It therefore never delays the other calls of the stream.
+Each stream message contains several calls, and waits for a single slot in the admission queue. Its calls then
+go through the request pipeline one by one, each under the name of its unary method. If a call would be slow
+or would have to wait, the partition does not run it and marks it as deferred, and the client resends it as an
+ordinary unary call. A slow call therefore never delays the other calls of the stream.
 """
 
 from __future__ import annotations
@@ -37,7 +38,9 @@ from mhsm.crypto.v1 import crypto_pb2
 _SERVICE: Final = "/mhsm.crypto.v1.CryptoService/"
 STREAM_CALLS: Final = f"{_SERVICE}StreamCalls"
 _MESSAGE_BYTES_MAX: Final = limits.STREAMED_CALLS_MAX * (limits.STREAMED_CALL_BYTES_MAX + 64)
-"""The extra bytes are for a call's method, timeout and field headers."""
+"""The maximum size of a stream message. The 64 extra bytes per call allow for its method name, timeout and
+protobuf field headers.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,7 +132,10 @@ class CallStreams:
 
     @contextmanager
     def _counted(self, principal: str, context: grpc.ServicerContext) -> Iterator[None]:
-        """Count an open stream. The number is limited because each occupies a thread."""
+        """Count a stream as open during the block.
+
+        Open streams are limited because each occupies a thread.
+        """
         if not self._quotas.take(principal, 1):
             raise Overloaded("too many streams are open at this partition; send unary calls").retry_after(
                 limits.RETRY_SECONDS_MAX

@@ -57,7 +57,7 @@ _STATES: Final = {
 
 @contract_errors
 class CertificateService:
-    """Certificates of vaults, with their contacts and issuers."""
+    """The gRPC service for a vault's certificates, certificate contacts and issuers."""
 
     def __init__(self, certificates: Certificates, keys: Keys, backups: Backups) -> None:
         self._certificates = certificates

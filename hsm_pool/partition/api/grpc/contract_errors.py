@@ -30,7 +30,9 @@ _FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
     "name": ("key_id", "scope"),
     "key_id": ("name",),
 }
-"""Maps a service's field name to its possible gRPC names. A request has at most one of them."""
+"""Maps a field name used by the services to the names that the field can have in gRPC requests. Each request
+type has at most one of those names.
+"""
 
 
 def contract_errors(service: S) -> S:

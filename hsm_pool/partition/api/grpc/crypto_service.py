@@ -39,7 +39,9 @@ class CryptoService:
     """Cryptographic operations."""
 
     StreamCalls = None
-    """Served by :mod:`~hsm_pool.partition.api.grpc.call_streams`, but registration looks the name up."""
+    """:mod:`~hsm_pool.partition.api.grpc.call_streams` serves this method. The attribute exists only because
+    the generated registration code looks it up.
+    """
 
     def __init__(self, crypto: Crypto, secure_wraps: SecureWraps, translate: Translate) -> None:
         self._crypto = crypto

@@ -38,16 +38,21 @@ _SERVED: Final = (
     vaults_pb2,
 )
 _ERRORS: Final = (reasons_pb2, status_pb2, error_details_pb2)
-"""Clients need these to read errors, although no service imports all of them."""
+"""The modules that define error details. They are listed explicitly because clients need them to decode
+errors, but no service's .proto file imports all of them.
+"""
 
 CLIENT_SERVICES: Final = tuple(
     service for module in _SERVED for service in module.DESCRIPTOR.services_by_name.values()
 )
-"""The services of the client listeners, without reflection."""
+"""The gRPC services that clients can call, excluding the reflection service."""
 
 
 def client_files(*optional: FileDescriptor) -> list[FileDescriptor]:
-    """Return the client API's .proto files and those of optional services, each after its imports."""
+    """Return the descriptors of the client API's .proto files and of the ``optional`` files.
+
+    Each file is listed after the files that it imports.
+    """
     ordered: dict[str, FileDescriptor] = {}
 
     def add(file: FileDescriptor) -> None:

@@ -52,7 +52,7 @@ METADATA_ALLOWED: Final = frozenset({"user-agent"})
 
 _INTEGERS = frozenset({FieldDescriptor.CPPTYPE_UINT32, FieldDescriptor.CPPTYPE_UINT64})
 _STRINGS = frozenset({FieldDescriptor.CPPTYPE_STRING})
-"""Strings and bytes."""
+"""The protobuf C++ type that covers both string and bytes fields."""
 
 
 class OutsideContract(Exception):
@@ -97,7 +97,7 @@ class TokenBuckets:
         self._buckets: dict[str, tuple[float, float]] = {}
 
     def take(self, identity: str) -> None:
-        """Take one token.
+        """Take one token from the bucket of ``identity``.
 
         Raises:
             Overloaded: The identity's bucket is empty.
@@ -179,7 +179,7 @@ class EnclaveGuard(grpc.ServerInterceptor):
     """A gRPC interceptor that validates the fabric controller's requests and the responses to them."""
 
     def intercept_service(self, continuation: Any, handler_call_details: Any) -> Any:
-        """Wrap the handler of a method."""
+        """Wrap a method's handler so that its metadata, request and response are validated."""
         handler = continuation(handler_call_details)
         # The permission table has no streaming methods, so the pipeline rejects them.
         if handler is None or handler.unary_unary is None:

@@ -16,15 +16,19 @@ from hsm_pool.partition.api.grpc.call_watch import CallWatch
 from hsm_pool.partition.api.grpc.quotas import Quotas
 
 _POLL_SECONDS = 0.05
-"""A lease expires without an event, so the status is polled while there are watchers."""
+"""How often the health status is polled while there are watchers. Polling is needed because the read lease
+expires without any notification.
+"""
 _SENDERS = 16
 _SENDERS_OF_PRINCIPAL = 2
-"""gRPC blocks a sender until the client has room, so one principal must not occupy all of them."""
+"""The maximum number of sender threads for one principal. A send blocks while the client is not reading, so
+one principal must not be able to occupy all threads.
+"""
 
 
 @dataclass(slots=True, eq=False)
 class Watcher:
-    """One open stream."""
+    """One open health ``Watch`` stream."""
 
     principal: str
     context: grpc.ServicerContext
@@ -37,7 +41,9 @@ class Watcher:
 
 
 class HealthWatchers:
-    """Sends each watcher the current status, and then each change. Thread-safe; :meth:`close` ends it.
+    """Sends the partition's health status, and every later change, to each open ``Watch`` stream.
+
+    Thread-safe. :meth:`close` ends the streams.
 
     Args:
         is_healthy: Returns the partition's status; must not block.

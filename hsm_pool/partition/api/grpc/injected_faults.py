@@ -1,4 +1,4 @@
-"""The gRPC side of injected faults."""
+"""Helpers that apply a testing pool's injected faults to gRPC calls."""
 
 from __future__ import annotations
 
@@ -19,9 +19,10 @@ def resource_of(request: Any) -> str:
 
 
 def check_delivery(fault: Fault) -> None:
-    """Drop a successful call's response if its fault says so.
+    """Fail a call that has already succeeded, if its injected fault simulates a lost response.
 
-    A gRPC server cannot reset one connection, so it returns the error that has the same meaning.
+    A gRPC server cannot reset a single connection, so it returns an error that says that the outcome is
+    unknown.
 
     Raises:
         CommitUnknown: The fault resets the connection after the commit.

@@ -174,9 +174,9 @@ class PipelineInterceptor(grpc.ServerInterceptor):
         return serve
 
     def _subscription(self, handle: Any, parse: Any, method: str) -> Any:
-        """Wrap a handler that returns at once and sends its responses later, from other threads.
+        """Wrap a streaming handler that returns immediately and sends its responses later from other threads.
 
-        Opening the stream is an ordinary unary call: it is authorized, queued and observed as one.
+        The request that opens the stream is authorized, queued and measured like an ordinary unary call.
         """
 
         def subscribe(messages: Iterator[bytes], context: grpc.ServicerContext, send: Any) -> None:

@@ -1,4 +1,7 @@
-"""Reports which address failed to bind. Ports are chosen at pool creation and may be taken later."""
+"""Reports which address a listener failed to bind.
+
+A pool's ports are chosen when it is created, so another process may have taken one since then.
+"""
 
 from __future__ import annotations
 

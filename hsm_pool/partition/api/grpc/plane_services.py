@@ -88,7 +88,11 @@ class PoolService:
 
 
 class PeerService:
-    """Sends the pool's keys to an attested peer, cosigns audit logs and shares findings."""
+    """The gRPC service that partitions call on each other.
+
+    It sends the pool's keys to an attested peer, cosigns the peers' audit logs, and shares the state of the
+    Azure compatibility rules.
+    """
 
     def __init__(self, partition: Partition, compatibility: Compatibility) -> None:
         self._compatibility = compatibility
@@ -142,7 +146,10 @@ class PeerService:
         return peer_pb2.SetTransitionResponse()
 
     def _require_fresh_runtime(self) -> Serving:
-        """Return the active runtime. A drained, quarantined or stale partition must not share keys."""
+        """Return the partition's runtime, or raise if the partition is drained, quarantined or out of date.
+
+        A partition in any of these states must not send the pool's keys to a peer.
+        """
         serving = self._partition.serving_or_unconfirmed()
         serving.replica.await_awake(Deadline.after(limits.RENEWAL_SECONDS))
         if not serving.replica.lease_remaining():
@@ -162,7 +169,7 @@ class NodeService:
         self._waits = AdmissionWaits(self._ready_admission)
 
     def close(self) -> None:
-        """Respond to the calls that wait for an admission."""
+        """End the GetAdmission long polls that are waiting, so that the server can stop."""
         self._waits.close()
 
     def NotifyExit(self, request: node_pb2.NotifyExitRequest, call: GrpcCall) -> node_pb2.NotifyExitResponse:

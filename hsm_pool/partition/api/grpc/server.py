@@ -114,13 +114,20 @@ _CLIENT_READS = (limits.REQUESTS_READ_MAX, limits.REQUESTS_READ_MAX * 3 // 4)
 _CLIENT_THREADS = THREADS + limits.CALL_STREAMS_MAX
 _INTERNAL_THREADS = 8
 _INTERNAL_READS = (6, 2)
-"""Limits on concurrent request reads: (total, per principal). Two threads stay free for other work."""
+"""How many requests an internal listener may be receiving at once: (in total, per principal). The total
+leaves two threads free for other work.
+"""
 _FABRIC_READS = (6, 6)
-"""The same limits for the fabric controller's listener, where it and operator commands share one identity."""
+"""How many requests the fabric controller's listener may be receiving at once. The per-principal limit equals
+the total, because the controller and operator commands share one identity.
+"""
 
 
 class PlaneServers:
-    """All listeners of one partition. ``add_optional`` adds another service to those for clients."""
+    """All gRPC listeners of one partition, and its metrics endpoint.
+
+    If ``add_optional`` is given, it is called to register one more service on each listener for clients.
+    """
 
     def __init__(
         self,

@@ -32,7 +32,9 @@ _STORED_HEADERS: Final = {
     for name in (*_UNIQUE_HEADERS, "content-length", "content-type", "expect", "transfer-encoding")
 }
 _HOST_LENGTH_MAX: Final = 260
-"""A DNS name and a port. Host values are cache keys, even before authentication."""
+"""The maximum length of a Host header: a DNS name plus a port. It is limited because Host values are used as
+cache keys even before the caller is authenticated.
+"""
 _FIXED: Final = (
     "Cache-Control: no-cache\r\n"
     "Strict-Transport-Security: max-age=31536000; includeSubDomains\r\n"
@@ -98,7 +100,9 @@ class Connection(asyncio.Protocol):
         """Whether reading is paused because a request is in progress."""
         self._reading = False
         self._in_head = False
-        """Whether the parser is reading lines: the request head, a chunk header or trailers."""
+        """Whether the parser is in a line-based part of the request: the request line and headers, a chunk
+        header or the trailers.
+        """
         self._past_head = False
         self._head_bytes = self._line_bytes = 0
         """The bytes in complete header lines and in the current incomplete line."""
@@ -336,7 +340,7 @@ class Connection(asyncio.Protocol):
                 return
 
     def _reject(self, status: int) -> None:
-        """Send an error for a rejected request and stop parsing: the next request's start is unknown."""
+        """Send an error response and stop parsing, because the start of the next request cannot be found."""
         code, message = _REJECTIONS[status]
         self._drop_body()
         if self._busy or self._requests or self._ended:

@@ -30,7 +30,9 @@ _SLOW_TARGETS_MAX: Final = 1_024
 _BATCH_MAX: Final = 64
 """The maximum number of requests handled inline before their responses are sent."""
 _INLINE_BODY_BYTES: Final = 128 * 1024
-"""Larger bodies are slow to parse and go to a worker thread. The largest plaintext fits in this size."""
+"""The largest request body that is handled on the event loop. Larger bodies are slow to parse, so they go to
+a worker thread. A request with the largest allowed plaintext still fits.
+"""
 
 
 class Application(Protocol):
@@ -70,7 +72,9 @@ class HttpServer:
         self.body_bytes = 0
         self._application = application
         self._slow_targets: set[str] = set()
-        """Targets of requests that recently blocked. They go straight to a worker thread."""
+        """The URLs of recent requests that would have blocked the event loop. Further requests for these URLs
+        go straight to a worker thread.
+        """
         self._pending: list[tuple[Connection, HttpRequest]] = []
         """Requests received in this iteration of the event loop."""
         self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="rest-call")

@@ -28,7 +28,9 @@ class HttpRequest(NamedTuple):
     missing_length: bool = False
     """Whether this is a POST with neither Content-Length nor Transfer-Encoding."""
     last_token: dict[str, bytes] | None = None
-    """The authenticator's cache for this request's connection, which handles one request at a time."""
+    """A per-connection cache of the previous bearer token's digest. It needs no lock, because a connection
+    handles one request at a time.
+    """
 
     @property
     def parts(self) -> Sequence[str]:
@@ -76,7 +78,7 @@ def _query(text: str) -> Mapping[str, str]:
 
 
 _cached_query = lru_cache(maxsize=256)(_query)
-"""Parsed queries are cached, because most contain only api-version."""
+"""Parses a query string with caching, because most query strings contain only api-version."""
 
 
 class HttpResponse(NamedTuple):
@@ -88,7 +90,7 @@ class HttpResponse(NamedTuple):
 
 
 RESET_CONNECTION: Final = HttpResponse(0, MappingProxyType({}))
-"""Makes the server reset the connection instead of responding."""
+"""A sentinel response that makes the server reset the TCP connection instead of responding."""
 
 
 def error_body(code: str, message: str) -> dict[str, object]:

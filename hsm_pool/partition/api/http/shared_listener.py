@@ -1,4 +1,4 @@
-"""Accepts connections on the port that all partitions share, while this partition can serve the pool."""
+"""Accepts connections on the port that all partitions share, but only while this partition can serve."""
 
 from __future__ import annotations
 
@@ -43,9 +43,10 @@ class SharedListener:
     def refresh(self) -> None:
         """Start or stop listening, according to whether this partition should accept connections.
 
-        The socket may already be listening, with clients queued since this partition's previous process
-        exited. The process that created the socket can also stop it from listening, if this partition is not
-        accepting the queued clients.
+        The socket outlives partition processes, so its state may differ from what this object last set. It
+        may already be listening, with clients that have been queued since the previous partition process
+        exited. It may also have been stopped by the process that created it, which does that if this
+        partition leaves queued clients waiting.
         """
         if not self._should_accept():
             if self._accepting:

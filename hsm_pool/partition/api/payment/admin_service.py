@@ -8,7 +8,7 @@ from mhsm.payment.v1 import payment_pb2
 
 
 class PaymentService:
-    """Reads the status and runs ceremonies."""
+    """The gRPC service that reports the Payment HSM's status and runs its key ceremonies."""
 
     def __init__(self, administration: PaymentAdministration) -> None:
         self._administration = administration

@@ -1,4 +1,7 @@
-"""One host's connection: splits its bytes into requests, and limits what it can make the partition buffer."""
+"""A connection from a payShield host application.
+
+It splits the received bytes into requests, and limits how much the partition buffers for the host.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ _BUFFER_BYTES: Final = 2 * limits.MESSAGE_BYTES_MAX
 
 
 class Server(Protocol):
-    """What a connection needs from :class:`.listener.HostListener`."""
+    """The part of :class:`.listener.HostListener` that a connection uses."""
 
     connections: set[Connection]
 
@@ -43,14 +46,17 @@ class Connection(asyncio.Protocol):
         self._buffer = bytearray()
         self._reading = self._writable = True
         self._ended = False
-        """Whether no further request can follow those in the buffer."""
+        """Whether the connection accepts no more input. Requests that are already buffered are still handled.
+        """
         self.busy = False
         """Whether a worker thread is handling a request, which later ones must wait for."""
         self.until = math.inf
-        """When the connection is closed unless the host completes a request or reads its responses."""
+        """The boot-clock time at which the connection is closed as stalled, unless the host first completes a
+        request or reads its responses.
+        """
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Identify the host. Close the connection if that fails or there are too many."""
+        """Authenticate the host. Close the connection if that fails or too many connections are open."""
         self._transport = cast("asyncio.Transport", transport)
         names = (transport.get_extra_info("peercert") or {}).get("subjectAltName", ())
         try:
@@ -78,7 +84,10 @@ class Connection(asyncio.Protocol):
         self._server.schedule(self)
 
     def eof_received(self) -> bool:
-        """Answer the buffered requests before closing, unless TLS closes the connection itself."""
+        """Handle the end of input: respond to the buffered requests, and then close.
+
+        A TLS connection cannot stay half-open, so it closes immediately.
+        """
         self._ended = True
         self._server.schedule(self)
         return self._transport.get_extra_info("sslcontext") is None
@@ -91,7 +100,11 @@ class Connection(asyncio.Protocol):
         self._server.schedule(self)
 
     def next_request(self) -> bytes | None:
-        """Remove and return the next request, unless it is incomplete or must wait."""
+        """Remove the next request from the buffer and return it.
+
+        Return None if it is incomplete, an earlier request is still running, or the host is not reading
+        responses.
+        """
         if self.busy or not self._writable or not self._has_request():
             return None
         end = 2 + int.from_bytes(self._buffer[:2])
@@ -100,7 +113,7 @@ class Connection(asyncio.Protocol):
         return request
 
     def respond(self, responses: Sequence[Response]) -> None:
-        """Send responses, and then continue with the next requests, wait for them, or close."""
+        """Send responses, then schedule the next buffered request or close a connection that has ended."""
         if self._transport.is_closing():
             return
         if responses:

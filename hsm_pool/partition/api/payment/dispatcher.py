@@ -33,7 +33,9 @@ class Response(NamedTuple):
 
     frame: bytes
     closes: bool = False
-    """Whether this partition cannot serve, so the host should reconnect and reach another."""
+    """Whether to close the connection after this response. It is set if this partition cannot serve, so that
+    the host reconnects and reaches another partition.
+    """
 
 
 class HostDispatcher:
@@ -47,7 +49,7 @@ class HostDispatcher:
         self._audit_batch: list[bytes] = []
 
     def handle(self, host: Host, request: bytes, *, inline: bool = False) -> Response:
-        """Return the response to a request, which starts with its header.
+        """Run a host command and return its response. ``request`` includes the message header.
 
         Inline calls must all use one thread, and their responses must not be sent before :meth:`flush_audit`.
 

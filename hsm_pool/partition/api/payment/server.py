@@ -20,7 +20,7 @@ from mhsm.payment.v1 import payment_pb2, payment_pb2_grpc
 
 
 class PaymentHsm:
-    """The parts that exist only in a pool that was started with ``--payment``."""
+    """The Payment HSM's gRPC service and host command listener, in a pool started with ``--payment``."""
 
     def __init__(self, partition: Partition, services: Services, settings: PaymentSettings) -> None:
         self._partition, self._services, self._settings = partition, services, settings

@@ -32,7 +32,9 @@ API_VERSION: Final = re.compile(r"7\.\d(-preview(\.\d)?)?|20\d\d-\d\d-\d\d(-prev
 API_VERSION_OPTIONAL: Final = frozenset(
     {"/securitydomain/download/pending", "/securitydomain/upload/pending"}
 )
-"""Routes that older generated clients, such as that of Terraform's azurerm provider, call without one."""
+"""Routes whose api-version parameter is optional, because older generated clients, such as the one in
+Terraform's azurerm provider, omit it.
+"""
 OWN_ROUTES: Final = "/_mhsm/"
 """Prefix of the simulator's own routes, which need no api-version."""
 _DEFAULT_API_VERSION: Final = "7.4"
@@ -41,13 +43,17 @@ _DIGITS_MAX: Final = 9
 _SKIP_TOKEN: Final = "$skiptoken"  # noqa: S105 - the name of a parameter
 _SKIP_TOKEN_LENGTH_MAX: Final = 512
 FIRST_PAGE: Final = "."
-"""The position of a list's first page, for the nextLink of an empty page before it."""
+"""The page position that means "start from the beginning". In strict mode a list begins with an empty page,
+whose nextLink contains this position.
+"""
 _PAGING_PARAMETERS: Final = {"api-version", _SKIP_TOKEN}
 """Query parameters that are regenerated for nextLink instead of copied from the request."""
 
 
 POLL_SOON: Final = {"Retry-After": "1"}
-"""Header for an operation in progress. Without it clients wait 30 seconds, and they treat 0 as absent."""
+"""The Retry-After header for a long-running operation. Without this header Azure's clients wait 30 seconds
+between polls. The value is 1 because they treat 0 like a missing header.
+"""
 
 
 class Response(NamedTuple):

@@ -9,7 +9,9 @@ from hsm_pool.partition.core.certificates import certificate_policy_fields
 from hsm_pool.partition.core.certificates.certificate_policy_fields import Fields
 
 _VALUES_MAX: Final = 12_000
-"""Enough for a policy in which every list has its maximum length."""
+"""The maximum number of JSON values in a request. It is enough for a certificate policy in which every list
+has its maximum length.
+"""
 
 
 def _schema(fields: Fields) -> Schema:

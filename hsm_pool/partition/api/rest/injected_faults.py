@@ -19,7 +19,10 @@ def resource_of(request: HttpRequest, vault: str, names: Mapping[str, str]) -> s
 
 
 def fault_response(record: Operation | None) -> HttpResponse | None:
-    """Return what a request's fault sends instead of the real response, or None to send that."""
+    """Return the response for the fault that was injected into a request.
+
+    Return None if there is no fault or it only adds latency; the real response is then sent.
+    """
     if record is None or (fault := record.fault) is None:
         return None
     if fault.connection_reset:

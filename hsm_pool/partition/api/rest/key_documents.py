@@ -39,11 +39,13 @@ _SIZES_BITS: Final = {KeyType.RSA: 2048, KeyType.OCT: 256}
 _ROTATE: Final = "ROTATE"
 _NOTIFY: Final = "NOTIFY"
 _NOTIFY_BEFORE_EXPIRY: Final = "P30D"
-"""When a vault key's Notify action fires if its rotation policy does not set one."""
+"""The default trigger of the Notify action (30 days before expiry), for a vault key whose rotation policy
+does not set one.
+"""
 
 
 def key_type(body: JsonFields) -> KeyType:
-    """Parse ``kty``. The -HSM suffix is ignored here, because the HSM holds every key."""
+    """Parse ``kty``. The -HSM suffix is ignored here, because HSM and software keys are stored alike."""
     return _parse_choice(_KEY_TYPES, body.string("kty").upper().removesuffix(_HSM), body, "kty")
 
 

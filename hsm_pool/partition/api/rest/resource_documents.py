@@ -55,7 +55,10 @@ def policies(properties: JsonFields) -> list[AccessPolicy]:
 def changed_policies(
     before: Sequence[AccessPolicy], operation: str, given: Sequence[AccessPolicy]
 ) -> tuple[AccessPolicy, ...]:
-    """Return the access policies ``before`` with an "add", "replace" or "remove" of ``given`` applied.
+    """Return the access policies that result from applying ``operation`` to ``before``.
+
+    ``operation`` is "add", "replace" or "remove", and ``given`` has the permissions to add, replace or
+    remove.
 
     The policies of principals that ``given`` does not name are unchanged.
     """
@@ -142,8 +145,8 @@ def tenant_id(vault: VaultRecord) -> str:
 def placement(vault: VaultRecord, subscription: str) -> tuple[str, str, str]:
     """Return a vault's subscription, resource group and location.
 
-    A vault that was not created through Resource Manager has none stored. It is reported in the given
-    ``subscription``, with a default resource group and location.
+    These values are stored only for vaults that were created through Resource Manager. Any other vault is
+    reported in the given ``subscription``, with a default resource group and location.
     """
     stored = json.loads(vault.resource or "{}")
     return (

@@ -1,7 +1,8 @@
 """Resource Manager's routes for the roles of vaults (Microsoft.Authorization).
 
-Roles are assigned at a vault or at an object in it. Subscriptions and resource groups only list the
-assignments in their vaults. A vault role that is assigned at "/" appears as inherited from the root scope.
+A role can be assigned only at the scope of a vault or of an object in a vault. At the scope of a subscription
+or resource group, the API only lists the assignments of the vaults that it contains. A vault role that is
+assigned at the pool-wide scope "/" appears as inherited from Azure's root scope.
 """
 
 from __future__ import annotations

@@ -128,7 +128,7 @@ class RoleRoutes:
 
 
 def vault_definitions(request: RestCall) -> Response:
-    """List the built-in roles of vaults as Resource Manager does."""
+    """List the built-in Key Vault roles in Resource Manager's format."""
     named = _ROLE_NAME_FILTER.fullmatch(request.parameter("$filter"))
     found = [
         resource_documents.role_definition(request, role)
@@ -139,7 +139,7 @@ def vault_definitions(request: RestCall) -> Response:
 
 
 def vault_definition(request: RestCall, service: Roles) -> Response:
-    """Return a built-in role of vaults as Resource Manager does."""
+    """Return one built-in Key Vault role in Resource Manager's format."""
     found = service.definition(request.call, definition_id(request))
     role = VAULT_ROLES.get(found.role_definition_id)
     if role is None:

@@ -82,7 +82,10 @@ class SecurityDomainRoutes:
         )
 
     def _download_pending(self, request: RestCall) -> Response:
-        """Confirm a download and report its status. The first poll always returns InProgress."""
+        """Report the status of a security domain download. The first poll activates the pool.
+
+        The first poll always returns InProgress.
+        """
         pending = self._status_url(request, f"{_DOWNLOAD}/pending")
         if self._domain.confirm_download(request.call, request.number("generation")):
             return _status("Success", "The resource is active.", pending)

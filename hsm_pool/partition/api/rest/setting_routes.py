@@ -15,7 +15,7 @@ _VALUES: Final = {"true": True, "false": False}
 
 
 class SettingRoutes:
-    """Reads and changes settings."""
+    """Routes that list, get and update the Managed HSM's settings."""
 
     def __init__(self, services: Services) -> None:
         self._settings = services.settings

@@ -1,8 +1,9 @@
 """Makes the field names and enumerations of a request body case-insensitive, as they are in Azure.
 
-Routes read every field under its documented name and see an enumeration in its documented spelling. User data
-is never changed. Enumerations that are not listed here are compared without case where they are parsed: key
-types, certificate policies, rotation actions and the properties of Resource Manager.
+After normalization, a route can read each field under its documented name, and gets each enumeration value in
+its documented spelling. User data, such as tags, is never changed. Some enumerations are not handled here,
+because the code that parses them already ignores case: key types, certificate policies, rotation actions and
+Resource Manager properties.
 """
 
 from __future__ import annotations
@@ -44,7 +45,9 @@ _ENUMERATIONS: Final = {
     "issuer.name": _by_lower((certificate_policy.SELF, certificate_policy.UNKNOWN)),
     "release_policy.contenttype": _by_lower((RELEASE_POLICY_CONTENT_TYPE,)),
 }
-"""Keyed by lowercase ``field`` or ``parent.field``. Unknown values pass through for routes to reject."""
+"""The documented spelling of each enumeration value, keyed by the lowercase ``field`` or ``parent.field``.
+Unknown values are left unchanged, so that the routes can reject them.
+"""
 _CRYPTO_FIELDS: Final = frozenset({"alg", "value", "digest", "iv", "aad", "tag"})
 
 

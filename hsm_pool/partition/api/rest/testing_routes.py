@@ -34,7 +34,7 @@ _FAULT_ID: Final = re.compile(r"[0-9]{1,18}")
 
 
 class TestingRoutes:
-    """The test controls."""
+    """The HTTP routes for the test controls: the clock, injected faults and reset."""
 
     def __init__(self, services: Services) -> None:
         self._services = services
@@ -114,7 +114,10 @@ class TestingRoutes:
 
 
 def _fields(request: RestCall, *known: str) -> JsonFields:
-    """Parse the body, and reject unknown fields: ignoring one would make a test check something else."""
+    """Parse the request body, and reject fields other than ``known``.
+
+    If a misspelled field were ignored, the caller's test would silently check something other than intended.
+    """
     body = request.body()
     if not body.keys() <= set(known):
         raise InvalidField(f"the request body may only have the fields {', '.join(known)}", field="")

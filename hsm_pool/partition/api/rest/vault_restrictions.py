@@ -18,7 +18,7 @@ _RETENTION: Final = "softDeleteRetentionInDays"
 
 
 def check_request(given: JsonFields, result: JsonFields) -> None:
-    """Check the properties of a PUT or PATCH.
+    """Validate the security settings in a PUT or PATCH request for a vault.
 
     Args:
         given: The properties in the request.

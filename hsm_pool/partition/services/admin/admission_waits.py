@@ -1,4 +1,4 @@
-"""Holds a node agent's request until a replacement for its partition is admitted (long polling)."""
+"""Long polling for node agents: a request waits until the pool approves a replacement for their partition."""
 
 from __future__ import annotations
 
@@ -11,13 +11,18 @@ from hsm_pool.partition.deadline import boot_time
 
 _WAIT_SECONDS_MAX: Final = 60
 _CHECK_SECONDS: Final = 1.0
-"""A waiting thread checks at this interval, because the replica would wake it for every transaction."""
+"""How often a waiting thread checks for a new admission. It polls, because a thread that waited on the
+replica would be woken by every transaction.
+"""
 
 
 class AdmissionWaits:
-    """The waiting requests of the node agents. Thread-safe; :meth:`close` ends them.
+    """The node agents' requests that wait for an admission (the pool's approval to replace a partition).
 
-    Only one request of each agent waits, so that agents cannot occupy all threads of their listener.
+    Thread-safe. :meth:`close` ends all waits.
+
+    Only one request per agent may wait, so that agents cannot occupy all threads of their listener. Further
+    requests from that agent return immediately.
 
     Args:
         latest: Returns the latest admission of a partition that its agent may act on, if there is one.
@@ -30,7 +35,10 @@ class AdmissionWaits:
         self._stopping = threading.Event()
 
     def wait(self, index: int, known_number: int, seconds: float) -> Admission | None:
-        """Return a partition's latest admission, once it is later than ``known_number`` or the wait ends."""
+        """Wait for an admission newer than ``known_number``, and return the partition's latest admission.
+
+        If no newer admission arrives within ``seconds``, return the current one, or None if there is none.
+        """
         with self._lock:
             if index in self._waiting:
                 return self._latest(index)

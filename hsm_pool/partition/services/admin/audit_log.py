@@ -82,7 +82,7 @@ class AuditRecords:
         return query.page(log.directory, start, log.size, size or _PAGE_RECORDS, found)
 
     def checkpoint(self) -> NewestCheckpoint:
-        """Return the newest checkpoint."""
+        """Return the audit log's latest signed checkpoint, together with the log's status."""
         trail = self._trail
         newest, signers = trail.history.newest_and_signers()
         return NewestCheckpoint(
@@ -143,11 +143,11 @@ class AuditRecords:
         return export.log_page(self._trail.log.directory, page_token)
 
     def export_peers(self, page_token: str) -> ExportPage:
-        """Return one page of an export of the other partitions' audit checkpoints that are stored here."""
+        """Return one page of an export of the audit checkpoints that other partitions sent to this one."""
         return export.peers_page(self._trail.log.directory, page_token)
 
     def _size(self, size: int) -> int:
-        """Validate a requested Merkle tree size. If it is 0, return the size at the latest checkpoint."""
+        """Validate and return a requested Merkle tree size. A size of 0 selects the latest checkpoint's."""
         if size > self._trail.log.size:
             raise InvalidField(
                 f"size must not exceed the number of records in the audit log, got {size}", field="size"

@@ -69,7 +69,7 @@ class _Backup:
 
 @dataclass(frozen=True, slots=True)
 class StartedBackup:
-    """A backup snapshot whose parts are ready to be read."""
+    """The id and size of a full backup that has started. The client then downloads its parts."""
 
     backup_id: str
     parts: int
@@ -78,7 +78,7 @@ class StartedBackup:
 
 @dataclass(frozen=True, slots=True)
 class RestoreStatus:
-    """A restore's state, and the number of records left to remove, apply or discard."""
+    """The state of a full restore, and how many records it still has to remove, apply or discard."""
 
     record: RestoreRecord
     records_left: int
@@ -185,7 +185,10 @@ class Backups:
     # -- restoring -----------------------------------------------------------------------
 
     def check(self, call: Call, manifest: bytes) -> tuple[int, int]:
-        """Return the number of keys in the backup, and the number that a full restore would destroy.
+        """Check that this pool can restore a backup, without changing anything.
+
+        Return the number of keys in the backup, and the number of existing keys that a full restore would
+        destroy.
 
         Raises:
             BackupRefused: The manifest is invalid or cannot be decrypted by this pool.
@@ -197,7 +200,7 @@ class Backups:
         )
 
     def start_restore(self, call: Call, manifest: bytes, request_key: bytes) -> RestoreStatus:
-        """Put the pool in restore mode. A retry returns the same restore.
+        """Start a full restore, which puts the pool in restore mode. A retry returns the same restore.
 
         Args:
             call: The request context.
@@ -218,7 +221,7 @@ class Backups:
         return self._status_of(call, access, restore_id)
 
     def stage(self, call: Call, restore_id: str, index: int, content: bytes) -> RestoreStatus:
-        """Decrypt one part of the backup and stage its records. Idempotent.
+        """Decrypt one part of the backup and store its records until the restore is committed. Idempotent.
 
         Raises:
             RestoreState: No restore with this id is in the staging phase.
@@ -291,7 +294,7 @@ class Backups:
     # -- single keys ---------------------------------------------------------------------
 
     def backup_key(self, call: Call, key: KeyReference) -> bytes:
-        """Return a key with all its versions, encrypted to the security domain.
+        """Return the backup of a key and all its versions, encrypted with the security domain's backup key.
 
         Raises:
             ManagedByCertificate: The object belongs to a certificate and must be backed up with it.

@@ -1,6 +1,7 @@
 """The commands that the fabric controller may send. The controller is untrusted.
 
-The partition therefore validates each command itself (guarantee G5, blind controller).
+Because the controller is untrusted, the partition validates each command itself (guarantee G5, blind
+controller).
 """
 
 from __future__ import annotations
@@ -61,9 +62,10 @@ class ControllerView:
 
 
 class Commands:
-    """Executes controller commands one at a time, and rejects them once a restart has begun.
+    """Executes the fabric controller's commands one at a time.
 
-    Otherwise a partition could be resumed, and counted as serving, while it is shutting down.
+    Once a restart has begun, all further commands are rejected. Otherwise a partition could be resumed, and
+    counted as serving, while it is shutting down.
 
     Args:
         partition: The partition that the commands apply to.
@@ -141,7 +143,7 @@ class Commands:
             return state
 
     def heal(self, call: Call, stamp: Stamp, index: int) -> None:
-        """Admit a new partition to replace a dead one."""
+        """Approve the replacement of the failed partition ``index`` by a new partition."""
         with self._accepted("Heal", stamp):
             serving = self._partition.serving()
             if index == self._index:
@@ -169,7 +171,7 @@ class Commands:
 
     @contextmanager
     def _accepted(self, verb: str, stamp: Stamp) -> Iterator[Serving]:
-        """Check a command against replay, and hold the command lock while it runs.
+        """Reject a replayed or expired command; otherwise hold the command lock while the command runs.
 
         Yields the partition's runtime, even if the partition is drained.
 

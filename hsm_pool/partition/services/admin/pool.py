@@ -35,7 +35,7 @@ class ServingStatus:
     secret_memory: str
     key_count: int
     half_replaced: Collection[int]
-    """The partitions whose replacement has been admitted but not yet observed."""
+    """The indexes of the partitions whose replacement the pool has approved, but has not yet seen running."""
     store_full: bool
     clock_offset_ms: int
     active_faults: int
@@ -65,7 +65,9 @@ class PartitionStatus:
     """Values of the mhsm.pool.v1.HardeningMeasure enum."""
     ceremony_child_hardening: Sequence[int]
     testing: bool = False
-    """Whether the pool offers the test controls; without the pool's keys, what the settings say."""
+    """Whether the pool offers the test controls. A partition that does not have the pool's keys cannot read
+    the stored flag, so it reports the value from its settings file.
+    """
     serving: ServingStatus | None = None
 
 
@@ -102,7 +104,11 @@ class PoolStatus:
         return serving and self.accepts_pool_requests() and not starting.is_marked(pool_directory)
 
     def status(self) -> PartitionStatus:
-        """Return the partition's current status. This wakes a sleeping pool, to show a real lease."""
+        """Return the partition's current status.
+
+        An idle pool stops renewing its read leases. This call makes it resume, so that the status shows a
+        valid lease.
+        """
         partition, audit = self._partition, self._partition.audit
         store = partition.store.nearest_status()
         status = partition.status

@@ -1,4 +1,4 @@
-"""The settings of a pool that Azure's clients read and write."""
+"""Gets and updates the Managed HSM's settings, as in Azure's Settings API."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Setting:
 
 
 class PoolSettings:
-    """Reads and changes settings."""
+    """Gets, lists and updates the Managed HSM's settings."""
 
     def __init__(self, partition: Partition) -> None:
         self._partition = partition

@@ -34,7 +34,9 @@ T = TypeVar("T", RoleAssignment, RoleDefinitionRecord)
 _ALL_SCOPES = ""
 
 VaultAssignment = tuple[RoleAssignment, VaultRecord | None]
-"""An assignment of a vault role, and its vault; None if it applies to all vaults."""
+"""An assignment of a vault role, paired with its vault. The vault is None if the assignment applies to all
+vaults.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,9 +64,13 @@ class NewAssignment:
     description: str = ""
     principal_type: str = ""
     upsert: bool = False
-    """Whether repeating the request succeeds and updates the description and condition, as for a PUT."""
+    """If true, a request for an assignment that already exists succeeds and updates its description and
+    condition, as an HTTP PUT does.
+    """
     condition: str | None = None
-    """None if the request has none. An empty string removes the condition of an existing assignment."""
+    """The ABAC condition, or None if the request has none. An empty string removes the condition of an
+    existing assignment.
+    """
 
 
 class Roles:
@@ -209,7 +215,7 @@ class Roles:
     def vault_assignments(
         self, call: Call, scope: str, wanted: Callable[[VaultAssignment], bool], after: str
     ) -> Page[VaultAssignment]:
-        """Return a page of the assignments of vault roles, without those in soft-deleted vaults.
+        """Return a page of vault role assignments. Assignments in soft-deleted vaults are omitted.
 
         Args:
             call: The request context.

@@ -94,7 +94,11 @@ class SecurityDomain:
         return Downloaded(header.azure_security_domain_file, header.generation)
 
     def confirm_download(self, call: Call, generation: int | None) -> bool:
-        """Activate the pool when its download status is polled. Return whether it was already active."""
+        """Activate the pool, and return whether it was already active.
+
+        Azure's clients poll the status of a security domain download after they have received the file. That
+        poll calls this method.
+        """
         return self._one_step.confirm(generation, call.requester(), call.deadline)
 
     def uploadable(self) -> Ceremony | None:

@@ -1,1 +1,1 @@
-"""The state behind Azure's restrictions: findings, throttling budgets and operations in progress."""
+"""State for the Azure compatibility rules: recorded violations, throttling budgets and pending operations."""

@@ -1,7 +1,7 @@
-"""The throttling budgets of Azure's vaults, counted by one partition.
+"""Counts each vault's requests on this partition against Azure's throttling limits.
 
-Source: Azure Key Vault service limits. Azure does not document whether its window slides. Here a window
-starts with the first request after the previous window has ended.
+Source: Azure Key Vault service limits. Azure does not document whether its time window is fixed or sliding.
+This module uses a fixed window, which starts with the first request after the previous window has ended.
 """
 
 from __future__ import annotations
@@ -15,12 +15,14 @@ from hsm_pool.partition.core.model import KeyPayload, KeyType
 
 _RSA_WEIGHTS: Final = {3072: 4, 4096: 8}
 _WINDOWS_MAX: Final = 16_384
-"""More than all vaults need. It limits the entries that purged vaults leave behind."""
+"""The maximum number of tracked windows. Existing vaults never need this many; the limit only keeps the
+entries of purged vaults from accumulating.
+"""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Budget:
-    """The units that a vault may use in one window for one group of operations."""
+    """A throttling limit: how many units a vault may spend on one group of operations per time window."""
 
     operations: str
     units: int
@@ -33,12 +35,12 @@ OTHER: Final = Budget("other requests", 4_000)
 
 
 def creation_weight(*, software: bool) -> int:
-    """Return the units of KEY_CREATION that creating or releasing a key costs."""
+    """Return how many units of the KEY_CREATION throttling budget it costs to create or release a key."""
     return 1 if software else 2
 
 
 def operation_weight(key: KeyPayload) -> int:
-    """Return the units of KEY_OPERATIONS that reading or using a key costs."""
+    """Return how many units of the KEY_OPERATIONS throttling budget it costs to read or use a key."""
     weight = _RSA_WEIGHTS.get(key.size_bits, 1) if key.key_type is KeyType.RSA else 1
     return weight if key.software else 2 * weight
 
@@ -50,14 +52,16 @@ class _Window:
 
 
 class Budgets:
-    """The current window of each vault and budget. Thread-safe."""
+    """Tracks how much of each throttling budget every vault has left in the current window. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._windows: dict[tuple[str, Budget], _Window] = {}
 
     def spend(self, vault: str, budget: Budget, units: int, now: float) -> bool:
-        """Use units of a budget. Return False, and use none, if too few are left.
+        """Deduct ``units`` from a vault's throttling budget and return True.
+
+        If too few units are left, deduct nothing and return False.
 
         ``now`` is in seconds on a monotonic clock.
         """
@@ -74,6 +78,6 @@ class Budgets:
             return True
 
     def clear(self) -> None:
-        """Restore all budgets."""
+        """Reset all throttling budgets to their full amounts."""
         with self._lock:
             self._windows.clear()

@@ -1,4 +1,8 @@
-"""A partition's compatibility state, and the operations that combine it with that of the other partitions."""
+"""Holds a partition's state for the Azure compatibility rules, and shares it with the other partitions.
+
+A finding records a request that violated one of these rules. A transition marks an object on which Azure
+would still be working, for example right after its deletion.
+"""
 
 from __future__ import annotations
 
@@ -33,14 +37,16 @@ from hsm_pool.partition.store.leases import system_time_ms
 from mhsm.peer.v1 import peer_pb2
 
 _REPORT_SECONDS = 1.0
-"""How long a report waits for the other partitions. It is shorter than a client's timeout for one attempt."""
+"""How long a request for findings waits for the other partitions. It is shorter than a client's timeout for
+one attempt.
+"""
 _SHARE_SECONDS = 0.5
-"""How long a request waits until the other partitions know of its transition."""
+"""How long a request that starts or ends a transition waits for the other partitions to acknowledge it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """The findings of a pool."""
+    """The compatibility rule violations (findings) of all partitions that responded."""
 
     findings: Sequence[Finding]
     missing_partitions: Sequence[int]
@@ -48,7 +54,10 @@ class Report:
 
 
 class Compatibility:
-    """Findings, budgets and transitions. All are in memory and use real time. Thread-safe."""
+    """A partition's recorded rule violations, throttling budgets and simulated pending operations.
+
+    All of them are held in memory and use real time, not the test clock. Thread-safe.
+    """
 
     def __init__(self, partition: Partition) -> None:
         settings = partition.settings
@@ -64,17 +73,17 @@ class Compatibility:
         self._peers.close()
 
     def enforces(self, rule: CompatRule) -> bool:
-        """Return whether the pool responds as Azure does for this rule."""
+        """Return whether strict mode enforces this rule, so that the pool responds as Azure would."""
         return rule.name in self.strict_rules
 
     # -- findings ------------------------------------------------------------------------
 
     def record(self, rule: CompatRule, vault: str, message: str) -> None:
-        """Record a finding. The message must not contain secret values."""
+        """Record that a request violated a compatibility rule. The message must not contain secret values."""
         self._findings.record(rule.name, vault, message, system_time_ms())
 
     def report(self, call: Call, since_ms: int) -> Report:
-        """Return the findings of all partitions for requests at or after a time."""
+        """Return the compatibility rule violations that all partitions have recorded since ``since_ms``."""
         self.authorize(call)
         request = peer_pb2.GetFindingsRequest(since_ms=since_ms)
         responses, missing = self._peers.call("GetFindings", request, call.deadline, _REPORT_SECONDS)
@@ -93,7 +102,10 @@ class Compatibility:
         return self._forget(peer_pb2.ForgetFindingsRequest(), call.deadline)
 
     def reset(self, deadline: Deadline) -> Sequence[int]:
-        """Like :meth:`clear_findings`, but also reset budgets and transitions. It does not check roles."""
+        """Clear the findings, throttling budgets and transitions on all partitions, without checking roles.
+
+        Return the indexes of the partitions that did not respond.
+        """
         return self._forget(peer_pb2.ForgetFindingsRequest(budgets_and_transitions=True), deadline)
 
     def _forget(self, request: peer_pb2.ForgetFindingsRequest, deadline: Deadline) -> Sequence[int]:
@@ -103,9 +115,11 @@ class Compatibility:
     # -- transitions ---------------------------------------------------------------------
 
     def set_phase(self, call: Call, object_id: ObjectId, phase: Phase | None) -> None:
-        """Start an object's transition on all partitions, or end it if ``phase`` is None.
+        """Tell all partitions that Azure would still be working on an object, for example deleting it.
 
-        A partition that does not respond is skipped: the request itself has already succeeded.
+        If ``phase`` is None, tell them that the operation has finished.
+
+        A partition that does not respond is skipped, because the client's request has already succeeded.
 
         Raises:
             WouldBlock: The call is running on a thread that must not block.
@@ -120,7 +134,7 @@ class Compatibility:
         self._peers.call("SetTransition", request, call.deadline, _SHARE_SECONDS)
 
     def phase(self, object_id: ObjectId) -> Phase | None:
-        """Return what Azure would still be doing with an object, or None."""
+        """Return the operation that Azure would still be running on an object (e.g. deletion), or None."""
         phase = self.transitions.phase(object_id, system_time_ms())
         if phase is None:
             return None
@@ -133,21 +147,21 @@ class Compatibility:
     # -- requests from other partitions --------------------------------------------------
 
     def own_findings(self, request: peer_pb2.GetFindingsRequest) -> peer_pb2.GetFindingsResponse:
-        """Return this partition's findings."""
+        """Return the compatibility rule violations that this partition has recorded."""
         found = (
             peer_pb2.PartitionFinding(**asdict(entry)) for entry in self._findings.since(request.since_ms)
         )
         return peer_pb2.GetFindingsResponse(findings=found, discarded=self._findings.discarded)
 
     def forget_own(self, request: peer_pb2.ForgetFindingsRequest) -> None:
-        """Remove this partition's findings."""
+        """Clear this partition's findings and, if requested, its throttling budgets and transitions."""
         self._findings.clear()
         if request.budgets_and_transitions:
             self.budgets.clear()
             self.transitions.clear()
 
     def set_own_transition(self, request: peer_pb2.SetTransitionRequest) -> None:
-        """Start or end a transition on this partition.
+        """Record on this partition that a simulated pending operation on an object has started or ended.
 
         Raises:
             InvalidField: The object id or the phase is invalid.
@@ -172,7 +186,7 @@ class Compatibility:
         self._partition.serving().replica.read(partial(roles.check, access=access), call.deadline)
 
     def now_ms(self) -> int:
-        """Return the time that objects are created and expire by."""
+        """Return the time in Unix milliseconds on the clock that timestamps and expires objects."""
         return self._partition.serving().now_ms()
 
     def stored_vault(self, name: str) -> VaultRecord | None:
@@ -181,7 +195,7 @@ class Compatibility:
         return record if isinstance(record, VaultRecord) else None
 
     def stored_object(self, object_id: ObjectId) -> ObjectRecord | None:
-        """Return an active or deleted object, like :meth:`stored_vault`."""
+        """Return an active or soft-deleted object from the latest snapshot, without checking roles."""
         state = self._state()
         for spelling in state.spellings(object_id):
             if isinstance(record := state.get(object_name(spelling)), ObjectRecord):
@@ -189,7 +203,10 @@ class Compatibility:
         return None
 
     def stored_version(self, object_id: ObjectId, version_id: str = "") -> ObjectVersion | None:
-        """Return a version of an object, by default the newest, like :meth:`stored_vault`."""
+        """Return a version of an object from the latest snapshot, without checking roles.
+
+        If ``version_id`` is empty, return the newest version.
+        """
         record = self.stored_object(object_id)
         if record is None:
             return None

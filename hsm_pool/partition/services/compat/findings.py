@@ -12,7 +12,10 @@ from hsm_pool import limits
 
 @dataclass(frozen=True, slots=True, order=True)
 class Finding:
-    """Requests that broke one rule in the same way. Times are Unix milliseconds of real time."""
+    """A count of the requests that violated one compatibility rule in the same way.
+
+    Times are Unix milliseconds in real time, not on the test clock.
+    """
 
     rule: str
     vault: str
@@ -30,7 +33,11 @@ class _Occurrences:
 
 
 class FindingLog:
-    """Counts findings. Each rule has its own limit, so that one cannot displace the others. Thread-safe."""
+    """Counts violations of the compatibility rules. Thread-safe.
+
+    The number of entries is limited per rule, so that frequent violations of one rule cannot evict those of
+    another.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -39,7 +46,7 @@ class FindingLog:
         self.discarded = 0
 
     def record(self, rule: str, vault: str, message: str, now_ms: int) -> None:
-        """Count one request."""
+        """Count one request that violated ``rule``, and evict the rule's oldest entry if it has too many."""
         with self._lock:
             entries, key = self._by_rule[rule], (vault, message)
             entry = entries[key] = entries.pop(key) if key in entries else _Occurrences(now_ms)
@@ -52,7 +59,8 @@ class FindingLog:
     def since(self, since_ms: int) -> list[Finding]:
         """Return the findings for requests at or after a time.
 
-        For a finding that also occurred earlier, at most FINDING_TIMES_MAX requests are counted.
+        If a finding also occurred before that time, its count is capped at FINDING_TIMES_MAX, because only
+        that many timestamps are stored.
         """
         found = []
         with self._lock:

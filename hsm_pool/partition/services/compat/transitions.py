@@ -1,7 +1,8 @@
 """Deletions, recoveries, purges and certificate requests that Azure would still be working on.
 
-The pool commits these at once. A transition only notes until when a client would have to wait on Azure. It is
-not stored, and its end is in real time, so a test clock does not affect it.
+The pool completes these operations immediately. A transition only records how long a client would have to
+wait for the operation on Azure. Transitions are held in memory, and they end in real time, so the test clock
+does not affect them.
 """
 
 from __future__ import annotations
@@ -15,7 +16,10 @@ from hsm_pool.partition.core.objects.ids import ObjectId
 
 
 class Phase(Enum):
-    """What Azure would be doing with an object. The numbers match mhsm.peer.v1.TransitionPhase."""
+    """The kind of operation that Azure would still be running on an object.
+
+    The numbers match mhsm.peer.v1.TransitionPhase.
+    """
 
     DELETING = 1
     RECOVERING = 2
@@ -31,17 +35,21 @@ class Transition(NamedTuple):
 
 
 class Transitions:
-    """The transitions that a partition knows of. Thread-safe."""
+    """Tracks the objects on which Azure would still be running an operation, such as a deletion.
+
+    Thread-safe.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._entries: dict[ObjectId, Transition] = {}
         """Ordered from oldest to newest."""
         self.last_end_ms = 0
-        """No transition is in progress after this time, so most requests need no lookup."""
+        """When the last transition ends, in Unix milliseconds. Requests after this time can skip the lookup.
+        """
 
     def set(self, object_id: ObjectId, transition: Transition | None, now_ms: int) -> None:
-        """Replace an object's transition; None ends it."""
+        """Set the operation that is pending on an object, or remove it if ``transition`` is None."""
         with self._lock:
             entries = self._entries
             entries.pop(object_id.folded(), None)
@@ -55,7 +63,7 @@ class Transitions:
                 self.last_end_ms = max(self.last_end_ms, transition.ends_ms)
 
     def phase(self, object_id: ObjectId, now_ms: int) -> Phase | None:
-        """Return the phase that an object is in, or None."""
+        """Return the kind of operation that is still pending on an object, or None."""
         found = self._entries.get(object_id.folded())
         return found.phase if found and found.ends_ms > now_ms else None
 

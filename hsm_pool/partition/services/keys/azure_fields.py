@@ -15,9 +15,9 @@ from hsm_pool.partition.crypto.key_transport import ENCRYPTION_ALGORITHMS
 from security_domain.encoding import encode
 
 ALGORITHM_NAMES: Final = frozenset(algorithm.name for algorithm in ALGORITHMS)
-"""The values of ``alg``."""
+"""The algorithm names that a request's ``alg`` field accepts."""
 KEY_TRANSPORT_NAMES: Final = ENCRYPTION_ALGORITHMS
-"""The values of ``enc``."""
+"""The algorithm names that the ``enc`` field of a key release request accepts."""
 RELEASE_POLICY_CONTENT_TYPE: Final = "application/json; charset=utf-8"
 
 
@@ -80,7 +80,7 @@ def public_key(version: ObjectVersion) -> dict[str, str]:
 
 
 def akp_size_bits(name: str) -> int:
-    """Return the key size for the algorithm of an AKP (Algorithm Key Pair) key, which has only one.
+    """Return the size in bits of an AKP (Algorithm Key Pair) key. Each AKP algorithm has one fixed size.
 
     Raises:
         InvalidField: The name is not an AKP algorithm.

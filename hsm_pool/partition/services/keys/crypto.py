@@ -39,7 +39,7 @@ I_co = TypeVar("I_co", covariant=True)
 
 
 class Batch(Protocol[I_co]):
-    """A lazy sequence of items. Only its length is read until the request has passed its checks."""
+    """A batch whose items are converted lazily. Only its length is read until the request is validated."""
 
     def __len__(self) -> int:
         """Return the number of items."""
@@ -145,7 +145,7 @@ class Crypto:
         return self._run(call, use, KeyOperation.DECRYPT, items, decrypt)
 
     def decrypt_with_iv(self, call: Call, use: Use, items: Batch[Ciphertext]) -> BatchResult[bytes]:
-        """Decrypt with AES-GCM and IVs of any length that :meth:`encrypt_with_iv` takes."""
+        """Decrypt with AES-GCM, accepting IVs of every length that :meth:`encrypt_with_iv` accepts."""
 
         def decrypt(key: LoadedKey, algorithm: Algorithm, item: Ciphertext) -> bytes:
             return operations.decrypt_with_iv(key, algorithm, item.data, item.additional_data)

@@ -70,9 +70,10 @@ class NewVersion:
     content_type: str = ""
     """A secret's content type."""
     software: bool = False
-    """Whether a vault key was requested without -HSM."""
+    """Whether this is a software key in a vault, that is, its key type was requested without the -HSM suffix.
+    """
     empty_tags: bool = False
-    """Whether a request to a vault set the tags to {}."""
+    """Whether a request to a vault explicitly set the tags to {}. Responses then include the empty object."""
 
     def key_payload(
         self, material: KeyMaterial, operations: tuple[KeyOperation, ...], origin: KeyOrigin

@@ -112,7 +112,10 @@ class Keys:
     def list_keys(
         self, call: Call, size: int, after: str, kind: ObjectKind = ObjectKind.KEY
     ) -> Page[VersionReply]:
-        """Return a page of keys, or of vault objects of another kind, each as its latest version."""
+        """Return a page of the keys, secrets or certificates, as selected by ``kind``.
+
+        Each item is the latest version of its object.
+        """
         page = self._page(call, size, after, kind, deleted=False)
         items = [VersionReply(entry.version, entry.retention, entry.managed) for entry in page.items]
         return Page(items, page.last)
@@ -136,7 +139,7 @@ class Keys:
     def list_deleted(
         self, call: Call, size: int, after: str, kind: ObjectKind = ObjectKind.KEY
     ) -> Page[DeletedKeyReply]:
-        """Return a page of soft-deleted keys, or of soft-deleted vault objects of another kind.
+        """Return a page of the soft-deleted keys, secrets or certificates, as selected by ``kind``.
 
         Keys and secrets that belong to a certificate are omitted; only the certificate is listed.
         """

@@ -74,7 +74,7 @@ class PaymentAdministration:
         return self._change(call, lambda state: state.cancel(ceremony_id))
 
     def _officers(self, call: Call) -> tuple[container.OfficerEntry, ...]:
-        """Return the current officers, even if they were replaced through another partition just now."""
+        """Return the current security domain officers, even if another partition has just replaced them."""
         self._partition.serving().replica.stable_snapshot(call.deadline)
         self._partition.lifecycle.await_header()
         header = self._partition.status.header

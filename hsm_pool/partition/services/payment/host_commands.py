@@ -23,7 +23,7 @@ from hsm_pool.partition.services.pipeline.call import Call
 from hsm_pool.partition.services.pipeline.operations import Load
 
 METHOD: Final = "/mhsm.payment.v1.HostCommands/Run"
-"""The row of the operations table that all host commands share."""
+"""The method name under which all payShield host commands are authorized and audited."""
 _INLINE_BYTES_MAX: Final = 2_048
 _AUDITED_AS: Final[dict[Code, type[MHSMError]]] = {
     Code.MALFORMED: InvalidField,
@@ -43,7 +43,7 @@ class HostCommands:
         """A cache of the record that was last used and its decrypted content. Any thread may replace it."""
 
     def run(self, call: Call, message: str) -> str:
-        """Return the response to a request. Neither has the message header.
+        """Run a payShield host command and return its response. Both exclude the message header.
 
         A rejected command also returns a response, and is marked as failed in the audit record.
 

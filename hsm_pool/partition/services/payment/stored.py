@@ -10,13 +10,13 @@ from mhsm.payment.v1.stored_pb2 import StoredActivity, StoredLmks
 
 
 def record_in(view: View) -> PaymentRecord | None:
-    """Return the record, or None if the pool has never had an LMK."""
+    """Return the Payment HSM's record, or None if the pool has never had a local master key (LMK)."""
     record = view.get(PAYMENT)
     return record if isinstance(record, PaymentRecord) else None
 
 
 def open_record(keys: PoolKeys, record: PaymentRecord | None) -> tuple[StoredLmks, StoredActivity]:
-    """Decrypt a record.
+    """Decrypt the Payment HSM's record, and return its LMKs and its ceremonies and authorizations.
 
     Raises:
         Tampered: It was not sealed by this pool.

@@ -1,4 +1,4 @@
-"""Admission control for one partition: three classes of calls with separate limits, across all listeners.
+"""Admission control: limits how many calls run or wait on one partition, across all its listeners.
 
 Computation, store writes and operator calls have separate queues, so a flood in one class does not starve the
 others. :mod:`hsm_pool.partition.core.cluster.fair_queue` does the scheduling.
@@ -44,7 +44,9 @@ THREADS = (
     + limits.REQUESTS_READ_MAX
     + _ADMISSION_THREADS
 )
-"""Threads for a client-plane listener: one per running or waiting call, plus a few to admit and reject."""
+"""The number of threads that a listener for clients needs: one for each running or waiting call, plus a few
+to admit and reject new calls.
+"""
 
 
 def _wait_seconds_max(load: Load, in_stream: bool) -> float:
@@ -54,7 +56,10 @@ def _wait_seconds_max(load: Load, in_stream: bool) -> float:
 
 
 class QueueSlot:
-    """A concurrency slot that lets one call run. It is held in a ``with`` block, except while blocked."""
+    """Permission for one call to run, held for the duration of a ``with`` block.
+
+    While the call is blocked, it can lend the slot to another call.
+    """
 
     __slots__ = ("_deadline", "_in_stream", "_load", "_principal", "_queue", "_queues", "_ticket")
 
@@ -179,7 +184,7 @@ class CallQueues:
             self._wake(queue.pause(ticket, boot_time()))
 
     def resume(self, queue: FairQueue, ticket: Ticket) -> None:
-        """Let a paused call run again."""
+        """Give a call its concurrency slot back after :meth:`pause`."""
         with self._lock:
             queue.resume(ticket, boot_time())
 

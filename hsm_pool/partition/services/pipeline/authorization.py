@@ -20,7 +20,7 @@ class Caller:
     uri: str
     kind: Kind
     index: int | None = None
-    """Index of the partition or node, for those kinds."""
+    """The caller's index if it is a partition or a node agent; otherwise None."""
     principals: tuple[str, ...] = ()
     """The principal ids that a client's roles may be assigned to: its own and its groups'."""
     expires_at: float | None = None
@@ -28,7 +28,8 @@ class Caller:
     groups_omitted: bool = False
     """Whether the token's issuer left the caller's groups out (group overage)."""
     audience: str = ""
-    """The resource that the token was requested for, if the issuer accepts any resource."""
+    """The resource that the token was requested for. It is set only if the token issuer accepts any resource.
+    """
 
 
 def identify(uris: list[str], pool_id: str) -> Caller:

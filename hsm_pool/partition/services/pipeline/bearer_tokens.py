@@ -1,4 +1,8 @@
-"""Bearer token authentication (RFC 6750) for all APIs. A caller with a token is always a client."""
+"""Bearer token authentication (RFC 6750) for all APIs.
+
+A token always authenticates its caller as an external client, never as a partition, node agent or fabric
+controller.
+"""
 
 from __future__ import annotations
 

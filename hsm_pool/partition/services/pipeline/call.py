@@ -59,7 +59,7 @@ class Call:
         return self.identity
 
     def access(self, scope: str = WHOLE_POOL) -> Access:
-        """Return the RBAC permission that this call needs at ``scope``, for the operation to check."""
+        """Return the RBAC permission that this call needs at ``scope``. The operation must then check it."""
         (action,) = self.rule.actions
         return self._access(action, scope)
 
@@ -78,7 +78,8 @@ class Call:
     def access_to_key(self, key: KeyReference, operation: KeyOperation | None = None) -> Access:
         """Return the RBAC permission that this call needs on a key.
 
-        A stream message passes ``operation``, because the permission depends on the message, not the method.
+        For a message on a stream, pass ``operation``: each message can request a different key operation, so
+        the stream's method does not determine the permission.
         """
         scope = key_scope(key.object_id)
         if operation is None:

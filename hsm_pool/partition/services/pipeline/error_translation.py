@@ -1,4 +1,4 @@
-"""Converts any exception to an MHSMError that is safe to send to the caller because it reveals no secrets."""
+"""Converts any exception to an MHSMError that contains no secrets, so that it can be sent to the caller."""
 
 from __future__ import annotations
 
@@ -20,11 +20,13 @@ from hsm_pool.partition.tokens import group_overage
 _log = structlog.get_logger()
 
 Translate = Callable[[Exception, str, Operation | None], MHSMError]
-"""Returns the caller's error for an exception, given the method and the audit record, if there is one."""
+"""A function that converts an exception to the error to send. It also receives the method name and the call's
+audit record, if there is one.
+"""
 
 
 class ErrorTranslator:
-    """Like :func:`to_typed_error`, but also handles exceptions that make the partition stop serving."""
+    """Converts exceptions to typed errors, including the exceptions that make the partition stop serving."""
 
     def __init__(self, partition: Partition) -> None:
         self._partition = partition

@@ -61,7 +61,10 @@ class Request(Generic[A]):
 
 
 def without_response(on_reply: Callable[[Reply], None] = lambda _: None) -> Request[None]:
-    """Return a request that has no request id and stores no response. ``on_reply`` gets its result."""
+    """Return a write request that is not deduplicated and stores no response.
+
+    ``on_reply`` is called with the result of the write.
+    """
     return Request(lambda: None, b"", on_reply, lambda _: b"", lambda _: None)
 
 
@@ -86,7 +89,7 @@ def require_vault_support(serving: Serving, what: str) -> None:
 
 
 def stores_client_details(serving: Serving) -> bool:
-    """Return whether all partitions run a version that can store informational request fields.
+    """Return whether all partitions are new enough to store request fields that are purely informational.
 
     These fields, such as the original order of access policies, are only echoed back to clients. During a
     rolling upgrade a request succeeds without storing them, as it does on the older partitions.
@@ -95,7 +98,7 @@ def stores_client_details(serving: Serving) -> bool:
 
 
 def commit(serving: Serving, call: Call, access: Access, command: Command, request: Request[A]) -> A:
-    """Commit a command that depends on no earlier read, and return the API response."""
+    """Commit a command that was built without reading stored records, and return the API response."""
     write = _Write(serving, call, access, request)
     return write.response(serving.committer.submit(write.mutation(command), call.deadline))
 
@@ -154,7 +157,11 @@ class _Write(Generic[A]):
         )
 
     def response(self, stored: bytes) -> A:
-        """Return the API response. If a retry on another partition committed first, its response is used."""
+        """Return the API response for a committed write.
+
+        If a retry of the same request was committed first through another partition, return that retry's
+        response.
+        """
         if self._rendered and self._rendered[0] == stored:
             return self._rendered[1]
         return self.request.replay(self.call.record, stored)

@@ -50,17 +50,23 @@ class Rule:
     """Azure's operationName where Azure documents one, else the method's own name."""
     load: Load = Load.OPERATION
     actions: tuple[Action, ...] = ()
-    """The required data action. A stream has several, and each message needs one of them."""
+    """The data action that the method requires. A streaming method lists several, and each of its messages
+    requires one of them.
+    """
     scoped: bool = False
-    """Whether the request names a scope, at which the service then checks access."""
+    """Whether the request names a scope, such as a key. If so, the service checks the caller's roles at that
+    scope.
+    """
     seconds_max: float = limits.MUTATION_SECONDS_MAX
     """The maximum duration, regardless of the caller's deadline."""
     by_request_id: bool = False
     """Whether retries are deduplicated by request id. All other methods are safe to repeat."""
     callers: frozenset[Kind] = frozenset({Kind.CLIENT})
     polled: bool = False
-    """Whether clients poll this method, which affects no key. It is audited only when access is denied, and
-    is served even while the audit log is unavailable, so that the status can report why."""
+    """Whether this is a status method that clients call frequently and that affects no key. Such a method is
+    audited only when access is denied. It is also served while the audit log is unavailable, so that the
+    status can report the cause.
+    """
     testing: bool = False
     """Whether this is a test control, which only a pool created with ``--testing`` offers."""
 
@@ -92,7 +98,10 @@ def _ceremony(method: str, action: DataAction, audit_name: str = "", *, by_reque
 
 
 def _test_control(method: str, *, changes: bool, seconds_max: float = limits.MUTATION_SECONDS_MAX) -> Rule:
-    """Return the entry for a test control. Of the built-in roles, only Administrator has its data action."""
+    """Return the operations table entry for a test control, such as advancing the clock.
+
+    Among the built-in roles, only Administrator has the data action that it requires.
+    """
     action = DataAction.SETTINGS_WRITE if changes else DataAction.SETTINGS_READ
     return Rule(
         method, method, Load.CONTROL, (action,), seconds_max=seconds_max, by_request_id=changes, testing=True
@@ -111,7 +120,9 @@ def _of(service: str, *rules: Rule) -> Iterable[Rule]:
 _A = DataAction
 _V = VaultAction
 CEREMONY_SERVICE: Final = "/mhsm.security_domain.v1.SecurityDomainService/"
-"""Called before a pool is active and while it is locked, when no role can be read."""
+"""The prefix of the security domain methods. They are also called before a pool is activated and while it is
+locked, when role assignments cannot be read.
+"""
 
 _ROWS: tuple[Rule, ...] = (
     *_of(

@@ -47,7 +47,7 @@ _log = structlog.get_logger()
 
 @dataclass(slots=True)
 class IncomingRequest:
-    """What an API knows about a request before it parses the body."""
+    """The caller, method and deadline of a request, which are known before its body is parsed."""
 
     caller: Caller
     method: str
@@ -55,13 +55,18 @@ class IncomingRequest:
     address: str
     """The client's IP address."""
     deadline: Deadline
-    """The caller's deadline. If it is marked inline, the request runs only if it does not have to wait."""
+    """The caller's deadline. If its ``inline`` flag is set, the request must not block, and raises WouldBlock
+    instead of waiting.
+    """
     vault: str = ""
     """The target vault, if the API knows it from the host name."""
 
 
 class UnreadBody(Protocol):
-    """A request body that has not been received yet. It is read only if the queue has room for the call."""
+    """A request body that has not been received yet.
+
+    The pipeline reads it only after checking that the admission queue has room for the call.
+    """
 
     def check_capacity(self) -> None:
         """Raise Overloaded if the API cannot take another call from this caller.
@@ -187,7 +192,7 @@ class RequestPipeline:
             self._audit_log.append(*records)
 
     def to_failure(self, error: Exception, method: str) -> RequestFailed:
-        """Return the failure to send for any exception that an API caught.
+        """Convert an exception that an API caught to the RequestFailed that the API must send to the caller.
 
         An error from outside the pipeline, such as a failed authentication, is translated but not audited.
         """

@@ -21,10 +21,10 @@ from hsm_pool.partition.services.pipeline.testing_guard import require_testing_p
 class RoleCheck:
     """Checks a caller's roles before the request is parsed.
 
-    A pool-wide call is fully authorized here. A call whose request names a scope, or may name a vault, passes
-    if the caller has the data action at any scope; the operation then checks the exact scope. Non-blocking
-    calls that name a scope and run on the HTTP event loop normally skip this check and rely on the
-    operation's.
+    A call that applies to the whole pool is fully authorized here. For other calls the exact scope, such as a
+    key or a vault, is not known until the request is parsed. Such a call passes if the caller has the data
+    action at any scope, and the operation later checks the exact scope. If a call that names a scope runs
+    directly on the HTTP event loop, this check is normally skipped and only the operation checks the roles.
     """
 
     def __init__(self, partition: Partition) -> None:

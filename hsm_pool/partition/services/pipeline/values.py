@@ -121,7 +121,10 @@ def duration(value: str) -> str:
 
 
 def page_size(value: int) -> int:
-    """Return the page size to use: the maximum for 0 and for anything above it (AIP-158)."""
+    """Return the page size to use.
+
+    A request for 0 or for more than the maximum gets the maximum (AIP-158).
+    """
     return min(value or limits.PAGE_SIZE_MAX, limits.PAGE_SIZE_MAX)
 
 

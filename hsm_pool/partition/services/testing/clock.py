@@ -1,4 +1,4 @@
-"""Reads and advances the object clock of a testing pool."""
+"""Reads and advances the test clock, which sets the timestamps and expiry of objects in a testing pool."""
 
 from __future__ import annotations
 
@@ -15,21 +15,25 @@ from hsm_pool.partition.services.pipeline import mutations
 from hsm_pool.partition.services.pipeline.call import Call
 
 _WORK_SHARE: Final = 0.6
-"""The share of a call's remaining time in which due actions are started. The rest lets the last finish."""
+"""The fraction of a call's remaining time during which new scheduled actions, such as key rotations, may
+start. The remaining time lets the last action finish.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class ClockReading:
-    """The time on the object clock, and how far it is ahead of real time."""
+    """The current time on the test clock, and how far it is ahead of real time."""
 
     now_ms: int
     offset_ms: int
     pending_actions: int = 0
-    """After an advance: the due actions that did not finish in time."""
+    """The number of scheduled actions that became due when the clock was advanced, but did not finish within
+    the call.
+    """
 
 
 class ObjectClock:
-    """The clock that stamps and expires keys, secrets, certificates and vaults."""
+    """The clock used for the timestamps and expiry of keys, secrets, certificates and vaults."""
 
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
@@ -42,7 +46,7 @@ class ObjectClock:
         return ClockReading(serving.real_time_ms() + offset_ms, offset_ms)
 
     def advance(self, call: Call, seconds: int, request: mutations.Request[Any]) -> ClockReading:
-        """Move the clock forward on all partitions, then run the work that is due.
+        """Move the clock forward on all partitions, then run the scheduled actions that have become due.
 
         Raises:
             InvalidField: The offset would exceed its limit.

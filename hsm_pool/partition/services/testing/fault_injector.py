@@ -1,7 +1,8 @@
-"""Applies the faults of a testing pool to requests.
+"""Injects the delays and errors (faults) that a test has configured into matching requests.
 
-A request that matches an active fault first commits a transaction that counts it and decides whether it gets
-the fault. Other requests only look at the list in memory.
+When a request matches an active fault, the partition first commits a transaction. That transaction counts the
+request and decides whether the fault is injected. Requests that match no fault only read the in-memory list
+of faults.
 """
 
 from __future__ import annotations
@@ -25,13 +26,16 @@ from hsm_pool.partition.store.committer import Mutation
 
 
 class FaultInjector:
-    """Delays or fails requests. Only partitions of a testing pool have one. Thread-safe."""
+    """Delays or fails requests as the configured faults specify. Thread-safe.
+
+    It exists only in pools that were created with ``--testing``.
+    """
 
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
 
     def inject(self, call: Call, resource: Callable[[], str]) -> None:
-        """Apply a fault to an admitted call, if one selects it. The API calls this before the operation.
+        """Delay or fail a call if a configured fault matches it. The API calls this before the operation.
 
         The fault is stored in ``call.record.fault``. If it resets the connection after the commit, the API
         must run the operation and then drop the response.
@@ -67,7 +71,7 @@ class FaultInjector:
 
 
 def _draw(serving: Serving, call: Call, command: DrawFault) -> Fault | None:
-    """Count the request, and return the fault that it gets."""
+    """Count the request against the matching faults, and return the fault to inject, or None."""
     replies: list[Reply] = []
 
     def keep(reply: Reply) -> bytes:
@@ -80,7 +84,7 @@ def _draw(serving: Serving, call: Call, command: DrawFault) -> Fault | None:
 
 
 def _split(resource: str) -> tuple[str, str, str]:
-    """Return the vault, collection and name of a resource; "" for those that it lacks."""
+    """Split a resource path into its vault, collection and object name. A missing part is returned as ""."""
     parts = [*resource.split("/", 4), "", "", ""]
     if parts[0] == "vaults":
         return parts[1].lower(), parts[2], parts[3]
@@ -97,7 +101,7 @@ def _object_id(vault: str, collection: str, name: str) -> ObjectId | None:
 
 
 def _error(fault: Fault) -> MHSMError:
-    """Return the error that a gRPC client gets. REST builds its response from the fault itself."""
+    """Return the gRPC error for an injected fault. The REST API builds its own response from the fault."""
     message = f"injected fault {fault.fault_id}: {fault.effect}"
     match fault.status:
         case 429:

@@ -25,7 +25,7 @@ METHODS: Final = frozenset(
     and len(rule.actions) == 1
     and not rule.polled
 )
-"""The methods that can get a fault.
+"""The methods into which faults can be injected.
 
 This allow list excludes the test controls, ceremonies, the audit log, streams, status polls, health checks
 and all calls between the pool's own processes.
@@ -34,7 +34,9 @@ and all calls between the pool's own processes.
 OBJECT_OPERATIONS: Final = frozenset(
     OPERATIONS[method].audit_name for method in METHODS if method.startswith(_OBJECT_PACKAGES)
 )
-"""Audit names of the operations on keys, secrets and certificates, which a fault selects by default."""
+"""The audit log names of the operations on keys, secrets and certificates. A fault that names no operations
+applies to these.
+"""
 
 _AUDIT_NAMES: Final = {
     name.lower(): OPERATIONS[method].audit_name
@@ -44,7 +46,9 @@ _AUDIT_NAMES: Final = {
 
 
 def audit_name(name: str) -> str:
-    """Return an operation's name in the audit log, given that name or its gRPC method's, in any case.
+    """Return an operation's name as it appears in the audit log.
+
+    ``name`` may be that name or the gRPC method name, in any letter case.
 
     Raises:
         InvalidField: No such operation can get a fault.

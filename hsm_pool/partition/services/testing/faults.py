@@ -22,7 +22,7 @@ _STATUSES: Final = (429, 500, 502, 503, 504)
 
 
 class Faults:
-    """Manages the list of faults. :class:`.fault_injector.FaultInjector` applies them to requests."""
+    """Adds, lists and removes injected faults. :class:`.fault_injector.FaultInjector` applies them."""
 
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
@@ -46,12 +46,12 @@ class Faults:
         return mutations.commit(self._partition.serving(), call, call.access(), AddFault(fault), request)
 
     def all(self, call: Call) -> tuple[Fault, ...]:
-        """Return the faults, oldest first, including those that have reached their count."""
+        """Return the faults, oldest first, including those that were already injected ``count`` times."""
         replica = self._partition.serving().replica
         return replica.read(roles.permitted(call.access(), faults.stored), call.deadline).value.faults
 
     def clear(self, call: Call, fault_id: int | None, request: mutations.Request[A]) -> A:
-        """Remove one fault if it exists, or all if ``fault_id`` is None."""
+        """Remove the fault ``fault_id`` if it exists. If ``fault_id`` is None, remove all faults."""
         call.record.details = None if fault_id is None else {"fault": fault_id}
         serving = self._partition.serving()
         return mutations.commit(serving, call, call.access(), ClearFaults(fault_id), request)

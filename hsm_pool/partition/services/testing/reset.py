@@ -1,4 +1,4 @@
-"""Records the seeded state of a testing pool, and resets the pool to it."""
+"""Saves a testing pool's seed data as its baseline, and resets the pool to that baseline."""
 
 from __future__ import annotations
 
@@ -29,28 +29,33 @@ from hsm_pool.partition.store.committer import Mutation
 
 T = TypeVar("T")
 _BATCH_CHANGES: Final = limits.OPERATIONS_PER_TRANSACTION_MAX - 8
-"""Leaves room for the head, the log entry, the RBAC counter, and the stored response with its evictions."""
+"""The maximum number of record changes per transaction. It leaves room for the records that the commit adds:
+the chain head, the log entry, the RBAC counter, the stored response and the old responses that it evicts.
+"""
 _WORK_SHARE: Final = 0.6
-"""The share of a call's remaining time in which transactions are started. The rest lets the last finish."""
+"""The fraction of a call's remaining time during which new transactions may start. The remaining time lets
+the last transaction finish.
+"""
 _PARTIAL: Final = {"partial": "true"}
-"""Audit properties of a transaction that is not the last of its request."""
+"""Marks the audit record of a transaction as partial, because more transactions of the same request follow.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class SeededNames:
-    """What a seed has created, as the caller sent it."""
+    """The names of the vaults, objects and role assignments that a seed file created, not yet validated."""
 
     vaults: Sequence[str]
     objects: Sequence[str]
-    """Each is keys/NAME or vaults/VAULT/KIND/NAME."""
+    """Object names, each of the form keys/NAME or vaults/VAULT/KIND/NAME."""
     role_assignments: Sequence[tuple[str, str, str]]
-    """The principal, the role definition id and the scope of each."""
+    """A (principal id, role definition id, scope) tuple for each role assignment."""
     replace: bool
-    """Whether to remove everything else from the baseline."""
+    """Whether these names replace the existing baseline instead of being added to it."""
 
 
 class Resets:
-    """The baseline and the reset of a testing pool."""
+    """Saves the baseline of a testing pool (the state that a reset restores), and resets the pool to it."""
 
     def __init__(self, partition: Partition, compatibility: Compatibility) -> None:
         self._compatibility = compatibility
@@ -142,7 +147,10 @@ def _object_id(name: str) -> ObjectId:
 
 
 def _batches(items: Iterable[T], changes_for: Callable[[T], Changes]) -> Iterator[tuple[T, ...]]:
-    """Group the items that have changes into transactions. An item is never split."""
+    """Group the items into batches that each fit in one transaction.
+
+    Items without changes are skipped. All changes of one item go into the same batch.
+    """
     batch: list[T] = []
     count = size = 0
     for item in items:
@@ -160,7 +168,7 @@ def _batches(items: Iterable[T], changes_for: Callable[[T], Changes]) -> Iterato
 
 
 def _commit_step(serving: Serving, call: Call, command: Command, request: mutations.Request[Any]) -> None:
-    """Commit a transaction that is not the request's last. It is audited as the caller's, like the last.
+    """Commit an intermediate transaction of a request that needs several, and audit it under the caller.
 
     Raises:
         KeyChanged: A retry of the request has finished meanwhile. Its caller may be writing again, so this
@@ -173,7 +181,10 @@ def _commit_step(serving: Serving, call: Call, command: Command, request: mutati
 
 
 def _finish_purges(serving: Serving, deadline: Deadline) -> None:
-    """Remove the vaults that were written to during the reset. The background job does what is left."""
+    """Finish purging the vaults that clients wrote to during the reset.
+
+    If the deadline is reached first, a background job finishes the purges.
+    """
     while deadline.remaining() > 1:
         purging = [vault for vault in vaults.all_vaults(serving.replica.snapshot.state) if vault.purging]
         if not purging:

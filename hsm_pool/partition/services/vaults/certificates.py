@@ -51,14 +51,16 @@ from hsm_pool.partition.services.pipeline.mutations import Request
 
 A = TypeVar("A")
 _Predecessor = tuple[VaultRecord, ObjectRecord | None, list[ObjectVersion]]
-"""What a new version builds on: the vault, the certificate if it exists, and its latest key and secret."""
+"""The stored records that a new certificate version depends on: the vault, the certificate if it exists, and
+the latest versions of its key and secret.
+"""
 _Operation = tuple[ObjectRecord, PendingCertificate, ObjectVersion]
 """A certificate with its latest operation and that operation's version."""
 
 
 @dataclass(frozen=True, slots=True)
 class CertificateVersion:
-    """A version of a certificate with its chain, as lists show it."""
+    """A certificate version with its decrypted chain, which is all that list responses need."""
 
     version: ObjectVersion
     retention: Retention
@@ -110,12 +112,12 @@ class CertificateOptions:
 
 @dataclass(frozen=True, slots=True)
 class CertificateUpdate:
-    """What an update sets; None leaves a field unchanged."""
+    """The certificate properties to update. None leaves a property unchanged."""
 
     enabled: bool | None = None
     tags: Mapping[str, str] | None = None
     policy: Mapping[str, Any] | None = None
-    """Azure's JSON of a partial policy."""
+    """The policy fields to change, in Azure's JSON format."""
     validity: ValidityLimit | None = None
 
 
@@ -144,7 +146,7 @@ class Certificates:
         return self.open_reply(serving.replica.read(decision, call.deadline).value)
 
     def open_reply(self, reply: Reply) -> FoundCertificate:
-        """Decrypt the certificate chain of a reply, and return it with the certificate's record."""
+        """Decrypt the certificate chain in ``reply``, and return it with the certificate's policy."""
         assert isinstance(reply, CertificateReply | DeletedKeyReply)
         found = self.open_version(reply)
         return FoundCertificate(found.version, found.retention, found.chain, found.request, reply.key)
@@ -344,7 +346,7 @@ class Certificates:
     def change_operation(
         self, call: Call, certificate: KeyReference, request: Request[A], *, forget: bool = False
     ) -> A:
-        """Cancel a pending certificate operation or, with ``forget``, delete the operation.
+        """Cancel a pending certificate operation. If ``forget`` is true, delete the operation instead.
 
         Raises:
             CertificateNotFound: The certificate has no operation.
@@ -381,7 +383,9 @@ class Certificates:
         return self._partition.serving().now_ms()
 
     def change_vault(self, call: Call, change: UpdateVault | SetIssuer, request: Request[A]) -> A:
-        """Change a vault's contacts or issuers. The change applies to the vault's state at commit time.
+        """Change a vault's certificate contacts or issuers, without reading the vault first.
+
+        The change is applied to whatever state the vault has when the command is committed.
 
         Raises:
             MHSMError: The command is rejected.

@@ -66,7 +66,9 @@ class NewVault:
     addresses: tuple[str, ...] | None = None
     resource: str = ""
     verbatim_policies: bool = False
-    """Whether to store the policies as they are written, for a Resource Manager client to read back."""
+    """Whether to store the access policies exactly as given, without merging or normalizing them, so that a
+    Resource Manager client reads back what it wrote.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +77,9 @@ class VaultChange:
 
     role_based: bool | None = None
     policies: Sequence[AccessPolicy] | None = None
-    """Replace the policies of the same principals. A policy with no permissions is removed."""
+    """Each access policy replaces the existing policy of its principal. A policy with no permissions removes
+    it.
+    """
     replace_policies: bool = False
     """Whether to remove all other policies. The new policies are then stored exactly as written."""
     purge_protection: bool | None = None
@@ -332,7 +336,7 @@ def effective_policies(given: Iterable[AccessPolicy]) -> tuple[AccessPolicy, ...
 
 
 def _verbatim(serving: Serving, given: Sequence[AccessPolicy]) -> tuple[AccessPolicy, ...]:
-    """Validate access policies and return them as the caller wrote them, if they can be stored that way.
+    """Validate access policies and, if possible, return them without merging or normalizing them.
 
     If they are too large, or a partition runs an older version, return one merged policy per principal.
 
@@ -351,7 +355,7 @@ def _verbatim(serving: Serving, given: Sequence[AccessPolicy]) -> tuple[AccessPo
 
 
 def checked_networks(given: tuple[str, ...] | None) -> tuple[str, ...] | None:
-    """Validate and normalize a vault's allowed networks. None, which allows all, is passed through.
+    """Validate and normalize a vault's allowed networks. None means all networks and is returned as is.
 
     Raises:
         InvalidField: There are too many networks, or one is not an IP address or CIDR block.

@@ -1,1 +1,4 @@
-"""Applies the rules of :mod:`hsm_pool.common.compat_rules` to REST requests. Start with ``guard``."""
+"""Checks REST requests against the Azure compatibility rules in :mod:`hsm_pool.common.compat_rules`.
+
+The entry point is the ``guard`` module.
+"""

@@ -1,6 +1,7 @@
 """Azure's published data plane API versions, and the version that introduced each feature.
 
-Source: azure-rest-api-specs, specification/keyvault/data-plane. A preview counts as its release.
+Source: azure-rest-api-specs, specification/keyvault/data-plane. A 7.x preview version is treated like the
+corresponding final version.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ _PUBLISHED: Final = (
     "2026-05-01-preview",
     "2026-07-01-preview",
 )
-"""From oldest to newest."""
+"""Azure's published API versions, from oldest to newest."""
 _RANKS: Final = {version: rank for rank, version in enumerate(_PUBLISHED)}
 
 _ROUTES: Final = (
@@ -38,17 +39,19 @@ _ROUTES: Final = (
     ("/ekm/privateendpoint", "a private endpoint to an external key manager", "2026-07-01-preview"),
     ("/ekm", "an external key manager", "2026-01-01-preview"),
 )
-"""Part of a route's path, the feature and its first version. The first match applies."""
+"""Tuples of (path fragment, feature name, first API version with that feature). The first entry whose
+fragment occurs in a route's path applies.
+"""
 
 ALGORITHMS: Final[Mapping[str, str]] = {
     **dict.fromkeys(("HS256", "HS384", "HS512", "CKM_AES_KEY_WRAP", "CKM_AES_KEY_WRAP_PAD"), "7.6"),
     **dict.fromkeys(("ML-DSA-44", "ML-DSA-65", "ML-DSA-87"), "2026-05-01-preview"),
 }
-"""The first version of each algorithm that the oldest versions lack."""
+"""The API version that introduced each algorithm. Algorithms that all versions support are not listed."""
 
 
 def check_route(version: str, path: str) -> Iterator[Violation]:
-    """Check that a version is published and has a route."""
+    """Yield a violation if Azure has not published this API version, or if the version lacks the route."""
     if _rank(version) is None:
         yield Violation(compat_rules.API_VERSION, f"used api-version {version}")
     for part, feature, first in _ROUTES:

@@ -1,4 +1,4 @@
-"""Checks of the bodies and parameters of single operations."""
+"""Azure compatibility checks for the request bodies and query parameters of specific operations."""
 
 from __future__ import annotations
 
@@ -23,7 +23,9 @@ from hsm_pool.partition.services.compat.compatibility import Compatibility
 from hsm_pool.partition.services.keys.key_creation import NewVersion
 
 Check = Callable[[RestCall, Compatibility], Iterator[Violation]]
-"""It may raise a RequestError for a malformed request, which the route's handler then rejects."""
+"""A function that yields a request's violations of the compatibility rules. If the request is malformed, it
+may raise a RequestError; that error is ignored, because the route's handler rejects the request itself.
+"""
 
 _IMPORT_KEY_LIFETIME_MS: Final = 48 * 3600 * 1000
 _ROTATION_LEAD_DAYS_MIN: Final = 7
@@ -149,4 +151,5 @@ CHECKS: Final[Mapping[str, Check]] = {
     "MergeCertificate": _certificate,
     "ImportCertificate": _imported_certificate,
 }
-"""The check of each data plane operation that has one."""
+"""The compatibility check for each data plane operation, by operation name. Other operations have no check.
+"""

@@ -1,4 +1,4 @@
-"""Checks of what every data plane request has: its token's audience, its headers and its API version."""
+"""Azure compatibility checks that apply to every data plane request: token audience, headers, API version."""
 
 from __future__ import annotations
 
@@ -14,14 +14,18 @@ from hsm_pool.partition.api.rest.vault_hosts import vault_of
 from hsm_pool.partition.tokens import audiences
 
 _SHOWN_AUDIENCE: Final = re.compile(r"[a-z]{1,10}://[A-Za-z0-9.:-]{1,100}/?|[0-9a-fA-F-]{36}")
-"""Audiences that a finding may quote. A client can put any text into a scope."""
+"""Matches the token audiences that are safe to quote in a finding. Other values are not quoted, because a
+client can put any text into the scope that it requests.
+"""
 
 
 @lru_cache(maxsize=1_024)
 def check(
     path: str, api_version: str, host: str, audience: str, untyped_body: bool, missing_length: bool
 ) -> tuple[Violation, ...]:
-    """Return a request's violations. They are cached, because a client repeats the same few combinations.
+    """Return the compatibility rules that a request violates.
+
+    The result is cached, because a client repeats the same few combinations of arguments.
 
     Args:
         path: The path of the route.

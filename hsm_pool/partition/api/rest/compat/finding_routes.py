@@ -1,4 +1,4 @@
-"""The simulator's own routes for listing and clearing findings."""
+"""Simulator-specific routes that list and clear findings (recorded violations of compatibility rules)."""
 
 from __future__ import annotations
 

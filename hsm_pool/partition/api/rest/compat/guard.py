@@ -1,9 +1,11 @@
 """Wraps Azure's routes so that their requests are checked against the compatibility rules.
 
-A violation of an enforced rule is rejected before the request changes anything. Any other violation is
-recorded only if the request succeeds. The checks run inside the request pipeline, so rejections are audited.
+If strict mode enforces a rule, a request that violates it is rejected before it changes anything. A violation
+of any other rule is only recorded, and only if the request succeeds. The checks run inside the request
+pipeline, so rejections are audited.
 
-Signatures and secret reads pass through here, so their checks are a few cache lookups.
+Frequent requests, such as signing and reading a secret, also pass through this module, so the checks for them
+are limited to a few cache lookups.
 """
 
 from __future__ import annotations
@@ -31,17 +33,17 @@ _NOT_OBJECTS: Final = ("/certificates/issuers", "/certificates/contacts")
 
 
 def guard_hsm(services: Services, routes: Iterable[Route]) -> list[Route]:
-    """Return the data plane routes of the Managed HSM with their checks."""
+    """Wrap the Managed HSM's data plane routes with the Azure compatibility checks."""
     return [replace(route, handle=_DataPlaneGuard(services, route).handle) for route in routes]
 
 
 def guard_vault(services: Services, routes: Iterable[Route]) -> list[Route]:
-    """Return the routes of a vault with their checks."""
+    """Wrap a vault's routes with the Azure compatibility checks."""
     return [replace(route, handle=_VaultGuard(services, route).handle) for route in routes]
 
 
 def guard_resources(services: Services, routes: Iterable[Route]) -> list[Route]:
-    """Return Resource Manager's routes, with checks for those that write a vault."""
+    """Wrap the Resource Manager routes that create or update a vault with the Azure compatibility checks."""
     return [
         replace(route, handle=_ResourceGuard(services, route).handle)
         if route.operation.endswith(("/CreateVault", "/UpdateVault"))
@@ -61,7 +63,10 @@ class _Guard:
         self._kind = _KINDS.get(route.path.split("/")[1]) if is_object else None
 
     def _collect(self, request: RestCall, check: Iterator[Violation]) -> tuple[Violation, ...]:
-        """Run a check that reads stored state. Only an authorized caller may learn its result."""
+        """Run a compatibility check, and return its violations or raise the first one that is enforced.
+
+        The check may read stored state, so the caller is authorized before any violation is revealed.
+        """
         found: list[Violation] = []
         with suppress(RequestError):  # the handler rejects a malformed request with its own message
             found.extend(check)
@@ -140,7 +145,7 @@ class _DataPlaneGuard(_Guard):
 
 
 class _VaultGuard(_DataPlaneGuard):
-    """Also applies a vault's transitions, throttling and empty pages."""
+    """Adds the rules that apply only to vaults: asynchronous operations, throttling and empty list pages."""
 
     def __init__(self, services: Services, route: Route) -> None:
         super().__init__(services, route)

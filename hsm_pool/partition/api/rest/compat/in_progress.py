@@ -1,9 +1,10 @@
 """Makes a vault's deletions, recoveries, purges and certificate requests take time, as they do on Azure.
 
-Each starts a transition (:mod:`hsm_pool.partition.services.compat.transitions`), during which most requests
-for the object are violations. A request that polls for completion is not. If the rule is enforced, the poll
-reports that the operation is still in progress. Otherwise it sees the completed operation and ends the
-transition, so a client that waits correctly causes no finding.
+Each of these operations starts a transition (:mod:`hsm_pool.partition.services.compat.transitions`): a short
+period in which Azure would still be working on the object. During that period most requests for the object
+violate a compatibility rule, but polling for completion does not. If strict mode enforces the rule, a poll
+reports that the operation is still in progress. Otherwise the poll sees the completed operation and ends the
+transition, so no violation is recorded for a client that waits correctly.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ _ISSUED_FIELDS: Final = frozenset({"kid", "sid", "x5t", "cer"})
 
 
 class InProgress:
-    """Applies transitions to one route for keys, secrets or certificates. Thread-safe."""
+    """Simulates Azure's asynchronous operations for one key, secret or certificate route. Thread-safe."""
 
     def __init__(self, services: Services, route: Route, kind: ObjectKind) -> None:
         self._compatibility: Compatibility = services.compatibility
@@ -58,10 +59,10 @@ class InProgress:
         self._is_write = OPERATIONS[route.operation].load is Load.MUTATION
         self._issues = self._action == "Create" and kind is ObjectKind.CERTIFICATE
         self.starts = self._issues or self._action in _STARTS
-        """Whether a successful request can start a transition."""
+        """Whether this route starts an operation that is asynchronous on Azure, such as a deletion."""
 
     def check(self, request: RestCall) -> Iterator[Violation]:
-        """Yield a violation if Azure would reject the request because its object is in transition."""
+        """Yield a violation if Azure would reject the request because it is still working on the object."""
         object_id = self._target(request)
         if object_id is None:
             return
@@ -85,21 +86,21 @@ class InProgress:
             yield _not_found(Phase.ISSUING, f"{did} before its certificate was issued", object_id)
 
     def note_failure(self, request: RestCall, error: MHSMError) -> None:
-        """End a purge once a client has seen that the deleted object is gone."""
+        """End a simulated purge once a client's poll has shown that the deleted object is gone."""
         if self._action == "GetDeleted" and isinstance(error, DeletedKeyNotFound):
             object_id = self._named(request)
             if self._compatibility.phase(object_id) is Phase.PURGING:
                 self._compatibility.set_phase(request.call, object_id, None)
 
     def start(self, request: RestCall, response: Response) -> None:
-        """Start the transition of a successful request."""
+        """Mark the object of a successful request as still being deleted, recovered, purged or issued."""
         if self._issues and response.value and response.value["issuer"]["name"].lower() == "unknown":
             return  # the request really is pending, until a certificate is merged
         phase = Phase.ISSUING if self._issues else _STARTS[self._action]
         self._compatibility.set_phase(request.call, self._named(request), phase)
 
     def poll(self, request: RestCall, response: Response) -> Response:
-        """Return the response to a successful request that may be polling for the end of a transition.
+        """Adjust the response to a successful read, so that it reflects an operation still pending on Azure.
 
         Raises:
             MHSMError: The object would not exist yet on Azure.
@@ -126,7 +127,11 @@ class InProgress:
         return Response({**unissued, "attributes": {**document["attributes"], "enabled": False}})
 
     def _is_pending(self, request: RestCall, object_id: ObjectId, phase: Phase) -> bool:
-        """Return whether a poll must report the transition. If the rule is not enforced, end it instead."""
+        """Return whether a poll must report the operation as still in progress.
+
+        That is the case only if strict mode enforces the rule. Otherwise this method ends the simulated
+        operation.
+        """
         if self._compatibility.enforces(_RULES[phase]):
             return True
         self._compatibility.set_phase(request.call, object_id, None)

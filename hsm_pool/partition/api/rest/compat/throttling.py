@@ -1,4 +1,4 @@
-"""Charges a vault's requests to its throttling budgets."""
+"""Counts a vault's requests against Azure's throttling limits."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _CACHED_WEIGHTS_MAX: Final = 4_096
 
 
 class Meter:
-    """Charges the requests of one route. Thread-safe."""
+    """Counts the requests of one route against their vault's throttling budget. Thread-safe."""
 
     def __init__(self, compatibility: Compatibility, route: Route) -> None:
         self._compatibility = compatibility
@@ -31,12 +31,14 @@ class Meter:
         self._budget = _BUDGETS.get(self._operation, budgets.KEY_OPERATIONS if uses_key else budgets.OTHER)
         self._is_weighted = self._budget in (budgets.KEY_CREATION, budgets.KEY_OPERATIONS)
         self._weights: dict[tuple[object, str], int] = {}
-        """The weights of key versions, which never change."""
+        """A cache of the throttling cost of each key version. The cost depends only on properties that never
+        change.
+        """
         message = f"exceeded the budget for {self._budget.operations}"
         self._exceeded = (Violation(compat_rules.THROTTLING, message, 429, "Throttled", "", THROTTLED),)
 
     def charge(self, request: RestCall) -> tuple[Violation, ...]:
-        """Charge a request, and return a violation if the budget does not cover it."""
+        """Deduct a request's cost from its throttling budget. Return a violation if too little is left."""
         call, units = request.call, 1
         if self._is_weighted:
             units = self._weights.get((call.record.object_id, call.record.key_version)) or self._weigh(

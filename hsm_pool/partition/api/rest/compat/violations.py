@@ -29,11 +29,13 @@ _ERRORS: Final[Mapping[int, type[MHSMError]]] = {
 
 @dataclass(frozen=True, slots=True)
 class Violation:
-    """What a client did wrong, and the status and error codes with which Azure responds."""
+    """A request's violation of a compatibility rule, and the error with which Azure would respond."""
 
     rule: CompatRule
     message: str
-    """The finding's text. It may contain validated names, but nothing else from the request body."""
+    """The description that is recorded for the violation. It may contain validated names, but nothing else
+    from the request body.
+    """
     status: int = 400
     code: str = "BadParameter"
     inner_code: str = ""

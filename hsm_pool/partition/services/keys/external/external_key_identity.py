@@ -1,4 +1,6 @@
-"""The pool's TLS client identity for an external key manager: one CA and one name for all partitions.
+"""The TLS client certificate that the pool presents to an external key manager.
+
+All partitions use the same CA and the same subject name.
 
 The CA's key is derived from a key-encryption key, so it is never stored and is the same on every partition.
 If the CA never changed, anyone who once held the pool's keys could impersonate the pool forever. The CA is

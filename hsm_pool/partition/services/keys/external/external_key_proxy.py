@@ -27,7 +27,9 @@ API_VERSION: Final = "0.1-preview"
 _RECEIVED_BYTES: Final = 16 * 1024
 _LENGTH: Final = re.compile(rb"\r\ncontent-length:[ \t]*([0-9]{1,9})[ \t]*\r\n", re.IGNORECASE)
 _CODE: Final = re.compile(r"[0-9a-zA-Z_.-]{1,64}")
-"""The error code is the only part of the server's error response that is passed on to callers."""
+"""The accepted form of an error code. The code is the only part of the server's error response that is passed
+on to callers.
+"""
 _RETRYABLE: Final = frozenset({http.client.REQUEST_TIMEOUT, http.client.TOO_MANY_REQUESTS})
 
 

@@ -309,7 +309,8 @@ class ExternalKeys:
     def _client(self, call: Call) -> Iterator[Proxy]:
         """Yield a client for the external key manager. Fail if the connection settings change during use.
 
-        Meanwhile the call gives up its concurrency slot, so that other calls can run while it waits.
+        While the block runs, the call gives up its concurrency slot, so that other calls can run while it
+        waits for the network.
         """
         serving = self._partition.serving()
 
@@ -348,7 +349,10 @@ class ExternalKeys:
 
 
 def commit_change(partition: Partition, call: Call, command: Command) -> Reply:
-    """Commit a write and return its result. It is not deduplicated: Azure's clients send no request id."""
+    """Commit a command and return its result.
+
+    Retries are not deduplicated, because Azure's clients send no request id.
+    """
     replies: list[Reply] = []
     request = mutations.without_response(replies.append)
     mutations.commit(partition.serving(), call, call.access(), command, request)
@@ -368,7 +372,7 @@ def check_reachable(settings: PartitionSettings, host: str, field: str) -> None:
 
 
 def _unreachable(settings: PartitionSettings, host: str) -> str:
-    """Return why partitions may not reach a host, "" when they may."""
+    """Return the reason why partitions may not connect to a host, or "" if they may."""
     allowed = settings.external_key_manager
     if allowed is None:
         return "this pool is not allowed to reach an external key manager: see mhsm up --external-key-manager"
