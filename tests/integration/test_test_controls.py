@@ -348,7 +348,7 @@ def test_exempt_requests_get_no_fault_and_use_no_count(
     assert audited(administrator, "AddFault")
     assert administrator.list_faults()[0].matched == 0
     for operation in ("ClearFaults", "Check", "Heal", "Drain", "QueryRecords", "SubmitShare"):
-        with pytest.raises(InvalidField, match="operations that can get a fault"):
+        with pytest.raises(InvalidField, match="operations that support fault injection"):
             administrator.add_fault(status=500, operations=operation)
 
 

@@ -51,14 +51,14 @@ def audit_name(name: str) -> str:
     ``name`` may be that name or the gRPC method name, in any letter case.
 
     Raises:
-        InvalidField: No such operation can get a fault.
+        InvalidField: The operation is unknown or does not support fault injection.
     """
     wanted = name[:_NAME_LENGTH_MAX].lower()
     if wanted in _AUDIT_NAMES:
         return _AUDIT_NAMES[wanted]
     similar = dict.fromkeys(_AUDIT_NAMES[close] for close in difflib.get_close_matches(wanted, _AUDIT_NAMES))
     raise InvalidField(
-        "operations must name operations that can get a fault, as the audit log names them, such as "
+        "operations must be the audit log names of operations that support fault injection, such as "
         f"{', '.join(similar or ('SecretGet', 'KeySign'))}",
         field="operations",
     )
