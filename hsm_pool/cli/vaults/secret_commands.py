@@ -38,7 +38,7 @@ _DEFERRED = {
         "hsm_pool.cli.vaults.secret_import_command:import_", "Set secrets from a dotenv, JSON or YAML file."
     ),
 }
-_CHANGES = ("content_type", "not_before", "expires", "tags")
+_CHANGES = ("content_type", "enabled", "not_before", "expires")
 
 
 def _attribute_options(function: F) -> F:
@@ -124,7 +124,7 @@ def get(name: str, vault: str, version: str, output: Path | None, **common: Any)
 @in_vault
 def update(name: str, vault: str, version: str, **options: Any) -> None:
     """Update a version's attributes. Its value cannot change."""
-    if options["enabled"] is None and not any(options[field] for field in _CHANGES):
+    if not options["tags"] and all(options[field] is None for field in _CHANGES):
         raise click.UsageError("nothing to change: give at least one option")
     with connect(options) as pool:
         changed = pool.update_secret(
