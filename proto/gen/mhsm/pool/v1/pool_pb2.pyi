@@ -173,7 +173,7 @@ class GetPartitionStatusResponse(_message.Message):
     store_full: _builtins.bool
     """Whether the store is nearly full, so that writes that add data are rejected."""
     key_count: _builtins.int
-    """Number of keys that are not deleted; 0 while not serving."""
+    """Number of keys and vault objects, including soft-deleted ones; 0 while not serving."""
     required: _builtins.int
     """Quorum of the current security domain; 0 before activation."""
     accepted_shares: _builtins.int
