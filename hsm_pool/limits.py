@@ -382,9 +382,6 @@ LOG_RING_ENTRIES: Final = 65_536
 number modulo this number.
 """
 
-LOG_ENTRY_BYTES: Final = 16 * 1024
-"""Bytes of the log entry of one group commit (about 72 changes and 24 audit records)."""
-
 KEYS_BYTES_MAX: Final = 512 * 1024 * 1024
 """Maximum stored size in bytes of all keys of a pool with their versions. Every partition also holds them in
 memory.

@@ -278,7 +278,7 @@ def test_a_pool_at_all_its_bounds_does_not_fill_the_store() -> None:
         limits.KEYS_BYTES_MAX
         + limits.STAGED_BYTES_MAX
         + 4 * limits.REQUESTS_BYTES_MAX
-        + limits.LOG_RING_ENTRIES * limits.LOG_ENTRY_BYTES
+        + limits.LOG_RING_ENTRIES * 16 * 1024  # an entry of about 72 changes and 24 audit records
     )
     since_compaction = 2 * limits.STORE_COMPACT_SHARE * limits.STORE_QUOTA_BYTES
     assert held + since_compaction <= limits.STORE_FULL_SHARE * limits.STORE_QUOTA_BYTES
