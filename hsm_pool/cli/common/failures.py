@@ -91,7 +91,7 @@ def failure_of(error: Exception, request_id: str | None = None, key: str = "NAME
         failure.reason, failure.definite = error.reason, error.definite
     if isinstance(error, Overloaded):
         failure.retry_seconds = error.retry_seconds
-    if isinstance(error, MHSMError) and "injected fault " in error.message:
+    if isinstance(error, MHSMError) and "fault_id" in error.metadata:
         failure.next_steps = f"mhsm fault list\nmhsm fault clear\n{failure.next_steps}"
     return failure
 
@@ -114,8 +114,8 @@ def _failure_of(error: Exception, request_id: str | None, key: str) -> Failure:
             because = error.metadata.get("cause", "")
             return Failure(text, _SHARE_REFUSED_BECAUSE.get(because, _SHARE_REFUSED), QUORUM)
         case EvidenceRefused():
-            next_steps = _OTHER_MEASUREMENT if "mhsm.measurement" in text else _STOP
-            return Failure(text, next_steps, VERIFICATION)
+            other_code = error.metadata.get("claim") == "mhsm.measurement"
+            return Failure(text, _OTHER_MEASUREMENT if other_code else _STOP, VERIFICATION)
         case MHSMError(definite=False):
             return Failure(text, f"mhsm status\n{retry}", UNKNOWN)
         case Overloaded():

@@ -80,7 +80,7 @@ class Anchors:
             return self.verifier.verify(evidence, expected)
         except EvidenceRefused as refused:
             raise EvidenceRefused(
-                f"{refused.message}{self._diagnose_mismatch(source, evidence, expected)}"
+                f"{refused.message}{self._diagnose_mismatch(source, evidence, expected)}", **refused.metadata
             ) from None
 
     def _diagnose_mismatch(self, source: Path, evidence: evidence_pb2.Evidence, expected: Expected) -> str:

@@ -133,7 +133,8 @@ class Verifier:
         try:
             release_policy.require(self._policy, admission.AUTHORITY, claims.as_dict())
         except PolicyNotMet as unmet:
-            raise EvidenceRefused(f"the evidence does not meet the admission policy: {unmet}") from None
+            message = f"the evidence does not meet the admission policy: {unmet}"
+            raise EvidenceRefused(message, claim=unmet.claim) from None
         return claims
 
     def _check_expected(self, claims: Claims, expected: Expected) -> None:

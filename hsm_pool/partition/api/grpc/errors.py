@@ -43,7 +43,8 @@ def error_status(error: MHSMError) -> status_pb2.Status:
 def final_status(error: MHSMError) -> Any:
     """Convert a typed error to a call's final status. Overload statuses are frequent, so they are cached."""
     if isinstance(error, Overloaded):
-        return _overloaded(error.message, math.ceil(error.retry_seconds * 1000))
+        retry_ms = math.ceil(error.retry_seconds * 1000)
+        return _with_pushback(error, retry_ms) if error.metadata else _overloaded(error.message, retry_ms)
     if error.code == Overloaded.code:  # a quota or a full store: a retry policy cannot tell them apart
         return _with_pushback(error, -1)
     return rpc_status.to_status(error_status(error))

@@ -28,4 +28,4 @@ def check_delivery(fault: Fault) -> None:
         CommitUnknown: The fault resets the connection after the commit.
     """
     if fault.connection_reset:
-        raise CommitUnknown(f"injected fault {fault.fault_id}: {fault.effect}")
+        raise CommitUnknown(f"injected fault {fault.fault_id}: {fault.effect}", fault_id=str(fault.fault_id))

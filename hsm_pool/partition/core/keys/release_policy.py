@@ -29,7 +29,12 @@ ADMISSION_OPERATORS: Final = frozenset({EQUALS, GREATER_OR_EQUALS})
 
 
 class PolicyNotMet(Exception):
-    """The claims do not meet the policy; the text names the first condition that failed."""
+    """The claims do not meet the policy. The message describes the first condition that failed."""
+
+    def __init__(self, message: str, claim: str = "") -> None:
+        super().__init__(message)
+        self.claim = claim
+        """The name of the claim in that condition; empty if the policy does not list the authority."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,23 +119,24 @@ def require(policy: ReleasePolicy, authority: str, claims: Mapping[str, Any]) ->
     entries = [entry for entry in policy.authorities if same_authority(entry.authority, authority)]
     if not entries:
         raise PolicyNotMet(f"the policy does not name the authority {authority}")
-    failed = [_first_unmet(entry.condition, claims) for entry in entries]
-    if all(failed):
-        raise PolicyNotMet(failed[0])
+    unmet = _first_unmet(AnyOf(tuple(entry.condition for entry in entries)), claims)
+    if unmet:
+        message = f"{unmet.claim}: {unmet.operator} {json.dumps(unmet.value)} is required"
+        raise PolicyNotMet(message, unmet.claim)
 
 
-def _first_unmet(condition: Condition, claims: Mapping[str, Any]) -> str:
-    """Describe the first condition that is not met, or return "" if the condition is met."""
+def _first_unmet(condition: Condition, claims: Mapping[str, Any]) -> ClaimCondition | None:
+    """Return the first comparison that makes ``condition`` fail, or None if the claims meet it."""
     match condition:
         case AllOf(conditions):
-            return next((text for item in conditions if (text := _first_unmet(item, claims))), "")
+            return next((unmet for item in conditions if (unmet := _first_unmet(item, claims))), None)
         case AnyOf(conditions):
-            texts = [_first_unmet(item, claims) for item in conditions]
-            return texts[0] if all(texts) else ""
+            failures = [_first_unmet(item, claims) for item in conditions]
+            return failures[0] if all(failures) else None
         case ClaimCondition(claim, operator, wanted):
             found = _find(claims, claim)
             met = _equal(found, wanted) if operator == EQUALS else _at_least(found, wanted)
-            return "" if met else f"{claim}: {operator} {json.dumps(wanted)} is required"
+            return None if met else condition
 
 
 def _find(claims: Mapping[str, Any], name: str) -> Any:

@@ -105,8 +105,8 @@ def _error(fault: Fault) -> MHSMError:
     message = f"injected fault {fault.fault_id}: {fault.effect}"
     match fault.status:
         case 429:
-            return Overloaded(message).retry_after(fault.retry_after_seconds)
+            return Overloaded(message, fault_id=str(fault.fault_id)).retry_after(fault.retry_after_seconds)
         case 500:
-            return InternalError(message)
+            return InternalError(message, fault_id=str(fault.fault_id))
         case _:
-            return FaultInjected(message)
+            return FaultInjected(message, fault_id=str(fault.fault_id))
