@@ -45,7 +45,8 @@ def request_id_or_new(request_id: str | None) -> str:
 def named_fields(build: Callable[P, R]) -> Callable[P, R]:
     """Decorate a call builder so that an unknown keyword argument raises InvalidField.
 
-    Client methods forward their keywords, so Python's TypeError would name an internal function.
+    Client methods pass their keyword arguments on to a call builder. Without this check, an unknown keyword
+    would raise a TypeError that names the internal builder function instead of listing the valid fields.
 
     Raises:
         InvalidField: A keyword is unknown; the message lists the valid ones.

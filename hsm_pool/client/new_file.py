@@ -15,7 +15,7 @@ _WITHOUT_LINKS = {errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS}
 
 
 def write_new_file(path: Path, content: bytes, mode: int = 0o600) -> None:
-    """Create a file that must not exist. Even if the process is killed, it is complete or absent.
+    """Create a new file atomically: if the process is killed, the file is either complete or absent.
 
     The content is written to an unnamed file (O_TMPFILE), which disappears with the process, and is synced
     before it is linked into place. File systems without O_TMPFILE (many FUSE and network ones) use a hidden

@@ -1,4 +1,4 @@
-"""Clients of the Payment HSM: a connection for host commands, and the calls that manage it."""
+"""Clients for the Payment HSM: one sends payShield host commands, and one makes management calls."""
 
 from __future__ import annotations
 
@@ -29,11 +29,14 @@ def payment_of(connection: Connection) -> PaymentConnection:
 
 
 class PaymentHost:
-    """One mutual TLS connection for host commands. Not thread-safe, and it does not reconnect.
+    """A mutual TLS connection for sending payShield host commands to the Payment HSM.
+
+    It is not thread-safe, and it does not reconnect.
 
     Args:
         connection: The connection file's content.
-        client: The name of a client certificate; by default the development host's.
+        client: The name of the client certificate to use. The default is the certificate that the pool
+            created for development.
         partition: The partition to connect to; by default any that is serving.
         timeout_seconds: The limit for connecting, and for each read and write.
 
@@ -121,13 +124,13 @@ class PaymentAdmin:
         self._pool = pool
 
     def status(self) -> payment_pb2.GetPaymentStatusResponse:
-        """Return the LMKs, the authorized activities and the recent ceremonies."""
+        """Return the local master keys (LMKs), the authorized activities and the recent ceremonies."""
         request = payment_pb2.GetPaymentStatusRequest()
         found: payment_pb2.GetPaymentStatusResponse = self._run("GetPaymentStatus", request, "read")
         return found
 
     def begin(self, proposal: payment_pb2.Proposal, request_id: str | None = None) -> payment_pb2.Ceremony:
-        """Start a ceremony for a proposed change.
+        """Propose a change to the Payment HSM, and return the ceremony in which officers approve it.
 
         If the change needs no approval by officers, the returned ceremony is already complete.
         """
@@ -147,7 +150,7 @@ class PaymentAdmin:
         return self._step("ApprovePaymentCeremony", request)
 
     def cancel(self, ceremony_id: str) -> payment_pb2.Ceremony:
-        """Cancel a ceremony and discard its components."""
+        """Cancel a ceremony, and discard any key components that officers have submitted for it."""
         return self._step(
             "CancelPaymentCeremony", payment_pb2.CancelPaymentCeremonyRequest(ceremony_id=ceremony_id)
         )

@@ -26,7 +26,10 @@ T = TypeVar("T")
 
 
 class Pool(Methods):
-    """A pool client: reads go round-robin, mutations go to the first partition, and both fail over.
+    """A synchronous client for an HSM pool.
+
+    Reads are distributed round-robin over the partitions, and writes go to the first partition. If a
+    partition is unavailable, the client retries the call on another one.
 
     Thread-safe. Every method raises :class:`hsm_pool.errors.MHSMError` subclasses. If an error's ``definite``
     is False, the operation may or may not have taken effect.

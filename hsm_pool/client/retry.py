@@ -1,8 +1,11 @@
-"""Decides when and on which partition a call is retried. Does no I/O, so both clients share it.
+"""Decides when a call is retried, and on which partition.
 
-Every call is idempotent: reads and cryptographic operations by nature, and mutations because all attempts
-carry the same request_id. After an availability error a call is therefore retried on the next partition until
-its deadline. Errors caused by the request or by the pool's state are raised at once.
+This module does no I/O, so that the synchronous and asynchronous clients can share it.
+
+Every call is safe to retry. Reads and cryptographic operations change nothing, and all attempts of a mutation
+carry the same request_id, so it is applied only once. If a partition is unavailable, the call is therefore
+retried on the next partition until its deadline. Errors caused by the request or by the pool's state are
+raised at once.
 """
 
 from __future__ import annotations
@@ -64,10 +67,11 @@ class Rotation:
         return index
 
     def stay(self, index: int) -> None:
-        """Send the next call to the partition that has just completed one, up to STAYS_MAX times in a row.
+        """Choose partition ``index``, which has just completed a call, for the next call too.
 
-        This is faster because that partition's data is still in the CPU cache. Concurrent calls are still
-        distributed over all partitions, because each :meth:`choose` moves on to the next partition.
+        Reusing a partition is faster because its data is still in the CPU cache. It is reused at most
+        STAYS_MAX times in a row. Concurrent calls are still distributed over all partitions, because each
+        call to :meth:`choose` advances to the next partition.
         """
         self._stays = (self._stays + 1) % (STAYS_MAX + 1)
         if self._stays:
@@ -92,7 +96,7 @@ class Rotation:
 
 @dataclass(slots=True)
 class RetryCounts:
-    """Counters of a client's overload responses and hedged requests."""
+    """Counts how often a client was told to back off, or resent a call because a response was late."""
 
     overloaded: int = 0
     """The number of Overloaded responses received."""
@@ -120,9 +124,10 @@ class Attempts:
 
     @property
     def open_outcome(self) -> MHSMError | None:
-        """The error of an earlier attempt of this mutation whose outcome is unknown; otherwise None.
+        """The error from an earlier attempt of this mutation, if that attempt's outcome is unknown.
 
-        That attempt may still take effect, even if later attempts are rejected.
+        Such an attempt may still take effect, even if later attempts are rejected. The value is None if there
+        was no such attempt, or if the call is not a mutation.
         """
         return self.indefinite if self.mutation else None
 

@@ -82,7 +82,11 @@ def create_role_assignment(
     condition: str | None = None,
     request_id: str | None = None,
 ) -> Call[roles_pb2.RoleAssignment]:
-    """Build a CreateRoleAssignment call. The pool rejects an empty condition, which is usually a mistake."""
+    """Build a CreateRoleAssignment call.
+
+    For an unconditional assignment, leave ``condition`` as None. The pool rejects an empty string, because
+    that is usually a mistake.
+    """
     role: dict[str, Any] = {"role_definition_id": role_definition_id}
     if condition is not None:
         role = {"conditional_role": message(roles_pb2.ConditionalRole, condition=condition, **role)}

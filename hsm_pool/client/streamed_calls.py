@@ -1,9 +1,14 @@
-"""Decides which calls use a StreamCalls stream, and tracks them. Does no I/O, so both clients share it.
+"""Decides which calls are sent over a shared gRPC stream (StreamCalls), and tracks those calls.
+
+This module does no I/O, so that the synchronous and asynchronous clients can share it.
 
 Most of a unary call's cost is gRPC's per-call setup. A client that keeps sending small cryptographic
 operations to a partition therefore opens a stream in the background, and uses it once the partition has
-accepted it. A stream has one message in flight; calls that arrive meanwhile share the next message. Every
-call that a stream does not take or that the partition defers is sent as a unary call.
+accepted it.
+
+Only one message is in flight on a stream at a time. Calls that arrive in the meantime are sent together in
+the next message. A call is sent as an ordinary unary call instead if the stream cannot accept it, or if the
+partition declines to run it on the stream.
 """
 
 from __future__ import annotations
@@ -41,7 +46,10 @@ defers them, which tells the client to send a unary call instead.
 
 
 def is_traced() -> bool:
-    """Return whether OpenTelemetry's gRPC instrumentation is loaded, which needs one RPC per call."""
+    """Return whether OpenTelemetry's gRPC instrumentation is loaded.
+
+    The instrumentation traces RPCs, so each call then needs its own RPC and cannot share a stream.
+    """
     return "opentelemetry.instrumentation.grpc" in sys.modules
 
 
@@ -58,7 +66,7 @@ def is_streamable(call: Call[Any]) -> bool:
 
 @dataclass(slots=True, eq=False)
 class PendingCall:
-    """One attempt of a call on a stream."""
+    """A call that is queued on a stream or waiting for its response."""
 
     call: Call[Any]
     deadline: float
@@ -69,7 +77,7 @@ class PendingCall:
     """The partition's result or the error that broke the stream; None if the call was not sent."""
 
     def response(self) -> Any:
-        """Return the response message of an attempt that has ended, or None if a unary call is needed.
+        """Return the finished call's response, or None if it must be sent again as a unary call.
 
         Raises:
             MHSMError: The attempt failed.
@@ -90,7 +98,7 @@ def timed_out() -> CallIndefinite:
 
 
 class StreamState:
-    """The calls of one stream, from its first message until it ends. Not thread-safe."""
+    """Tracks the queued and in-flight calls of one stream. Not thread-safe."""
 
     def __init__(self) -> None:
         self.accepted = False
@@ -107,7 +115,7 @@ class StreamState:
         return True
 
     def withdraw(self, pending: PendingCall) -> None:
-        """Keep a call from being sent, because its caller has stopped waiting."""
+        """Remove a call from the queue, because its caller has stopped waiting for it."""
         if pending in self.waiting:
             self.waiting.remove(pending)
 

@@ -81,8 +81,8 @@ def check_progress(pending_actions: list[int]) -> None:
     earlier, recent = pending_actions[:-_STALLED_CALLS_MAX], pending_actions[-_STALLED_CALLS_MAX:]
     if earlier and min(recent) >= min(earlier):
         raise Overloaded(
-            f"the clock was advanced, but {recent[-1]} due actions are not finishing: check the pool's "
-            "status, then advance by 0s to continue"
+            f"the clock was advanced, but {recent[-1]} scheduled actions are making no progress: check the "
+            "pool's status, then advance the clock by 0s to resume them"
         )
 
 
@@ -147,7 +147,10 @@ def set_baseline(
 
 
 def reset(request_id: str | None = None) -> Call[int]:
-    """Build a Reset call. Its result is 0 if the reset is complete; otherwise it must be sent again."""
+    """Build a Reset call, whose result is the approximate number of objects that remain to be reset.
+
+    Repeat the call until the result is 0.
+    """
     request = message(testing_pb2.ResetRequest, request_id=request_id_or_new(request_id))
     return _call("Reset", request, "mutation", lambda response: int(response.remaining_objects))
 

@@ -55,7 +55,9 @@ def development_authority(connection: Connection) -> str:
 def development_attestation(
     connection: Connection, claims: Mapping[str, Any], keys: Sequence[Mapping[str, Any]]
 ) -> dict[str, Any]:
-    """Return {"attestation_token", "exp"} for an environment with these claims and public keys (JWK).
+    """Request an attestation token that contains the given claims and public keys (JWKs).
+
+    The result has the fields "attestation_token" and "exp".
 
     Raises:
         NoIssuer: The pool has no issuer, it does not respond, or the request is too large.

@@ -69,7 +69,11 @@ def update_vault(
     allowed_networks: Sequence[str] | None = None,
     request_id: str | None = None,
 ) -> Call[vaults_pb2.Vault]:
-    """Build an UpdateVault call. Access policies map principals to permissions; an empty list removes one."""
+    """Build an UpdateVault call.
+
+    ``access_policies`` maps each principal to its permissions. An empty list of permissions removes that
+    principal's access policy.
+    """
     request = message(
         vaults_pb2.UpdateVaultRequest,
         name=name,

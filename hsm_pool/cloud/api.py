@@ -132,7 +132,10 @@ class CloudHandler(RequestHandler):
         super().__init__(*arguments)  # type: ignore[arg-type]
 
     def allowed_methods(self) -> Sequence[str]:
-        """Return all methods; the APIs reject those that a path does not support."""
+        """Return the HTTP methods that this connection accepts for any path.
+
+        Each API later rejects a method that the requested path does not support.
+        """
         return ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE") if self._tls else ("GET", "HEAD")
 
     def serve(self, body: bytes) -> None:

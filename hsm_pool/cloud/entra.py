@@ -70,10 +70,11 @@ class Entra:
     def managed_identity(self, request: Request) -> Response:
         """Handle a request to the managed identity endpoint.
 
-        The principal is identified by the secret in the request. The secret is in the header
-        ``X-IDENTITY-HEADER``, or it is the last path segment for clients that cannot send that header. A
-        requested ``client_id`` is ignored, so that a program with its production identity in its
-        configuration gets a token.
+        The secret in the request identifies the principal. Clients send it in the ``X-IDENTITY-HEADER``
+        header or, if they cannot set that header, as the last path segment.
+
+        The ``client_id`` parameter is ignored, so that a program still gets a token if it is configured with
+        the client id of its production identity.
         """
         if "/" + "/".join(request.parts[:2]) != MANAGED_IDENTITY_PATH:
             return Response(
@@ -158,7 +159,10 @@ class Entra:
 
 
 def _audience_of(scope: str) -> str:
-    """Return the resource of a ``scope`` parameter. Some libraries add OpenID scopes, which are ignored."""
+    """Return the resource that an OAuth ``scope`` parameter names, without the /.default suffix.
+
+    OpenID scopes, which some libraries add to the parameter, are ignored.
+    """
     resources = [item.removesuffix(_DEFAULT_SCOPE) for item in scope.split() if item.endswith(_DEFAULT_SCOPE)]
     if len(resources) != 1 or not _AUDIENCE.fullmatch(resources[0]):
         raise _OAuthError(400, "invalid_scope", 1002012, "scope must be one resource followed by /.default.")

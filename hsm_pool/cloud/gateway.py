@@ -5,8 +5,9 @@
 It copies bytes in both directions and holds no TLS key, so it can neither read nor replay a request
 (guarantee G3, key secrecy).
 
-If it listens on another address than 127.0.0.1, it is *exposed*: it connects to no outside host, and relays
-requests for the managed identity endpoint, whose own port other machines cannot reach.
+The gateway is called *exposed* if it listens on an address other than 127.0.0.1. An exposed gateway never
+connects to hosts outside the simulator. It also relays requests to the managed identity endpoint, because
+other machines cannot reach that endpoint directly.
 """
 
 from __future__ import annotations
@@ -53,13 +54,13 @@ _log = structlog.get_logger()
 
 
 class Gateway:
-    """The state that all connections share. It is used by one event loop.
+    """The gateway's state, which all of its connections share. Use it from one event loop only.
 
     Args:
         read_routes: Returns the current routing table.
         also_allowed: Patterns of allowed hosts, in addition to those in the table.
         tunnels_max: How many tunnels may be open.
-        exposed: Whether it listens on another address than 127.0.0.1.
+        exposed: Whether the gateway listens on an address other than 127.0.0.1.
     """
 
     def __init__(
@@ -85,7 +86,10 @@ class Gateway:
         return _Request(self)
 
     def rest_protocol(self) -> asyncio.Protocol:
-        """Return the protocol for a new connection to the REST port on the ``mhsm up --listen`` address."""
+        """Return the asyncio protocol that relays a new connection to the pool's REST API.
+
+        It is used for the REST port on the address given with ``mhsm up --listen``.
+        """
         return _RestConnection(self)
 
     def begin_reading(self, request: _Request) -> None:
@@ -108,7 +112,7 @@ class Gateway:
             connecting.cancel()
 
     def watch(self, client: asyncio.Transport) -> None:
-        """Subscribe a client to rejections: send it one line for each connection rejected from now on.
+        """From now on, send ``client`` one line for each connection that the gateway rejects.
 
         ``mhsm run`` prints these lines.
         """
@@ -291,9 +295,10 @@ class _Relay(asyncio.Protocol):
         self._on_close = on_close
 
     def connection_made(self, _transport: asyncio.BaseTransport) -> None:
-        """Send the client the response to its CONNECT request, if any, before the server can send any data.
+        """Send the client the response to its CONNECT request, if it made one.
 
-        asyncio calls this only for the relay that reads from the server.
+        This happens as soon as the server is connected, so the response precedes any data from the server.
+        asyncio calls this method only on the relay that reads from the server.
         """
         self.data_received(self._greeting)
 

@@ -43,9 +43,10 @@ class Principals:
         pool_id: Identifies the tenant.
         signing_key: Signs tokens.
         secret_key: The HMAC key from which secrets are derived.
-        development_secret: The development client's secret, which is also valid at the pool's own issuer.
+        development_secret: The secret of the development client, the pool's built-in service principal. The
+            pool's own token issuer accepts the same secret.
         now: Returns Unix seconds.
-        development_client_id: Another client id of the development client, if the user chose one.
+        development_client_id: An additional client id for the development client, if the user chose one.
     """
 
     def __init__(

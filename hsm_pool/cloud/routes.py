@@ -1,4 +1,7 @@
-"""The routing table. The supervisor writes it; the gateway and Resource Manager read it."""
+"""The gateway's routing table, a file that maps Azure's host names to local ports.
+
+The supervisor writes the file. The gateway and Resource Manager read it.
+"""
 
 from __future__ import annotations
 
@@ -74,8 +77,9 @@ class Routes:
     ) -> tuple[str, int]:
         """Return the address to connect to for a CONNECT request.
 
-        If ``exposed`` is true, other machines can reach the gateway. The allowed hosts are then ignored and
-        only the simulated hosts are served, because the gateway would otherwise be an open proxy.
+        ``exposed`` means that other machines can reach the gateway. In that case, only the simulated Azure
+        hosts are served and the list of allowed outside hosts is ignored, so that the gateway cannot be used
+        as an open proxy.
 
         Raises:
             Rejected: The host is neither served nor allowed.
@@ -89,7 +93,9 @@ class Routes:
             if fnmatchcase(f"{host}:{port}" if ":" in pattern else host, pattern.lower()):
                 return host, port
         if host == _AZ_UPDATE_HOST:
-            raise Rejected("the Azure CLI only checks for updates at this host, and works without it")
+            raise Rejected(
+                "the host is blocked; the Azure CLI uses it only to check for updates, and works without it"
+            )
         if exposed:
             raise Rejected(f"the host is not simulated; to connect to it directly, add {host} to NO_PROXY")
         raise Rejected(f"the host is not simulated; to allow it, add --allow-host {host}")
@@ -102,7 +108,7 @@ class Routes:
                 return self.first_pool.port
             case azure_hosts.HSM_DOMAIN:
                 return self._hsm_port(host.partition(".")[0])
-        raise Rejected("this name is not served, and Azure's host names are never forwarded")
+        raise Rejected("this Azure host is not simulated, and requests are never forwarded to real Azure")
 
     def _hsm_port(self, name: str) -> int:
         hsm = self.hsms.get(name)
@@ -128,7 +134,7 @@ def read(file: Path) -> Routes:
     """Return the routing table.
 
     Raises:
-        OSError: The pool is not running.
+        OSError: The file cannot be read, for example because the pool is not running.
     """
     stored = json.loads(file.read_bytes())
     stored["allowed_hosts"] = tuple(stored["allowed_hosts"])

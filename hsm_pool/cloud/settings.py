@@ -70,7 +70,10 @@ class CloudSettings:
 
     @property
     def bound_address(self) -> str:
-        """The address to bind for connections from this machine: 0.0.0.0 if configured, else 127.0.0.1."""
+        """The address to bind so that clients on this machine can connect.
+
+        It is 0.0.0.0 if the pool listens on all addresses, and 127.0.0.1 otherwise.
+        """
         return LOOPBACK if self.second_address else self.listen
 
     @property

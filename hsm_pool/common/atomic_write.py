@@ -10,7 +10,7 @@ _TEMPORARY_SUFFIX = ".new"
 
 
 def write_atomically(path: Path, content: bytes, mode: int = 0o600) -> None:
-    """Replace a file's content, so that readers and a crash see either the old or the new content.
+    """Replace a file atomically: it has either the old or the new content, even after a crash.
 
     Threads and processes may write the same path concurrently; the last rename wins.
     """

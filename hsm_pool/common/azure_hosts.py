@@ -29,7 +29,10 @@ def is_simulated(host: str) -> bool:
 
 
 def data_plane_domain(host: str) -> str:
-    """Return the domain of a vault's or Managed HSM's production host name, otherwise ""."""
+    """Return the Azure domain of a vault or Managed HSM host name, or "" for any other host.
+
+    For example, the domain of myvault.vault.azure.net is vault.azure.net.
+    """
     domain = normalize(host).partition(".")[2]
     return domain if domain in DATA_PLANE_DOMAINS else ""
 

@@ -1,4 +1,7 @@
-"""The status of a backup job, as reported to partitions by the courier that copies backups to storage."""
+"""The status of a backup or restore job.
+
+The service that copies backups to and from Azure Blob Storage reports this status to the partitions.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""What a partition needs to serve Azure's production host names.
+"""The settings and TLS certificate that a partition needs to serve Azure's production host names.
 
-The supervisor writes two files (settings and a certificate) beside the TLS certificate of the partition's
-client endpoint at each start. They are not part of ``partition.json``, so that older programs and firmware
-images still accept that file.
+At each start, the supervisor writes them as two files, in the directory that holds the partition's
+client-facing TLS certificate. The settings are kept out of ``partition.json``, because older versions of the
+simulator and older firmware images would reject that file if it had unknown fields.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Azure's restrictions that the pool can check, as one table.
+"""The table of compatibility rules: restrictions of real Azure that the pool can check requests against.
 
-By default a REST request that breaks a rule succeeds and is recorded as a finding. In strict mode it gets
-Azure's response. ``partition/api/rest/compat`` has the checks, and ``scripts/generate-compatibility-page``
-writes this table to docs/compatibility.md.
+By default, a REST request that breaks a rule succeeds, and the violation is recorded. In strict mode, the
+request gets the response that Azure would send. The checks are in ``partition/api/rest/compat``.
+``scripts/generate-compatibility-page`` writes this table to docs/compatibility.md.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True)
 class CompatRule:
-    """One restriction of Azure. The texts are complete sentences."""
+    """Describes one restriction that Azure enforces. Write its descriptive fields as complete sentences."""
 
     name: str
     azure: str

@@ -45,7 +45,11 @@ class _DeferredMethod:
         return method.__get__(instance, owner)
 
     def __call__(self, instance: object) -> Any:
-        """Call ``__repr__``, which dataclasses wraps in a recursion guard instead of storing it directly."""
+        """Compile the deferred method and call it.
+
+        Only ``__repr__`` needs this. The dataclasses module wraps that method in a recursion guard, which
+        calls this object directly instead of looking it up on the class.
+        """
         return self._compiled()(instance)
 
 
@@ -56,6 +60,6 @@ def install() -> None:
 
 
 def uninstall() -> None:
-    """Restore the default for later dataclasses. Methods that are already deferred keep working."""
+    """Stop deferring the methods of new dataclasses. Methods that are already deferred keep working."""
     if _create_method:
         setattr(dataclasses, _HOOK, _create_method)

@@ -1,8 +1,9 @@
 """The names by which key release policies refer to a pool's built-in development attestation authority.
 
-The authority is part of a pool and listens on one of its ports. A key can outlive the pool, and its release
-policy may be immutable, so the authority has a location-independent name. Every pool with the development
-profile accepts that name, and also the loopback URLs that older policies contain.
+The authority listens on one of the pool's ports, so its URL differs between pools. A key can outlive its
+pool, and its release policy may be immutable. Policies therefore refer to the authority by a fixed name
+instead of its URL. Every pool with the development profile accepts that name, and also the loopback URLs that
+older policies contain.
 """
 
 from __future__ import annotations

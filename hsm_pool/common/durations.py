@@ -22,8 +22,8 @@ def parse_ms(text: str, field: str) -> int:
     match = _DURATION.fullmatch(text)
     if not text or match is None:
         raise InvalidField(
-            f"{field} must be whole numbers with the units y, w, d, h, m (minutes), s or ms, largest first, "
-            "such as 31d or 1h30m",
+            f"{field} must be a duration such as 31d or 1h30m: whole numbers with the units y, w, d, h, "
+            "m (minutes), s or ms, largest first",
             field=field,
         )
     units = _INPUT_UNIT_MS.values()

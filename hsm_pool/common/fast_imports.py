@@ -1,7 +1,8 @@
-"""Speeds up the imports of a pool's process. Its main module must import this module first.
+"""Speeds up imports when a process starts. The process's main module must import this module first.
 
-Until :func:`finish_imports`, the garbage collector is disabled, because it would repeatedly scan long-lived
-modules, and dataclasses defer their methods (:mod:`~hsm_pool.common.deferred_methods`).
+Importing this module has two effects, which last until :func:`finish_imports` is called. It disables the
+garbage collector, which would repeatedly scan the long-lived objects that imports create. It also makes
+dataclasses compile their methods on first use (see :mod:`~hsm_pool.common.deferred_methods`).
 """
 
 from __future__ import annotations
@@ -15,7 +16,10 @@ deferred_methods.install()
 
 
 def finish_imports() -> None:
-    """Restore the defaults after the imports, excluding all existing objects from garbage collection."""
+    """Re-enable garbage collection and normal dataclass creation. Call this after the imports.
+
+    Objects that already exist are excluded from future garbage collections.
+    """
     deferred_methods.uninstall()
     gc.freeze()
     gc.enable()

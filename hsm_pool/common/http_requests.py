@@ -52,7 +52,10 @@ class _Rejected(Exception):
 
 
 class _TimedReader(io.RawIOBase):
-    """Reads from a socket, with a time limit for a whole request that starts at its first byte."""
+    """Reads a request from a socket, and times out if the whole request takes too long to arrive.
+
+    The time is measured from the request's first byte.
+    """
 
     def __init__(self, connection: socket.socket, seconds: float) -> None:
         self._connection = connection
@@ -72,7 +75,7 @@ class _TimedReader(io.RawIOBase):
 
 
 class _LimitedLines:
-    """Reads lines up to a total size."""
+    """Reads lines from a stream, and raises LineTooLong once their total size exceeds a limit."""
 
     def __init__(self, stream: io.BufferedIOBase, bytes_max: int) -> None:
         self._stream = stream

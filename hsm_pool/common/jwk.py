@@ -90,7 +90,11 @@ def operations(jwk: Mapping[str, Any] | bytes) -> list[KeyOperation]:
 
 
 def _rsa_der(given: Mapping[str, str]) -> bytes:
-    """Return an RSA key as PKCS #8. The import tests its primes; joserfc would do so holding the GIL."""
+    """Convert the fields of an RSA JWK to a PKCS #8 private key, without testing its primes.
+
+    The primes are tested later, when the key is imported. This function avoids joserfc, because that library
+    would test them while holding the GIL.
+    """
     value = {
         name: int.from_bytes(base64.urlsafe_b64decode(text + "=="), "big") for name, text in given.items()
     }
@@ -120,7 +124,10 @@ def _fields(jwk: Mapping[str, Any] | bytes) -> Mapping[str, Any]:
 
 
 def _number(name: str, value: object) -> str:
-    """Return a number in base64url without padding; some libraries write plain base64, or pad it."""
+    """Normalize a numeric JWK field to base64url without padding.
+
+    Standard base64 and padding are accepted as input, because some libraries write them.
+    """
     try:
         if not isinstance(value, str):
             raise TypeError

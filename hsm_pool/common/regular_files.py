@@ -56,8 +56,9 @@ def set_directory_owner(path: Path, mode: int, *owners: tuple[int, int]) -> None
     """Set a directory's owner and permissions. A symbolic link is rejected, never followed.
 
     Args:
-        path: The directory; those above it are trusted.
-        mode: Permissions, set while the first owner has the directory, because only an owner can.
+        path: The directory. Its parent directories are trusted and not checked.
+        mode: The permissions. They are set right after the first pair in ``owners`` is applied, because only
+            a directory's owner may change them.
         owners: (user, group) pairs, applied in order. The last one is the final owner.
 
     Raises:

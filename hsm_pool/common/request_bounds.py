@@ -1,7 +1,8 @@
 """Limits on the structure of a request (guarantee G8, bounded input).
 
-A size limit alone is not enough: two megabytes hold 700,000 empty objects, and code that looks at each of
-them before it counts them needs seconds. These limits apply first, and exceed what any operation accepts.
+A size limit alone is not enough. A 2 MB request can hold 700,000 empty objects, and code that inspects each
+object before checking their number would run for seconds. These limits are therefore checked before any other
+validation. They are higher than the limits of any individual operation.
 """
 
 from __future__ import annotations

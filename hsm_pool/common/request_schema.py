@@ -1,7 +1,8 @@
 """Ensures that a request field that restricts access is either enforced or rejected, never ignored.
 
-Unknown fields are ignored, so that newer clients keep working. That must not apply to a field that narrows
-access or strengthens a key. Before a route reads a body, :func:`checked` compares it with the route's schema:
+Unknown fields are normally ignored, so that newer clients keep working. However, it would be unsafe to ignore
+a field that restricts access or makes a key more secure. So before a route reads a request body,
+:func:`checked` compares the body with the route's schema:
 
 - A known field is recognized in any letter case, and null means absent.
 - A restriction that the simulator cannot enforce is rejected.
@@ -37,9 +38,9 @@ class Schema:
     """The known fields of a JSON object, or of each object in a list.
 
     Args:
-        plain: Fields whose content is not examined.
+        plain: The names of fields whose values are not checked against a schema.
         values_max: How many fields and list items a whole body of this schema may have.
-        nested: Fields with a schema of their own, and unsupported ones.
+        nested: Maps each other field's name to its own Schema, or to Unsupported.
     """
 
     def __init__(
@@ -109,7 +110,7 @@ class _Walk:
             return value
         self._remaining -= len(value)
         if self._remaining < 0 or depth >= limits.REST_BODY_DEPTH_MAX:
-            limit = f"{self._values_max} values in {limits.REST_BODY_DEPTH_MAX} levels"
+            limit = f"{self._values_max} values and {limits.REST_BODY_DEPTH_MAX} levels of nesting"
             raise InvalidField(f"the request body must have at most {limit}", field="")
         if schema is None:
             for item in value.values() if isinstance(value, dict) else value:

@@ -74,7 +74,10 @@ _NOT_SENT = ("failed to connect", "connection refused", "handshake", "name resol
 
 
 def from_rpc(error: grpc.RpcError) -> MHSMError:
-    """Convert a gRPC error to a typed error, with enum values renamed to the client's Azure names."""
+    """Convert a gRPC error to the matching MHSMError.
+
+    Protobuf enum names in the message are replaced with the Azure names that the client uses.
+    """
     status = _status(error)
     typed = None if status is None else _typed(status)
     return typed or _from_code(error.code(), (error.details() or "").lower())

@@ -38,7 +38,7 @@ class SecretBytes:
     __str__ = __repr__
 
     def __eq__(self, other: object) -> bool:
-        raise TypeError("compare secrets with equals()")
+        raise TypeError("secrets cannot be compared with ==; use equals()")
 
     __hash__ = None  # type: ignore[assignment]
 

@@ -89,7 +89,10 @@ class PlatformSettings:
 
 @dataclass(frozen=True, slots=True)
 class OwnerSettings:
-    """PEM files: a partition's signing key, its certificate from the pool owner's CA, and that CA's root."""
+    """The PEM files of the signing key that the pool's owner has certified for a partition.
+
+    They hold the key, its certificate from the owner's CA, and that CA's root certificate.
+    """
 
     certificate_file: str
     key_file: str
@@ -98,7 +101,7 @@ class OwnerSettings:
 
 @dataclass(frozen=True, slots=True)
 class TokenSettings:
-    """The endpoint (host:port) for callers with bearer tokens, and the issuer that is trusted."""
+    """Settings for bearer token authentication: the endpoint (host:port) and the trusted token issuer."""
 
     endpoint: str
     issuer: str
@@ -112,7 +115,7 @@ class TokenSettings:
         if not all(isinstance(value, str) for value in dataclasses.astuple(self)):
             raise ValueError("tokens: all fields must be strings")
         if not self.issuer or not self.audience or not self.keys:
-            raise ValueError("tokens: issuer, audience and keys must not be empty")
+            raise ValueError("tokens: 'issuer', 'audience' and 'keys' must not be empty")
         _check_key_set(self.keys)
 
 
@@ -128,7 +131,7 @@ class AttestationAuthority:
         if not all(isinstance(value, str) for value in dataclasses.astuple(self)):
             raise ValueError("attestation_authorities: all fields must be strings")
         if not self.issuer or not self.keys:
-            raise ValueError("attestation_authorities: issuer and keys must not be empty")
+            raise ValueError("attestation_authorities: 'issuer' and 'keys' must not be empty")
         _check_key_set(self.keys)
 
 
@@ -160,7 +163,7 @@ class TokenIssuerSettings:
 
 @dataclass(frozen=True, slots=True)
 class TraceSettings:
-    """Where traces are sent by OTLP over gRPC without TLS: host:port of a collector on this machine."""
+    """The host:port of a trace collector on this machine. Traces use OTLP over gRPC, without TLS."""
 
     endpoint: str
 
@@ -199,7 +202,10 @@ class PaymentSettings:
 
 @dataclass(frozen=True, slots=True)
 class InitialAssignment:
-    """An initial assignment of a built-in role, by GUID, at the scope of the whole pool."""
+    """A role assignment that a new pool starts with.
+
+    It assigns a built-in role, identified by its GUID, at the scope of the whole pool.
+    """
 
     principal_id: str
     role_definition_id: str
@@ -298,7 +304,7 @@ class PartitionSettings:
 
     def __post_init__(self) -> None:
         if self.rest and not self.tokens:
-            raise ValueError("rest requires tokens to be set")
+            raise ValueError("the 'rest' setting requires the 'tokens' setting")
         if not self.initial_administrators:
             raise ValueError("initial_administrators must not be empty")
         _check_loopback("metrics_endpoint", self.metrics_endpoint)
@@ -416,7 +422,7 @@ def is_local_key_set(keys: str) -> bool:
 def _check_key_set(keys: str) -> None:
     """Require a JWKS source that needs no connection to another machine."""
     if not is_local_key_set(keys):
-        raise ValueError("keys must be a file, or an https URL on loopback")
+        raise ValueError("'keys' must be a file, or an https URL on loopback")
 
 
 def _check_quota(quota_bytes: int) -> None:
@@ -430,7 +436,10 @@ def _check_range(name: str, value: int, lowest: int, highest: int) -> None:
 
 @functools.cache
 def _field_types(kind: type) -> dict[str, Any]:
-    """Return the types of a settings class's fields. Evaluating them takes longer than decoding a file."""
+    """Return the types of a settings class's fields.
+
+    The result is cached, because evaluating the type hints takes longer than decoding a settings file.
+    """
     return typing.get_type_hints(kind)
 
 
@@ -443,7 +452,7 @@ def _decode(kind: Any, value: Any, where: str) -> Any:
         needed = {field.name for field in dataclasses.fields(kind) if field.default is dataclasses.MISSING}
         unknown, missing = set(value) - set(hints), needed - set(value)
         if unknown or missing:
-            raise ValueError(f"{where}: unknown {sorted(unknown)}, missing {sorted(missing)}")
+            raise ValueError(f"{where}: unknown fields {sorted(unknown)}, missing fields {sorted(missing)}")
         given = {name: hint for name, hint in hints.items() if name in value}
         return kind(**{name: _decode(hint, value[name], f"{where}.{name}") for name, hint in given.items()})
     if origin is tuple:

@@ -1,7 +1,8 @@
 """Tells the partitions that ``mhsm up`` has not finished, so that they do not report readiness yet.
 
-After the partitions have begun to serve, the command may still have to load seed data and export the CAs.
-The marker is a link to the command's entry in /proc, so it has no effect once the command has been killed.
+After the partitions have begun to serve, ``mhsm up`` may still have to load seed data and export the CA
+certificates. Until it is done, it keeps a marker in the data directory. The marker is a symbolic link to the
+command's entry in /proc. If the command is killed, the link dangles and the marker no longer counts.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Reads the newest audit records of all partitions incrementally, and runs the verification of the logs."""
+"""Fetches new audit records from all partitions for the console, and verifies the audit logs."""
 
 from __future__ import annotations
 
@@ -49,7 +49,10 @@ class Filter:
     result: str = ""
 
     def request(self, start: int) -> audit_pb2.QueryRecordsRequest:
-        """Return a query from record index ``start`` on, with the filters that a partition can apply."""
+        """Build a request for the audit records from index ``start`` onward.
+
+        The request includes the filters that a partition can apply. :meth:`admits` applies the others.
+        """
         return audit_pb2.QueryRecordsRequest(
             start_index=start,
             operation_name=self.operation,
@@ -59,7 +62,7 @@ class Filter:
         )
 
     def admits(self, record: Record) -> bool:
-        """Return whether a record passes the filters that a partition cannot apply in :meth:`request`."""
+        """Return whether a record passes the filters that the console applies after fetching it."""
         if self.result == "Denied":
             return bool(record["resultSignature"] == "PERMISSION_DENIED")
         return bool(

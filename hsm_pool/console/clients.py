@@ -114,8 +114,8 @@ class Clients:
     def pool(self, default: str, timeout_seconds: float | None = None) -> Pool:
         """Return a cached gRPC client, which the caller must not close.
 
-        ``default`` names the client certificate to use if the console was started without --as. Pass the same
-        default as the equivalent mhsm command has.
+        ``default`` names the client certificate to use if the console was started without --as. Pass the name
+        that the equivalent mhsm command uses by default.
         """
         connection = self.connection()
         token_time = self.token_file.stat().st_mtime_ns if self.token_file else 0

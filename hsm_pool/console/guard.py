@@ -26,8 +26,8 @@ _HOST = re.compile(r"(?:\[(?P<address>[0-9a-f:.]+)\]|(?P<name>[0-9a-z._-]+))(?::
 class Guard:
     """Checks the Host, Origin and Sec-Fetch-Site headers.
 
-    Any port is accepted in Host, because containers and SSH forward ports. So is any IP address, because DNS
-    rebinding needs a name.
+    The Host header may have any port, because containers and SSH tunnels forward ports. It may also be any IP
+    address: the check protects against DNS rebinding, and that attack requires a host name.
     """
 
     def __init__(self, app: ASGIApp, hosts: Iterable[str]) -> None:

@@ -310,7 +310,7 @@ class _Meter:
 
 
 def _scrape(endpoint: str) -> tuple[float, float] | None:
-    """Return a partition's request count and summed milliseconds, or None if it does not respond."""
+    """Read a partition's request count and total latency (ms); return None if it does not respond."""
     try:
         with contextlib.closing(http.client.HTTPConnection(endpoint, timeout=_CALL_SECONDS)) as metrics:
             metrics.request("GET", "/metrics")

@@ -97,7 +97,7 @@ class Item:
     purged: datetime | None = None
 
     def contains(self, text: str) -> bool:
-        """Return whether the name, the detail or a tag contains ``text``, ignoring case."""
+        """Return whether ``text`` occurs in the item's name, ``detail`` field or tags, ignoring case."""
         searched = (self.name, self.detail, *(f"{name}={value}" for name, value in self.tags.items()))
         return any(text.casefold() in each.casefold() for each in searched)
 
@@ -138,9 +138,10 @@ def time_of(message: Any, name: str) -> datetime | None:
 def find(
     pool: Pool, kind: Kind, vault: str, search: str, token: str, now: datetime, *, deleted: bool
 ) -> tuple[list[Item], str]:
-    """Return the objects that contain ``search``, and the page token from which to continue.
+    """Return the objects that match the text ``search``, and the page token for continuing the search.
 
-    The search starts at the page ``token`` and stops once about one page of matches has been found.
+    The search starts at the page that ``token`` identifies, and stops once it has found about one page of
+    matches.
     """
     items: list[Item] = []
     for _ in range(SEARCH_PAGES_MAX):

@@ -58,9 +58,10 @@ def for_error(metadata: Mapping[str, str], principal: str, vault: str) -> list[G
 def for_record(record: Mapping[str, Any], principal: str) -> list[Grant]:
     """Return the role assignments that would have allowed the denied request in an audit record.
 
-    A caller who lacks the data action at every scope is denied before the request is parsed. The record then
-    names no object and, for a gRPC request, no vault either. For a key operation, the result then has two
-    assignments: one for the Managed HSM, and one for vaults.
+    If the caller lacks the data action at every scope, the request is denied before it is parsed. Its audit
+    record then does not name the object, and for gRPC it does not name the vault either. A key operation
+    could therefore have been meant for the Managed HSM or for a vault, so one assignment is returned for each
+    case.
     """
     rule = _RULES.get(record.get("operationName", ""))
     if rule is None or record.get("resultSignature") != "PERMISSION_DENIED":

@@ -78,7 +78,7 @@ class Sessions:
         """Return a session cookie, or None if the secret is wrong.
 
         Raises:
-            TooManyFailures: The secret was not checked.
+            TooManyFailures: Too many sign-ins failed in the last minute, so the secret was not checked.
         """
         if len(self._failures) == FAILURES_PER_MINUTE_MAX and self._clock() - self._failures[0] < 60:
             raise TooManyFailures

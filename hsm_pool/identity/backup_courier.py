@@ -1,7 +1,8 @@
 """Transfers full backups between the pool and Azure Blob Storage for callers of the REST API.
 
-The courier runs outside the trust boundary. It calls the partitions as an ordinary client, with the token of
-the caller who requested the job, and sees only data encrypted to the security domain.
+This service, called the courier, runs outside the HSM's trust boundary. It calls the partitions as an
+ordinary client, with the token of the caller who requested the job. It sees only backup data that is
+encrypted with the security domain's keys.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Runs one backup courier job: a backup, a restore, or a pre-check for either."""
+"""Runs a job that backs up to or restores from Azure Blob Storage, or a pre-check for such a job."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
 """The local copy of a remote token issuer's key set (JWKS).
 
-Partitions must not reach the network, so their settings name a file in the data directory. ``pool.json``
-records where the keys come from, and :mod:`hsm_pool.identity.issuer_key_fetcher` keeps the file current.
-Older versions ignore that record and use the file as it is.
+Partitions must not connect to remote hosts, so they read the issuer's keys from a file in the data directory.
+``pool.json`` records where the keys come from, and :mod:`hsm_pool.identity.issuer_key_fetcher` keeps the file
+up to date. Older versions of the simulator ignore that entry in ``pool.json``, and use the file without
+refreshing it.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ class KeySource:
 
     def __post_init__(self) -> None:
         if not all(isinstance(value, str) for value in (self.issuer, self.url, self.ca_file)):
-            raise ValueError("issuer, keys and keys_ca_file must be strings")
+            raise ValueError("'issuer', 'keys' and 'keys_ca_file' must be strings")
         if self.url:
             check_url("keys", self.url)
         else:
@@ -97,7 +98,9 @@ class KeyCache:
         self._error_file = self.directory / "error.txt"
 
     def prepare(self, source: KeySource) -> list[str]:
-        """Prepare the directory before any process of the pool starts; return the fetcher's command.
+        """Prepare the cache directory, and return the command line that starts the key fetcher.
+
+        Call this before any process of the pool starts.
 
         Raises:
             OSError: The directory cannot be written, or the CA file cannot be read.
@@ -115,7 +118,10 @@ class KeyCache:
         return [sys.executable, "-m", "hsm_pool.identity.issuer_key_fetcher", *options]
 
     def give_to(self, user: int) -> None:
-        """Let the fetcher's user write the directory, and the partitions read it."""
+        """Make ``user``, which runs the key fetcher, the owner of the cache directory.
+
+        The partitions can still read the directory.
+        """
         set_directory_owner(self.directory, 0o755, (user, user))
 
     def store(self, key_set: bytes) -> None:

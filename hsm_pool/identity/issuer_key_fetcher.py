@@ -1,7 +1,8 @@
 """Keeps the copy of a remote token issuer's keys current: ``python -m hsm_pool.identity.issuer_key_fetcher``.
 
-The supervisor runs it only for a pool with such an issuer. It accepts no connections and takes no input from
-partitions or callers, so neither can cause or influence a request.
+The supervisor runs this process only if the pool has a remote token issuer. The process accepts no
+connections and takes no input from partitions or clients, so they cannot trigger or influence its outgoing
+requests.
 """
 
 from __future__ import annotations
@@ -31,7 +32,8 @@ _log = structlog.get_logger()
 class FetchFailed(Exception):
     """The key set could not be fetched.
 
-    This is not an OSError, because the socket module would catch that and try to connect again.
+    This class does not derive from OSError, because the socket module would catch an OSError that is raised
+    while it connects, and would try to connect again.
     """
 
 
@@ -63,7 +65,9 @@ def _update(source: KeySource, cache: KeyCache) -> None:
     try:
         keys = parse_key_set(content)
     except KeysUnavailable:
-        raise FetchFailed(f"{url}: not a JSON key set with at most {limits.TOKEN_KEYS_MAX} keys") from None
+        raise FetchFailed(
+            f"{url}: the response is not a JSON key set with at most {limits.TOKEN_KEYS_MAX} keys"
+        ) from None
     cache.store(content)  # even without a usable key: the issuer has withdrawn the previous ones
     if not keys:
         raise FetchFailed(f"{url}: the key set has no RSA (2048 bits or more) or P-256 signing key")
@@ -76,7 +80,9 @@ def _discover(source: KeySource) -> str:
         document = json.loads(_get(url, source.ca_file))
         issuer, keys_url = document["issuer"], document["jwks_uri"]
     except (ValueError, KeyError, TypeError, RecursionError):
-        raise FetchFailed(f"{url}: not an OpenID configuration with issuer and jwks_uri") from None
+        raise FetchFailed(
+            f"{url}: the response is not an OpenID configuration with 'issuer' and 'jwks_uri'"
+        ) from None
     if issuer != source.issuer:
         raise FetchFailed(f"{url}: the document is for another issuer: {_quote(issuer)}")
     try:
@@ -92,7 +98,7 @@ def _get(url: str, ca_file: str) -> bytes:
             content: bytes = response.read(limits.TOKEN_KEYS_BYTES_MAX + 1)
     except urllib.error.HTTPError as error:
         error.close()
-        raise FetchFailed(f"{url}: HTTP status {error.code}") from None
+        raise FetchFailed(f"{url}: the request failed with HTTP status {error.code}") from None
     except urllib.error.URLError as error:
         raise FetchFailed(f"{url}: the request failed: {_quote(error.reason)}") from None
     except (OSError, ValueError, http.client.HTTPException) as error:

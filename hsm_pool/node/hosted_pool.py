@@ -26,8 +26,9 @@ from hsm_pool.node.supervision.process_facts import supervisor_process_id
 def provision(first_pool: Path, directory: Path, hsm: state.ManagedHsm) -> None:
     """Create the data directory of an unactivated pool.
 
-    Its initial administrators get the Administrator role, as in Azure. If the development client is one of
-    them, it also gets the roles for keys that it has in the first pool.
+    The pool's initial administrators get the Administrator role, as in Azure. If the built-in development
+    client is one of them, it also gets the Crypto User and Crypto Officer roles, as it does in the pool that
+    ``mhsm up`` started.
     """
     for interrupted in directory.parent.glob(f".{directory.name}.new-*"):
         shutil.rmtree(interrupted)

@@ -26,7 +26,7 @@ _AVAILABLE: Final = ("mhsm_lease_remaining_seconds", "mhsm_standby")
 
 
 def problem_in(metrics: str) -> str:
-    """Return why a partition with these metrics is not ready, "" if it is."""
+    """Given a partition's Prometheus metrics, return the reason why it is not ready, or "" if it is ready."""
     lines = "\n".join(line for line in metrics.splitlines() if line.startswith((_STATE, *_AVAILABLE)))
     samples = [sample for family in text_string_to_metric_families(lines) for sample in family.samples]
     states = [sample.labels.get("state") for sample in samples if sample.name == _STATE and sample.value]

@@ -101,11 +101,11 @@ def parse_agent_report(line: bytes) -> AgentReport:
     ids, hardening = event.get("process_ids"), event.get("hardening")
     if not isinstance(ids, dict) or not isinstance(hardening, list) or len(hardening) > _MEASURES_MAX:
         raise ValueError(
-            f"process_ids must be an object and hardening an array of at most {_MEASURES_MAX} entries"
+            f"'process_ids' must be an object and 'hardening' an array of at most {_MEASURES_MAX} entries"
         )
     report = event.get("failures")
     if not isinstance(report, dict):
-        raise ValueError("failures must be an object")
+        raise ValueError("'failures' must be an object")
     found: dict[str, int | None] = {}
     failures: dict[str, int] = {}
     for name in ("partition", "store_member"):
@@ -200,7 +200,10 @@ class Supervisor:
         return command
 
     def _separate(self) -> tuple[Users | None, str]:
-        """Return the users for the processes, or None and the reason why all run as the current user."""
+        """Set up separate Unix users for the pool's processes, and return (users, "").
+
+        If that is not possible, return (None, reason). All processes then run as the current user.
+        """
         member = settings_module.load(NodeSettings, self._node(self._indexes[0]) / "node.json").store_member
         first = self._pool.get("first_user_id", limits.FIRST_USER_ID)
         binary = etcd_binary.configured_or_fallback(member.binary) if member else ""
@@ -242,7 +245,10 @@ class Supervisor:
         return self._directory / "nodes" / str(index)
 
     def start(self) -> None:
-        """Start every child but the controller, and meanwhile test the controller's sandbox."""
+        """Start all child processes except the fabric controller.
+
+        While they are starting, test whether the controller's sandbox works on this machine.
+        """
         together = self._agents if len(self._agents) > 1 else []
         for child in self._children():
             if child not in together:

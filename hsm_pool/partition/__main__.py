@@ -35,7 +35,8 @@ _NO_PORT = 69
 def _end_process(arguments: threading.ExceptHookArgs) -> None:
     """Exit the process after an uncaught exception in any thread.
 
-    A partition that has exited is restarted, whereas one that keeps running without a thread is unsafe.
+    It would be unsafe for the partition to keep running after one of its threads has died. Exiting is safe,
+    because the node agent restarts the partition.
     """
     trace = arguments.exc_traceback
     while trace and trace.tb_next:

@@ -1,7 +1,8 @@
 """The resource type ``Microsoft.KeyVault/managedHSMs``.
 
-A request only changes the stored state. The supervisor then starts, stops or removes a pool and reports the
-result in the routing table, from which ``provisioningState`` and the status of operations are derived.
+A request only updates the stored resource. The supervisor process then starts, stops or removes the
+corresponding pool, and writes the result to the gateway's routing table. This module reads that table to
+report ``provisioningState`` and the status of long-running operations.
 """
 
 from __future__ import annotations
@@ -37,9 +38,9 @@ class ManagedHsms:
 
     Args:
         store: The stored resources.
-        read_routes: Returns what the supervisor observes.
+        read_routes: Returns the routing table, in which the supervisor reports the status of each pool.
         tenant_id: The local cloud's tenant.
-        first_pool: The pool that ``mhsm up`` started, as a resource.
+        first_pool: The Managed HSM resource that represents the pool that ``mhsm up`` started.
         now: Returns Unix seconds.
     """
 
@@ -178,7 +179,9 @@ class ManagedHsms:
         # Clients send defaults for the fields that were fixed at creation. Azure ignores them.
         properties = body.nested("properties")
         if properties.flag("enablePurgeProtection") and not hsm.purge_protection:
-            raise properties.field_error("cannot be enabled by a recovery", "enablePurgeProtection")
+            raise properties.field_error(
+                "cannot be turned on while recovering a deleted Managed HSM", "enablePurgeProtection"
+            )
         rules = {
             name: properties.value[name]
             for name in ("networkAcls", "publicNetworkAccess")

@@ -26,7 +26,8 @@ _PROVIDERS: Final = {
 class ResourceManager:
     """Serves Azure Resource Manager requests.
 
-    Every principal may read resource groups and Managed HSMs, but only the owners may change them.
+    Every principal may read resource groups and Managed HSMs, but only the principals listed in ``OWNERS``
+    may change them.
     """
 
     def __init__(self, tenant_id: str, store: Store, hsms: ManagedHsms, first_pool: FirstPool) -> None:

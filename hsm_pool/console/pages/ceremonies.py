@@ -113,7 +113,7 @@ def _show(visit: Visit) -> Response:
 
 
 def _partition(visit: Visit, state: str) -> int:
-    """Return the index of the first partition that is in ``state`` and has not lost its disk.
+    """Return the index of the first partition in ``state`` whose etcd member has not lost its data.
 
     If there is none, return 0. The request to that partition then fails with an error that explains why.
     """
@@ -191,7 +191,7 @@ def _cancel(visit: Visit) -> Form:
     visit.section = "ceremonies"
     partition, attempt = visit.number("partition", PARTITIONS - 1), visit.parameter("attempt")
     if not _ATTEMPT_ID.fullmatch(attempt):
-        raise InvalidField("attempt must be 32 hexadecimal digits", field="attempt")
+        raise InvalidField("the ceremony's attempt id must be 32 hexadecimal digits", field="attempt")
 
     def run(_: Values) -> Done:
         visit.pool(ADMINISTRATOR).cancel_ceremony(partition, bytes.fromhex(attempt))

@@ -57,8 +57,9 @@ def find_etcd(configured: str | None) -> str:
 def configured_or_fallback(configured: str) -> str:
     """Return the configured etcd binary of an existing pool, or a replacement if it no longer exists.
 
-    The checkout that provided it may have been deleted, or a package may have moved it. If no other binary is
-    found, the configured path is returned so that the later error names it.
+    The binary can disappear if the source checkout that contained it is deleted, or if a package update moves
+    it. If no replacement is found, the configured path is returned anyway, so that the error at startup names
+    that path.
     """
     if Path(configured).is_file():
         return configured

@@ -66,7 +66,7 @@ def fetch(binary: Path, on_progress: Callable[[str], None]) -> None:
 
 
 def install(content: bytes, binary: Path) -> None:
-    """Atomically replace the file at a path with an etcd binary, if that runs here and is usable.
+    """Check that ``content`` is a usable etcd binary, then write it atomically to the path ``binary``.
 
     Raises:
         NotFetched: The binary is unusable; the destination is unchanged.

@@ -1,9 +1,11 @@
 """Prevents an etcd member from starting after it has lost its data.
 
-A member that restarts with its old id but no data has forgotten its votes and acknowledgments. Together with
-a lagging member it could form a false majority and roll back acknowledged writes (guarantee G1, durability).
-etcd detects this only if it can reach the other members. The agent therefore records, outside the member's
-directory, that the member has had a write-ahead log, and from then on starts it only if the log exists.
+A member that restarts with its old id but no data has forgotten its Raft votes and the writes that it
+acknowledged. Together with a lagging member, it could form a majority that rolls back acknowledged writes,
+which would break durability (guarantee G1). etcd detects the loss only if it can reach the other members.
+
+The node agent therefore records when the member first has a write-ahead log, in a file outside the member's
+directory. From then on, it starts the member only if the log still exists.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ class StoreDisk:
 
     Args:
         settings: The node's settings.
-        admission: The number of the approved replacement that created the member, or 0 for the original
+        admission: Identifies the partition replacement that created this member, or is 0 for the original
             member. Each replacement creates a member with a new id.
     """
 

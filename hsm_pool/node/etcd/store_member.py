@@ -44,7 +44,10 @@ _LISTENING_SECONDS = 0.2
 
 
 def with_binary(settings: NodeSettings) -> NodeSettings:
-    """Return a node's settings with the current etcd path. Call before the agent is confined."""
+    """Return a node's settings, with another etcd binary if the configured one no longer exists.
+
+    Call this before the node agent restricts its own file access.
+    """
     member = settings.store_member
     if member is None:
         return settings
@@ -58,7 +61,8 @@ def has_joined(settings: NodeSettings) -> bool:
 
     etcd stores the id when it creates its write-ahead log, so this checks that the log exists.
 
-    A joining member takes the id that the cluster's member list has for its address at that moment.
+    A member that joins a running cluster looks up its own address in the cluster's member list, and takes the
+    id that is listed at that moment.
     """
     return settings.store_member is None or has_log(Path(settings.store_member.data_directory))
 
@@ -90,10 +94,11 @@ def command(settings: StoreMemberSettings, *, joining: bool) -> list[str]:
 
 
 def other_members_listen(settings: StoreMemberSettings, timeout_seconds: float = _LISTENING_SECONDS) -> bool:
-    """Return whether all other members are listening, so that the initial corruption check can run.
+    """Return whether all other etcd members are listening for peer connections.
 
-    A starting member does not respond until its own check is done. Two members that start together would wait
-    7 s for each other and verify nothing.
+    etcd's startup corruption check compares a member's data with its peers', so it is useful only if they are
+    up. A member does not respond to peers until its own check is done. If two members ran the check at the
+    same time, they would wait 7 s for each other and verify nothing.
     """
     return all(_listens(url, timeout_seconds) for url in _other_peer_urls(settings))
 
@@ -122,8 +127,8 @@ def command_of(
 ) -> list[str]:
     """Return a member's command line with the flags that an etcd version accepts.
 
-    Compaction is explicit (the partitions know what they have applied), so etcd's own
-    automatic compaction stays off; so do its authentication and leases.
+    etcd's automatic compaction stays off. The partitions compact explicitly, because only they know which
+    revisions they have applied. etcd's authentication and leases are not used either.
 
     Args:
         settings: The member's settings.

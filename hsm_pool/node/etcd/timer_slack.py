@@ -1,7 +1,8 @@
 """Lets the kernel delay an etcd member's timers by up to a millisecond (PR_SET_TIMERSLACK in prctl(2)).
 
-Whenever a Go program is active, its runtime's monitor thread polls every 20 microseconds. Those wake-ups are
-half of an idle member's context switches. etcd's own timers are 100 ms or longer.
+This saves CPU time. While a Go program such as etcd is active, the Go runtime's monitor thread wakes up every
+20 microseconds, which causes half of an idle member's context switches. The delay makes those wake-ups less
+frequent. It does not harm etcd's own timers, which are 100 ms or longer.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ _THREAD_DEFAULT: Final = 0
 
 @contextmanager
 def for_new_processes() -> Iterator[None]:
-    """Set the timer slack that processes inherit if the calling thread starts them within the block."""
+    """Give a timer slack of 1 ms to the processes that the calling thread starts within the block."""
     _set(SLACK_NANOSECONDS)
     try:
         yield

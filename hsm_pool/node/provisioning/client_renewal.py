@@ -56,12 +56,15 @@ def prepare(directory: Path, name: str) -> Renewal:
     """Issue a client's new certificate without storing it.
 
     Raises:
-        NotRenewable: The CA's key is not here, the CA has expired, or the file is not that client's.
+        NotRenewable: The CA's private key is not in the data directory, the CA has expired, or the
+            certificate file does not belong to the named client.
         OSError: A file cannot be read.
     """
     file, ca_key = directory / "clients" / f"{name}.crt", directory / "pki" / "client-ca.key"
     if not ca_key.is_file():
-        raise NotRenewable(f"{ca_key} is missing; on three machines, use the operator's directory")
+        raise NotRenewable(
+            f"the CA key {ca_key} is missing; for a three-machine pool, use the operator's directory"
+        )
     if not file.is_file():
         raise NotRenewable(f"the pool has no client {name}: {file} is missing")
     uri = f"spiffe://{pool_settings(directory)['pool_id']}/client/{name}"

@@ -110,7 +110,8 @@ def grpc_settings(partitions: Sequence[Mapping[str, Any]], name: str = "") -> di
 def _target(endpoints: Sequence[Any], name: str) -> str | None:
     """Return one gRPC target that covers all endpoints, or None if there is none.
 
-    A target can list IP addresses but not host names, so host names require the shared DNS ``name``.
+    A gRPC target can list several IP addresses, but not several host names. If the endpoints use host names,
+    the target is ``name``, a DNS name that resolves to all machines.
     """
     if all(is_address(endpoint.rpartition(":")[0]) for endpoint in endpoints):
         return f"ipv4:{','.join(endpoints)}"

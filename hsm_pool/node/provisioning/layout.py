@@ -95,7 +95,9 @@ class ExternalIssuer:
         seconds = self.keys_refresh_seconds
         if isinstance(self.keys, str) and self.keys and settings_module.is_local_key_set(self.keys):
             if seconds is not None:
-                raise ValueError("keys_refresh_seconds applies only to remote or discovered keys")
+                raise ValueError(
+                    "keys_refresh_seconds applies only if the issuer's keys are fetched from a remote URL"
+                )
             return None
         seconds = limits.TOKEN_KEYS_REFRESH_SECONDS if seconds is None else seconds
         return KeySource(self.issuer, self.keys, self.keys_ca_file, seconds)
@@ -309,7 +311,10 @@ class _Builder:
         return str(self._final / name)
 
     def _directory(self, path: Path) -> None:
-        """Create a directory and its parents with mode 0700; Path.mkdir sets the mode of the last only."""
+        """Create a directory and any missing parents, all with mode 0700.
+
+        ``Path.mkdir(parents=True)`` would apply the mode only to the innermost directory.
+        """
         if path.is_dir():
             return
         for part in [*reversed(path.relative_to(self._building).parents), path.relative_to(self._building)]:
@@ -522,8 +527,8 @@ class _Builder:
     def _keys_of_issuer(self, index: int, name: str, key: ECKey, url: str) -> tuple[str, str]:
         """Return the location of the development issuer's keys, and the CA file for fetching them.
 
-        On three machines the keys are in a local file, so authentication does not depend on the first
-        machine.
+        In a three-machine pool, each node gets a local file with the keys. Authentication then keeps working
+        if the first machine, which runs the issuer, is down.
         """
         if not self._machines:
             return url, str(self._final / "pki/client-ca.crt")
@@ -543,7 +548,8 @@ class _Builder:
     def _initial_administrators(self) -> tuple[str, ...]:
         """Return the principals that initially have the Administrator role.
 
-        They are the administrator's client certificate name, and the object ids of callers that use tokens.
+        The result contains the name in the administrator's client certificate, and the object ids of the
+        administrators who authenticate with tokens.
         """
         found = ["client/administrator", *self._new.administrators]
         if self._new.key_users is not None:

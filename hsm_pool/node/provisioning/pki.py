@@ -1,7 +1,8 @@
 """A pool's certificate authorities (one per kind of mTLS connection) and the certificates they issue.
 
-Each certificate has exactly one SPIFFE-style URI. CA keys are discarded after provisioning, except those of
-the CA for client connections and the CA for Azure's host names, which belong to the customer.
+Each certificate identifies its holder by exactly one SPIFFE-style URI. Most CA private keys are discarded
+after provisioning. Two are kept, because they belong to the customer: the key of the CA for client
+connections, and the key of the CA for Azure's host names.
 """
 
 from __future__ import annotations
@@ -128,10 +129,10 @@ class Authority:
 
         Args:
             uri: The identity's only URI name.
-            server: Also valid for localhost and 127.0.0.1, as a TLS server.
+            server: Whether the certificate is valid for a TLS server on localhost and 127.0.0.1.
             server_name: An additional DNS name that identifies this server.
-            hosts: Additional IPv4 addresses and DNS names of its machine.
-            client: Valid as a TLS client.
+            hosts: Additional IPv4 addresses and DNS names of the server's machine.
+            client: Whether the certificate is valid for a TLS client.
             validity: The certificate's lifetime.
         """
         names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(uri)]

@@ -50,8 +50,10 @@ def free_ports(count: int, excluded: Collection[int] = ()) -> list[int]:
     """Return distinct free ports on 127.0.0.1, below the ephemeral port range.
 
     The kernel never assigns such a port to an outgoing connection, so it stays free while the pool's
-    processes restart. The ports are consecutive if possible, so that pools of different users, which do not
-    share reservations, rarely overlap.
+    processes restart.
+
+    The ports are consecutive if possible. Pools of different users cannot see each other's port reservations,
+    and two blocks of ports are less likely to overlap than two scattered sets.
 
     Args:
         count: The number of ports.
@@ -101,7 +103,8 @@ def reserve_new(directory: Path, building: Path, count: int, rest_port: int | No
 def reserve_stored(directory: Path) -> None:
     """Reserve the ports of an existing pool, which may have been moved or created by an older version.
 
-    If the pool has no usable REST port or gateway port, as with older versions, choose and store them now.
+    A pool from an older version may have no usable REST port or gateway port. In that case, choose and store
+    the missing ports now.
     """
     own = own_ports(directory)
     with port_reservations.locked() as reservations:
@@ -119,7 +122,10 @@ def reserve_stored(directory: Path) -> None:
 
 
 def has_shared_port(directory: Path) -> bool:
-    """Return whether the pool's partitions share one REST port: it runs on one machine and serves REST."""
+    """Return whether the pool's partitions share one REST port.
+
+    They do if the pool runs on one machine and serves the REST API.
+    """
     if data_directory.pool_settings(directory)["format"] != data_directory.POOL_FORMAT:
         return False
     return bool(settings_module.load(PartitionSettings, directory / "nodes/0/partition.json").rest)

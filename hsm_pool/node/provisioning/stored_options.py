@@ -25,8 +25,8 @@ Content = dict[str, Any]
 class ImmutableOption(Exception):
     """An option conflicts with a setting that was fixed when the pool was created."""
 
-    def __init__(self, option: str, how: str) -> None:
-        super().__init__(f"{option}: this pool was created {how}; create a new pool to change that")
+    def __init__(self, option: str, conflict: str) -> None:
+        super().__init__(f"{option}: {conflict}; create a new pool to change that")
 
 
 def changed_files(directory: Path, wanted: NewPool, explicit: Collection[str]) -> dict[Path, Content]:
@@ -48,7 +48,7 @@ def changed_files(directory: Path, wanted: NewPool, explicit: Collection[str]) -
             option, how, value_of = _FIXED[name]
             current = value_of(stored)
             if current != getattr(wanted, name):
-                raise ImmutableOption(option, how.format(current))
+                raise ImmutableOption(option, f"this pool was created {how.format(current)}")
         elif name in _CHANGES:
             _CHANGES[name](stored, wanted)
     return {path: content for path, content in stored.files.items() if content != before[path]}
@@ -104,7 +104,7 @@ _FIXED: Final[dict[str, tuple[str, str, Callable[[_Stored], Any]]]] = {
 def _etcd(stored: _Stored, wanted: NewPool) -> None:
     for agent in stored.agents:
         if agent["store_member"] is None:
-            raise ImmutableOption("--etcd", "with an external store")
+            raise ImmutableOption("--etcd", "this pool was created with an external store")
         agent["store_member"]["binary"] = wanted.etcd_binary
 
 
@@ -114,7 +114,7 @@ def _external_store(stored: _Stored, wanted: NewPool) -> None:
     assert store
     for agent, partition in zip(stored.agents, stored.partitions, strict=True):
         if agent["store_member"] is not None:
-            raise ImmutableOption("--external-store", "with its own etcd members")
+            raise ImmutableOption("--external-store", "this pool was created with its own etcd members")
         files = {name: getattr(store, name) for name in ("certificate_file", "key_file", "ca_file")}
         partition["store"].update(endpoints=list(store.endpoints), identity=files)
 
@@ -124,7 +124,7 @@ def _firmware_repository(stored: _Stored, wanted: NewPool) -> None:
     assert wanted.firmware_repository
     for settings in (*stored.agents, *stored.partitions):
         if settings["firmware"] is None:
-            raise ImmutableOption("--firmware-repository", "without one")
+            raise ImmutableOption("--firmware-repository", "this pool was created without one")
         settings["firmware"]["repository"] = str(wanted.firmware_repository.resolve())
 
 
@@ -166,7 +166,9 @@ def _first_user_id(stored: _Stored, wanted: NewPool) -> None:
 
 def _administrators(stored: _Stored, wanted: NewPool) -> None:
     if not set(wanted.administrators) <= set(stored.partitions[0]["initial_administrators"]):
-        raise ImmutableOption("--administrator", "with other administrators (assign roles with mhsm role)")
+        raise ImmutableOption(
+            "--administrator", "this pool was created with other administrators (assign roles with mhsm role)"
+        )
 
 
 def _tokens(stored: _Stored, wanted: NewPool) -> None:
@@ -175,7 +177,7 @@ def _tokens(stored: _Stored, wanted: NewPool) -> None:
     current = "none" if known is None else "development" if stored.has_own_issuer else known["issuer"]
     if not isinstance(wanted.tokens, ExternalIssuer):
         if current != (wanted.tokens or "none"):
-            raise ImmutableOption("--token-issuer", f"with {current}")
+            raise ImmutableOption("--token-issuer", f"this pool was created with {current}")
         return
     own = wanted.tokens
     if (
@@ -183,7 +185,7 @@ def _tokens(stored: _Stored, wanted: NewPool) -> None:
         or known is None
         or (known["issuer"], known["audience"]) != (own.issuer, own.audience)
     ):
-        raise ImmutableOption("--token-issuer", f"with {current}")
+        raise ImmutableOption("--token-issuer", f"this pool was created with {current}")
     if source := own.key_source():
         stored.pool[POOL_FIELD] = asdict(source)
     else:

@@ -1,7 +1,7 @@
 """The node agent: starts and restarts one partition and one etcd member. It never sees key material.
 
-Both children die with the agent. Process ids are printed as JSON lines on standard
-output whenever they change; the supervisor reads them.
+Both child processes are killed if the agent exits. Whenever their process ids change, the agent prints them
+as a JSON line on standard output, which the supervisor reads.
 """
 
 from __future__ import annotations
@@ -225,7 +225,10 @@ def _start_store(settings: NodeSettings, member: Child, disk: StoreDisk, users: 
 
 
 def _prepare_partition(settings: NodeSettings, users: NodeUsers | None) -> None:
-    """Recreate directories lost with a disk, so that the partition can start and report what is missing."""
+    """Recreate the partition's directories if they are missing, for example after a disk loss.
+
+    The partition can then start and report which of its files are missing.
+    """
     directory = Path(settings.incarnation_file).parent
     if ownership.create_if_missing(directory, 0o700, None) and users:
         ownership.assign_partition_directory(directory, users)

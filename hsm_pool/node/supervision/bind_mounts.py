@@ -1,8 +1,9 @@
-"""Gives the pool's users access to required paths below directories they cannot enter, such as /root.
+"""Lets the pool's unprivileged users reach files under a directory that they cannot enter, such as /root.
 
-In a private mount namespace, this process mounts an empty, searchable directory over each inaccessible one
-and bind-mounts the required paths into it. The rest of the machine is unaffected, and the pool's processes
-see fewer files than before. Sources: unshare(2), mount(2), setns(2), mount_namespaces(7).
+This process creates a private mount namespace. There, it covers each inaccessible directory with an empty one
+that all users may enter, and bind-mounts the required paths into it. The rest of the machine is unaffected,
+and the other contents of the covered directory stay hidden from the pool's processes. Sources: unshare(2),
+mount(2), setns(2), mount_namespaces(7).
 
 A bind mount keeps referring to the original directory after that directory is replaced, for example by a
 Python upgrade. The mounts are therefore recreated before a process is restarted.

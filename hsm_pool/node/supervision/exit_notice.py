@@ -1,4 +1,4 @@
-"""Notifies the other partitions that an incarnation (one run) of this node's partition has exited."""
+"""Notifies the other partitions when this node's partition process has exited."""
 
 from __future__ import annotations
 

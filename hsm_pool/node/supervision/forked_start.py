@@ -1,9 +1,12 @@
 """Starts a machine's node agents as forks of one interpreter, so that they import their modules only once.
 
-The supervisor runs a launcher with the agents' user and capabilities. The launcher imports the modules, forks
-once for each agent, prints the process ids and exits. It reads no settings, keys or other input, so the
-agents share only code. The supervisor adopts the orphans (PR_SET_CHILD_SUBREAPER in prctl(2)) and then
-releases each one. From then on they are ordinary children. An agent that exits is restarted on its own.
+The supervisor runs a launcher process with the agents' user and capabilities. The launcher imports the
+modules, forks once for each agent, prints the process ids and exits. It reads no settings, keys or other
+input, so the agents share only code.
+
+When the launcher exits, the agents become children of the supervisor (PR_SET_CHILD_SUBREAPER in prctl(2)).
+Each agent waits until the supervisor tells it to continue, and is then supervised like any other child. If an
+agent exits later, it is restarted directly, without a launcher.
 """
 
 from __future__ import annotations
@@ -45,8 +48,10 @@ def start_together(children: Sequence[Child], command: Sequence[str]) -> None:
     If the launcher fails, the children remain scheduled to start, and the caller starts them one by one.
 
     Args:
-        children: They run as the same user, have a log directory and write their output to a pipe.
-        command: The launcher. It must pass the values of :data:`OPTION` to :func:`fork_children`.
+        children: The processes to start. They must all run as the same user, have a log directory and write
+            their output to a pipe.
+        command: The launcher's command line. The launcher must pass the values of its :data:`OPTION`
+            arguments to :func:`fork_children`.
     """
     try:
         processes = _launch(children, command)
@@ -100,10 +105,12 @@ def _launch(children: Sequence[Child], command: Sequence[str]) -> list[_Adopted]
 
 
 def fork_children(options: Sequence[str]) -> int:
-    """Fork once for each value of :data:`OPTION` and exit. Call it while the process has one thread.
+    """Fork one child for each entry in ``options``, then exit the parent process.
+
+    Call this while the process has only one thread.
 
     Returns:
-        In each fork, its position in ``options``, once the supervisor has released it.
+        The child's index in ``options``. Only children return, once the supervisor lets them continue.
     """
     supervisor = os.getppid()
     inherited = [list(map(int, option.split(","))) for option in options]

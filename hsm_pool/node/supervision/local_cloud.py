@@ -1,7 +1,7 @@
-"""The supervisor's part of the local cloud: runs the gateway, and one pool for each Managed HSM.
+"""Runs the processes of the simulated Azure cloud: the gateway, and one pool for each Managed HSM.
 
-It starts and stops pools to match the Managed HSM resources that Resource Manager has stored, and publishes
-their status and ports in the gateway's routing table.
+This module runs in the supervisor. It starts and stops pools to match the Managed HSM resources that Resource
+Manager has stored, and publishes their status and ports in the gateway's routing table.
 """
 
 from __future__ import annotations
@@ -103,12 +103,13 @@ class _HostedPool:
 
 
 class LocalCloud:
-    """Runs the gateway and the additional pools. Main thread only.
+    """Runs the gateway, and a pool for each Managed HSM created through Resource Manager. Main thread only.
 
-    Create it before the ownership of the pool's files is assigned.
+    The constructor writes files to the data directory, so call it before the supervisor assigns that
+    directory's files to the pool's users.
 
     Args:
-        directory: The first pool's data directory; its ports are reserved already.
+        directory: The data directory of the pool that ``mhsm up`` started. Its ports must be reserved.
         partition: The settings of one of its partitions.
 
     Raises:
@@ -223,7 +224,10 @@ class LocalCloud:
         self._purged.add(hsm.instance_id)
 
     def _read_wanted(self) -> None:
-        """Read Resource Manager's file if it has changed. If it is unreadable, nothing is stopped."""
+        """Reload the list of Managed HSMs that should exist, if Resource Manager has changed its file.
+
+        If the file is unreadable, the previous list is kept, so no pool is stopped.
+        """
         file = self._directory / "token-issuer" / state.FILE
         try:
             status = file.lstat()

@@ -1,8 +1,8 @@
-"""Directory ownership when the partition, store member and agent run as different users.
+"""Sets directory ownership when the partition, etcd member and node agent run as different users.
 
-The agent's group may search, but not list, the partition's and the member's directories. This lets the agent
-read the partition's incarnation and lock files and check for the member's write-ahead log. All other files
-there are accessible only to their owner.
+The agent's group may enter the partition's and the etcd member's directories, but may not list them. This
+lets the agent read the partition's start counter and lock file, and check that the member's write-ahead log
+exists. All other files in those directories are accessible only to their owner.
 """
 
 from __future__ import annotations
@@ -52,7 +52,8 @@ def claim_directory(directory: Path, users: NodeUsers) -> None:
 def claim_tree(directory: Path, users: NodeUsers) -> None:
     """Make the agent the owner of a child's directory tree, so that it can remove the tree.
 
-    It works top-down: once the agent owns a directory, the child cannot swap an entry for a symlink.
+    Ownership is changed from the top down. Once the agent owns a directory, the child process can no longer
+    replace an entry in it with a symlink.
     """
     claim_directory(directory, users)
     for path in directory.iterdir():
@@ -70,7 +71,7 @@ def assign_partition_directory(directory: Path, users: NodeUsers) -> None:
 
 
 def assign_store_directory(directory: Path, users: NodeUsers) -> None:
-    """Make the store member the owner of its directory. Call before each start, while it is stopped.
+    """Make the etcd member's user the owner of its directory. Call this before each start of the member.
 
     Raises:
         OSError: The member has replaced its directory with a symlink.

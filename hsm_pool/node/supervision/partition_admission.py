@@ -1,9 +1,11 @@
 """Restarts a node with empty data directories after the pool has approved replacing its partition.
 
-The agent long-polls the other partitions to learn of such an approval, called an admission; it trusts them
-for nothing else. It records an admission before acting on it, so that it can resume after kill -9. The old
-directories are renamed and left next to the new ones for diagnosis. The two most recent generations are
-retained.
+Such an approval is called an admission. The node agent learns of it by long-polling the other partitions, and
+accepts no other instructions from them. The agent saves an admission to disk before acting on it, so that it
+can finish the replacement even after kill -9.
+
+The old data directories are renamed and kept for diagnosis. Only those from the two most recent replacements
+are retained.
 """
 
 from __future__ import annotations
@@ -66,10 +68,12 @@ def read(settings: NodeSettings) -> Admission:
 
 
 def apply(settings: NodeSettings, admission: Admission, users: NodeUsers | None = None) -> None:
-    """Move the data directories aside and create empty ones. Idempotent; the children must be stopped.
+    """Rename the node's data directories and create empty ones in their place.
 
-    The partition's start counter (its incarnation number) is preserved, because the other partitions refuse
-    to renew the read lease of a partition whose counter went down.
+    The partition and the etcd member must be stopped. It is safe to call this again after an interruption.
+
+    The partition's start counter (its incarnation number) is preserved. If the counter went down, the other
+    partitions would refuse to renew the lease that allows this partition to serve reads.
     """
     _write(settings, admission)
     incarnation_file = Path(settings.incarnation_file)
@@ -102,7 +106,10 @@ def _replaced_path(directory: Path, admission: Admission) -> Path:
 
 
 def _remove_older(directory: Path, users: NodeUsers | None) -> None:
-    """Remove all but the newest replaced copies of a directory; failures are only logged."""
+    """Delete old copies of a directory left by earlier partition replacements, except the newest ones.
+
+    Failures are logged, not raised.
+    """
     numbers = [path.name.rpartition("-")[2] for path in directory.parent.glob(f"{directory.name}.replaced-*")]
     generations = sorted(int(number) for number in numbers if number.isdecimal())
     for number in generations[:-_RETAINED_GENERATIONS]:

@@ -98,9 +98,10 @@ def _ancestors(process_id: int) -> Iterator[int]:
 
 
 def inspect_users(connection: Connection) -> dict[str, Any]:
-    """Return ``{"separated", "reason", "user_ids"}``; user ids are lists by kind of process.
+    """Report which Unix users the pool's processes run as.
 
-    ``separated`` is true if no two kinds of process share a user; ``reason`` comes from the supervisor.
+    In the result, ``user_ids`` maps each kind of process to a list of user ids. ``separated`` is true if no
+    two kinds of process share a user. If it is false, ``reason`` holds the supervisor's explanation.
     """
     found: dict[str, set[int]] = {}
     for kind, process_id in _processes(connection):

@@ -32,7 +32,7 @@ _DOUBLINGS_MAX = 16
 
 
 def state_of(process_id: int | None) -> str:
-    """Return the state of a process, a letter of proc(5); "" when it is gone."""
+    """Return a process's one-letter state code from proc(5), or "" if the process does not exist."""
     try:
         status = Path(f"/proc/{process_id}/stat").read_text()
     except OSError:
@@ -80,7 +80,8 @@ class RunAs:
 def with_parent_death_signal(command: Sequence[str], run_as: RunAs | None = None) -> list[str]:
     """Wrap a command so that the kernel kills it when its parent exits.
 
-    The kernel watches the *thread* that started it: start it from the main thread.
+    Start the command from the main thread, because the kernel kills it as soon as the *thread* that started
+    it exits.
     """
     return ["setpriv", "--pdeathsig", "KILL", *(run_as.options() if run_as else ()), "--", *command]
 
@@ -152,7 +153,7 @@ class Child:
             self._schedule_restart()
 
     def adopt(self, process: Process) -> None:
-        """Supervise a process that was just started in another way."""
+        """Begin supervising a process that was just started by something other than :meth:`start`."""
         self.process, self.started_at, self.start_at = process, time.monotonic(), None
 
     def _start(self) -> None:

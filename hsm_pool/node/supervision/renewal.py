@@ -4,9 +4,9 @@ Landlock rules refer to inodes, not paths, and the agent's children inherit them
 environment is replaced, the agent can no longer start any program. Its parent (the supervisor or systemd) is
 not confined and can restart it.
 
-An agent's exit also stops its children. The agent therefore waits until its partition is already down, and
-stops its store member only while all other members respond. Each agent has its own time slot, so two members
-never stop at once.
+When an agent exits, its partition and its etcd member stop too. To keep the pool available, the agent exits
+only if its partition is already down and all other etcd members respond. The agents also take turns, based on
+the clock, so that two etcd members never stop at the same time.
 """
 
 from __future__ import annotations

@@ -45,7 +45,9 @@ class NoSandbox(Exception):
 
 
 def wrap_in_sandbox(command: Sequence[str], data_directory: Path, run_as: RunAs | None) -> list[str]:
-    """Wrap a command in bubblewrap. The result prints a JSON object with "child-pid" to standard output.
+    """Return a command line that runs ``command`` in a bubblewrap sandbox.
+
+    When it is run, bubblewrap prints a JSON object with the field "child-pid" to standard output.
 
     Raises:
         NoSandbox: bubblewrap is not installed or does not work on this machine.

@@ -1,12 +1,16 @@
 """One REST port for the whole pool, on which each partition has its own socket (SO_REUSEPORT).
 
-The kernel distributes new connections over all listening sockets, whether or not a process accepts them. A
-paused or killed partition keeps receiving connections, because the supervisor and the node agent also hold
-its socket. A killed partition restarts in about a second and accepts the queued connections. If they stay
-queued for longer, the supervisor shuts the socket down: those clients are reset and reconnect, and the other
-partitions get all connections until this one listens again. Queuing is preferred because Azure's clients do
-not retry a POST after a connection failure. If the kernel can migrate queued connections to another socket
-(net.ipv4.tcp_migrate_req, Linux 5.14 and later), the socket is shut down at once.
+The kernel distributes new connections over all listening sockets, whether or not a process accepts them. The
+supervisor and the node agent also hold each partition's socket open, so connections keep queuing on it while
+the partition is paused or dead.
+
+A short wait is better than a failure, because Azure's clients do not retry a POST after a connection failure.
+A killed partition restarts in about a second and then accepts its queued connections. If connections wait
+longer than that, the supervisor shuts the socket down. The waiting clients are reset and reconnect, and the
+other partitions receive all connections until this partition listens again.
+
+If the kernel can move queued connections to another socket (net.ipv4.tcp_migrate_req, Linux 5.14 and later),
+no client is reset, so the supervisor shuts the socket down without waiting.
 """
 
 from __future__ import annotations
@@ -38,11 +42,12 @@ connections. The total wait is no longer than a partition's lease.
 
 
 class SharedPort:
-    """The partitions' sockets for the shared REST port. They are bound here; each partition calls listen.
+    """Binds one socket per partition to the shared REST port. Each partition calls listen() itself.
 
-    The owner must call :meth:`poll` periodically.
+    The supervisor must call :meth:`poll` periodically.
 
-    It starts no thread, because the supervisor must be single-threaded to change its mounts (bind_mounts.py).
+    This class has no thread of its own, because the supervisor must stay single-threaded to change its mounts
+    (see bind_mounts.py).
 
     Args:
         port: The port of the pool's URL.

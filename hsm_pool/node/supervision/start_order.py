@@ -1,8 +1,9 @@
 """Lets the node agents of a new pool start one after another.
 
-Before a new etcd member responds to its peers, it asks them whether it was already bootstrapped. Members that
-start together wait for each other, for a second per peer. So each agent waits until the previous node's
-member has its write-ahead log, which etcd creates after that check.
+A new etcd member first asks its peers whether it was already bootstrapped, and does not respond to them until
+that check is done. Members that start at the same time therefore block each other, for one second per peer.
+To avoid this delay, each agent waits until the previous node's member has created its write-ahead log, which
+shows that it has finished the check.
 """
 
 from __future__ import annotations

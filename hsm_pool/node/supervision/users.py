@@ -2,9 +2,10 @@
 
 This supports guarantees G3 (key secrecy) and G5 (the fabric controller cannot see keys).
 
-Nothing is added to /etc/passwd: users and groups are consecutive numeric ids. The three partitions share one
-user, as do the agents and the store members, because file permissions would not isolate peers that hold the
-same keys. The supervisor stays root, so that it can start the others and set file ownership at every start.
+The users and groups are consecutive numeric ids, and nothing is added to /etc/passwd. There is one user for
+each kind of process: one for all three partitions, one for the node agents and one for the etcd members.
+Giving each partition its own user would protect nothing, because they all hold the same keys. The supervisor
+stays root, so that it can start the other processes and set file ownership at every start.
 """
 
 from __future__ import annotations

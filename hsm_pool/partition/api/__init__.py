@@ -1,4 +1,4 @@
 """The partition's gRPC and REST APIs, which translate requests into calls to its services.
 
-They contain no business rules, and reject requests that cannot be expressed as such a call.
+The APIs contain no business rules. They do reject requests that cannot be translated into a service call.
 """

@@ -25,11 +25,13 @@ _Inbox = queue.SimpleQueue[Callable[[], None]]
 
 
 class Backlog(ThreadPoolExecutor, grpc.ServerInterceptor):
-    """A gRPC server's executor and first interceptor, which limits the number of unfinished calls.
+    """Limits the number of unfinished calls on a gRPC server, as both its executor and first interceptor.
 
-    Calls beyond the limit are rejected with the error reason OVERLOADED. A call goes to the thread that
-    became idle last, whose memory is most likely still in the processor's cache; the base class would
-    rotate through all threads. A thread exits after ``idle_seconds`` without a call.
+    Calls beyond the limit are rejected with the error reason OVERLOADED.
+
+    Unlike ThreadPoolExecutor, which rotates through its threads, this class gives each call to the most
+    recently used idle thread. That thread's memory is the most likely to still be in the CPU cache. A thread
+    exits after ``idle_seconds`` without a call.
     """
 
     def __init__(self, threads: int, calls_max: int, idle_seconds: float = 60.0) -> None:
@@ -43,7 +45,8 @@ class Backlog(ThreadPoolExecutor, grpc.ServerInterceptor):
     def intercept_service(self, continuation: Any, handler_call_details: Any) -> Any:
         """Return the method's handler, or one that rejects the call if the backlog is full.
 
-        gRPC submits each call before it intercepts the next one, so the count is current.
+        The count of unfinished calls is up to date here, because gRPC submits each call to the executor
+        before it intercepts the next one.
         """
         return continuation(handler_call_details) if self._calls < self._calls_max else _REJECTION
 

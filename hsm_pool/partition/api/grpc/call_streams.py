@@ -1,9 +1,12 @@
 """Serves StreamCalls, which carries many unary calls on one stream to avoid gRPC's per-call setup.
 
-Each stream message contains several calls, and waits for a single slot in the admission queue. Its calls then
-go through the request pipeline one by one, each under the name of its unary method. If a call would be slow
-or would have to wait, the partition does not run it and marks it as deferred, and the client resends it as an
-ordinary unary call. A slow call therefore never delays the other calls of the stream.
+Each stream message contains several calls, but counts as one request against the partition's concurrency
+limit. Its calls go through the request pipeline one by one, and each is handled as if its unary method had
+been called.
+
+If a call would be slow or would have to wait, the partition marks it as deferred instead of running it, and
+the client resends it as an ordinary unary call. A slow call therefore never delays the other calls on the
+stream.
 """
 
 from __future__ import annotations

@@ -93,7 +93,10 @@ RELEASE_FORMAT = ReleaseFormat("mhsm.keys.v1", version_path)
 
 
 def request_key(call: Call, request: Message) -> bytes:
-    """Return the idempotency key: a hash of the caller and request ID, so that callers never collide."""
+    """Return the request's idempotency key, a hash of the caller's identity and the request ID.
+
+    The identity is included so that two callers who use the same request ID get different keys.
+    """
     request_id = values.request_id(request.request_id)  # type: ignore[attr-defined]
     return hashlib.sha256(f"{call.caller.uri}\x00{request_id}".encode()).digest()
 
@@ -103,8 +106,8 @@ def mutation(call: Call, request: Message, response: type[R], render: Callable[[
 
     Args:
         call: The current call.
-        request: The request message. Its digest identifies a retry and excludes the request ID, which can be
-            written in several ways.
+        request: The request message. A hash of it is used to check that a retry has the same content. The
+            hash excludes the request ID, because the same ID can be written in several ways.
         response: The response message type.
         render: Builds the response message from the result of the write.
     """
@@ -128,7 +131,7 @@ def empty_mutation(call: Call, request: Message, response: type[R]) -> Request[R
 
 
 def _audit_response(response: Message, record: Operation) -> None:
-    """Add the key version, role or assignment in the response's first field to the audit record."""
+    """Copy the id of a response's key version, role definition or role assignment to the audit record."""
     created = next((value for _, value in response.ListFields()), None)
     match created:
         case roles_pb2.RoleAssignment() if record.role:

@@ -1,12 +1,15 @@
 """Strict validation of the gRPC messages exchanged with the untrusted fabric controller.
 
-Only what the controller's API (the enclave contract) declares may pass, so that the controller learns nothing
-about keys or clients (guarantee G5, blind controller).
+A message may contain only the fields and values that the controller's API (the enclave contract) declares.
+This stops the controller from learning anything about keys or clients (guarantee G5).
 
-The pipeline interceptor consults :class:`CallRateLimiter` first, so rate-limited calls are cheap to reject,
-and it reduces every error to a status code. The guard runs after it, and rejects undeclared metadata,
-oversized messages, unknown fields, undefined enum values and out-of-range integers. It validates responses in
-the same way, so a bug in a service cannot leak more bits to the controller than the bounds allow.
+Each call passes two interceptors. The first is the request pipeline's. It checks :class:`CallRateLimiter`
+before anything else, so that excess calls are cheap to reject, and it strips every error down to its status
+code.
+
+The second is :class:`EnclaveGuard`. It rejects undeclared metadata, oversized messages, unknown fields,
+undefined enum values and out-of-range integers. It validates responses in the same way, which limits how much
+data a bug in a service could leak to the controller.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ class FinalStatus(NamedTuple):
 
 
 def error_status(error: MHSMError) -> status_pb2.Status:
-    """Return a typed error as google.rpc.Status: ErrorInfo, and RetryInfo if it is an overload."""
+    """Convert an error to a google.rpc.Status with ErrorInfo details, plus RetryInfo for Overloaded."""
     detail = any_pb2.Any()
     metadata = {**error.metadata, "definite": "true" if error.definite else "false"}
     detail.Pack(error_details_pb2.ErrorInfo(reason=error.reason, domain=DOMAIN, metadata=metadata))
