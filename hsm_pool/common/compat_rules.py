@@ -27,26 +27,30 @@ class CompatRule:
     """
 
 
-_RECORDINGS: Final = "Recorded traffic in the tests of Microsoft's SDKs"
-_CHECKLIST: Final = "the Keyring project's checks on real vaults (its file `docs/real-vault-checklist.md`)"
+_RECORDINGS: Final = "Azure responses that are recorded in the tests of Microsoft's SDKs"
+_CHECKLIST: Final = (
+    "the Keyring project's checks against real Azure vaults (`docs/real-vault-checklist.md` in that project)"
+)
 _DOCUMENTATION: Final = "Key Vault documentation"
 
 ASYNC_DELETE: Final = CompatRule(
     "async-delete",
     "Azure returns 409 until the deletion completes, and 404 for the deleted object.",
-    "Wait for the deletion: call wait() on the poller, or poll the deleted object until it exists.",
+    "Wait for the deletion: call wait() on the poller, or get the deleted object until it no longer "
+    "returns 404.",
     f"{_RECORDINGS}.",
 )
 ASYNC_RECOVER: Final = CompatRule(
     "async-recover",
     "Azure returns 404 for reads and 409 for writes until the recovery completes.",
-    "Wait for the recovery: call wait() on the poller, or poll the object until it exists.",
+    "Wait for the recovery: call wait() on the poller, or get the object until it no longer returns 404.",
     f"{_RECORDINGS}; {_CHECKLIST}.",
 )
 ASYNC_PURGE: Final = CompatRule(
     "async-purge",
     "Azure returns 409 for a new or restored object of that name until the purge completes.",
-    "Poll the deleted object until it returns 404, and retry after a 409; or use a new name.",
+    "Before you reuse the name, poll the deleted object until it returns 404. If reusing the name still "
+    "returns 409, retry. Alternatively, use a new name.",
     f"{_RECORDINGS}.",
 )
 ASYNC_ISSUANCE: Final = CompatRule(
@@ -65,7 +69,8 @@ STANDARD_SKU: Final = CompatRule(
 VAULT_KEY_TYPES: Final = CompatRule(
     "vault-key-types",
     "Azure returns 400: a vault's software keys are RSA or EC.",
-    "Use the -HSM key type in a premium vault or a Managed HSM, or store the bytes as a secret.",
+    "Use an HSM key type, such as oct-HSM, in a premium vault or a Managed HSM. Alternatively, store the "
+    "key material as a secret.",
     f"{_DOCUMENTATION} on key types.",
 )
 TOKEN_AUDIENCE: Final = CompatRule(
@@ -93,13 +98,14 @@ THROTTLING: Final = CompatRule(
     "throttling",
     "Azure returns 429, without Retry-After, once a vault's budget for 10 seconds is used.",
     "Cache secrets and public keys, spread out the requests, and retry with exponential backoff.",
-    "Azure Key Vault service limits; the response in issue 219 of AzureSignTool.",
+    "Azure Key Vault service limits; an Azure response quoted in issue 219 of the AzureSignTool project.",
 )
 CONTENT_TYPE: Final = CompatRule(
     "content-type",
     "Azure returns 415 for a request body that is not declared as JSON.",
     "Send Content-Type: application/json.",
-    "Issue 1146 of azure-sdk-for-rust, for a missing header. Other media types were not checked on Azure.",
+    "Issue 1146 of azure-sdk-for-rust, which shows Azure's response when the header is missing. Azure's "
+    "response to other media types has not been checked.",
 )
 CONTENT_LENGTH: Final = CompatRule(
     "content-length",
@@ -128,20 +134,22 @@ PRIVATE_IP_RULES: Final = CompatRule(
 IMPORT_KEY_EXPIRY: Final = CompatRule(
     "import-key-expiry",
     "Azure gives a vault's key exchange key (operation import) an expiry of 48 hours.",
-    "Create the key exchange key shortly before the transfer.",
+    "Create the key exchange key shortly before you use it to import a key.",
     f"{_RECORDINGS}.",
 )
 API_VERSION: Final = CompatRule(
     "api-version",
     "Azure returns 400 for an api-version that it has not published.",
     "Use a published version, such as 7.6 or 2025-07-01.",
-    "The versions in azure-rest-api-specs, up to 2026-07-01-preview. Azure's response was not checked.",
+    "The versions listed in the azure-rest-api-specs repository, up to 2026-07-01-preview. Azure's response "
+    "to an unpublished version has not been checked.",
 )
 API_FEATURES: Final = CompatRule(
     "api-features",
     "Azure rejects a feature that is newer than the request's api-version.",
     "Use a newer api-version or SDK.",
-    "azure-rest-api-specs; the error AKV.SKR.1001. Azure's other responses were not checked.",
+    "The azure-rest-api-specs repository, and Azure's error AKV.SKR.1001 for key release with an older "
+    "api-version. Azure's responses for other features have not been checked.",
 )
 
 RULES: Final = {rule.name: rule for rule in tuple(globals().values()) if isinstance(rule, CompatRule)}
